@@ -217,6 +217,7 @@ class ReadRepairs:
             request_stats.report_reads(repair.asked_at, readers)
         for key, record, reply_slot, conn in waiting:
             if reply_slot.__class__ is int:
+                request_stats.end_other_reads(repair.asked_at, 1)
                 conn.receive(reply_slot, record)
             else:
                 request_stats.answer(key, record, reply_slot, conn)

@@ -416,9 +416,11 @@ class Reads:
                     batch.asked_at, zip(batch.keys, batch.reply_slots, batch.conns, strict=True)
                 )
         last: ReplyQueue | None = None
+        others_count = 0
         for index, record in enumerate(batch.best):
             reply_slot, conn = batch.reply_slots[index], batch.conns[index]
             if isinstance(reply_slot, int):
+                others_count += 1
                 conn.receive(reply_slot, record)
                 continue
             if record and record[FORM_AT] == VALUE:
@@ -433,6 +435,8 @@ class Reads:
                 last = conn
         if last is not None:
             last.drain()
+        if others_count and batch.sequence:
+            self._request_stats.end_other_reads(batch.asked_at, others_count)
         self._let_go(batch)
         if not batch.waiting:
             self._forget(batch)

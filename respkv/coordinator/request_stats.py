@@ -45,6 +45,9 @@ class CoordinatorStatistics:
     read_latencies: LatencyHistogram = field(default_factory=LatencyHistogram)
     write_latencies: LatencyHistogram = field(default_factory=LatencyHistogram)
     """From sending a batch to its quorum, counted once for each of its keys."""
+    other_reads: LatencyHistogram = field(default_factory=LatencyHistogram)
+    other_writes: LatencyHistogram = field(default_factory=LatencyHistogram)
+    """The parts of these two that are not plain GETs and SETs."""
     replica_reads: LatencyHistogram = field(default_factory=LatencyHistogram)
     replica_writes: LatencyHistogram = field(default_factory=LatencyHistogram)
     """From sending a batch to the answer of each other replica, also of those that the quorum did not need."""
@@ -128,6 +131,10 @@ class RequestStats:
         self.statistics.read_latencies.record(microseconds, count)
         return microseconds >= self.slow_us
 
+    def end_other_reads(self, asked_at: float, count: int) -> None:
+        """Note that some of the reads of `end_reads` were not plain GETs."""
+        self.statistics.other_reads.record(int((self._turn.now - asked_at) * 1_000_000), count)
+
     def report_reads(self, asked_at: float, readers: Iterable[tuple[bytes, Any, Any]], error: bytes = b"") -> None:
         """Report the plain GETs among readers that were slow or failed. Each is (key, reply slot, connection)."""
         gets: list[tuple[ReplyQueue | None, list[bytes]]] = [
@@ -142,6 +149,10 @@ class RequestStats:
     def end_writes(self, batch: WriteBatch) -> None:
         microseconds = int((self._turn.now - batch.asked_at) * 1_000_000)
         self.statistics.write_latencies.record(microseconds, batch.count)
+        if not batch.conns and not batch.instant:
+            self.statistics.other_writes.record(microseconds, batch.count)
+        elif batch.operation_places:
+            self.statistics.other_writes.record(microseconds, sum([len(each) for each in batch.operation_places]))
         if microseconds >= self.slow_us:
             self.report_writes(batch)
 

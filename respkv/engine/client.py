@@ -15,6 +15,7 @@ from respkv.engine.read_contexts import CausalContexts
 from respkv.engine.spec import Command, Queued
 from respkv.engine.users import DEFAULT_USER, User
 from respkv.errors import as_text
+from respkv.leader.wait_list import Wait
 from respkv.pubsub.subscriptions import HeldReplies, Topic
 from respkv.pubsub.tracking import Mode
 from respkv.resp.writer import NULL_2, QUEUED, null
@@ -40,6 +41,7 @@ class Client(ReplyQueue):
         "address",
         "authenticated",
         "backlog",
+        "blocked_until",
         "blocked_words",
         "chosen_quorums",
         "closing",
@@ -74,10 +76,14 @@ class Client(ReplyQueue):
         "transaction_failed",
         "unblock",
         "user",
+        "waits",
         "watched",
     )
 
     blocked_words: list[bytes]
+    blocked_until: float
+    waits: list[Wait]
+    """While `unblock` is set: the command, its deadline, and what it asks of the leaders."""
 
     def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:
         super().__init__(NULL_2)
@@ -264,6 +270,7 @@ def describe(client: Client, *, now: float) -> str:
         "db": client.database,
         **{name: sum(each == kind for each, _ in client.topics) for kind, name in enumerate(("sub", "psub", "ssub"))},
         "multi": -1 if queued is None else len(queued),
+        "watch": len(client.watched),
         "qbuf": waiting_bytes,
         "qbuf-free": 0,
         "argv-mem": 0,

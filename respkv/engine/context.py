@@ -6,7 +6,7 @@ import random
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
@@ -43,6 +43,9 @@ from respkv.storage.store import Store
 from respkv.transport.steps import Steps
 from respkv.transport.turn import Turn
 from respkv.versions import records
+
+FASTEST_US: Final = 10
+"""Hardly any command of the general path takes less."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -150,6 +153,10 @@ class Context:
     @property
     def limits(self) -> Limits:
         return self.executor.keyspace.limits
+
+    def logs_all(self) -> bool:
+        """Return whether the slow log is to get every command. Then all take the general path, which times them."""
+        return 0 <= self.settings.slowlog_log_slower_than <= FASTEST_US
 
     def prefix_for(self, database: int) -> bytes:
         if database in self.cluster.ring.linearizable:

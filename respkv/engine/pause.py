@@ -8,18 +8,18 @@ from respkv.engine.spec import Command, Queued
 class ClientPause:
     """Which commands wait, and until when."""
 
-    __slots__ = ("_is_for_all", "until")
+    __slots__ = ("is_for_all", "until")
 
     def __init__(self) -> None:
         self.until: float | None = None
         """In monotonic seconds, or None without a pause."""
-        self._is_for_all = False
+        self.is_for_all = False
         """Whether commands that change nothing wait, too."""
 
     def begin(self, until: float, *, is_for_all: bool) -> None:
         """Begin a pause, or make the present one longer and stricter."""
         self.until = until if self.until is None else max(until, self.until)
-        self._is_for_all |= is_for_all
+        self.is_for_all |= is_for_all
 
     def shorten(self, until: float) -> None:
         """Let the present pause end earlier."""
@@ -28,8 +28,8 @@ class ClientPause:
 
     def end(self) -> None:
         self.until = None
-        self._is_for_all = False
+        self.is_for_all = False
 
     def holds(self, command: Command, queued: Queued | None) -> bool:
         """Return whether a command waits. `queued` are the commands that EXEC would run."""
-        return self.until is not None and (self._is_for_all or command.may_write(queued))
+        return self.until is not None and (self.is_for_all or command.may_write(queued))

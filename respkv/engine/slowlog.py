@@ -16,6 +16,7 @@ def note_slow_command(context: Context, words: list[bytes], client: Client | Non
     """Add an entry, and drop the oldest ones if there are too many. `words` have the stored names of keys."""
     if (command := find_with_subcommand(words)) is not None:
         words = command.with_shown_names(words)
+    microseconds = max(microseconds, 1)  # A command may end in the turn in which it began.
     numbers = [integer(context.slowlog_total), integer(context.turn.wall_ms // 1000), integer(microseconds)]
     address, name = (client.address.encode(), client.name) if client is not None else (b"", b"")
     context.slowlog.appendleft(array([*numbers, bulks(shown(words)), bulk(address), bulk(name)]))

@@ -123,7 +123,7 @@ def test_client_list_has_the_fields_of_redis(world: World, client: Connection) -
         "id": str(client.client_id), "addr": "127.0.0.1:50001", "laddr": "127.0.0.1:7001", "fd": "-1", "name": "me",
         "age": "2", "idle": "2", "flags": "x", "db": "0", "sub": "0", "psub": "0", "ssub": "0", "multi": "1",
         "qbuf": "0", "qbuf-free": "0", "argv-mem": "0", "multi-mem": "4", "rbs": "0", "rbp": "0", "obl": "0",
-        "oll": "0", "omem": "0", "tot-mem": "", "events": "r",
+        "oll": "0", "omem": "0", "tot-mem": "", "events": "r", "watch": "0",
         "cmd": "get", "user": "default", "redir": "-1", "resp": "2", "lib-name": "redis-py", "lib-ver": "7.4.1",
     }  # fmt: skip
     client.ask("DISCARD")

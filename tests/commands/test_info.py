@@ -1,9 +1,16 @@
 from __future__ import annotations
 
+import re
+from contextlib import ExitStack
+from pathlib import Path
+
 import pytest
 
 from respkv.commands.server.info import human
-from tests.support.harness import Connection, World
+from tests.support.beside_redis import decoded
+from tests.support.harness import Connection, World, packed
+from tests.support.stock import StockConnection
+from tools.cluster.harness import wait_until
 
 REDIS_FIELDS = (
     "redis_version redis_mode os arch_bits process_id run_id tcp_port uptime_in_seconds "
@@ -36,6 +43,54 @@ def test_fields_that_dashboards_read_exist() -> None:
     assert set(REDIS_FIELDS.split()) <= set(told)
     assert told["redis_mode"] == "cluster"
     assert told["cluster_enabled"] == "1"
+
+
+def test_info_clients_has_the_fields_and_counts_of_redis(stock_newer: Path) -> None:
+    lines = [
+        *("WATCH a b", "WATCH b", "BLPOP c d 0", "BLMOVE d e LEFT LEFT 900"),
+        *("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "SUBSCRIBE news"),
+    ]
+    world = World(3)
+    ours = world.connect()
+    with ExitStack() as stack:
+        theirs = stack.enter_context(StockConnection(stock_newer))
+        for client in (ours, theirs):
+            client.ask("FLUSHALL", "XGROUP CREATE s g $ MKSTREAM")
+        for line in lines:
+            world.connect().post(line)
+            other = stack.enter_context(StockConnection(stock_newer))
+            if line.startswith(("B", "X")):
+                other.socket.sendall(packed(line))
+            else:
+                other.ask(line)
+        world.run(0.6)
+        wait_until("three clients are blocked", lambda: b"blocked_clients:3" in theirs.ask("INFO clients"))
+        expected = dict(line.split(":") for line in decoded(theirs.ask("INFO clients")).decode().split()[2:])
+    told = fields(ours, "clients")
+    assert told.keys() >= expected.keys()
+    counts = [name for name in expected if not re.search("connect|max|active", name)]
+    assert {name: told[name] for name in counts} == {name: expected[name] for name in counts}
+    assert told["active_clients"] == "1"
+    ours("CLIENT", "PAUSE", 5000, "WRITE")
+    paused = [value for name, value in fields(ours, "clients").items() if name.startswith("paused_")]
+    assert paused == ["client_pause", "write", "5000"]
+
+
+def test_memory_stats_has_the_fields_and_types_of_redis(stock_newer: Path) -> None:
+    def kinds(client: Connection | StockConnection) -> dict[bytes, object]:
+        for line in ("FLUSHALL", "SET a 1", "SELECT 9", "SET a 1 EX 900", "HELLO 3"):
+            client.ask(line)
+        stats = decoded(client.ask("MEMORY STATS"))
+        return {name: set(value) if isinstance(value, dict) else type(value) for name, value in stats.items()}
+
+    ours = World(1).connect()
+    with StockConnection(stock_newer) as theirs:
+        told, expected = kinds(ours), kinds(theirs)
+    assert {name: told.get(name) for name in expected} == expected
+    stats = decoded(ours.ask("MEMORY STATS"))
+    assert [name for name in stats if re.fullmatch(rb"db\.\d+", name)] == [b"db.0", b"db.9"]
+    assert stats[b"db.0"][b"overhead.hashtable.expires"] == 0 < stats[b"db.9"][b"overhead.hashtable.expires"]
+    assert b"not supported" in ours.ask("MEMORY MALLOC-STATS")
 
 
 def test_sections() -> None:

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import math
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -76,6 +77,21 @@ def test_histograms_of_commands() -> None:
     assert told[1][:3] == [b"calls", 1, b"histogram_usec"]
 
 
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_histograms_count_each_call_of_their_own_command(nodes: int) -> None:
+    world = World(nodes)
+    client = world.connect()
+    client("CONFIG", "RESETSTAT")
+    lines = ["SET {k}a 1", "MSET {k}b 1 {k}c 2", "GET {k}a", "MGET {k}b {k}c", "INCR {k}n", "SET {k}d 1 EX 9", "PING"]
+    client.ask(*lines, "CLIENT ID")
+    client.ask("GET {k}a", "GET {k}b", "STRLEN {k}c")
+    told = client("LATENCY", "HISTOGRAM", "get", "set", "mget", "mset", "incr", "ping", "client|id")
+    calls = {name.decode(): (each[1], each[3][-1]) for name, each in zip(told[::2], told[1::2], strict=True)}
+    assert calls == {"get": (3, 3), "set": (2, 2)} | dict.fromkeys(
+        ["mget", "mset", "incr", "ping", "client|id"], (1, 1)
+    )
+
+
 class SlowWorld(World):
     """A cluster that can hold messages back."""
 
@@ -139,6 +155,10 @@ def test_a_few_slow_plain_commands_of_each_batch_are_recorded() -> None:
     ((name, _, _, worst),) = client("LATENCY", "LATEST")
     assert name == b"command"
     assert worst >= 200
+    for name in ("get", "set"):
+        buckets = client("LATENCY", "HISTOGRAM", name)[1][3]
+        assert buckets[-2] >= 200_000
+        assert (buckets[-1], buckets[-1] - buckets[-3]) == (21, 8)
 
 
 def test_slow_commands_with_several_keys_are_recorded_once() -> None:

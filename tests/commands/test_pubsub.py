@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,7 @@ from tests.support.transcripts import sections_of
 END = b"$3\r\nend\r\n"
 
 
-def replies_to(client: Connection | StockConnection, section: list[Command]) -> list[bytes]:
+def replies_to(client: Connection | StockConnection, section: Sequence[str | Command]) -> list[bytes]:
     """Send commands, and return everything that comes back, which is more than one reply for each."""
     data = b"".join(map(packed, [*section, [b"RESET"], [b"ECHO", b"end"]]))
     received = b""
@@ -47,6 +48,47 @@ def test_replies_are_those_of_redis(tmp_path: Path, nodes: int) -> None:
                     received = [sorted(replies_to(each, commands)[1:], key=is_message) for each in (ours, theirs)]
                     for our, their in zip(*received, strict=True):
                         assert is_same(our, their) or b"server" in our, section
+
+
+PUBLISHING_SCRIPT = b"redis.call('set', 'a', 1) redis.call('publish', 'c', 'x') return 7"
+OWN_MESSAGES: list[list[str | Command]] = [
+    ["PUBLISH c x"],
+    ["SSUBSCRIBE s", "SPUBLISH s x"],
+    ["MULTI", "PING", "PUBLISH c x", "PUBLISH c y", "PING", "EXEC"],
+    ["MULTI", "SET a 1", "PUBLISH c x", "EXEC"],
+    ["MULTI", "SET a 1", "PUBLISH c x", "SET b 1", "EXEC"],
+    ["MULTI", "PUBLISH c x", "UNSUBSCRIBE c", "EXEC"],
+    ["UNSUBSCRIBE c", "HELLO 2", "MULTI", "SUBSCRIBE c", "PUBLISH c x", "PING", "EXEC"],
+    [[b"EVAL", b"redis.call('publish', 'c', 'x') return 7", b"0"]],
+    [[b"EVAL", PUBLISHING_SCRIPT, b"1", b"a"]],
+]
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_subscriber_gets_its_own_message_after_the_reply(stock_newer: Path, nodes: int) -> None:
+    world = World(nodes)
+    for index, (*first, last) in itertools.product(range(nodes), OWN_MESSAGES):
+        ours = world.connect(index)
+        with StockConnection(stock_newer) as theirs:
+            for words in ["HELLO 3", "SUBSCRIBE c", *first]:
+                ours.ask(words)
+                theirs.ask(words)
+            ours.post(last)
+            world.run(0.1)
+            assert replies_to(ours, []) == replies_to(theirs, [last]), last
+
+
+@pytest.mark.parametrize("blocking", ["BLPOP list 0", "XREAD BLOCK 0 STREAMS stream $"])
+def test_a_blocked_subscriber_gets_messages_in_order(blocking: str) -> None:
+    world = World(3)
+    subscriber, publisher = world.connect(), world.connect()
+    subscriber.ask("HELLO 3", "SUBSCRIBE c")
+    subscriber.post("INCR n", blocking)
+    for number in range(3):
+        publisher.ask(f"PUBLISH c {number}")
+        world.run(0.1 * number)
+    messages = [b">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\n%d\r\n" % number for number in range(3)]
+    assert split_replies(subscriber.take()) == [b":1\r\n", *messages]
 
 
 @pytest.mark.parametrize("nodes", [1, 3])

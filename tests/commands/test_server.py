@@ -1,11 +1,15 @@
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from respkv.engine.slowlog import shown
 from respkv.engine.table import COMMANDS
 from respkv.node import turns
+from tests.support.beside_redis import decoded
 from tests.support.harness import EPOCH_MS, World
+from tests.support.stock import StockConnection
 
 
 def test_time_and_lastsave() -> None:
@@ -66,10 +70,9 @@ def test_slowlog_shortens_arguments_and_hides_secrets() -> None:
     client("CLIENT", "SETNAME", "me")
     client("CONFIG", "SET", "requirepass", "")
     client("MSET", *(word for number in range(20) for word in (f"k{number}", "x" * 200)))
-    assert client("SLOWLOG", "LEN") == 2
-    newest, older = client("SLOWLOG", "GET", "-1")
+    newest, older, _ = client("SLOWLOG", "GET", "-1")
     number, unix_s, microseconds, words, address, name = newest
-    assert (number, unix_s, microseconds, address, name) == (1, world.wall_ms // 1000, 0, b"127.0.0.1:50000", b"me")
+    assert (number, unix_s, microseconds, address, name) == (2, world.wall_ms // 1000, 1, b"127.0.0.1:50000", b"me")
     assert len(words) == 32
     assert words[2] == b"x" * 128 + b"... (72 more bytes)"
     assert words[-1] == b"... (10 more arguments)"
@@ -80,16 +83,35 @@ def test_slowlog_shortens_arguments_and_hides_secrets() -> None:
         client("STRLEN", "k1")
     assert client("SLOWLOG", "LEN") == 3
     assert client("SLOWLOG", "RESET") == b"OK"
-    assert client("SLOWLOG", "GET") == []
+    assert [entry[3] for entry in client("SLOWLOG", "GET")] == [[b"SLOWLOG", b"RESET"]]
     assert str(client("SLOWLOG", "GET", "-2")) == "ERR count should be greater than or equal to -1"
 
 
 def test_slowlog_lists_only_some_of_the_commands_that_end_together() -> None:
-    client = World(1, slowlog_log_slower_than="0").connect()
+    client = World(3, delay_s=(0.001, 0.001), slowlog_log_slower_than="100").connect()
     for number in range(20):
-        client.begin("MSET", f"k{number}", "x", "k", "x")
+        client.begin("MSET", f"{{k}}{number}", "x", "k", "x")
     assert [client.receive() for _ in range(20)] == [b"OK"] * 20
     assert client("SLOWLOG", "LEN") == 8
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_slowlog_with_a_threshold_of_0_has_the_commands_that_redis_has(stock_newer: Path, nodes: int) -> None:
+    lines = [
+        *("CONFIG SET slowlog-log-slower-than 0", "FLUSHALL", "SLOWLOG RESET", "get a", "SET a 1", "INCR a", "PING"),
+        *("MULTI", "INCR a", "GET a", "EXEC", "MULTI", "GET a", "ECHO b", "GET b", "EXEC", "NOSUCH", "GET"),
+        *("LPUSH a 1", "AUTH secret", "SELECT 1", "GET a", "SELECT 99", *["INCR n"] * 20),
+    ]
+    found = []
+    with StockConnection(stock_newer) as theirs:
+        for client in (World(nodes).connect(), theirs):
+            for line in lines:
+                client.ask(line)
+            found.append([entry[3] for entry in decoded(client.ask("SLOWLOG GET -1"))])
+    ours, expected = found
+    # The commands of a transaction with several leaders are listed when each ends.
+    assert sorted(ours) == sorted(expected)
+    assert ours[-8:] == expected[-8:]
 
 
 def test_slowlog_keeps_short_lines_and_hides_passwords() -> None:

@@ -6,6 +6,7 @@ What only the process knows comes from `context.facts`. Facts may be missing for
 from __future__ import annotations
 
 import hashlib
+import math
 from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Any
@@ -24,6 +25,8 @@ from respkv.versions.records import expiry_of
 
 Fields = dict[str, Any]
 TTL_SAMPLES = 64
+ACTIVE_S = 0.5
+"""A client counts as active for this long after it has sent something."""
 ALL_WORDS = frozenset((b"all", b"everything"))
 
 
@@ -107,17 +110,27 @@ def _server(context: Context) -> Fields:
 
 
 def _clients(context: Context) -> Fields:
-    clients = context.clients.values()
+    clients, pause, now = context.clients.values(), context.pause, context.turn.now
+    blocked = [client for client in clients if client.unblock is not None]
+    waits = [wait for client in blocked for wait in client.waits]
     return {
         "connected_clients": len(clients),
         "cluster_connections": sum(member.link_open for member in context.membership.members(context.turn.now)) - 1,
         "maxclients": context.settings.maxclients,
         "client_recent_max_input_buffer": max((client.unfinished_bytes for client in clients), default=0),
         "client_recent_max_output_buffer": max((client.out_bytes for client in clients), default=0),
-        "blocked_clients": sum(client.unblock is not None for client in context.clients.values()),
+        "blocked_clients": len(blocked),
         "pubsub_clients": sum(bool(client.topics) for client in clients),
         "tracking_clients": sum(client.tracking is not None for client in clients),
-        **_zeros("clients_in_timeout_table"),
+        "watching_clients": sum(bool(client.watched) for client in clients),
+        "clients_in_timeout_table": sum(client.blocked_until < math.inf for client in blocked),
+        "active_clients": sum(now - client.last_active < ACTIVE_S for client in clients),
+        "total_watched_keys": len({key for client in clients for key in client.watched}),
+        "total_blocking_keys": len({key for wait in waits for key in wait.commands}),
+        "total_blocking_keys_on_nokey": len({key for wait in waits if wait.needs_keys for key in wait.commands}),
+        "paused_reason": "none" if pause.until is None else "client_pause",
+        "paused_actions": "none" if pause.until is None else "all" if pause.is_for_all else "write",
+        "paused_timeout_milliseconds": 0 if pause.until is None else max(round((pause.until - now) * 1000), 0),
     }
 
 

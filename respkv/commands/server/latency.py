@@ -6,8 +6,9 @@ from collections.abc import Iterator
 
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container
+from respkv.engine.latencies import latencies_of
 from respkv.engine.spec import Command
-from respkv.engine.table import all_entries, find, wrong_subcommand
+from respkv.engine.table import all_entries, find_shown, wrong_subcommand
 from respkv.errors import as_text
 from respkv.metrics import LatencyHistogram
 from respkv.resp.numbers import parse_at_least
@@ -22,21 +23,9 @@ container("SLOWLOG", since="2.2.12")
 
 
 def histograms(context: Context) -> Iterator[tuple[Command, LatencyHistogram]]:
-    """Return how long the clients of each command waited, for all commands that have been called.
-
-    Plain GETs and SETs are not timed one by one. For them, return the latencies of all reads and writes with a quorum.
-    """
-    if not context.settings.latency_tracking:
-        return
-    with_quorum = {
-        "GET": context.coordinator.statistics.read_latencies,
-        "SET": context.coordinator.statistics.write_latencies,
-    }
-    for entry in all_entries():
-        histogram = with_quorum.get(entry.name, entry.statistics.latencies)
-        if not histogram.count:
-            histogram = entry.statistics.latencies
-        if entry.statistics.calls and histogram.count:
+    """Return how long the clients of each command waited, for all commands that have been called."""
+    for entry in all_entries() if context.settings.latency_tracking else ():
+        if entry.statistics.calls and (histogram := latencies_of(entry, context.coordinator.request_stats)).count:
             yield entry, histogram
 
 
@@ -82,11 +71,11 @@ def latency_reset(request: Request) -> bytes:
 )
 def latency_histogram(request: Request) -> bytes:
     """Returns the cumulative distribution of latencies of a subset or all commands."""
-    names = {entry.name for word in request.words[2:] if (entry := find(word)) is not None}
+    names = {entry.name for word in request.words[2:] if (entry := find_shown(word)) is not None}
     found = {
         entry.shown_name: {"calls": histogram.count, "histogram_usec": dict(histogram.powers_of_two())}
         for entry, histogram in histograms(request.context)
-        if len(request.words) == 2 or entry.name.partition("|")[0] in names
+        if len(request.words) == 2 or not names.isdisjoint((entry.name, entry.name.partition("|")[0]))
     }
     return encode(found, request.resp)
 

@@ -2,16 +2,27 @@
 
 from __future__ import annotations
 
+import sys
+
 from respkv.commands.legacy import fields as legacy
 from respkv.commands.server.info import memory_fields
 from respkv.commands.shared.options import options_in
-from respkv.engine.context import Request
+from respkv.databases import DATABASES
+from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container, key_command
 from respkv.engine.spec import EITHER
 from respkv.errors import SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, encode, integer, verbatim
+from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
+
+_ZEROS = """
+allocator.muzzy allocator-fragmentation.bytes allocator-rss.bytes rss-overhead.bytes clients.normal.shared
+cluster.slot_export cluster.slot_import db.dict.rehashing.count overhead.db.hashtable.lut
+overhead.db.hashtable.rehashing replica.fullsync.buffer replicas.repl.buffer
+"""
+"""Fields of MEMORY STATS about parts of Redis and Valkey that a node does not have."""
 
 container("MEMORY", since="4.0.0")
 
@@ -37,16 +48,48 @@ def memory_stats(request: Request) -> bytes:
         "total.allocated": used,
         "startup.allocated": fields["used_memory_startup"],
         "clients.normal": fields["mem_clients_normal"],
+        "clients.normal.unshared": fields["mem_clients_normal"],
         "cluster.links": fields["mem_cluster_links"],
         "lua.caches": fields["used_memory_lua"],
+        "script.VMs": fields["used_memory_lua"],
+        **_databases(request.context),
         "overhead.total": fields["used_memory_overhead"],
         "keys.count": keys_count,
         "keys.bytes-per-key": dataset // max(keys_count, 1),
         "dataset.bytes": dataset,
         "dataset.percentage": 100 * dataset / max(used, 1),
         "peak.percentage": 100 * used / max(fields["used_memory_peak"], 1),
+        # The allocator tells nothing about itself, so all resident memory counts as allocated.
+        **dict.fromkeys(("allocator.allocated", "allocator.active", "allocator.resident"), used),
+        **dict.fromkeys(("allocator-fragmentation.ratio", "allocator-rss.ratio", "rss-overhead.ratio"), 1.0),
+        **dict.fromkeys(_ZEROS.split(), 0),
     }
     return encode(stats | legacy.memory_stats(request.context, fields), request.resp)
+
+
+def _databases(context: Context) -> dict[str, dict[str, int]]:
+    """Return what the entries of records take besides keys and values, for each database that has keys here."""
+    store, found = context.store, {}
+    for database in range(DATABASES):
+        partitions = store.layout.partitions_behind(context.prefix_for(database))
+        if any(store.key_counts.live[partition] for partition in partitions):
+            records_count = sum(len(store.records(partition)) for partition in partitions)
+            expires = sum(sys.getsizeof(keys) for each in partitions if (keys := store.key_counts.volatile[each]))
+            found[f"db.{database}"] = {
+                "overhead.hashtable.main": records_count * ENTRY_OVERHEAD_BYTES,
+                "overhead.hashtable.expires": expires,
+            }
+    return found
+
+
+@command(
+    "MEMORY|MALLOC-STATS",
+    since="4.0.0",
+    tips="nondeterministic_output request_policy:all_shards response_policy:special",
+)
+def memory_malloc_stats(request: Request) -> bytes:
+    """Returns the allocator statistics, of which there are none here."""
+    return verbatim("Stats not supported for the current allocator", request.resp)
 
 
 @command(

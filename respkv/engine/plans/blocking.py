@@ -128,6 +128,7 @@ class Blocked:
         context, client = request.context, request.connection
         self._waits = waits
         client.unblock, client.blocked_words = self._end, self._shown_words
+        client.waits, client.blocked_until = waits, self._deadline
         reply, late_count, is_renewed = b"", 0, False
         is_exact = is_linearizable(next(iter(waits[0].commands)))
         try:

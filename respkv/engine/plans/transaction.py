@@ -22,6 +22,7 @@ from respkv.databases import database_of, prefix_of, stored
 from respkv.engine.context import Context, Request
 from respkv.engine.plans.quorum_read import heading
 from respkv.engine.plans.script import for_caller
+from respkv.engine.slowlog import note_slow_command
 from respkv.engine.spec import Queued, Where
 from respkv.errors import ClientError
 from respkv.leader.internal_names import APART, EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS
@@ -91,6 +92,7 @@ def execute_together(request: Request, queued: Queued, watched: Mapping[bytes, W
         name = EXECUTE
     payload = _encode(([(key, *version) for key, version in watched.items()], [words for _, words in queued]))
     caller = [] if name == EXECUTE_BLINDLY else for_caller(request.client, is_write=name == EXECUTE)
+    started = request.context.turn.now
     (reply,) = yield Lead([[*caller, name, b"%d" % len(keys), *keys, payload]], request.resp)
     if reply.startswith(b"-") or reply == APART:
         return bytes(reply)
@@ -102,6 +104,9 @@ def execute_together(request: Request, queued: Queued, watched: Mapping[bytes, W
     for (entry, _), each in zip(queued, replies, strict=True):
         entry.statistics.calls += 1
         entry.statistics.failed += each.startswith(b"-")
+    if request.context.logs_all():
+        for _, words in queued:
+            note_slow_command(request.context, words, request.client, int((request.context.turn.now - started) * 1e6))
     return array(replies)
 
 

@@ -44,7 +44,9 @@ class CommandStats:
         """Record plain GETs or SETs that were slow or failed."""
         context = self._context
         if ended.error and ended.count:
-            COMMANDS[ended.name].statistics.failed += ended.count
+            statistics = COMMANDS[ended.name].statistics
+            statistics.failed += ended.count
+            statistics.latencies.record(ended.microseconds, ended.count)
             self._count_error(ended.error, ended.count)
         if 0 < context.settings.slowlog_log_slower_than <= ended.microseconds:
             for reply_queue, words in ended.lines[:ENDED_SHOWN_MAX]:
@@ -74,12 +76,30 @@ class CommandStats:
             statistics.failed += len(errors)
             for error in errors:
                 self._count_error(error)
-        if 0 <= context.settings.slowlog_log_slower_than <= microseconds:
+        if context.logs_all():
+            self._note_each(command, [words[:2] + rest for rest in joined] or [words], client, microseconds)
+        elif 0 <= context.settings.slowlog_log_slower_than <= microseconds:
             for place in range(count):
                 if not self._takes_slow(microseconds):
                     break
                 note_slow_command(context, words[:2] + joined[place] if joined else words, client, microseconds)
         self._record_latency("command", microseconds)
+
+    def start_timing(self) -> float | None:
+        """Return the time before a command of the general path, or None if it is not timed."""
+        return self._context.executor.keyspace.scripts.clock() if self._context.logs_all() else None
+
+    def end_timing(self, command: Command, words: list[bytes], client: Client, started: float) -> None:
+        """Report a command that was answered at once."""
+        if self._context.logs_all():
+            took_s = self._context.executor.keyspace.scripts.clock() - started
+            self._note_each(command, [words], client, int(took_s * 1_000_000))
+
+    def _note_each(self, command: Command, lines: list[list[bytes]], client: Client | None, microseconds: int) -> None:
+        """Add all these calls to the slow log. Instead of EXEC, it gets the commands of the transaction."""
+        if "skip_slowlog" not in command.flags:
+            for words in lines:
+                note_slow_command(self._context, words, client, microseconds)
 
     def script_ended(self, words: list[bytes], client: Client) -> None:
         """Report a script that has run at once, if it was slow. Other commands that run at once are not timed."""

@@ -91,7 +91,7 @@ class Dispatcher:
             not (self.overloaded or self.context.monitors or self.notifies) and self.context.pause.until is None
         )
         self._closed = self.context.closed_databases()
-        self.runs_plain = self.runs_plain and not self._closed
+        self.runs_plain = self.runs_plain and not (self._closed or self.context.logs_all())
         self.room = self.executor.keyspace.room
         self.redirects = self.context.settings.cluster_redirect
         if self.redirects and is_cut_off(self.context):

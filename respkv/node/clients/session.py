@@ -5,6 +5,8 @@ key, and the commands behind it wait with it.
 Rule 2: A plain GET or SET uses no generator, closure, dataclass or exception.
 Rule 3: An error of a command is its reply. Only bytes that are not a request close the connection.
 Rule 4: As in Redis, replies to commands that arrived together leave together, if that delays them only a little.
+Rule 5: A message follows the replies to the commands that have begun, because one of them may have published it. Only a
+command like BLPOP does not hold messages back.
 """
 
 from __future__ import annotations
@@ -49,12 +51,15 @@ class Session(Client):
 
     __slots__ = (
         "_barrier",
+        "_blocked",
         "_dispatcher",
         "_is_batch",
         "_is_held",
         "_is_overfull",
+        "_is_running",
         "_joinable",
         "_joined_count",
+        "_own_messages",
         "_postponed",
         "_schedule",
         "_table",
@@ -90,6 +95,12 @@ class Session(Client):
         """GETs of long values that wait until there is room: (key, length) by the id of their slot in `pending`."""
         self._barrier = False
         """Whether a pending command without keys makes all later ones wait."""
+        self._blocked: ReplySlot | None = None
+        """The slot of a pending command like BLPOP."""
+        self._is_running = False
+        """Whether a command runs on the general path, and its reply has no place yet."""
+        self._own_messages: list[bytes] = []
+        """The messages that this client has got meanwhile."""
         self._window = WINDOW_START if reader is not None else TRANSACTION_WINDOW
         """How many commands may be pending. It grows during a long pipeline, unless the replies are long."""
         self.begin_by: float | None = None
@@ -395,16 +406,30 @@ class Session(Client):
         if command.subscribes:
             self.silent = False
         context.statistics.commands_total += 1
-        try:
-            self._carry_out(command, named, keys)
-        except ClientError as error:
-            command.statistics.calls += 1
-            self.reply(dispatcher.command_stats.failed(command, error))
-        except Exception as error:
-            self.reply(dispatcher.command_stats.internal_error(error))
+        self._run_general(command, named, keys)
         if context.monitors and "skip_monitor" not in command.flags:
             show(context, self.subject, command, words)
         return True
+
+    def _run_general(self, command: Command, words: list[bytes], keys: list[bytes]) -> None:
+        """Run a command that has passed all checks. Its reply comes before the messages that it causes."""
+        command_stats = self._dispatcher.command_stats
+        started = command_stats.start_timing()
+        self._is_running = is_answered = True
+        try:
+            is_answered = self._carry_out(command, words, keys)
+        except ClientError as error:
+            command.statistics.calls += 1
+            self.reply(command_stats.failed(command, error))
+        except Exception as error:
+            self.reply(command_stats.internal_error(error))
+        self._is_running = False
+        if started is not None and is_answered:
+            command_stats.end_timing(command, words, self.subject, started)
+        if self._own_messages:
+            messages, self._own_messages = self._own_messages, []
+            for message in messages:
+                self._add_message(message)
 
     def _refuse(self, command: Command | None, error: ClientError) -> None:
         """Reply with an error, and make any open transaction fail."""
@@ -430,7 +455,8 @@ class Session(Client):
         users = self._dispatcher.users_of(command, words, keys)
         return any(self._is_taken(key, user, is_write=command.is_write) for key, user in users.items())
 
-    def _carry_out(self, command: Command, words: list[bytes], keys: list[bytes]) -> None:
+    def _carry_out(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
+        """Returns False if the command has a reply slot. Then it is counted when it ends."""
         dispatcher = self._dispatcher
         context = dispatcher.context
         quorum = self.quorum_of(context, is_write=command.is_write)
@@ -442,10 +468,11 @@ class Session(Client):
         result = dispatcher.start(command, request, keys, self)
         if isinstance(result, list):
             self._wait_for(command, result, dispatcher.users_of(command, words, keys))
-            return
+            return False
         command.statistics.calls += 1
         if result is not None:
             self.reply(result)
+        return True
 
     def _wait_for(self, command: Command, reply_slot: list[Any], users: dict[bytes, str]) -> None:
         """Keep the place of a reply that `reply_slot` will receive."""
@@ -455,6 +482,7 @@ class Session(Client):
         self.pending.append(reply_slot)
         if not users or command.blocks:
             self._barrier = True
+            self._blocked = reply_slot if command.blocks else None
         for key, user in users.items():
             # A write uses up what the client has read of siblings. The next one must not replace only that again.
             uses_context = command.is_write and key in self.subject.contexts
@@ -476,13 +504,26 @@ class Session(Client):
     def push(self, message: bytes) -> None:
         """Send a message that is no reply to a command."""
         message = self.weigh(message)
-        if self.pending and self.resp == 2:
-            # The client first has to get the confirmation of its subscription, which may be a part of the pending reply
-            # to EXEC.
-            self.pending.append([message])
+        if self._is_running:
+            self._own_messages.append(message)
         else:
+            self._add_message(message)
+
+    def _add_message(self, message: bytes) -> None:
+        if self._is_overfull:
+            return
+        pending, blocked = self.pending, self._blocked
+        if not pending or pending[0] is blocked:
             self.out.append(message)
             self._schedule.touch(self)
+        elif blocked is None:
+            pending.append([message])
+        else:
+            # Only what `push_behind` has added can stand behind that slot.
+            place = len(pending) - 1
+            while place and pending[place] is not blocked:
+                place -= 1
+            pending.insert(place, [message])
 
     def push_behind(self, message: bytes) -> None:
         """Send it after the pending replies, but not after that of a command like BLPOP, which may wait for long."""
@@ -506,7 +547,9 @@ class Session(Client):
         else:
             self._schedule.touch(self)
         if not pending:
-            self._barrier, self._joined_count = False, 0
+            self._joined_count = 0
+            if self._barrier:
+                self._barrier, self._blocked = False, None
             if self.busy:
                 self.busy.clear()
         if self.backlog:

@@ -99,10 +99,11 @@ class Transaction(Session):
         """Return nothing: all replies leave together, as the reply to EXEC."""
         return []
 
-    def _carry_out(self, command: Command, words: list[bytes], keys: list[bytes]) -> None:
-        super()._carry_out(command, words, keys)
+    def _carry_out(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
+        is_answered = super()._carry_out(command, words, keys)
         self.subject.update_fast_path()
         self._follow_client()
+        return is_answered
 
     def _complete(self) -> None:
         if not (self._not_begun or self.pending or self._is_done):

@@ -14,6 +14,7 @@ from respkv.cluster.gossip import Membership
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
+from respkv.engine.latencies import estimate_untimed
 from respkv.engine.table import all_entries
 from respkv.metrics import SlowEvents
 from respkv.repair.background import Background
@@ -128,14 +129,13 @@ class Cron:
 
     def _divide_time(self) -> None:
         spent_us, self.busy_s = int(self.busy_s * 1_000_000), 0.0
-        used = [each for command in all_entries() if (each := command.statistics).calls > each.timed]
-        total = sum(each.calls - each.timed for each in used)
-        for statistics in used:
+        used = [command for command in all_entries() if command.statistics.calls > command.statistics.timed]
+        total = sum(command.statistics.calls - command.statistics.timed for command in used)
+        for command in used:
+            statistics = command.statistics
             count, statistics.timed = statistics.calls - statistics.timed, statistics.calls
             statistics.microseconds += spent_us * count // total
-            unmeasured = min(statistics.calls - statistics.latencies.count, count)
-            if unmeasured > 0:
-                statistics.latencies.record(spent_us // total, unmeasured)
+            estimate_untimed(command, self._coordinator.request_stats, microseconds=spent_us // total)
 
 
 class SizeEstimate:
