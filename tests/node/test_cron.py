@@ -21,11 +21,11 @@ def test_time_is_divided_among_commands() -> None:
     client("CONFIG", "RESETSTAT")
     world.run(1.5)
     for _ in range(3):
-        client("SET", "a", "1")
+        client("GET", "a")
     client("STRLEN", "a")
     world.processes[0].node.cron.busy_s = 0.002
     world.run(1.0)
-    plain, timed = COMMANDS["SET"].statistics, COMMANDS["STRLEN"].statistics
+    plain, timed = COMMANDS["GET"].statistics, COMMANDS["STRLEN"].statistics
     assert (plain.microseconds, timed.microseconds) == (1500, 500)
     # The latency of commands that are not timed is their part of the time.
     assert (plain.latencies.count, plain.latencies.sum_us) == (3, 1500)
