@@ -87,4 +87,5 @@ def test_a_script_in_a_thread_leaves_cells_that_merge():
     assert client("EVAL", source, 2, "{k}bits", "{k}count") == [0, 1]
     assert (client("GET", "{k}bits"), client("PFCOUNT", "{k}count")) == (b"A@", 2)
     held = [open_record(world.nodes[0].store.get_whole(key)) for key in (b"{k}bits", b"{k}count")]
-    assert [list(each.parts[STRING].cells) for each in held] == [[unions.PIECE + bytes(4)], [unions.REGISTERS]]
+    names = [[unions.BASE, unions.PIECE + bytes(4)], [unions.REGISTERS]]
+    assert [list(each.parts[STRING].cells) for each in held] == names
