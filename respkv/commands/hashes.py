@@ -38,7 +38,13 @@ def hmset(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @write_command(
-    "HSETNX key field value", flags="write denyoom fast", group="hash", since="2.0.0", access=WRITE, event="hset"
+    "HSETNX key field value",
+    flags="write denyoom fast",
+    group="hash",
+    since="2.0.0",
+    access=WRITE,
+    event="hset",
+    key_flags="RW insert",
 )
 def hsetnx(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the value of a field in a hash only when the field doesn't exist."""
@@ -99,7 +105,15 @@ def hstrlen(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(len(elements_of(db, words[1], HASH).get(words[2]) or b""))
 
 
-@write_command("HDEL key field ...", flags="write fast", group="hash", since="2.0.0", access=WRITE, event="hdel")
+@write_command(
+    "HDEL key field ...",
+    flags="write fast",
+    group="hash",
+    since="2.0.0",
+    access=WRITE,
+    event="hdel",
+    key_flags="RW delete",
+)
 def hdel(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes one or more fields and their values from a hash. Deletes the hash if no fields remain."""
     return remove_named(db, words, HASH)

@@ -30,8 +30,22 @@ _END: Final = "<LEFT | RIGHT>"
 # --- the ends
 
 
-@write_command("LPUSH key element ...", flags="write denyoom fast", group="list", access=WRITE, event="lpush")
-@write_command("RPUSH key element ...", flags="write denyoom fast", group="list", access=WRITE, event="rpush")
+@write_command(
+    "LPUSH key element ...",
+    flags="write denyoom fast",
+    group="list",
+    access=WRITE,
+    event="lpush",
+    key_flags="RW insert",
+)
+@write_command(
+    "RPUSH key element ...",
+    flags="write denyoom fast",
+    group="list",
+    access=WRITE,
+    event="rpush",
+    key_flags="RW insert",
+)
 def push(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more elements at the left or the right end of a list. Creates the key if it doesn't exist."""
     elements = db.write_list(words[1])
@@ -40,18 +54,44 @@ def push(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @write_command(
-    "LPUSHX key element ...", flags="write denyoom fast", group="list", since="2.2.0", access=WRITE, event="lpush"
+    "LPUSHX key element ...",
+    flags="write denyoom fast",
+    group="list",
+    since="2.2.0",
+    access=WRITE,
+    event="lpush",
+    key_flags="RW insert",
 )
 @write_command(
-    "RPUSHX key element ...", flags="write denyoom fast", group="list", since="2.2.0", access=WRITE, event="rpush"
+    "RPUSHX key element ...",
+    flags="write denyoom fast",
+    group="list",
+    since="2.2.0",
+    access=WRITE,
+    event="rpush",
+    key_flags="RW insert",
 )
 def pushx(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more elements at the left or the right end of a list only when the list exists."""
     return ZERO if db.read_list(words[1]) is None else push(db, words)
 
 
-@write_command("LPOP key [count:integer]", flags="write fast", group="list", access=BOTH, event="lpop")
-@write_command("RPOP key [count:integer]", flags="write fast", group="list", access=BOTH, event="rpop")
+@write_command(
+    "LPOP key [count:integer]",
+    flags="write fast",
+    group="list",
+    access=BOTH,
+    event="lpop",
+    key_flags="RW access delete",
+)
+@write_command(
+    "RPOP key [count:integer]",
+    flags="write fast",
+    group="list",
+    access=BOTH,
+    event="rpop",
+    key_flags="RW access delete",
+)
 def pop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns elements from the left or the right end of a list after removing them. \
     Deletes the list if it is empty then."""
@@ -81,6 +121,7 @@ def _pop_many(db: Keyspace, key: bytes, count: int, *, left: bool) -> list[bytes
     across=pop_across,
     access=BOTH,
     event="rpop",
+    key_flags="RW access delete",
 )
 @write_command(
     "BLPOP key ... timeout:double",
@@ -90,6 +131,7 @@ def _pop_many(db: Keyspace, key: bytes, count: int, *, left: bool) -> list[bytes
     across=pop_across,
     access=BOTH,
     event="lpop",
+    key_flags="RW access delete",
 )
 def blpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes and returns the first or the last element of one of several lists. Blocks until there is one."""
@@ -113,6 +155,7 @@ def _pop_event(words: list[bytes]) -> str:
     across=pop_across,
     access=BOTH,
     event=KeyEvents(_pop_event),
+    key_flags="RW access delete",
 )
 @write_command(
     f"LMPOP numkeys:integer key ... {_END} [COUNT count:integer]",
@@ -122,6 +165,7 @@ def _pop_event(words: list[bytes]) -> str:
     across=pop_across,
     access=BOTH,
     event=KeyEvents(_pop_event),
+    key_flags="RW access delete",
 )
 def lmpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns multiple elements from one of several lists after removing them. \
@@ -173,6 +217,7 @@ _move = partial(write_command, group="list", across=_move_across)
     since="2.2.0",
     access=(BOTH, WRITE),
     event=KeyEvents(_move_events, is_reversed=True),
+    key_flags="RW access delete, RW insert",
 )
 @_move(
     f"BLMOVE source:key destination:key {_END} {_END} timeout:double",
@@ -180,6 +225,7 @@ _move = partial(write_command, group="list", across=_move_across)
     since="6.2.0",
     access=(BOTH, WRITE),
     event=KeyEvents(_move_events, is_reversed=True),
+    key_flags="RW access delete, RW insert",
 )
 @_move(
     "RPOPLPUSH source:key destination:key",
@@ -187,6 +233,7 @@ _move = partial(write_command, group="list", across=_move_across)
     since="1.2.0",
     access=(BOTH, WRITE),
     event=KeyEvents(_move_events, is_reversed=True),
+    key_flags="RW access delete, RW insert",
 )
 @_move(
     f"LMOVE source:key destination:key {_END} {_END}",
@@ -194,6 +241,7 @@ _move = partial(write_command, group="list", across=_move_across)
     since="6.2.0",
     access=(BOTH, WRITE),
     event=KeyEvents(_move_events, is_reversed=True),
+    key_flags="RW access delete, RW insert",
 )
 def lmove(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns an element after popping it from one list and pushing it to another. \
@@ -257,6 +305,7 @@ def lset(db: Keyspace, words: list[bytes]) -> bytes:
     group="list",
     access=WRITE,
     event=KeyEvents("ltrim", even_unchanged=True),
+    key_flags="RW delete",
 )
 def ltrim(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from both ends a list. Deletes the list if all elements were trimmed."""
@@ -315,6 +364,7 @@ def lpos(db: Keyspace, words: list[bytes]) -> bytes:
     since="2.2.0",
     access=WRITE,
     event="linsert",
+    key_flags="RW insert",
 )
 def linsert(db: Keyspace, words: list[bytes]) -> bytes:
     """Inserts an element before or after another element in a list."""
@@ -329,7 +379,9 @@ def linsert(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(len(elements.cells))
 
 
-@write_command("LREM key count:integer element", flags="write", group="list", access=WRITE, event="lrem")
+@write_command(
+    "LREM key count:integer element", flags="write", group="list", access=WRITE, event="lrem", key_flags="RW delete"
+)
 def lrem(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from a list. Deletes the list if the last element was removed."""
     count = parse_integer(words[2])

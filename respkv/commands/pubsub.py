@@ -35,6 +35,7 @@ _KINDS = {
     waits=True,
     channels=ALL,
     subscribes=True,
+    key_flags="not_key",
 )
 @command(
     "PSUBSCRIBE pattern:pattern ...",
@@ -72,6 +73,7 @@ def subscribe(request: Request) -> bytes:
     since="7.0.0",
     waits=True,
     subscribes=True,
+    key_flags="not_key",
 )
 @command("PUNSUBSCRIBE [pattern:pattern ...]", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True, subscribes=True)
 @command("UNSUBSCRIBE [channel ...]", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True, subscribes=True)
@@ -109,6 +111,7 @@ def _confirmation(request: Request, kind: int, name: bytes | None) -> bytes:
     waits=True,
     channels=FIRST,
     may_replicate=True,
+    key_flags="not_key",
 )
 @command(
     "PUBLISH channel message",

@@ -33,6 +33,7 @@ from respkv.versions.records import SET
     group="set",
     access=WRITE,
     event=KeyEvents("sadd", unless_reply=ZERO),
+    key_flags="RW insert",
 )
 def sadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more members to a set. Creates the key if it doesn't exist."""
@@ -42,7 +43,9 @@ def sadd(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(sum(members.put(member, b"") for member in words[2:]))
 
 
-@write_command("SREM key member ...", flags="write fast", group="set", access=WRITE, event="srem")
+@write_command(
+    "SREM key member ...", flags="write fast", group="set", access=WRITE, event="srem", key_flags="RW delete"
+)
 def srem(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes one or more members from a set. Deletes the set if the last member was removed."""
     return remove_named(db, words, SET)
@@ -77,7 +80,9 @@ def scard(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(len(elements_of(db, words[1], SET).cells))
 
 
-@write_command("SPOP key [count:integer]", flags="write fast", group="set", access=BOTH, event="spop")
+@write_command(
+    "SPOP key [count:integer]", flags="write fast", group="set", access=BOTH, event="spop", key_flags="RW access delete"
+)
 def spop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns one or more random members from a set after removing them. \
     Deletes the set if the last member was popped."""
@@ -126,6 +131,7 @@ def _move_across(request: Request, _: Command) -> Steps:
     across=_move_across,
     access=(BOTH, WRITE),
     event="srem sadd",
+    key_flags="RW access delete, RW insert",
 )
 def smove(db: Keyspace, words: list[bytes]) -> bytes:
     """Moves a member from one set to another."""
@@ -199,6 +205,7 @@ def sunion(db: Keyspace, words: list[bytes]) -> bytes:
     group="set",
     access=(WRITE, READ),
     event=KeyEvents("sdiffstore", only_del=True),
+    key_flags="OW update, RO access",
 )
 @write_command(
     "SINTERSTORE destination:key key ...",
@@ -206,6 +213,7 @@ def sunion(db: Keyspace, words: list[bytes]) -> bytes:
     group="set",
     access=(WRITE, READ),
     event=KeyEvents("sinterstore", only_del=True),
+    key_flags="OW update, RO access",
 )
 @write_command(
     "SUNIONSTORE destination:key key ...",
@@ -213,6 +221,7 @@ def sunion(db: Keyspace, words: list[bytes]) -> bytes:
     group="set",
     access=(WRITE, READ),
     event=KeyEvents("sunionstore", only_del=True),
+    key_flags="OW update, RO access",
 )
 def sunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sets in a key."""

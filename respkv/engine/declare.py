@@ -43,6 +43,7 @@ class Facts(TypedDict, total=False):
     load_script: Callable[[Keyspace, list[bytes]], None]
     secrets: Callable[[list[bytes]], slice]
     key_flags: str
+    key_flags_of: Callable[[list[bytes]], str]
     categories: str
     tips: str
     channels: KeyPositions

@@ -147,7 +147,10 @@ class Command:
     events: KeyEvents | None = None
     """Its keyspace events. None if it only runs other commands, which have their own."""
     key_flags: str = ""
-    """The flags of its key specifications, where Redis says more than follows from `access`."""
+    """The flags of its key specifications, where Redis says more than follows from `access`. A comma separates those
+    of the first key from those of all others."""
+    key_flags_of: Callable[[list[bytes]], str] | None = None
+    """Returns the flags for certain words, if they depend on them. `key_flags` then covers all calls."""
     categories: str = ""
     """ACL categories that follow neither from its group nor from its flags. A minus before a name removes one."""
     tips: str = ""

@@ -148,8 +148,8 @@ def test_commands_about_commands_and_memory() -> None:
     assert client("COMMAND", "LIST", "FILTERBY", "MODULE", "json") == []
     assert str(client("COMMAND", "LIST", "FILTERBY", "x")) == "ERR syntax error"
     assert client("COMMAND", "GETKEYSANDFLAGS", "LMOVE", "a", "b", "LEFT", "LEFT") == [
-        [b"a", [b"RW", b"access", b"update"]],
-        [b"b", [b"RW", b"update"]],
+        [b"a", [b"RW", b"access", b"delete"]],
+        [b"b", [b"RW", b"insert"]],
     ]
     client("SET", "a", "b")
     stats = client("MEMORY", "STATS")

@@ -149,6 +149,41 @@ def test_the_commands_and_options_of_the_reported_version_are_there(stock_8: Pat
     assert {name: options for name, options in missing.items() if options} == {b"xadd": {b"IDMP", b"IDMPAUTO"}}
 
 
+def key_flags(client: Connection | StockConnection) -> dict[bytes, list[tuple[bytes, ...]]]:
+    """Return the different flags in the key specifications of each command. Redis has more of these for SORT."""
+    (entries,) = ask(client, "COMMAND")
+    found = {}
+    for name, *_, specifications, subcommands in entries:
+        entries += subcommands
+        found[name] = list(dict.fromkeys(tuple(pairs(each)["flags"]) for each in specifications))
+    return found
+
+
+@pytest.mark.stock("redis-8")
+def test_keys_have_the_flags_that_redis_gives_them(stock_8: Path) -> None:
+    """A command that fails here has to declare `key_flags`."""
+    lines = [
+        *("SET a b", "SET a b GET", "SET a b NX", "SET a b IFEQ c", "SET a b IFDNE c GET", "DELEX a", "DELEX a IFEQ b"),
+        *(
+            "BITFIELD a GET u8 0",
+            "BITFIELD a INCRBY u8 0 1",
+            "RENAME a b",
+            "BITOP OR a b c",
+            "BLPOP a b 0",
+            "PFMERGE a",
+        ),
+        *("ZUNIONSTORE a 2 b c", "SORT a BY x", "SORT a STORE b", "GEORADIUS a 1 1 1 km STORE b", "MSET a 1 b 2"),
+        *("EVAL x 0", "EVAL_RO x 1 a", "XREAD STREAMS a b 0 0", "XGROUP DESTROY a g", "SPUBLISH a b", "PING"),
+    ]
+    client = World().connect()
+    with StockConnection(stock_8) as stock:
+        ours, theirs = key_flags(client), key_flags(stock)
+        for line in [f"COMMAND {name} {line}" for name in ("GETKEYS", "GETKEYSANDFLAGS") for line in lines]:
+            assert client.ask(line) == stock.ask(line), line
+    shared = (ours.keys() & theirs.keys()) - {b"restore"}
+    assert {name: ours[name] for name in shared} == {name: theirs[name] for name in shared}
+
+
 def test_compiled_commands_are_described(monkeypatch: pytest.MonkeyPatch) -> None:
     # Functions that mypyc has compiled have no docstrings.
     monkeypatch.setattr(COMMANDS["INCR"].handler, "__doc__", None)

@@ -79,6 +79,7 @@ def _with_words(request: Request, words: list[bytes]) -> Request:
     across=_copy_across,
     access=(READ, WRITE),
     event="copy_to",
+    key_flags="RO access, OW update",
 )
 def copy(db: Keyspace, words: list[bytes]) -> bytes:
     """Copies the value of a key to a new key."""
@@ -148,6 +149,7 @@ def swapdb(_: Request) -> bytes:
     group="generic",
     access=(BOTH, WRITE),
     event=KeyEvents("rename_from rename_to", omits_del=True),
+    key_flags="RW access delete, OW update",
 )
 def rename(db: Keyspace, words: list[bytes]) -> bytes:
     """Renames a key and overwrites the destination."""
@@ -161,6 +163,7 @@ def rename(db: Keyspace, words: list[bytes]) -> bytes:
     group="generic",
     access=(BOTH, WRITE),
     event=KeyEvents("rename_from rename_to", omits_del=True),
+    key_flags="RW access delete, OW insert",
 )
 def renamenx(db: Keyspace, words: list[bytes]) -> bytes:
     """Renames a key only when the target key name doesn't exist."""

@@ -125,6 +125,7 @@ def _require_further_keys(db: Keyspace, words: list[bytes]) -> None:
     event=KeyEvents("sortstore", only_del=True),
     categories="dangerous set sortedset list -keyspace",
     has_patterns=True,
+    key_flags="RO access, OW update",
 )
 def sort(db: Keyspace, words: list[bytes]) -> bytes:
     """Sorts the elements in a list, a set, or a sorted set, optionally storing the result."""

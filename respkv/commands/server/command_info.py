@@ -117,9 +117,9 @@ def command_getkeys(request: Request) -> bytes:
 def command_getkeysandflags(request: Request) -> bytes:
     """Extracts the key names and access flags for an arbitrary command."""
     entry, keys = _keys_in(request)
-    uses = access_of(entry, request.words[2:])
-    encoded = [status_set(_key_flags(entry, use, is_for_all_words=False), request.resp).reply for use in uses]
-    flags = [encoded[min(place, len(uses) - 1)] for place in range(len(keys))]
+    found = [entry.key_flags_of(request.words[2:]).split()] if entry.key_flags_of else _key_flags(entry)
+    encoded = [status_set(each, request.resp).reply for each in found]
+    flags = [encoded[min(place, len(encoded) - 1)] for place in range(len(keys))]
     return array([array([bulk(key), each]) for key, each in zip(keys, flags, strict=True)])
 
 
@@ -129,7 +129,7 @@ def _keys_in(request: Request) -> tuple[Command, list[bytes]]:
     entry = request.context.renames.find(words)
     if entry is None:
         raise ClientError("Invalid command specified")
-    if not entry.keys:
+    if not entry.keys or entry.key_flags == "not_key":
         raise ClientError("The command has no key arguments")
     if not entry.accepts(len(words)):
         raise ClientError("Invalid number of arguments specified for command")
@@ -162,11 +162,11 @@ def _describe(entry: Command, request: Request) -> list[object]:
 
 def _key_specifications(entry: Command, resp: int) -> list[dict[str, object]]:
     """Describe where the keys of a command are. For those of the type `unknown`, clients ask COMMAND GETKEYS."""
-    keys, uses = entry.keys, access_of(entry, [b"", b"", b"SET"])  # With SET, BITFIELD does all that it can.
+    keys, flags = entry.keys, _key_flags(entry)
     places: list[tuple[int, str, dict[str, int]]] = []
     if keys.first:
         first = keys.first
-        if len(uses) > 1 and keys.last != first:
+        if len(flags) > 1 and keys.last != first:
             places.append((first, "range", {"lastkey": 0, "keystep": 1, "limit": 0}))
             first += keys.step
         places.append(
@@ -182,7 +182,7 @@ def _key_specifications(entry: Command, resp: int) -> list[dict[str, object]]:
         places.append((0, "unknown", {}))
     return [
         {
-            "flags": status_set(_key_flags(entry, uses[min(number, len(uses) - 1)], is_for_all_words=True), resp),
+            "flags": status_set(flags[min(number, len(flags) - 1)], resp),
             "begin_search": {"type": "index", "spec": {"index": index}} if index else {"type": kind, "spec": {}},
             "find_keys": {"type": kind, "spec": spec},
         }
@@ -196,14 +196,12 @@ def tips(entry: Command, *, scan_scope: str) -> list[str]:
     return [tip for tip in entry.tips.split() if not (is_whole and "_policy:" in tip)]
 
 
-def _key_flags(entry: Command, access: str, *, is_for_all_words: bool) -> list[str]:
-    """Return what a command does with a key, either with certain words or with any."""
-    if entry.key_flags and callable(entry.access):
-        if is_for_all_words:
-            return [*_FLAGS_OF_ACCESS[BOTH], "variable_flags"]
-        if access == BOTH:
-            return _FLAGS_OF_ACCESS[BOTH]
-    return entry.key_flags.split() or _FLAGS_OF_ACCESS[access]
+def _key_flags(entry: Command) -> list[list[str]]:
+    """Return what a command may do with each of its keys. The last item holds for all further keys."""
+    if not entry.key_flags:
+        return [_FLAGS_OF_ACCESS[access] for access in access_of(entry, [])]
+    variable = ["variable_flags"] if entry.key_flags_of else []
+    return [each.split() + variable for each in entry.key_flags.split(",")]
 
 
 def _document(entry: Command, resp: int) -> dict[str, object]:

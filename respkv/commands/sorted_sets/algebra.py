@@ -144,6 +144,7 @@ def zunion(db: Keyspace, words: list[bytes]) -> bytes:
     since="6.2.0",
     access=(WRITE, READ),
     event=KeyEvents("zdiffstore", only_del=True),
+    key_flags="OW update, RO access",
 )
 @write_command(
     f"ZINTERSTORE destination:key numkeys:integer key ... {_WEIGHTS}",
@@ -152,6 +153,7 @@ def zunion(db: Keyspace, words: list[bytes]) -> bytes:
     since="2.0.0",
     access=(WRITE, READ),
     event=KeyEvents("zinterstore", only_del=True),
+    key_flags="OW update, RO access",
 )
 @write_command(
     f"ZUNIONSTORE destination:key numkeys:integer key ... {_WEIGHTS}",
@@ -160,6 +162,7 @@ def zunion(db: Keyspace, words: list[bytes]) -> bytes:
     since="2.0.0",
     access=(WRITE, READ),
     event=KeyEvents("zunionstore", only_del=True),
+    key_flags="OW update, RO access",
 )
 def zunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sorted sets in a key."""

@@ -145,7 +145,15 @@ def _increase(db: Keyspace, key: bytes, name: bytes, amount: float, options: fro
     return double(db.write_sorted_set(key).increase(name, amount), db.resp)
 
 
-@write_command("ZREM key member ...", flags="write fast", group="sorted-set", since="1.2.0", access=WRITE, event="zrem")
+@write_command(
+    "ZREM key member ...",
+    flags="write fast",
+    group="sorted-set",
+    since="1.2.0",
+    access=WRITE,
+    event="zrem",
+    key_flags="RW delete",
+)
 def zrem(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes one or more members from a sorted set. Deletes the sorted set if all members were removed."""
     return remove_named(db, words, SORTED_SET)
@@ -195,10 +203,22 @@ def zrank(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @write_command(
-    "ZPOPMAX key [count:integer]", flags="write fast", group="sorted-set", since="5.0.0", access=BOTH, event="zpopmax"
+    "ZPOPMAX key [count:integer]",
+    flags="write fast",
+    group="sorted-set",
+    since="5.0.0",
+    access=BOTH,
+    event="zpopmax",
+    key_flags="RW access delete",
 )
 @write_command(
-    "ZPOPMIN key [count:integer]", flags="write fast", group="sorted-set", since="5.0.0", access=BOTH, event="zpopmin"
+    "ZPOPMIN key [count:integer]",
+    flags="write fast",
+    group="sorted-set",
+    since="5.0.0",
+    access=BOTH,
+    event="zpopmin",
+    key_flags="RW access delete",
 )
 def zpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the highest- or lowest-scoring members from a sorted set after removing them. \
@@ -225,6 +245,7 @@ def zpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     across=pop_across,
     access=BOTH,
     event="zpopmax",
+    key_flags="RW access delete",
 )
 @write_command(
     "BZPOPMIN key ... timeout:double",
@@ -234,6 +255,7 @@ def zpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     across=pop_across,
     access=BOTH,
     event="zpopmin",
+    key_flags="RW access delete",
 )
 def bzpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes and returns the first or the last member of one of several sorted sets. Blocks until there is one."""
@@ -258,6 +280,7 @@ def _pop_event(words: list[bytes]) -> str:
     across=pop_across,
     access=BOTH,
     event=KeyEvents(_pop_event),
+    key_flags="RW access delete",
 )
 @write_command(
     "ZMPOP numkeys:integer key ... <MIN | MAX> [COUNT count:integer]",
@@ -267,6 +290,7 @@ def _pop_event(words: list[bytes]) -> str:
     across=pop_across,
     access=BOTH,
     event=KeyEvents(_pop_event),
+    key_flags="RW access delete",
 )
 def zmpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the highest- or lowest-scoring members from one of several sorted sets after removing them."""

@@ -228,6 +228,7 @@ def geosearch(db: Keyspace, words: list[bytes]) -> bytes:
     since="6.2.0",
     access=(WRITE, READ),
     event=KeyEvents("geosearchstore", only_del=True),
+    key_flags="OW update, RO access",
 )
 def geosearchstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members inside an area of a box or a circle, and stores the result."""
@@ -266,11 +267,13 @@ _storing = partial(
     f"GEORADIUSBYMEMBER key member {_RADIUS} {_STORE}",
     access=(READ, WRITE),
     event=KeyEvents("georadiusstore", only_del=True),
+    key_flags="RO access, OW update",
 )
 @_storing(
     f"GEORADIUS key longitude:double latitude:double {_RADIUS} {_STORE}",
     access=(READ, WRITE),
     event=KeyEvents("georadiusstore", only_del=True),
+    key_flags="RO access, OW update",
 )
 def georadius(db: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members within a distance from a coordinate or a member."""

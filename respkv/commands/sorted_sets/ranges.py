@@ -205,6 +205,7 @@ def zrange(db: Keyspace, words: list[bytes]) -> bytes:
     since="6.2.0",
     access=(WRITE, READ),
     event=KeyEvents("zrangestore", only_del=True),
+    key_flags="OW update, RO access",
 )
 def zrangestore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores a range of members from a sorted set in a key."""
@@ -220,7 +221,13 @@ def zcount(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @write_command(
-    "ZREMRANGEBYLEX key min max", flags="write", group="sorted-set", since="2.8.9", access=WRITE, event="zremrangebylex"
+    "ZREMRANGEBYLEX key min max",
+    flags="write",
+    group="sorted-set",
+    since="2.8.9",
+    access=WRITE,
+    event="zremrangebylex",
+    key_flags="RW delete",
 )
 @write_command(
     "ZREMRANGEBYSCORE key min:double max:double",
@@ -229,6 +236,7 @@ def zcount(db: Keyspace, words: list[bytes]) -> bytes:
     since="1.2.0",
     access=WRITE,
     event="zremrangebyscore",
+    key_flags="RW delete",
 )
 @write_command(
     "ZREMRANGEBYRANK key start:integer stop:integer",
@@ -237,6 +245,7 @@ def zcount(db: Keyspace, words: list[bytes]) -> bytes:
     since="2.0.0",
     access=WRITE,
     event="zremrangebyrank",
+    key_flags="RW delete",
 )
 def zremrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes members in a sorted set within a range of indexes, scores or names. \

@@ -246,6 +246,7 @@ def _next_id(db: Keyspace, key: bytes, last_id: bytes, milliseconds: int | None)
     since="5.0.0",
     access=WRITE,
     event=KeyEvents("xtrim", unless_reply=ZERO),
+    key_flags="RW delete",
 )
 def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes messages from the beginning of a stream."""
@@ -260,7 +261,15 @@ def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(_trim(write_stream(db, words[1]), trim, count)) if count else ZERO
 
 
-@write_command("XDEL key id ...", flags="write fast", group="stream", since="5.0.0", access=WRITE, event="xdel")
+@write_command(
+    "XDEL key id ...",
+    flags="write fast",
+    group="stream",
+    since="5.0.0",
+    access=WRITE,
+    event="xdel",
+    key_flags="RW delete",
+)
 def xdel(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of messages after removing them from a stream."""
     entries = read_stream(db, words[1])

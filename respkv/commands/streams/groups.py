@@ -72,6 +72,7 @@ def group_of(entries: Stream, words: list[bytes]) -> Group:
     since="5.0.0",
     access=WRITE,
     event="xgroup-create",
+    key_flags="RW insert",
 )
 def create(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates a consumer group."""
@@ -114,7 +115,14 @@ def setid(db: Keyspace, words: list[bytes]) -> bytes:
     return OK
 
 
-@write_command("XGROUP|DESTROY key group", flags="write", since="5.0.0", access=WRITE, event="xgroup-destroy")
+@write_command(
+    "XGROUP|DESTROY key group",
+    flags="write",
+    since="5.0.0",
+    access=WRITE,
+    event="xgroup-destroy",
+    key_flags="RW delete",
+)
 def destroy(db: Keyspace, words: list[bytes]) -> bytes:
     """Destroys a consumer group."""
     if not Group(existing_stream(db, words[2], _NO_KEY), words[3]).exists():
@@ -129,6 +137,7 @@ def destroy(db: Keyspace, words: list[bytes]) -> bytes:
     since="6.2.0",
     access=WRITE,
     event="xgroup-createconsumer",
+    key_flags="RW insert",
 )
 def createconsumer(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates a consumer in a consumer group."""
@@ -139,7 +148,12 @@ def createconsumer(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @write_command(
-    "XGROUP|DELCONSUMER key group consumer", flags="write", since="5.0.0", access=WRITE, event="xgroup-delconsumer"
+    "XGROUP|DELCONSUMER key group consumer",
+    flags="write",
+    since="5.0.0",
+    access=WRITE,
+    event="xgroup-delconsumer",
+    key_flags="RW delete",
 )
 def delconsumer(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes a consumer from a consumer group."""
@@ -297,6 +311,7 @@ def _parse_count(word: bytes) -> int:
     since="6.2.0",
     access=WRITE,
     event=NO_EVENT,
+    key_flags="RW delete",
 )
 def xautoclaim(db: Keyspace, words: list[bytes]) -> bytes:
     """Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to \

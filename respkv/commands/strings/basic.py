@@ -58,6 +58,13 @@ def _access_of_set(words: list[bytes]) -> str:
     return BOTH if b"GET" in _option_names(words) else WRITE
 
 
+def _key_flags_of_set(words: list[bytes]) -> str:
+    names = _option_names(words)
+    if b"GET" in names:
+        return "RW access update"
+    return "RW update" if any(name in COMPARISONS for name in names) else "OW update"
+
+
 def _has_expiry(words: list[bytes]) -> bool:
     return any(name in UNITS for name in _option_names(words))
 
@@ -69,7 +76,8 @@ def _has_expiry(words: list[bytes]) -> bool:
     where=_where_set,
     access=_access_of_set,
     event=KeyEvents("set", omits_del=True, expires=_has_expiry),
-    key_flags="OW update",
+    key_flags="RW access update",
+    key_flags_of=_key_flags_of_set,
 )
 def set_(request: Request) -> Write:
     """Sets the string value of a key, ignoring its type. The key is created if it doesn't exist."""

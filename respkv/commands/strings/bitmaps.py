@@ -158,6 +158,7 @@ def bitpos(db: Keyspace, words: list[bytes]) -> bytes:
     since="2.6.0",
     access=(WRITE, READ),
     event=KeyEvents("set", only_del=True),
+    key_flags="OW update, RO access",
 )
 def bitop(db: Keyspace, words: list[bytes]) -> bytes:
     """Performs bitwise operations on multiple strings, and stores the result."""
@@ -238,6 +239,8 @@ def _access_of_bitfield(words: list[bytes]) -> str:
     since="3.2.0",
     access=_access_of_bitfield,
     event="setbit",
+    key_flags="RW access update",
+    key_flags_of=lambda words: "RO access" if _access_of_bitfield(words) == READ else "RW access update",
 )
 def bitfield(db: Keyspace, words: list[bytes]) -> bytes:
     """Performs arbitrary bitfield integer operations on strings."""

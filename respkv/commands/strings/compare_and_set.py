@@ -50,6 +50,7 @@ def digest(db: Keyspace, words: list[bytes]) -> bytes:
     access=WRITE,
     event="del",
     key_flags="RW delete",
+    key_flags_of=lambda words: "RW delete" if len(words) > 2 else "RM delete",
 )
 def delex(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes a key if its value or its digest meets a condition."""

@@ -42,6 +42,7 @@ def _registers(value: bytes | None) -> bytes:
     since="2.8.9",
     access=WRITE,
     event="pfadd",
+    key_flags="RW insert",
 )
 def pfadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds elements to a HyperLogLog key. Creates the key if it doesn't exist."""
@@ -57,7 +58,9 @@ def pfadd(db: Keyspace, words: list[bytes]) -> bytes:
     return ONE
 
 
-@key_command("PFCOUNT key ...", flags="readonly", group="hyperloglog", since="2.8.9", may_replicate=True)
+@key_command(
+    "PFCOUNT key ...", flags="readonly", group="hyperloglog", since="2.8.9", may_replicate=True, key_flags="RW access"
+)
 def pfcount(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the approximated cardinality of the set(s) observed by the HyperLogLog key(s)."""
     if len(words) == 2:
@@ -110,6 +113,7 @@ def unite(db: Keyspace, words: list[bytes]) -> bytes:
     access=(BOTH, READ),
     across=_merge_across,
     event="pfadd",
+    key_flags="RW access insert, RO access",
 )
 def pfmerge(db: Keyspace, words: list[bytes]) -> bytes:
     """Merges one or more HyperLogLog values into a single key."""
