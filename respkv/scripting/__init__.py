@@ -10,8 +10,10 @@ The other files are in Lua and are loaded in this order. They share the table `r
 
 `errors`  errors with the position of the script's line that raised them
 `limits`  stops scripts, even those that catch errors
+`read_only`  tables that scripts share and cannot change
 `binary`  numbers as bytes
 `bits`, `json`, `msgpack`, `struct`   the libraries `bit`, `cjson`, `cmsgpack` and `struct`
+`json_encode`, `json_decode`   the work of `cjson`
 `random`     `math.random` as in Redis
 `guards`     safe versions of Lua functions that could damage the process
 `replies`    turns replies of commands into Lua values, and Lua values into replies

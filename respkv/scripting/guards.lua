@@ -1,10 +1,11 @@
 -- Safe versions of functions with which a script could damage the memory of the process or overflow its stack.
 
-local fail, type = respkv.fail, type
+local fail, tonumber, type = respkv.fail, tonumber, type
 local find, gmatch, gsub, loadstring, match, unpack = string.find, string.gmatch, string.gsub, loadstring, string.match, unpack
 
 local PATTERN_BYTES_MAX = 5000 -- Matching takes more of the stack for each `?` of a pattern.
-local RESULTS_MAX = 7000 -- Beyond 8,000, `unpack` compares numbers that have overflowed (CVE-2025-46817).
+local RESULTS_MAX = 8000
+local INTEGER_MAX = 2 ^ 31 - 1
 
 local function check_pattern(pattern)
   if type(pattern) == "string" and #pattern > PATTERN_BYTES_MAX and find(pattern, "[%^%$%*%+%?%.%(%[%%%-]") then
@@ -36,11 +37,21 @@ function string.gsub(text, pattern, ...)
   return gsub(text, pattern, ...)
 end
 
-function respkv.unpack(list, first, last)
-  if (first ~= nil or last ~= nil) and type(list) == "table" and not ((last or #list) - (first or 1) < RESULTS_MAX) then
-    fail("too many results to unpack")
+local function is_integer(value)
+  value = tonumber(value)
+  return not value or value > -INTEGER_MAX and value < INTEGER_MAX
+end
+
+-- Lua itself refuses about 8,000 results, unless their count overflows (CVE-2025-46817).
+function respkv.unpack(...)
+  local list, first, last = ...
+  if (first ~= nil or last ~= nil) and type(list) == "table" then
+    local count = (tonumber(last) or #list) - (tonumber(first) or 1)
+    if not (count < RESULTS_MAX and is_integer(first) and is_integer(last)) then
+      fail("too many results to unpack")
+    end
   end
-  return unpack(list, first, last)
+  return unpack(...)
 end
 
 -- Compiles a text for a script. Returns nil and the error if it cannot.

@@ -203,8 +203,11 @@ class Machine:
         files: dict[str, tuple[object, ...]] = {
             "errors": (),
             "limits": (self._ask_is_stopped,),
+            "read_only": (),
             "binary": (self._lend(_float_bytes), _float),
             "bits": (),
+            "json_encode": (),
+            "json_decode": (),
             "json": (),
             "msgpack": (),
             "struct": (),

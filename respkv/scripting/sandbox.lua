@@ -1,24 +1,12 @@
 -- What scripts can reach, and how they run.
 --
 -- Rule 1: scripts never get a Python object, not even one that they could only call. Such objects stay in local variables.
--- Rule 2: scripts never get a table that others use, too, except the variables of a library. Shared tables are wrapped in userdata:
--- functions such as `rawset` and `table.insert` would ignore the metatable of a table. So `type(redis)` is "userdata" here, and scripts
--- cannot list the functions of a library.
+-- Rule 2: scripts never get a table that others use, too, except the variables of a library (see `read_only`).
 
-local concat, dump, error, getmetatable, loadstring, newproxy = table.concat, string.dump, error, getmetatable, loadstring, newproxy
+local concat, dump, loadstring = table.concat, string.dump, loadstring
 local raw_load, raw_xpcall, select, setfenv, setmetatable, type = load, xpcall, select, setfenv, setmetatable, type
 local collectgarbage, encode, explain, fail, forget_json = collectgarbage, respkv.encode, respkv.explain, respkv.fail, respkv.forget_json
-
-local function forbid()
-  fail("Attempt to modify a readonly table")
-end
-
-local function read_only(shared)
-  local proxy = newproxy(true)
-  local meta = getmetatable(proxy)
-  meta.__index, meta.__newindex, meta.__metatable = shared, forbid, false
-  return proxy
-end
+local forbid, read_only = respkv.forbid, respkv.read_only
 
 local function fail_missing(_, name)
   fail("Script attempted to access nonexistent global variable '%s'", tostring(name))
@@ -65,22 +53,27 @@ local COLLECTOR_OPTIONS = {collect = true, count = true, step = true}
 -- All scripts share the collector, so none of them can change its settings. These are the results of such attempts.
 local COLLECTOR_SETTINGS = {stop = 0, restart = 0, setpause = 200, setstepmul = 200}
 
--- Returns the globals that all scripts have. The other functions of Lua reach files, other processes or the sandbox itself.
+-- The other functions of Lua reach files, other processes or the sandbox itself.
+local LIBRARIES = {os = read_only({clock = os.clock})}
+for _, name in ipairs({"bit", "cmsgpack", "coroutine", "redis", "struct"}) do
+  LIBRARIES[name] = read_only(respkv[name])
+end
+for _, name in ipairs({"math", "string", "table"}) do
+  LIBRARIES[name] = read_only(_G[name])
+end
+
+-- Returns the globals of scripts, or those of functions. As in Redis, each has its own settings of `cjson`.
 local function new_globals()
-  local globals = {_VERSION = _VERSION, gcinfo = gcinfo}
-  for _, name in ipairs({
-    "assert", "error", "getmetatable", "ipairs", "next", "pairs", "rawequal", "rawget", "rawset", "select", "setmetatable", "tonumber",
-    "tostring", "type",
-  }) do
+  local globals = {_VERSION = _VERSION, cjson = read_only(respkv.new_cjson())}
+  for _, name in ipairs({"assert", "error", "gcinfo", "ipairs", "rawequal", "select", "setmetatable", "tonumber", "tostring", "type"}) do
     globals[name] = _G[name]
   end
-  for _, name in ipairs({"bit", "cjson", "cmsgpack", "coroutine", "redis", "struct"}) do
-    globals[name] = read_only(respkv[name])
+  for _, fields in ipairs({LIBRARIES, respkv.aware_of_read_only}) do
+    for name, value in next, fields do
+      globals[name] = value
+    end
   end
-  for _, name in ipairs({"math", "string", "table"}) do
-    globals[name] = read_only(_G[name])
-  end
-  globals._G = read_only(globals)
+  globals._G = read_only(globals, read_only({__index = fail_missing}))
   globals.pcall, globals.xpcall, globals.unpack = respkv.pcall, respkv.xpcall, respkv.unpack
   globals.collectgarbage = function(option, ...)
     option = option == nil and "collect" or respkv.check_string(option, 1, "collectgarbage")
@@ -98,7 +91,7 @@ local function with_loaders(globals, environment)
   return environment
 end
 
-getmetatable("").__metatable = false
+getmetatable("").__metatable = read_only({__index = LIBRARIES.string})
 
 local globals = new_globals()
 local environment = with_loaders(globals, (environment_of(globals)))

@@ -123,9 +123,9 @@ def test_many_arguments(machine: Machine) -> None:
         received.append(command)
         return b"*7000\r\n" + b"$1\r\nx\r\n" * 7000
 
-    compiled = machine.compile(b"return #redis.call('sadd', unpack(ARGV, 1, 5000))")
+    compiled = machine.compile(b"return #redis.call('sadd', unpack(ARGV, 1, 7997))")
     assert machine.run(compiled, [], words, Answers(call), resp=2) == b":7000\r\n"
-    assert received == [[b"sadd", *words[:5000]]]
+    assert received == [[b"sadd", *words[:7997]]]
 
 
 @pytest.mark.parametrize("script", [b"redis.call('x')", b"while true do pcall(redis.call, 'x') end"])

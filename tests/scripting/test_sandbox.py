@@ -12,7 +12,6 @@ MISSING = [
     "respkv",
     "debug",
     "io",
-    "os",
     "package",
     "require",
     "dofile",
@@ -23,7 +22,8 @@ MISSING = [
     "setfenv",
 ]
 
-SHARED = ["_G", "redis", "cjson", "cmsgpack", "struct", "bit", "string", "table", "math", "coroutine"]
+SHARED = ["_G", "redis", "cjson", "cmsgpack", "struct", "bit", "string", "table", "math", "coroutine", "os"]
+METATABLES = ["getmetatable(_G)", "getmetatable('')", "getmetatable(marked.decode('[]'))"]
 
 # Each of these gave scripts a Python object, damaged memory, or overflowed the stack of the process in some version of
 # Redis, lupa or this package. The replies begin with these bytes.
@@ -34,9 +34,9 @@ ATTACKS = {
         return tostring(load(function() position = position + 1 return code:sub(position, position) end))""",
         b"$3\r\nnil",
     ),
-    "the environment of functions": (
-        "return tostring(string.format == getmetatable('').__index)",
-        b"-ERR user_script:1: attempt to index",
+    "the methods of strings": (
+        "getmetatable('').__index.format = nil",
+        b"-ERR user_script:1: Attempt to modify a readonly table",
     ),
     "an error of a Python function": ("local _, problem = pcall(redis.call, {}) return type(problem)", b"$6\r\nstring"),
     "an error of a Python function in xpcall": (
@@ -48,6 +48,10 @@ ATTACKS = {
         b"-ERR user_script:1: too many results",
     ),
     "unpack with a negative count": ("return {unpack({}, 0, 2147483647)}", b"-ERR user_script:1: too many results"),
+    "unpack with numbers that wrap around": (
+        "return {unpack({}, 2^32, 2^31 - 2)}",
+        b"-ERR user_script:1: too many results",
+    ),
     "a pattern that overflows the stack": (
         "return ('a'):rep(1e6):find(('a?'):rep(1e6))",
         b"-ERR user_script:1: pattern too complex",
@@ -97,6 +101,39 @@ def test_scripts_cannot_change(machine: Machine, name: str) -> None:
     assert evaluate(machine, f"return {name}[1]".encode())[:1] in b"$-"
 
 
+@pytest.mark.parametrize("name", SHARED + METATABLES)
+def test_no_function_leads_to_the_fields_of_a_shared_table(machine: Machine, name: str) -> None:
+    """A script tries to empty the table, and all that iterating over it reveals. The next one finds it as it was."""
+    prelude = f"local marked = cjson.new() marked.decode_array_with_array_mt(true) local shared = {name} "
+    listing = (
+        prelude + "local names = {} for key in pairs(shared) do names[#names + 1] = key end return {names, #shared}"
+    )
+    before = evaluate(machine, listing.encode())
+    damage = """
+        local step, state = pairs(shared)
+        for _, target in ipairs({shared, state}) do
+            for key in next, shared do
+                pcall(rawset, target, key, nil)
+                pcall(function() target[key] = nil end)
+            end
+            for _, change in pairs(table) do
+                pcall(change, target, 1)
+                pcall(change, target, 1, 'x')
+            end
+            pcall(setmetatable, target, nil)
+        end
+        return 1
+    """
+    assert evaluate(machine, (prelude + damage).encode()) == b":1\r\n"
+    assert evaluate(machine, listing.encode()) == before
+    assert not before.startswith((b"-", b"*2\r\n*0"))
+
+
+def test_os_has_only_the_clock(machine: Machine) -> None:
+    script = b"local began = os.clock() repeat until os.clock() > began return {next(os), next(os, 'clock') == nil}"
+    assert evaluate(machine, script) == b"*2\r\n$5\r\nclock\r\n:1\r\n"
+
+
 @pytest.mark.parametrize("name", ATTACKS)
 def test_attack_fails(machine: Machine, name: str) -> None:
     script, expected = ATTACKS[name]
@@ -116,9 +153,10 @@ def test_libraries_hold_no_python_objects(machine: Machine) -> None:
                     end
                 end
             end
-            for _, name in ipairs({'bit', 'cjson', 'cmsgpack', 'coroutine', 'redis', 'struct'}) do
+            for _, name in ipairs({'bit', 'cmsgpack', 'coroutine', 'redis', 'struct'}) do
                 search(respkv[name], name)
             end
+            search(respkv.new_cjson(), 'cjson')
             for _, name in ipairs({'math', 'string', 'table'}) do search(_G[name], name) end
             return table.concat(found, ' ')
         end)()"""

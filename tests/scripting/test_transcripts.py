@@ -34,7 +34,7 @@ def stock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @pytest.mark.parametrize("resp", [2, 3])
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", [*NAMES, "redis8"])
 def test_scripts_get_the_replies_of_redis(machine: Machine, name: str, resp: int) -> None:
     replies = [
         (script, shown(evaluate(machine, script, resp=resp)), expected[resp]) for script, expected in entries(name)
@@ -55,6 +55,13 @@ def test_transcripts_are_true(stock: Path, name: str, resp: int) -> None:
             for other, word in OTHER_WORDS.items() if reply.startswith("-") else ():
                 reply = reply.replace(other, word)
             replies.append((script, reply, expected[resp]))
+    assert [each for each in replies if each[1] != each[2]] == []
+
+
+@pytest.mark.stock("redis-8")
+def test_transcript_of_redis_8_is_true(tmp_path: Path) -> None:
+    with stock_server(tmp_path, program="redis-8") as path, StockConnection(path) as theirs:
+        replies = [(script, shown(theirs.ask([b"EVAL", script, b"0"])), two[2]) for script, two in entries("redis8")]
     assert [each for each in replies if each[1] != each[2]] == []
 
 
