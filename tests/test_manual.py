@@ -190,7 +190,7 @@ class Reader:
         while READY not in output.read_text() and self.started[-1].poll() is None and time.monotonic() < deadline:
             time.sleep(POLL_S)
         printed = output.read_text()
-        row = re.compile(r"^  n\d +(\d+) +(\d+) ", re.MULTILINE)
+        row = re.compile(r"^  [0-9a-f]{8} +(\d+) +(\d+) ", re.MULTILINE)
         ours: dict[str, str] = dict(row.findall(printed))
         self.process_ids |= {process: ours[self.adapted(port)] for port, process in row.findall(expected) if ours}
         return printed

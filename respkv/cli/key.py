@@ -110,7 +110,7 @@ def absence(whereabouts: Whereabouts) -> list[RenderableType]:
 def gaps(whereabouts: Whereabouts) -> list[RenderableType]:
     """Return a sentence for each replica that lacks writes to a collection, and one that says what to do."""
     lines = [
-        f"{Address(replica.host, replica.port)} lacks writes between {show_time(replica.lacks_ms[0])} and "
+        f"{replica.id[:ID_DIGITS_SHOWN]} lacks writes between {show_time(replica.lacks_ms[0])} and "
         f"{show_time(replica.lacks_ms[1])}."
         for replica in whereabouts.replicas
         if replica.lacks_ms

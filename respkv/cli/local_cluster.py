@@ -70,13 +70,20 @@ OWNED = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class LocalNode:
-    """One node: its name, port and files."""
+    """One node: its port and files."""
 
-    name: str
     port: int
     folder: Path
     region: str = ""
     """Empty if the cluster has only one."""
+
+    @property
+    def name(self) -> str:
+        """The name that `respkv status` and the logs use. Until a node has started and chosen its id, its folder."""
+        with suppress(DamageError):
+            if its_id := read_checked(self.folder / "state" / NODE_FILE):
+                return its_id[:8].decode("ascii", "replace")
+        return str(self.folder)
 
     @property
     def cluster_port(self) -> int:
@@ -253,10 +260,7 @@ def open_cluster(
         )
     if port + count - 1 + CLUSTER_PORT_OFFSET > PORT_MAX:
         raise RefusedError(f"port {port} is too high: nodes reach each other on their port + {CLUSTER_PORT_OFFSET}")
-    nodes = tuple(
-        LocalNode(f"n{index + 1}", port + index, folder / f"n{index + 1}", region)
-        for index, region in enumerate(regions)
-    )
+    nodes = tuple(LocalNode(port + index, folder / f"n{index + 1}", region) for index, region in enumerate(regions))
     new_nodes = nodes[held.nodes :] if held.nodes else ()
     return LocalCluster(folder, nodes, directives, held.founders or held.nodes or count, new_nodes, round_trip_ms)
 

@@ -233,11 +233,11 @@ class Supervisor:
         lines = [
             f"{count} {state}, after {took_s:.1f} s. Data and logs: {self._cluster.folder}",
             "",
-            f"  node  {'region' if regions else '':<{width}}port   process  this line starts it again",
+            f"  node      {'region' if regions else '':<{width}}port   process  this line starts it again",
         ]
         for node in nodes:
             pid = str(self._running[node].pid) if node in self._running else "down"
-            lines.append(f"  {node.name:<4}  {node.region:<{width}}{node.port:<5}  {pid:<7}  {server_line(node)}")
+            lines.append(f"  {node.name:<8}  {node.region:<{width}}{node.port:<5}  {pid:<7}  {server_line(node)}")
         port = min(node.port for node in self._running)
         password = " -a PASSWORD" if self._cluster.address_of(self._cluster.nodes[0]).password else ""
         lines += [

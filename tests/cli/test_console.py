@@ -1,4 +1,4 @@
-"""What the console computes: predictions, figures over time, and metrics."""
+"""What the console computes: predictions, figures over time, events, and metrics."""
 
 from __future__ import annotations
 
@@ -8,12 +8,15 @@ import re
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
+from respkv.cli.console.events import EVENTS_MAX, Events
 from respkv.cli.console.exposition import exposition
-from respkv.cli.console.history import History, Reading, separated
+from respkv.cli.console.history import Errors, History, Reading, separated
+from respkv.cli.console.slow_commands import ENTRIES_MAX, SlowCommand, SlowCommands
 from respkv.cli.console.staleness import Delays, predict
-from respkv.commands.cluster.reports import Node
+from respkv.commands.cluster.reports import Cluster, Node, Status
 
 DASHBOARD = Path(__file__).parents[2] / "conf" / "grafana.json"
 HISTOGRAMS = ("reads", "writes", "replica_reads", "replica_writes", "network")
@@ -56,6 +59,93 @@ def test_counters_become_rates_also_after_a_restart() -> None:
     assert series["writes_p99_ms"] == [5, 2]
     assert series["hints"] == [3, 0]
     assert history.latencies("writes", since=12) == [(2000, 1)]
+
+
+def test_ordinary_errors_clients_and_free_disk_are_figures():
+    def node(wrong, other, *, free, actor="a"):
+        errors = {"errorstat_WRONGTYPE": f"count={wrong}", "errorstat_ERR": f"count={other}"}
+        fields = {"total_error_replies": str(wrong + other), "respkv_disk_free_bytes": free}
+        return reading(actor=actor, connected_clients="3", **errors, **fields)
+
+    history = History()
+    history.add(10, {"x": node(100, 7, free="900"), "y": node(0, 0, free="500")}, hints=0)
+    history.add(12, {"x": node(110, 9, free="900"), "y": node(4, 0, free="400")}, hints=0)
+    history.add(14, {"x": node(2, 0, free="800", actor="b")}, hints=0)
+    history.add(16, {}, hints=0)
+    series = history.series()
+    assert (series["errors"], series["refused"]) == ([8, 1, 0], [0, 0, 0])
+    assert (series["clients"], series["free_disk_bytes"]) == ([6, 3, 0], [400, 800, None])
+    assert history.errors() == [Errors("WRONGTYPE", 16, 14), Errors("ERR", 2, 12)]
+
+
+def test_the_slowest_command_of_each_node_and_second_is_kept():
+    def entry(time, microseconds, *words):
+        return [0, time, microseconds, list(words), b"h:1", b"shop"]
+
+    slow = SlowCommands()
+    reply = [entry(5, 20_000, b"GET", b"a"), entry(5, 30_000, b"GET", b"\xff\x1b"), entry(5, 90_000, b"respkv", b"key")]
+    for node, each in (("x", reply), ("x", reply[:1]), ("y", [entry(6, 10_000, b"DEL", b"k" * 500)])):
+        slow.add(node, each)
+    assert slow.newest() == [
+        SlowCommand(6, "y", 10, f"DEL {'k' * 196} …", "shop h:1"),
+        SlowCommand(5, "x", 30, r"GET \xff\x1b", "shop h:1"),
+    ]
+    slow.keep_only({"x"})
+    assert [each.node for each in slow.newest()] == ["x"]
+    slow.add("x", [entry(time, 10_000, b"PING") for time in range(100)])
+    assert [each.time for each in slow.newest()] == list(range(99, 99 - ENTRIES_MAX, -1))
+
+
+CLUSTER = Cluster(n=3, r=2, w=2, sloppy="yes", epoch=1, agreed="3/3")
+X, Y, Z = (Node(id=name.lower(), name=name, host="h", port=1, cluster_port=2, state="up") for name in "XYZ")
+
+
+def watcher():
+    """Return a function that takes a sample, and returns the texts of its events."""
+    events = Events()
+
+    def sample(*nodes, cluster=CLUSTER, **readings):
+        known = len(events.recent)
+        events.compare(0, Status(cluster, list(nodes)) if nodes else None, readings)
+        return [event.text for event in events.recent][known:]
+
+    return sample
+
+
+def test_changes_between_samples_are_events():
+    sample = watcher()
+    assert sample(X, Y, x=reading(), y=reading()) == []
+    assert sample(X, replace(Y, state="suspect"), x=reading()) == []
+    assert sample(X, Y, x=reading(), y=reading(actor="b")) == ["Y has restarted"]
+    assert sample(X, replace(Y, state="down"), x=reading()) == ["Y is down"]
+    assert sample(X, replace(Y, rebuilding=True), y=reading(actor="c")) == ["Y is up", "Y is rebuilding"]
+    assert sample(replace(X, refuses_writes="full"), Y) == ["X stores no writes: full", "Y is rebuilt"]
+    assert sample(X, Y, replace(Z, standing="joining")) == ["X stores writes again", "Z is joining"]
+    assert sample(X, replace(Y, standing="left", state="down"), Z) == ["Y has left", "Z is a member"]
+    assert (sample(), sample()) == (["No node answers"], [])
+    assert sample(X, Z, cluster=replace(CLUSTER, r=1, epoch=2)) == [
+        "The cluster answers again",
+        "Y is no member any more",
+        "The quorums are N=3 R=1 W=2 sloppy=yes",
+        "The ring has epoch 2",
+    ]
+
+
+def test_a_cut_between_regions_is_one_event_and_is_not_healed_by_silence():
+    sample, nodes = watcher(), (replace(X, region="eu"), replace(Y, region="eu"), replace(Z, region="us"))
+    deaf = reading(respkv_node0="id=z,state=down")
+    cut, whole = {"x": deaf, "y": deaf, "z": reading()}, dict.fromkeys("xyz", reading())
+    assert [sample(*nodes, **each) for each in (cut, whole, cut)] == [[], [], []]
+    assert sample(*nodes, **cut) == ["eu and us do not hear each other"]
+    assert sample(*nodes, x=deaf, y=deaf) == sample(*nodes, **cut) == []
+    assert sample(*nodes, **whole) == ["eu and us hear each other again"]
+
+
+def test_only_the_last_events_are_kept():
+    events = Events()
+    for time in range(2 * EVENTS_MAX):
+        events.compare(time, Status(CLUSTER, [replace(X, state="down" if time % 2 else "up")]), {})
+    assert [event.time for event in events.recent] == list(range(EVENTS_MAX, 2 * EVENTS_MAX))
 
 
 def test_nodes_that_do_not_hear_each_other_are_found() -> None:
@@ -103,6 +193,7 @@ def test_metrics_follow_the_conventions_and_the_dashboard_uses_them() -> None:
     }
     assert values["respkv_up", "h:1"] == 1
     assert values["respkv_up", "h:2"] == 0
+    assert values["respkv_node_info", "h:2", "y"] == 1
     assert values["respkv_region_info", "default", "h:2"] == 1
     assert [values[f"respkv_region_{name}", "h:1", "us"] for name in ("lag_seconds", "nodes_up", "hints_held")] == [
         1.5,

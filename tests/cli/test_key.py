@@ -61,13 +61,13 @@ def test_version_vectors_are_shown(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_collection_that_lacks_writes_is_explained(capsys: pytest.CaptureFixture[str]) -> None:
     whole = Replica("a", "::1", 7001, "primary", "in step", type="set", size=2)
-    stale = msgspec.structs.replace(whole, port=7002, state="stale", size=1, lacks_ms=(1_000, 61_000))
+    stale = msgspec.structs.replace(whole, id="b", port=7002, state="stale", size=1, lacks_ms=(1_000, 61_000))
     found = Whereabouts("k", 1, 0, [], [whole, stale])
     print_parts(table(found), *gaps(found))
     assert [" ".join(line.split()) for line in capsys.readouterr().out.splitlines() if line] == [
         "Node Address Role State Version Type Size TTL",
         "a [::1]:7001 primary in step - set 2 elements none",
-        "a [::1]:7002 primary stale - set 1 element none",
-        "[::1]:7002 lacks writes between 1970-01-01 00:00:01 UTC and 1970-01-01 00:01:01 UTC.",
+        "b [::1]:7002 primary stale - set 1 element none",
+        "b lacks writes between 1970-01-01 00:00:01 UTC and 1970-01-01 00:01:01 UTC.",
         "It gets them from hints and from comparisons in the background, or at once with `respkv repair`.",
     ]

@@ -31,8 +31,9 @@ def test_a_node_is_started_again_unless_it_was_told_to_stop(tmp_path):
     ) as up:
         up.read_until("Ctrl-C stops all nodes.")
         assert ask(port, "SET", "a", "1") == b"OK"
-        os.kill(up.nodes()["n1"][1], signal.SIGKILL)
-        pid = int(up.read_until("n1 is started again (process ").rpartition(" ")[2].strip(").\n"))
+        ((name, (_, pid, _)),) = up.nodes().items()
+        os.kill(pid, signal.SIGKILL)
+        pid = int(up.read_until(f"{name} is started again (process ").rpartition(" ")[2].strip(").\n"))
         wait_until("the node serves again", lambda: ask(port, "GET", "a") == b"1")
         assert ask(port, "CONFIG", "GET", "max-hint-window") == [b"max-hint-window", b"0"]
         os.kill(pid, signal.SIGTERM)

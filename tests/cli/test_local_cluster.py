@@ -72,7 +72,7 @@ def test_the_folder_knows_its_nodes(folder: Path) -> None:
 def test_more_nodes_join_the_founders(folder: Path) -> None:
     open_new(folder, requirepass="a b").write()
     grown = open_cluster(folder, node_count=5, first_port=None, directives={})
-    assert [node.name for node in grown.new_nodes] == ["n4", "n5"]
+    assert [node.folder.name for node in grown.new_nodes] == ["n4", "n5"]
     grown.write()
     again = open_cluster(folder, node_count=None, first_port=None, directives={})
     again.write()
@@ -201,7 +201,11 @@ def test_a_node_that_already_runs_is_named(folder: Path) -> None:
     lock = DirectoryLock(node.folder)
     try:
         assert node.is_running()
-        with pytest.raises(RefusedError, match=f"n2  redis-cli -p {node.port} SHUTDOWN"), held_by_this_process(cluster):
+        # It has no id yet.
+        with (
+            pytest.raises(RefusedError, match=f"/n2  redis-cli -p {node.port} SHUTDOWN"),
+            held_by_this_process(cluster),
+        ):
             pass
     finally:
         lock.close()
@@ -214,7 +218,7 @@ def test_a_port_in_use_is_named(folder: Path) -> None:
         listener.listen()
         port = listener.getsockname()[1]
         node = open_new(folder).nodes[0]
-        cluster = LocalCluster(folder, (type(node)("n1", port, node.folder),), {}, 1)
+        cluster = LocalCluster(folder, (type(node)(port, node.folder),), {}, 1)
         with pytest.raises(RefusedError, match=f"port {port} is in use"), held_by_this_process(cluster):
             pass
 

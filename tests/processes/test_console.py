@@ -18,6 +18,8 @@ from urllib.parse import urlsplit
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
+from respkv.cli.connection import Address, connect
+from respkv.cli.console.slow_commands import RETRY_S, SlowCommands
 from respkv.cli.processes import dying_with
 from tests.support.http_client import request
 from tests.support.supervisor import ask, free_run, supervised
@@ -50,6 +52,28 @@ def console(port: int) -> Iterator[str]:
             process.kill()
 
 
+def answer(page, question, button):
+    """Check the question that the page asks, and answer it."""
+    dialog = page.get_by_role("dialog")
+    expect(dialog).to_contain_text(question)
+    dialog.get_by_role("button", name=button, exact=True).click()
+
+
+def test_a_node_that_refuses_slowlog_is_not_asked_with_each_sample(cluster):
+    node, slow = cluster[0], SlowCommands()
+    assert node.ask("ACL", "SETUSER", "limited", "on", ">secret", "+@all", "-slowlog") == b"OK"
+    try:
+        with connect(Address(HOST, node.port, "secret", {"username": "limited"})) as client:
+            slow.read("x", client, now=0)
+            assert node.ask("ACL", "SETUSER", "limited", "+slowlog") == b"OK"
+            slow.read("x", client, now=RETRY_S - 1)
+            assert "no permissions" in slow.refusal()
+            slow.read("x", client, now=RETRY_S)
+            assert slow.refusal() == ""
+    finally:
+        node.ask("ACL", "DELUSER", "limited")
+
+
 @pytest.mark.slow
 def test_the_page_shows_the_cluster_to_those_who_have_the_address(cluster: Cluster) -> None:
     key = '<img src="x">'
@@ -78,6 +102,32 @@ def test_the_page_shows_the_cluster_to_those_who_have_the_address(cluster: Clust
         assert cluster[1].ask("CONFIG", "GET", "read-quorum") == [b"read-quorum", b"all"]
 
 
+def check_first_screen(page, port, names):
+    """The nodes have the names of `respkv up` and their own colours, and ordinary errors and slow commands show."""
+    expect(page.locator("#nodes td.name")).to_have_text(names)
+    expect(page.locator("#ring .name")).to_have_text(names)
+    for part in ("#nodes", "#ring", ".chart >> nth=1"):
+        expect(page.locator(part)).to_be_in_viewport(ratio=1)
+    colours = "[...document.querySelectorAll('#ring .share')].map((arc) => getComputedStyle(arc).stroke)"
+    wait_until("each node has a colour", lambda: len(set(page.evaluate(colours))) == len(names))
+    for row in page.locator("#nodes tbody tr").all():
+        # Memory and free disk. The console also learns the process of a node from this answer.
+        expect(row).to_contain_text(re.compile(r"\d MiB[\d.]+ [MGT]iB"))
+    errors = page.locator(".chart", has_text="Errors per second")
+    expect(errors.locator(".value-axis text")).to_have_count(3)
+    expect(errors.locator(".time-axis")).to_contain_text(re.compile(r"\d\d:\d\d"))
+    assert ask(port, "CONFIG", "SET", "slowlog-log-slower-than", "0") == b"OK"
+
+    def shows(table, text):
+        ask(port, "SET", "<b>", "text")
+        ask(port, "LPUSH", "<b>", "element")
+        page.wait_for_timeout(100)
+        return text in page.locator(table).text_content()
+
+    wait_until("the error is listed", lambda: shows("#errors", "WRONGTYPE"))
+    wait_until("the slow command is listed", lambda: shows("#slow", "LPUSH <b> element"))
+
+
 @pytest.mark.slow
 @pytest.mark.stock("chromium")
 def test_a_node_is_killed_and_started_and_the_network_cut_from_the_page(tmp_path: Path) -> None:
@@ -89,7 +139,7 @@ def test_a_node_is_killed_and_started_and_the_network_cut_from_the_page(tmp_path
         browser = stack.enter_context(sync_playwright()).chromium.launch(
             executable_path=shutil.which("chromium"), args=OFFLINE
         )
-        page = browser.new_page()
+        page = browser.new_page(viewport={"width": 1280, "height": 800})
         errors: list[object] = []
         page.on("pageerror", errors.append)
         page.set_default_timeout(PATIENCE_S * 1000)
@@ -97,22 +147,37 @@ def test_a_node_is_killed_and_started_and_the_network_cut_from_the_page(tmp_path
         page.goto(address.partition("#")[0])
         expect(page.get_by_role("alert")).to_contain_text("Open the address")
         page.goto(address)
+        names = list(up.nodes())
+        check_first_screen(page, first, names)
         page.get_by_label("Where is the key").fill("k")
         page.keyboard.press("Enter")
         expect(page.locator("#replicas tbody tr")).to_have_count(3)
 
-        page.get_by_role("button", name=f"kill {HOST}:{first + 1}").click()
-        up.read_until("was ended by SIGKILL")
+        for place, button in ((2, "Cancel"), (1, "Kill")):
+            page.get_by_role("button", name=f"kill {names[place]}").click()
+            answer(page, f"Kill {names[place]} ({HOST}:{first + place})?", button)
+        assert up.read_until("was ended by SIGKILL").splitlines()[-1].startswith(names[1])
+        expect(page.locator("#events")).to_contain_text(f"{names[1]} is down")
+        expect(page.locator(".chart .mark.fault").first).to_be_attached()
+        page.get_by_role("button", name=f"stop {names[2]}").click()
+        answer(page, "Only 1 node stays up, too few for R=2 W=2.", "Cancel")
         expect(page.locator("#nodes tr.down")).to_have_count(1)
         expect(page.locator("#replicas")).to_contain_text("unreachable")
         expect(page.locator("#notes")).to_contain_text("1 node down")
-        page.get_by_role("button", name=f"start {HOST}:{first + 1}").click()
-        up.read_until("n2 is started again")
+        page.get_by_role("button", name=f"start {names[1]}").click()
+        up.read_until(f"{names[1]} is started again")
         expect(page.locator("#nodes tr.up")).to_have_count(3)
 
+        page.get_by_role("button", name="R=1 W=1").press("Enter")
+        page.keyboard.press("Enter")
+        page.get_by_label("Strict").click()
+        answer(page, "whole cluster strict?", "Cancel")
         page.get_by_role("button", name="R=1 W=3").press("Enter")
+        answer(page, "Change R=2 W=2 to R=1 W=3 for the whole cluster?", "Change R and W")
+        expect(page.locator("#events li", has_text="quorums")).to_have_text([re.compile("N=3 R=1 W=3 sloppy=yes")])
         expect(page.locator("#chosen")).to_have_text("With R=1 and W=3")
         page.get_by_role("button", name="for 30 seconds").click()
+        answer(page, f"Cut the network between {names[0]} ", "Cut")
         expect(page.locator("#summary")).to_contain_text("do not hear each other")
         for port, other in ((first, first + 1), (first + 1, first)):
             assert ask(port, "DEBUG", "IGNORE", f"{HOST}:{other}", "0") == b"OK"
@@ -145,6 +210,7 @@ def test_the_page_shows_regions_and_their_lag_and_cuts_and_heals_their_link(tmp_
         assert request(place, "/link", ["us"])[0] == 403
 
         page.get_by_role("button", name="Cut the link").click()
+        answer(page, "Cut us off from eu?", "Cut")
         up.read_until("Cut off from all other regions: us.")
         assert request(place, "/link", ["mars"], X_Console_Token=token) == (409, "there is no such region")
         assert ask(us, "SET", "k", "v") == b"OK"

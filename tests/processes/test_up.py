@@ -66,10 +66,11 @@ def test_a_node_dies_and_is_started_by_hand(tmp_path: Path) -> None:
         repair = respkv("repair", "-p", str(first))
         assert (repair.returncode, repair.stderr) == (0, "")
         assert "of which 0 differed" in repair.stdout
-        port, pid, line = nodes["n3"]
+        assert all(f" {name}  127.0.0.1:{port} " in status.stdout for name, (port, _, _) in nodes.items())
+        name, (port, pid, line) = list(nodes.items())[2]
         os.kill(pid, signal.SIGKILL)
         up.read_until("It stays down; start it again with:")
-        assert f"n3 (port {port}, process {pid}) was ended by SIGKILL." in up.said
+        assert f"{name} (port {port}, process {pid}) was ended by SIGKILL." in up.said
         wait_until("the others notice", lambda: fields_of(first)["respkv_nodes_up"] == "2")
         status = respkv("status", "-p", str(first), "--json")
         assert (status.returncode, [node["state"] for node in json.loads(status.stdout)["nodes"]].count("down")) == (
@@ -89,7 +90,7 @@ def test_a_node_dies_and_is_started_by_hand(tmp_path: Path) -> None:
             assert "All nodes ended." in up.said
             assert not any(is_alive(each) for _, each, _ in nodes.values())
             # This `respkv up` did not start the new process of n3, so it does not stop it either.
-            how = f"  n3  redis-cli -p {port} SHUTDOWN"
+            how = f"  {name}  redis-cli -p {port} SHUTDOWN"
             assert up.said.endswith(f"Still running, as this `respkv up` did not start them:\n{how}\n")
             second = respkv("up", "--dir", str(folder))
             assert second.returncode == 1
@@ -121,7 +122,7 @@ def test_a_cluster_is_started_again_with_its_data_and_one_more_node(tmp_path: Pa
     # The folder knows the ports of its nodes, and a fourth one joins.
     with supervised(folder, "--nodes", "4") as up:
         assert "4 nodes are up" in up.read_until("Ctrl-C stops all nodes.")
-        assert "New: n4." in up.said
+        assert f"New: {list(up.nodes())[3]}." in up.said
         wait_until("n4 holds keys", lambda: b'"keys":0' not in ask(first, "RESPKV", "STATUS"))
         with wire_to(first + 3) as wire:
             assert set(wire.ask_all([("GET", f"k{index}") for index in range(200)])) == {b"kept"}

@@ -63,8 +63,8 @@ class Supervisor:
         return self.said
 
     def nodes(self) -> dict[str, tuple[int, int, list[str]]]:
-        """Return the port, process id and start command of each node in the banner."""
-        rows = re.findall(r"^  (n\d+) +(\d+) +(\d+) +(.+)$", self.said, flags=re.MULTILINE)
+        """Return the port, process id and start command of each node in the banner, by its name."""
+        rows = re.findall(r"^  ([0-9a-f]{8}) +(\d+) +(\d+) +(.+)$", self.said, flags=re.MULTILINE)
         return {name: (int(port), int(pid), line.split()) for name, port, pid, line in rows}
 
     def stop(self, number: signal.Signals = signal.SIGINT) -> int:

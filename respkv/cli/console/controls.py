@@ -65,7 +65,7 @@ class Controls:
         local, pid = self._found(node), self._pids.get(node.id, 0)
         command = Path(f"/proc/{pid}/cmdline")
         # The process may have ended, and its number may have been used again.
-        if not command.exists() or f"{local.name}/{local.conf_path.name}".encode() not in command.read_bytes():
+        if not command.exists() or f"{local.folder.name}/{local.conf_path.name}".encode() not in command.read_bytes():
             raise RefusedError("its process was not found")
         os.kill(pid, signal.SIGKILL)
 

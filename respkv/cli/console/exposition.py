@@ -135,8 +135,12 @@ class _Readings(Collector):
             "respkv_release_info", "1, with the version of respkv as a label.", labels=["node", "release"]
         )
         newest = GaugeMetricFamily("respkv_format_newest", "The newest format that the node reads.", labels=["node"])
+        names = GaugeMetricFamily(
+            "respkv_node_info", "1, with the node's name in `respkv status` as a label.", labels=["node", "name"]
+        )
         for node in self._nodes:
             name = _label(node)
+            names.add_metric([name, printable(node.name)], 1)
             if node.release and node.newest_format:
                 release.add_metric([name, printable(node.release)], 1)
                 newest.add_metric([name], node.newest_format)
@@ -146,7 +150,7 @@ class _Readings(Collector):
         for name, reading in self._readings.items():
             # Release 0.1.0 lacks the field.
             in_use.add_metric([name], reading.total(("respkv_format",)) or formats.BASE)
-        yield from (up, waiting, release, newest, in_use)
+        yield from (up, names, waiting, release, newest, in_use)
         for family, fields in ((CounterMetricFamily, COUNTERS), (GaugeMetricFamily, GAUGES)):
             for field in fields:
                 metric = family(field.name, field.help, labels=["node"])

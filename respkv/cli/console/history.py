@@ -6,11 +6,14 @@ from collections import Counter, deque
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
+import msgspec
+
 POINTS_MAX: Final = 300
 
 RATES: Final = {
     "reads": ("keyspace_hits", "keyspace_misses"),
     "writes": ("respkv_writes",),
+    "errors": ("total_error_replies",),
     "refused": ("respkv_reads_refused", "respkv_writes_refused"),
     "timeouts": ("respkv_read_timeouts", "respkv_write_timeouts"),
     "read_repairs": ("respkv_read_repairs",),
@@ -20,12 +23,16 @@ RATES: Final = {
 """Figures per second, and the fields of INFO that count them."""
 LEVELS: Final = {
     "siblings": ("respkv_keys_with_siblings",),
+    "clients": ("connected_clients",),
+    "blocked_clients": ("blocked_clients",),
     "memory_bytes": ("used_memory",),
     "disk_bytes": ("respkv_disk_log_bytes_on_disk", "respkv_disk_tables_bytes_on_disk"),
 }
 """Figures that are shown as they are, and the fields of INFO that add up to them."""
 PERCENTILES: Final = (("p50", 0.5), ("p99", 0.99))
 REGION_FIELD: Final = "respkv_region_"
+ERROR_FIELD: Final = "errorstat_"
+ERROR_CODES_MAX: Final = 10
 
 
 class Reading(NamedTuple):
@@ -37,6 +44,19 @@ class Reading(NamedTuple):
 
     def total(self, fields: Iterable[str]) -> float:
         return sum(float(self.info.get(field) or 0) for field in fields)
+
+    def errors(self) -> Counter[str]:
+        """Return how many error replies began with each word."""
+        return Counter(
+            {
+                name.removeprefix(ERROR_FIELD): int(value.rpartition("=")[2])
+                for name, value in self.info.items()
+                if name.startswith(ERROR_FIELD)
+            }
+        )
+
+    def free_disk_bytes(self) -> float | None:
+        return float(text) if (text := self.info.get("respkv_disk_free_bytes")) else None
 
     def far_regions(self) -> dict[str, dict[str, str]]:
         """Return what the node knows of each other region, by the names of the regions."""
@@ -51,12 +71,21 @@ Readings = Mapping[str, Reading]
 """The readings of all nodes that answered, by their ids."""
 
 
+class Errors(msgspec.Struct, frozen=True):
+    """The error replies that begin with one word."""
+
+    code: str
+    count: int
+    last_time: float
+
+
 class History:
     """The readings of the last minutes."""
 
     def __init__(self) -> None:
         self._readings: deque[tuple[float, Readings]] = deque(maxlen=POINTS_MAX + 1)
         self._points: deque[dict[str, float | None]] = deque(maxlen=POINTS_MAX)
+        self._errors: deque[tuple[float, Counter[str]]] = deque(maxlen=POINTS_MAX)
 
     @property
     def latest(self) -> Readings:
@@ -69,11 +98,21 @@ class History:
             self._points.append(
                 {"time": now, "hints": hints, **figures(before, readings, elapsed_s=max(now - then, 0.001))}
             )
+            self._errors.append((now, _new_errors(before, readings)))
         self._readings.append((now, readings))
 
     def series(self) -> dict[str, list[float | None]]:
         """Return each figure as a list, oldest first."""
         return {name: [point[name] for point in self._points] for name in (self._points[-1] if self._points else ())}
+
+    def errors(self) -> list[Errors]:
+        """Return the most frequent kinds of error replies."""
+        total: Counter[str] = Counter()
+        last: dict[str, float] = {}
+        for time, counted in self._errors:
+            total.update(counted)
+            last |= dict.fromkeys(counted, time)
+        return [Errors(code, count, last[code]) for code, count in total.most_common(ERROR_CODES_MAX)]
 
     def latencies(self, name: str, *, since: float) -> list[tuple[int, int]]:
         """Return one histogram of all nodes together, of what has happened since a time, or in all of the history."""
@@ -97,7 +136,17 @@ def figures(before: Readings, now: Readings, *, elapsed_s: float) -> dict[str, f
         found[name] = sum(reading.total(fields) for reading in now.values())
     lags_ms = [float(region["lag_ms"]) for reading in now.values() for region in reading.far_regions().values()]
     found["lag_ms"] = max(lags_ms, default=None)
+    free_bytes = [reading.free_disk_bytes() for reading in now.values()]
+    found["free_disk_bytes"] = min((each for each in free_bytes if each is not None), default=None)
     return found | _percentiles(before, now)
+
+
+def _new_errors(before: Readings, now: Readings) -> Counter[str]:
+    total: Counter[str] = Counter()
+    for node in now.keys() & before.keys():
+        counted = now[node].errors()
+        total += counted if _has_restarted(before[node], now[node]) else counted - before[node].errors()
+    return total
 
 
 def _percentiles(before: Readings, now: Readings) -> dict[str, float | None]:

@@ -19,7 +19,9 @@ import trio
 from msgspec.structs import replace as changed
 
 from respkv.cli.connection import Address, connect, pairs_of, report_of
+from respkv.cli.console.events import Events
 from respkv.cli.console.history import History, Reading
+from respkv.cli.console.slow_commands import SlowCommands
 from respkv.cli.console.staleness import Cost, Delays, predict
 from respkv.cli.console.traffic import Traffic
 from respkv.commands.cluster.reports import Database, Node, Status
@@ -29,7 +31,19 @@ TIMEOUT_S: Final = 1.5
 PREDICT_EVERY_S: Final = 10.0
 MEASURED_S: Final = 60.0
 """The measured costs are those of this time, or of the time since the quorums were changed."""
-SECTIONS: Final = ("server", "clients", "memory", "stats", "cpu", "respkv", "quorum", "hints", "repair", "ring")
+SECTIONS: Final = (
+    "server",
+    "clients",
+    "memory",
+    "stats",
+    "errorstats",
+    "cpu",
+    "respkv",
+    "quorum",
+    "hints",
+    "repair",
+    "ring",
+)
 FAILURES: Final = (redis.RedisError, OSError, msgspec.DecodeError)
 
 Holders = list[tuple[int, int, list[str]]]
@@ -58,9 +72,12 @@ def with_own_view(status: Status, far: Status) -> Status:
 class Sampler:
     """What is known about the cluster."""
 
-    def __init__(self, address: Address) -> None:
+    def __init__(self, address: Address, *, reads_slowlog: bool = False) -> None:
         self.address = address
         self.history = History()
+        self.events = Events()
+        self.slow_commands = SlowCommands()
+        self._reads_slowlog = reads_slowlog
         self.traffic = Traffic(self.client_of)
         self.status: Status | None = None
         self.seen: Status | None = None
@@ -111,6 +128,8 @@ class Sampler:
                     nursery.start_soon(self._read_node, node, readings)
         now = time.time_ns() / 1e9
         self.history.add(now, readings, hints=sum(node.hints_held_for or 0 for node in self.nodes))
+        self.events.compare(now, None if self.problem else self.status, readings)
+        self.slow_commands.keep_only({node.id for node in self.nodes})
         self._note_quorums(now)
         if self.status is not None and now - self._predicted_at >= PREDICT_EVERY_S:
             self._predicted_at = now
@@ -194,6 +213,8 @@ class Sampler:
         def read() -> Reading:
             client = self.client_of(node.host, node.port)
             info = pairs_of(client.execute_command("INFO", *SECTIONS))
+            if self._reads_slowlog:
+                self.slow_commands.read(node.id, client, now=time.monotonic())
             return Reading(info, report_of(client, dict[str, list[tuple[int, int]]], "LATENCY"))
 
         try:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import secrets
 import signal
+import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -107,6 +108,12 @@ class Console:
             "status": sampler.status,
             "notes": [addressed(note.plain.partition("] ")[2], sampler.address) for note in notes],
             "memory": {node: reading.total(["used_memory"]) for node, reading in latest.items()},
+            "clients": {node: reading.total(["connected_clients"]) for node, reading in latest.items()},
+            "free_disk": {node: reading.free_disk_bytes() for node, reading in latest.items()},
+            "errors": sampler.history.errors(),
+            "events": list(sampler.events.recent),
+            "slow_commands": sampler.slow_commands.newest(),
+            "slowlog_refusal": sampler.slow_commands.refusal(),
             "controllable": [node.id for node in sampler.nodes if self._controls.find(node)],
             "separated": separated(latest),
             "can_cut": sampler.can_cut,
@@ -155,6 +162,7 @@ class Console:
                 self._controls.start(node)
             case _:
                 raise RefusedError("a node can be stopped, killed or started")
+        self._note(f"{wanted['action']} {node.name}")
 
     async def cut(self, request: Request) -> None:
         """Cut the network between two nodes for a while: let each ignore the other one."""
@@ -162,14 +170,20 @@ class Console:
         for node, other in (nodes, reversed(nodes)):
             client = self._sampler.client_of(node.host, node.port)
             await trio.to_thread.run_sync(client.execute_command, "DEBUG", "IGNORE", other.id, CUT_S)
+        self._note(f"cut the network between {nodes[0].name} and {nodes[1].name} for {CUT_S} s")
 
     async def link(self, request: Request) -> None:
         """Cut off the regions that the request lists, and heal the link of all others."""
-        self._controls.cut_only(msgspec.json.decode(await request.body(), type=list[str]))
+        regions = msgspec.json.decode(await request.body(), type=list[str])
+        self._controls.cut_only(regions)
+        self._note(f"cut off {', '.join(sorted(set(regions)))}" if regions else "heal the link")
 
     async def traffic(self, request: Request) -> None:
         """Begin or end to send test traffic."""
         self._sampler.traffic.is_on = msgspec.json.decode(await request.body(), type=bool)
+
+    def _note(self, action: str) -> None:
+        self._sampler.events.add(time.time_ns() / 1e9, "change", f"From the console: {action}")
 
     def _find(self, name: str) -> Node:
         for node in self._sampler.nodes:
@@ -201,7 +215,7 @@ def run_console(address: Address, *, port: int) -> int:
 
 
 async def _serve(address: Address, port: int) -> None:
-    sampler, token = Sampler(address), secrets.token_urlsafe(TOKEN_BYTES)
+    sampler, token = Sampler(address, reads_slowlog=True), secrets.token_urlsafe(TOKEN_BYTES)
     config = Config()
     config.bind = [f"{LOOPBACK}:{port}"]
     config.loglevel = "WARNING"

@@ -1,14 +1,15 @@
 // The regions, the lag between them, and the buttons that cut and heal the link of `respkv up`.
 
-import { bytes, count, find, lag, make, setText } from "./dom.js";
+import { bytes, confirmed, count, find, lag, make, setText } from "./dom.js";
 
 const LAG_NOTE = "The lag is the age of the oldest write that the other region has not acknowledged.";
+const CUT_EFFECT = "Each side goes on by itself, and does not see the writes of the other one until you heal the link.";
 
 function stateOf(region, link) {
   if (!region.up) return ["down", "down"];
   if (link?.cut_regions.includes(region.name)) return ["down", "cut off"];
   if (region.is_away) return ["down", "away"];
-  if (!region.copies) return ["filling", "no copy yet"];
+  if (!region.copies) return ["joining", "no copy yet"];
   return region.up < region.nodes ? ["suspect", "partly up"] : ["up", "up"];
 }
 
@@ -33,7 +34,7 @@ export function buildRegions(cutOnly) {
     find("regions-card").hidden = !regions.length;
     if (!regions.length) return;
     showTable(regions, link);
-    setText(find("link-note"), link ? `${LAG_NOTE} A round trip over the link takes ${link.round_trip_ms} ms.` : LAG_NOTE);
+    setText(find("link-note"), link ? `${LAG_NOTE} A round trip takes ${link.round_trip_ms} ms.` : LAG_NOTE);
     // Two regions have one link.
     const isPair = regions.length === 2, names = link ? regions.slice(isPair ? 1 : 0).map(({ name }) => name) : [];
     if (place.children.length !== names.length) place.replaceChildren(...names.map(() => make("button")));
@@ -42,7 +43,12 @@ export function buildRegions(cutOnly) {
       const isCut = isPair ? cut.length > 0 : cut.includes(name);
       setText(button, isPair ? `${isCut ? "Heal" : "Cut"} the link` : isCut ? `Heal the link of ${name}` : `Cut ${name} off`);
       button.className = isCut ? "strong" : "";
-      button.onclick = () => cutOnly(!isCut ? [...cut, name] : isPair ? [] : cut.filter((each) => each !== name));
+      button.onclick = async () => {
+        if (isCut) cutOnly(isPair ? [] : cut.filter((each) => each !== name));
+        else if (await confirmed({ question: `Cut ${name} off from ${isPair ? regions[0].name : "all other regions"}?`, effect: CUT_EFFECT, answer: "Cut" })) {
+          cutOnly([...cut, name]);
+        }
+      };
     });
   };
 }

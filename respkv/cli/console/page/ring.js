@@ -1,105 +1,112 @@
-// The ring: its partitions, the nodes around it by region or zone, and the way from a key to its replicas.
+// The ring: the share of each node, by region or zone, and the way from a key to its replicas.
+// Neighbouring partitions have different owners, and in the order of their slots the colours would blend to grey.
+// So the partitions that a node owns are drawn as one arc.
 
 import { make, percent } from "./dom.js";
+import { colourOf, describe, nameOf, nodeOf, stateOf } from "./nodes.js";
 
-const CENTRE = 250, BAND = 118, NODES = 180, ZONES = 222, SLOTS = 16384, DATABASES = 16, SHORT = 6;
+const WIDTH = 350, HEIGHT = 316, BAND = 80, INSIDE = 71, ZONES = 94, NODES = [134, 127];
+const SLOTS = 16384, DATABASES = 16, NAMED_MAX = 10;
 
-const at = (turn, radius) => {
+function at(turn, across, up = across) {
   const angle = turn * 2 * Math.PI - Math.PI / 2;
-  return [CENTRE + radius * Math.cos(angle), CENTRE + radius * Math.sin(angle)].map((value) => value.toFixed(1));
-};
+  return [WIDTH / 2 + across * Math.cos(angle), HEIGHT / 2 + up * Math.sin(angle)].map((value) => Number(value.toFixed(1)));
+}
 const arc = (from, to, radius) => `M${at(from, radius)}A${radius} ${radius} 0 ${to - from > 0.5 ? 1 : 0} 1 ${at(to, radius)}`;
 
-const partsOf = (holders, id) => holders.filter(([, , nodes]) => nodes.includes(id));
-const partOf = ({ number, replicas }) => [number * SLOTS / DATABASES, (number + 1) * SLOTS / DATABASES - 1, replicas];
-const arcOf = ([first, last]) => arc(first / SLOTS, Math.min((last + 1) / SLOTS, first / SLOTS + 0.9999), BAND);
+// Each node has a sector. The one with the largest share of its region fills it.
+function placesOf(nodes) {
+  const sorted = [...nodes].sort((a, b) => a.region.localeCompare(b.region) || a.zone.localeCompare(b.zone));
+  return new Map(sorted.map((node, index) => {
+    const largest = Math.max(...nodes.filter((each) => each.region === node.region).map((each) => each.owns_ratio ?? 0));
+    const length = (node.owns_ratio ?? 0) / (largest || 1) * (1 / nodes.length - Math.min(0.008, 0.2 / nodes.length));
+    const turn = index / nodes.length;
+    return [node.id, { node, turn, from: turn - length / 2, length }];
+  }));
+}
 
-function groupArcs(places, groupOf) {
-  const parts = [];
-  for (let first = 0; first < places.length;) {
-    const group = groupOf(places[first].node);
-    let last = first;
-    while (last + 1 < places.length && groupOf(places[last + 1].node) === group) last++;
-    const margin = 0.32 / places.length;
-    const [from, to] = [places[first].turn - margin, places[last].turn + margin];
-    parts.push(make("path", { class: "zone", d: arc(from, to, ZONES) }));
-    const [x, y] = at((from + to) / 2, ZONES + 12);
-    const side = Math.abs(x - CENTRE) < 60 ? "" : x > CENTRE ? " right" : " left";
-    parts.push(make("text", { x, y, class: `quiet${side}` }, group));
-    first = last + 1;
+function drawGroups(places, groupOf) {
+  const groups = new Map(), margin = 0.42 / places.size;
+  for (const { node, turn } of places.values()) groups.set(groupOf(node), [...groups.get(groupOf(node)) ?? [], turn]);
+  return groups.size < 2 ? [] : [...groups.values()].map((turns) => make("path", { class: "zone", d: arc(turns[0] - margin, turns.at(-1) + margin, ZONES) }));
+}
+
+// The key lies on the arc of its first replica, in each region.
+function drawWays(places, found, rankOf) {
+  const inside = found.is_spread ? found.slot / SLOTS : (found.database + 0.5) / DATABASES;
+  const ways = [], spots = [];
+  let turn = 0, region = null;
+  const replicas = found.replicas.filter(({ id }) => places.has(id));
+  const isOneList = replicas.filter((replica) => rankOf(replica) === 1).length < 2;
+  for (const replica of replicas.sort((a, b) => (isOneList ? 0 : a.region.localeCompare(b.region)) || rankOf(a) - rankOf(b))) {
+    const place = places.get(replica.id);
+    if (region === null || (!isOneList && replica.region !== region)) {
+      [turn, region] = [place.from + inside * place.length, replica.region];
+      const [cx, cy] = at(turn, BAND);
+      spots.push(make("circle", { class: "spot", cx, cy, r: 7 }));
+    } else {
+      ways.push(make("path", { class: `way ${replica.role}`, d: `M${at(turn, BAND)}Q${at(0, 0)} ${at(place.turn, INSIDE)}` }));
+    }
   }
-  return parts;
+  return [...ways, ...spots];
+}
+
+function linesAbout(node, holders, databases) {
+  const slots = holders.filter(([, , ids]) => ids.includes(node.id)).reduce((sum, [first, last]) => sum + last + 1 - first, 0);
+  const held = databases ? `has ${databases.filter(({ replicas }) => replicas.includes(node.id)).length} databases`
+    : slots ? `has ${percent(slots / SLOTS)} of keys` : "";
+  return [nameOf(node), `owns ${percent(node.owns_ratio)}`, held];
+}
+
+function drawNode({ node, turn }, { isNamed, group, isChosen, rank, choose }) {
+  const state = stateOf(node), [x, y] = at(turn, ...NODES), [width, height] = isNamed ? [74, 22] : [12, 12];
+  const caption = isNamed ? [group, state === "up" ? "" : state].filter((text) => text).join(", ") : "";
+  const element = make("g", {
+    class: `node ${state} ${colourOf(node)}${isChosen ? " chosen" : ""}`, tabindex: 0, role: "button", "data-node": node.id,
+    "aria-pressed": String(isChosen), "aria-label": `${nameOf(node)}, ${state}`,
+    onclick: () => choose(node.id),
+    onkeydown: (event) => {
+      if (event.key !== "Enter" && event.key !== " ") return;
+      event.preventDefault();
+      choose(node.id);
+    },
+  },
+  make("title", {}, describe(node)),
+  make("rect", { x: x - width / 2, y: y - height / 2, width, height, rx: height / 2 }),
+  make("text", { x, y, class: "name" }, isNamed ? nameOf(node) : ""),
+  make("text", { x, y: y < HEIGHT / 2 - 1 ? y - 20 : y + 20, class: "quiet halo" }, caption));
+  if (rank) {
+    const [cx, cy] = [x + width / 2 - 4, y + (y < HEIGHT / 2 - 1 ? 1 : -1) * (height / 2 + 2)];
+    element.append(make("circle", { class: "spot", cx, cy, r: 9 }), make("text", { class: "badge-text", x: cx, y: cy }, String(rank)));
+  }
+  return element;
 }
 
 // `chosen` is the id of a node or null, `found` the reply about a key or null.
-// `databases` is null unless the ring has no spread keys. It then shows these instead of slots.
-export function drawRing(place, { nodes, copies, holders, databases, separated, chosen, found, choose, nameOf, stateOf, rankOf }) {
-  const hasRegions = new Set(nodes.map((node) => node.region)).size > 1;
-  const groupOf = (node) => hasRegions ? node.region : node.zone;
-  const sorted = [...nodes].sort((a, b) => a.region.localeCompare(b.region) || a.zone.localeCompare(b.zone));
-  const places = sorted.map((node, index) => ({ node, turn: index / sorted.length }));
-  const byId = new Map(nodes.map((node) => [node.id, node]));
-  const turns = new Map(places.map(({ node, turn }) => [node.id, turn]));
-  const svg = make("svg", { viewBox: "-40 0 580 500", role: "group", "aria-label": "The ring and its nodes" });
-  svg.append(make("circle", { class: "band", cx: CENTRE, cy: CENTRE, r: BAND, pathLength: 128 }));
-  if (!found) {
-    const parts = partsOf(databases ? databases.map(partOf) : holders, chosen);
-    const share = parts.reduce((sum, [first, last]) => sum + last + 1 - first, 0) / SLOTS;
-    const [amount, what] = databases ? [String(parts.length), "databases in use"] : [percent(share), "of the spread keys"];
-    svg.append(
-      make("path", { class: "held", d: parts.map(arcOf).join("") }),
-      make("text", { x: CENTRE, y: CENTRE - 11, class: "big" }, chosen ? amount : `N=${copies}`),
-      make("text", { x: CENTRE, y: CENTRE + 12, class: "quiet" }, chosen ? `${what} are on ${nameOf(byId.get(chosen))}` : hasRegions ? "copies in each region" : "copies of each key"),
-    );
+// `databases` is null unless the ring has no spread keys.
+export function drawRing(place, { nodes, copies, holders, databases, separated, chosen, found, choose, rankOf }) {
+  const hasRegions = new Set(nodes.map((node) => node.region)).size > 1, groupOf = (node) => hasRegions ? node.region : node.zone;
+  const places = placesOf(nodes), shown = found ? undefined : nodeOf(chosen);
+  const svg = make("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "group", "aria-label": "The ring and its nodes" });
+  for (const { node, from, length } of places.values()) {
+    const style = `share ${node.state} ${colourOf(node)}${shown && shown !== node ? " faint" : ""}`;
+    svg.append(make("path", { class: style, d: arc(from, from + length, BAND) }));
   }
-  if (nodes.some(groupOf)) svg.append(...groupArcs(places, groupOf));
-
-  for (const pair of separated) {
-    const [from, to] = pair.map((id) => at(turns.get(id) ?? 0, NODES));
-    svg.append(make("path", { class: "cut", d: `M${from}L${to}` }));
+  svg.append(...drawGroups(places, groupOf));
+  for (const pair of separated.filter((ids) => ids.every((id) => places.has(id)))) {
+    svg.append(make("path", { class: "cut", d: `M${pair.map((id) => at(places.get(id).turn, INSIDE)).join("L")}` }));
   }
-  const ranks = new Map();
-  if (found) {
-    const turn = found.is_spread ? found.slot / SLOTS : (found.database + 0.5) / DATABASES;
-    const [x, y] = at(turn, BAND);
-    for (const replica of found.replicas) {
-      ranks.set(replica.id, rankOf(replica));
-      if (!turns.has(replica.id)) continue;
-      const bend = at(turn, BAND * 0.25);
-      svg.append(make("path", { class: `way ${replica.role}`, d: `M${x} ${y}Q${bend} ${at(turns.get(replica.id), NODES)}` }));
-    }
-    svg.append(make("circle", { class: "spot", cx: x, cy: y, r: 8 }));
+  if (found) svg.append(...drawWays(places, found, rankOf));
+  else {
+    const lines = shown ? linesAbout(shown, holders, databases) : [`N=${copies}`, "copies of each key", hasRegions ? "in each region" : ""];
+    svg.append(...lines.map((text, line) => make("text", { x: WIDTH / 2, y: HEIGHT / 2 + [-14, 6, 21][line], class: `halo ${line ? "quiet" : "big"}` }, text)));
   }
-  const radius = Math.min(27, 420 / Math.max(nodes.length, 1));
-  for (const { node, turn } of places) svg.append(drawNode(node, at(turn, NODES), radius, ranks.get(node.id)));
-
-  function drawNode(node, [x, y], radius, rank) {
-    const state = stateOf(node);
-    const group = make("g", {
-      class: `node ${state}${node.id === chosen ? " chosen" : ""}`, tabindex: 0, role: "button", "data-node": node.id,
-      "aria-pressed": String(node.id === chosen), "aria-label": `${nameOf(node)}, ${state}`,
-      onclick: () => choose(node.id),
-      onkeydown: (event) => {
-        if (event.key !== "Enter" && event.key !== " ") return;
-        event.preventDefault();
-        choose(node.id);
-      },
-    });
-    // Long names have no room in the circle. Those of many nodes have none below it either.
-    const name = radius > 20 ? nameOf(node) : "", isShort = name.length <= SHORT;
-    const below = [isShort ? "" : name, state === "up" ? "" : state].filter((text) => text);
-    group.append(
-      make("circle", { cx: x, cy: y, r: radius }),
-      make("text", { x, y }, isShort ? name : ""),
-      ...below.map((text, line) => make("text", { x, y: Number(y) + radius + 11 + 14 * line, class: "quiet below" }, text)),
-    );
-    if (rank) {
-      const [bx, by] = [Number(x) + radius * 0.75, Number(y) - radius * 0.75];
-      group.append(make("circle", { class: "badge", cx: bx, cy: by, r: 10 }), make("text", { class: "badge-text", x: bx, y: by }, String(rank)));
-    }
-    return group;
+  for (const each of places.values()) {
+    const replica = found?.replicas.find(({ id }) => id === each.node.id);
+    svg.append(drawNode(each, {
+      isNamed: nodes.length <= NAMED_MAX, group: groupOf(each.node), isChosen: each.node === shown, rank: replica && rankOf(replica), choose,
+    }));
   }
-
   const focused = document.activeElement?.dataset?.node;
   place.replaceChildren(svg);
   if (focused) [...svg.querySelectorAll(".node")].find((node) => node.dataset.node === focused)?.focus();
