@@ -7,7 +7,7 @@
 -- Rule: members are added one by one to an empty table. Then `pairs` and `encode` have the order that they have in Redis.
 
 local byte, char, concat, find, match, sub = string.byte, string.char, table.concat, string.find, string.match, string.sub
-local floor, ipairs, setmetatable, tonumber = math.floor, ipairs, setmetatable, tonumber
+local floor, gsub, ipairs, setmetatable, tonumber = math.floor, string.gsub, ipairs, setmetatable, tonumber
 local fail, null = respkv.fail, respkv.json_null
 
 local INFINITY = 1 / 0
@@ -71,18 +71,14 @@ local function fail_token(expected, found, position)
   fail("Expected %s but found %s at character %d", expected, found, position)
 end
 
--- Returns the string that begins behind a quote, and the position after it.
-local function read_string(position, expected)
+-- These return the string that begins behind a quote, and the position after it. The first takes one escape at a time.
+local function read_any_string(position, expected)
   local pieces, count = {}, 0
   while true do
     local plain, sign, letter, after = match(text, '^([^"\\]*)(.?)(.?)()', position)
     if sign == '"' then
-      position = position + #plain + 1
-      if backslash_at < position then
-        backslash_at = find(text, "\\", position, true) or INFINITY
-      end
       pieces[count + 1] = plain
-      return concat(pieces), position
+      return concat(pieces), position + #plain + 1
     elseif sign == "" then
       fail_token(expected, "unexpected end of string", after)
     end
@@ -96,6 +92,31 @@ local function read_string(position, expected)
     pieces[count + 1], pieces[count + 2] = plain, replaced
     count, position = count + 2, after
   end
+end
+
+local has_other_escapes
+local SHORT_ESCAPES = setmetatable({}, {__index = function() has_other_escapes = true end})
+for letter, replaced in next, UNESCAPED do
+  SHORT_ESCAPES[letter] = replaced
+end
+
+local function read_string(position, expected)
+  local stop = find(text, '"', position, true)
+  while stop and byte(text, stop - 1) == 92 and byte(text, stop - 2) ~= 92 do -- \
+    stop = find(text, '"', stop + 1, true)
+  end
+  local value, after = stop and sub(text, position, stop - 1), stop and stop + 1
+  has_other_escapes = not stop or byte(value, -1) == 92 or find(value, "\\u", 1, true)
+  if not has_other_escapes then
+    value = gsub(value, "\\(.)", SHORT_ESCAPES)
+  end
+  if has_other_escapes then
+    value, after = read_any_string(position, expected)
+  end
+  if backslash_at < after then
+    backslash_at = find(text, "\\", after, true) or INFINITY
+  end
+  return value, after
 end
 
 -- Returns the number at a position and the position after it, or nothing.

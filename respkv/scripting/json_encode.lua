@@ -3,7 +3,7 @@
 -- Calls of Lua's functions and new strings take most of the time. So the text is joined from few pieces, and the loops
 -- for objects and for arrays each write their strings themselves: a function for both costs a third more.
 
-local char, concat, format, gsub, match = string.char, table.concat, string.format, string.gsub, string.match
+local char, concat, find, format, gsub, match = string.char, table.concat, string.find, string.format, string.gsub, string.match
 local floor, metatable_of, next, rawget, type = math.floor, debug.getmetatable, next, rawget, type
 local contents, fail = respkv.contents, respkv.fail
 
@@ -22,24 +22,28 @@ for precision = 1, 14 do
   FORMATS[precision], INTEGERS_BELOW[precision] = "%." .. precision .. "g", 10 ^ precision
 end
 local WORDS = {[true] = "true", [false] = "false", [null] = "null"}
-local ESCAPES = {
-  ["\b"] = "\\b", ["\t"] = "\\t", ["\n"] = "\\n", ["\f"] = "\\f", ["\r"] = "\\r",
-  ['"'] = '\\"', ["\\"] = "\\\\", ["/"] = "\\/",
-}
+local CONTROLS = {["\b"] = "\\b", ["\t"] = "\\t", ["\n"] = "\\n", ["\f"] = "\\f", ["\r"] = "\\r"}
 for code = 0, 127 do
   if code < 32 or code == 127 then
-    ESCAPES[char(code)] = ESCAPES[char(code)] or format("\\u%04x", code)
+    CONTROLS[char(code)] = CONTROLS[char(code)] or format("\\u%04x", code)
   end
 end
--- The bytes that need no escape. Lua tries them in this order, so the most frequent ones come first.
-local PLAIN = "_-~0-[ #-.\128-\255!^%]"
-local FIRST_ESCAPE, ESCAPED = "^[" .. PLAIN .. "]*()", "[^" .. PLAIN .. "]"
+-- Skips the bytes that need no escape. Lua tries them in this order, so the most frequent ones come first.
+local FIRST_ESCAPE = "^[_-~0-[ #-.\128-\255!^%]]*()"
+
+-- `gsub` is slow for each byte, and more so with a set. So it runs only for those bytes that the text has.
+local function escaped(text)
+  text = find(text, "\\", 1, true) and gsub(text, "\\", "\\\\") or text
+  text = find(text, '"', 1, true) and gsub(text, '"', '\\"') or text
+  text = find(text, "/", 1, true) and gsub(text, "/", "\\/") or text
+  return match(text, "^%C*()") <= #text and gsub(text, "%c", CONTROLS) or text
+end
 
 -- A table can repeat a long string thousands of times. So `pieces` also keeps the result for each of them.
 local function quoted(text, pieces)
   local result = pieces[text]
   if not result then
-    result = '"' .. (match(text, FIRST_ESCAPE) > #text and text or gsub(text, ESCAPED, ESCAPES)) .. '"'
+    result = '"' .. escaped(text) .. '"'
     if #text > LONG_BYTES then
       pieces[text] = result
     end
