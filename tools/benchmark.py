@@ -5,6 +5,7 @@
     python tools/benchmark.py --idle          the processor time of a node without clients
     python tools/benchmark.py --large         a million elements in one key: cost of one more, memory, stalls, a restart
     python tools/benchmark.py --bitmaps       one SETBIT on 1 KB and on 4 MB, and one PFADD
+    python tools/benchmark.py --cjson         the processor time of decoding and encoding JSON in a script
     python tools/benchmark.py --memory        resident memory of a node with a million keys, and with maxmemory 100mb
     python tools/benchmark.py --restart       how long a node with a million keys takes to serve again
     python tools/benchmark.py --stall         latency at a low fixed rate before, during and after a node is stopped
@@ -46,6 +47,7 @@ from tools.benchmarks import (  # noqa: E402
     changes,
     databases,
     idle,
+    json_scripts,
     large,
     linearizable,
     operations,
@@ -81,6 +83,7 @@ MEASUREMENTS = {
     "idle": idle.run,
     "large": large.run,
     "bitmaps": bitmaps.run,
+    "cjson": json_scripts.run,
     "memory": operations.measure_memory,
     "restart": operations.measure_restart,
     "stall": operations.measure_stall,
