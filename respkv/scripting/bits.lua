@@ -1,9 +1,10 @@
 -- The library `bit`: operations on 32-bit integers, which Lua 5.1 lacks.
 
+local abs, frexp = math.abs, math.frexp
 local check, floor, format, select = respkv.check_number, math.floor, string.format, select
 
 local RANGE = 2 ^ 32
-local ROUNDING = 2 ^ 52 + 2 ^ 51 -- Adding and subtracting this rounds to the nearest even integer.
+local ROUNDING = 2 ^ 52 + 2 ^ 51 -- Adding this rounds to the nearest even integer.
 
 -- The bitwise AND of two hexadecimal digits.
 local AND = {}
@@ -19,8 +20,14 @@ for left = 0, 15 do
   end
 end
 
+-- As in Redis, these are the last 32 bits of the sum's mantissa. Beyond 2^51 they are not those of the number.
 local function unsigned(value, position, name)
-  return (check(value, position, name) + ROUNDING - ROUNDING) % RANGE
+  local sum = check(value, position, name) + ROUNDING
+  if sum < 2 ^ 52 or sum >= 2 ^ 53 then
+    sum = abs((frexp(sum))) * 2 ^ 53
+  end
+  sum = sum % RANGE
+  return sum == sum and sum or 0
 end
 
 local function signed(number)

@@ -1,6 +1,6 @@
 -- Random numbers as in Redis (lrand48). Lua's own generator depends on the system, and the rest of the process uses it, too.
 
-local check, fail_argument, floor, select = respkv.check_number, respkv.fail_argument, math.floor, select
+local check, fail_argument, floor, modf, select = respkv.check_number, respkv.fail_argument, math.floor, math.modf, select
 
 local HALF = 2 ^ 24
 local LARGEST = 2 ^ 31 - 1
@@ -16,6 +16,11 @@ local function fraction()
   return (high * 128 + floor(low / 2 ^ 17)) % LARGEST / LARGEST
 end
 
+-- As in C, a fraction is cut off.
+local function integer(value, position, name)
+  return (modf(check(value, position, name)))
+end
+
 function math.random(...)
   local count, least, most = select("#", ...), ...
   local random = fraction()
@@ -24,11 +29,11 @@ function math.random(...)
   elseif count > 2 then
     respkv.fail("wrong number of arguments")
   end
-  least = floor(check(least, 1, "random"))
+  least = integer(least, 1, "random")
   if count == 1 then
     least, most = 1, least
   else
-    most = floor(check(most, 2, "random"))
+    most = integer(most, 2, "random")
   end
   if least > most then
     fail_argument(count, "random", "interval is empty")
@@ -37,6 +42,6 @@ function math.random(...)
 end
 
 function math.randomseed(seed)
-  seed = floor(check(seed, 1, "randomseed")) % 2 ^ 32
+  seed = integer(seed, 1, "randomseed") % 2 ^ 32
   high, low = floor(seed / 256), seed % 256 * 2 ^ 16 + 0x330E
 end
