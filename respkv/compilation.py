@@ -33,7 +33,7 @@ _HOT_BY_PACKAGE: Final = {
     "resp": "numbers budget replies pipeline writer reader",
     "transport": "codec bounds frames packets steps rpc_methods turn",
     "datatypes": "causal_context cells sections receipts ranking names parts lists sorted_sets streams "
-    "receipt_part kinds unions collection folding packed packed_totals validity",
+    "receipt_part deadlines kinds unions collection fields folding packed packed_totals validity",
     "scripting": "machine",
     "storage": "log_format log timetables key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes store load_queue tables",
@@ -47,7 +47,7 @@ _HOT_BY_PACKAGE: Final = {
     "takeovers internal_names asking linearizable resets room usage entered endings",
     "engine": "spec client context forwarding catching_up",
     "engine.plans": "script_thread script",
-    "commands": "hashes lists sets",
+    "commands": "hashes hash_fields lists sets",
     "commands.keys": "basic",
     "commands.scripting": "scripts",
     "commands.shared": "elements expiry options",

@@ -184,7 +184,7 @@ class ProtocolError(ClientError):
 
 
 class NotReadyError(RespkvError):
-    """A script needs further keys, or its text, or another turn, before it can run. It has changed nothing yet."""
+    """A command needs further keys, or its script, or another turn, before it can run. It has changed nothing yet."""
 
     def __init__(self, *, keys: list[bytes] | None = None, script: bytes = b"") -> None:
         """`script` is the SHA1 of the text."""

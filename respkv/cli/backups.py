@@ -27,7 +27,7 @@ from respkv.cli.tally import Tally, show_keys
 from respkv.cli.units import show_bytes
 from respkv.config.settings import Settings
 from respkv.datatypes.rdb import files
-from respkv.datatypes.rdb.values import dumped_elements, restored, why_refused
+from respkv.datatypes.rdb.values import ExpiringFields, dumped_elements, restored, why_refused, with_expiries
 from respkv.datatypes.sorted_sets import pack_score
 from respkv.errors import ClientError, MalformedDumpError
 from respkv.storage.files import replace_file
@@ -125,10 +125,12 @@ def _whole(item: Item | Large, tally: Tally) -> Item | None:
             elements = [word for (word,) in item.elements]
         elif item.kind == SET:
             elements = {name: b"" for (name,) in item.elements}
+        elif item.kind == SORTED_SET:
+            elements = {name: pack_score(float(text)) for name, text in item.elements}
         else:
-            elements = {
-                name: pack_score(float(text)) if item.kind == SORTED_SET else text for name, text in item.elements
-            }
+            fields = {field[0]: field[1:] for field in item.elements}
+            expiries = {name: int(rest[1]) for name, rest in fields.items() if len(rest) > 1}
+            elements = with_expiries({name: rest[0] for name, rest in fields.items()}, expiries)
         expiry = item.expiry()
     except LeftOutError as error:
         tally.fail(item.key, str(error))
@@ -155,8 +157,7 @@ def run_restore(
 
     These databases have to be empty, because deleted keys would return. Restored keys are new writes: nodes that were
     away, and return with older data, do not undo them. The command can be run again.
-    What respkv cannot hold, such as the values of modules and hashes whose fields expire, is named, and the rest is
-    restored.
+    What respkv cannot hold, such as the values of modules, is named, and the rest is restored.
 
     Exit code 0: everything was restored, whole; 1: something was not, and the reason was shown; 2: the node did not
     answer.
@@ -263,7 +264,10 @@ def _divided(item: Item) -> Item | Large:
     if kind in {STRING, STREAM}:
         return item
     pieces: Iterable[tuple[bytes, ...]]
-    if isinstance(elements, dict) and kind != SET:
+    if isinstance(elements, ExpiringFields):
+        times = elements.expiries
+        pieces = ((*pair, b"%d" % times[pair[0]]) if pair[0] in times else pair for pair in elements.items())
+    elif isinstance(elements, dict) and kind != SET:
         pieces = (
             elements.items()
             if kind == HASH

@@ -21,7 +21,7 @@ from respkv.cli.connection import UnreachableError
 from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode, batched, is_unknown
 from respkv.cli.tally import Tally
 from respkv.config.quoting import printable
-from respkv.datatypes.rdb.values import FIELDS_EXPIRE
+from respkv.datatypes.deadlines import DEADLINE_MS_MAX
 from respkv.errors import RespkvError
 from respkv.placement.slots import key_slot
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET
@@ -67,8 +67,8 @@ class Large(NamedTuple):
     key: bytes
     kind: int
     elements: Iterable[tuple[bytes, ...]]
-    """Each is a single word, a field with its value, or a member with the text of its score. A scan may return one
-    twice."""
+    """Each is a single word, a field with its value, or a member with the text of its score. A field that expires also
+    has the digits of that time, in unix ms. A scan may return one twice."""
     expiry: Callable[[], int | None]
     """To be called after the last element. None means that the key is gone, so the elements are only a part of it."""
 
@@ -183,19 +183,31 @@ class KeyReader:
                     yield from zip(words)
                 else:
                     pairs = list(zip(words[::2], words[1::2], strict=True))
-                    yield from self._lasting(key, pairs) if scan == b"HSCAN" and pairs else pairs
+                    yield from self._with_expiries(key, pairs) if scan == b"HSCAN" and pairs else pairs
 
-    def _lasting(self, key: bytes, pairs: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """Return the fields of a hash that still exist.
-
-        Raises LeftOutError if one of them expires, which HSCAN does not tell.
-        """
-        (reply,) = self._node.ask([b"HPTTL", key, b"FIELDS", len(pairs), *[name for name, _ in pairs]])
-        if is_unknown(reply):
-            return pairs
-        if max(self._checked(reply), default=MISSING) >= 0:
-            raise LeftOutError(FIELDS_EXPIRE)
-        return [pair for pair, expiry in zip(pairs, reply, strict=False) if expiry == NO_EXPIRY]
+    def _with_expiries(self, key: bytes, pairs: list[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, ...]]:
+        """Yield the fields of a hash that still exist, with their expiry, which HSCAN does not tell."""
+        names = [name for name, _ in pairs]
+        (reply,) = self._node.ask(_asking_expiries(key, names))
+        if is_unknown(reply) or set(self._checked(reply)) == {NO_EXPIRY}:
+            yield from pairs
+            return
+        # The values are read again, between two looks at their expiry.
+        for _ in range(READS_MAX):
+            asking = _asking_expiries(key, names)
+            replies = self._node.ask(asking, [b"HMGET", key, *names], asking, together=3)
+            changed: list[bytes] = []
+            for name, before, value, after in zip(names, *map(self._checked, replies), strict=False):
+                if value is None or after == MISSING:
+                    continue
+                if before == after or min(before, after) >= 0:
+                    yield (name, value) if after == NO_EXPIRY else (name, value, b"%d" % min(after, DEADLINE_MS_MAX))
+                else:
+                    changed.append(name)
+            if not changed:
+                return
+            names = changed
+        raise LeftOutError("the expiry of a field changed whenever it was read")
 
     def _list(self, key: bytes, count: int) -> list[bytes]:
         """Return a list as it was at one moment.
@@ -242,6 +254,10 @@ def _scan(run: Callable[..., Any], command: Command, *options: bytes | int) -> I
     while cursor != b"0":
         cursor, words = run(*command, cursor, *options)
         yield words
+
+
+def _asking_expiries(key: bytes, names: list[bytes]) -> Command:
+    return [b"HPEXPIRETIME", key, b"FIELDS", len(names), *names]
 
 
 def _has_moved_on(error: Exception) -> bool:

@@ -81,9 +81,7 @@ class Writer:
             self._need([b"DEL", value.key])
             is_empty = True
             for piece in batched(value.elements, lambda element: sum(map(len, element)), PIECE_BYTES):
-                words = [word for element in piece for word in element]
-                # ZADD wants each score before its member.
-                self._need([WRITES[value.kind], value.key, *(reversed(words) if value.kind == SORTED_SET else words)])
+                self._need(*_writing(value, piece))
                 is_empty = False
             expiry = value.expiry()
             if expiry is None or is_empty:
@@ -96,7 +94,21 @@ class Writer:
             is_left = isinstance(self._cluster.ask([b"DEL", value.key])[0], Exception)
             self._tally.fail(value.key, f"{error}; a part of it may be in the cluster" if is_left else str(error))
 
-    def _need(self, command: Command) -> None:
-        (reply,) = self._cluster.ask(command)
-        if isinstance(reply, Exception):
-            raise LeftOutError(f"the cluster answered: {refusal_of(reply)}")
+    def _need(self, *commands: Command) -> None:
+        for reply in self._cluster.ask(*commands):
+            if isinstance(reply, Exception):
+                raise LeftOutError(f"the cluster answered: {refusal_of(reply)}")
+
+
+def _writing(value: Large, piece: list[tuple[bytes, ...]]) -> list[Command]:
+    """Return the commands that write some elements. Fields get their value and their expiry in one step."""
+    by_expiry: dict[tuple[bytes, ...], list[bytes]] = {}
+    for element in piece:
+        by_expiry.setdefault(element[2:], []).extend(element[:2])
+    return [
+        [b"HSETEX", value.key, b"PXAT", *expiry, b"FIELDS", len(words) // 2, *words]
+        if expiry
+        # ZADD wants each score before its member.
+        else [WRITES[value.kind], value.key, *(reversed(words) if value.kind == SORTED_SET else words)]
+        for expiry, words in by_expiry.items()
+    ]

@@ -6,7 +6,8 @@ members.
     mark     Every member marks its directory, which earlier releases refuse from then on.
     choose   The ring that names the format is chosen, as the successor of the ring whose members have marked.
 
-Rule 1: a feature stores and sends new bytes only after `want` has returned True, or `require` has returned.
+Rule 1: a feature stores and sends new bytes only after `want` has returned True, or `require` or `check` has
+returned.
 Rule 2: gossip only tells whether a switch is worth trying, because a node may have gone back since. The marks decide.
 Rule 3: a mark holds until the next ring. If that has the old format, the switch has failed, and the node can go back.
 So a node whose mark stays unused has such a ring chosen.
@@ -26,7 +27,7 @@ from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.ring_paxos import RingChangedError, RingPaxos
 from respkv.cluster.state import SAVE_S, ClusterState
 from respkv.config.founders import host_and_port
-from respkv.errors import ClientError, OverloadedError
+from respkv.errors import ClientError, NotReadyError, OverloadedError
 from respkv.placement.ring import Ring
 from respkv.resp.writer import OK
 from respkv.transport.backoff import Backoff
@@ -147,6 +148,15 @@ class Upgrades:
         # The routes follow the new ring only later in this turn, and the former ones lack the databases.
         yield Pause(self._cluster.turn.now)
         return OK
+
+    def check(self, number: int, feature: str) -> None:
+        """Do what `require` does, for a command on its leader. Raises NotReadyError while the switch is under way."""
+        if self.want(number):
+            return
+        if self._is_busy:
+            raise NotReadyError
+        reason = self.obstacle(number) or f"the switch has not succeeded yet. Try again, or send RESPKV FORMAT {number}"
+        raise ClientError(f"{feature} needs format {number}, but {reason}")
 
     def learn(self, number: int) -> Generator[Any, Any, bool]:
         """Return whether any node may use a format. Raises a ClientError if this node cannot tell.

@@ -142,7 +142,7 @@ def hincrby(db: Keyspace, words: list[bytes]) -> bytes:
 def _add(db: Keyspace, words: list[bytes], *, amount: bytes, result: bytes) -> None:
     fields = db.write(words[1], HASH)
     if db.has_one_order:
-        fields.put(words[2], result)
+        fields.rewrite(words[2], result)
     else:
         fields.add(words[2], amount, result)
 

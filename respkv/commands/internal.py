@@ -239,6 +239,11 @@ def execute(db: Keyspace, words: list[bytes]) -> bytes:
     scripts.may_restart, scripts.transaction = False, undo
     try:
         reply = _execute_lines(db, lines, written_bytes_max=WRITTEN_BYTES_MAX + len(words[-1]))
+    except NotReadyError:
+        # A command waits for the switch to a newer format.
+        assert undo is not None
+        undo.run()
+        raise
     finally:
         scripts.may_restart, scripts.transaction = True, None
     if db.prefix and undo is not None and len(asked) > asked_count and not scripts.has_restarted:

@@ -25,6 +25,7 @@ MODULES: Final = (
     "sorted_sets.geo",
     "sorted_sets.geo_searches",
     "hashes",
+    "hash_fields",
     "strings.hyperloglogs",
     "server.info",
     "internal",

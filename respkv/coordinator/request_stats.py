@@ -35,6 +35,8 @@ class CoordinatorStatistics:
     hits_total: int = 0
     """Reads by commands on their leader that have found a key."""
     misses_total: int = 0
+    expired_fields_total: int = 0
+    """Fields of hashes that this node has removed as their leader, because they had expired."""
     writes_total: int = 0
     writes_refused_total: int = 0
     write_timeouts_total: int = 0

@@ -12,10 +12,12 @@
 `sorted_sets`      the part of a sorted set, and its scores
 `streams`          the part of a stream
 `receipt_part`     the hidden part that holds receipts
+`deadlines`        the part of a hash, and the hidden one that says when its fields expire
 `kinds`            which part each type has, and which type clients see
 `consumer_groups`  the consumer groups of a stream
 `unions`           the cells of bitmaps and HyperLogLogs, whose concurrent values are united
 `collection`       one copy of a key: changes, deltas, merging, and its bytes
+`fields`           a hash without its expired fields, as commands see and change it
 `comparison`       what two copies of a large collection lack of each other
 `folding`          replaces the totals of dead leaders by their sum
 `packed`           the most frequent changes of small collections, without opening them

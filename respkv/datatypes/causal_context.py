@@ -16,7 +16,6 @@ from typing import Final
 from respkv.versions.records import (
     ACTOR_AT,
     COLLECTION,
-    COLLECTION_HEADER_BYTES,
     FLOOR_AT,
     FLOOR_END,
     FORM_AT,
@@ -24,8 +23,8 @@ from respkv.versions.records import (
     NO_FLOOR,
     STAMP_BYTES,
     VERSION_BYTES,
-    context_end,
     pack_stamp,
+    packed_intervals,
     stamp_at,
 )
 
@@ -218,7 +217,7 @@ def context_of(record: bytes) -> CausalContext:
         return CausalContext()
     if record[FORM_AT] != COLLECTION:
         return CausalContext(record[:VERSION_BYTES])
-    return unpack_context(record[FLOOR_AT:FLOOR_END], record[COLLECTION_HEADER_BYTES : context_end(record)])
+    return unpack_context(record[FLOOR_AT:FLOOR_END], packed_intervals(record))
 
 
 def _without(intervals: list[int], taken: list[int]) -> list[int]:

@@ -32,6 +32,7 @@ from respkv.datatypes.cells import (
     versions_in,
     without,
 )
+from respkv.datatypes.deadlines import DEADLINES, Deadlines, Hash
 from respkv.datatypes.kinds import COLLECTION_FORMS, ORDER, first_kind, new_part
 from respkv.datatypes.parts import Changes, Part, delta_of
 from respkv.datatypes.receipt_part import Receipts
@@ -49,6 +50,7 @@ from respkv.versions.records import (
     FLOOR_AT,
     FOREVER,
     FORM_AT,
+    HASH,
     HEADER_BYTES,
     INTERVAL_AFTER_AT,
     INTERVAL_BYTES,
@@ -72,6 +74,7 @@ from respkv.versions.records import (
     flushed_floor,
     is_identity,
     pack_stamp,
+    pack_timer,
     siblings_in,
     stamp_at,
     stamped,
@@ -81,6 +84,9 @@ Fields = tuple[CausalContext, bytes, dict[tuple[int, bytes], list[bytes]], bytes
 Mark = tuple[dict[int, Part], Cell | None, Fields, tuple[int, int, int]]
 """What a collection was: its parts, the string among them, the fields that `go_back` names, and the lengths of its
 lists."""
+DELTA_TIMER: Final = pack_timer(first_due_ms=0, last_expiry_ms=FOREVER)
+"""The timer of a delta with deadlines. It keeps `packed` from merging the delta, which would leave a wrong timer."""
+_TIMER_AND_INTERVAL: Final = b"\x00\x02" + DELTA_TIMER
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -112,7 +118,7 @@ class Collection:
         The expiry of a plain string has the version of that string instead.
         """
         self.parts: dict[int, Part] = {}
-        """By type. Beside `RECEIPTS`, there is more than one only after two leaders have written different types."""
+        """By type. Beside hidden ones, there is more than one only after two leaders have written different types."""
         self.gone: dict[tuple[int, bytes], list[bytes]] = {}
         """(type, name) -> versions that were removed before this copy has seen their writes. Some may have been seen by
         now."""
@@ -174,12 +180,17 @@ class Collection:
         part = self.parts.get(kind)
         if part is None:
             part = self.parts[kind] = new_part(kind)
-            if RECEIPTS in self.parts:
-                self.link_receipts()
+            if len(self.parts) > 1:
+                self.link_parts()
         return part
 
-    def link_receipts(self) -> None:
-        """Let the numbers follow the receipts. Call it whenever either has got another part."""
+    def link_parts(self) -> None:
+        """Let the numbers follow the receipts, and the deadlines the fields. Call it whenever `parts` has changed."""
+        deadlines, fields = self.parts.get(DEADLINES), self.parts.get(HASH)
+        if isinstance(deadlines, Deadlines):
+            deadlines.link(fields if isinstance(fields, Hash) else None)
+        elif isinstance(fields, Hash):
+            fields.deadlines = None
         receipts, members = self.parts.get(RECEIPTS), self.parts.get(SORTED_SET)
         if isinstance(receipts, Receipts):
             receipts.members = members if isinstance(members, SortedSet) else None
@@ -188,15 +199,18 @@ class Collection:
                 part.use_receipts(kind, None if receipts is None else receipts.cells)
 
     def parts_count(self) -> int:
-        """Return how many types it has, without the hidden one."""
-        return len(self.parts) - (RECEIPTS in self.parts)
+        """Return how many types it has, without the hidden ones."""
+        return len(self.parts) - (RECEIPTS in self.parts) - (DEADLINES in self.parts)
+
+    def has_deadlines(self) -> bool:
+        return DEADLINES in self.parts and len(self.parts[DEADLINES]) > 0
 
     def again(self, kind: int, actor: bytes, *, stamp: int) -> Part | None:
         """Return `part` for a further change since the last delta, or None if there is more to check."""
         part = self.parts.get(kind)
         if part is None or actor != self._changing or not len(part.cells):
             return None
-        if len(self.parts) > 1 and self.parts_count() > 1:
+        if len(self.parts) > 1 and (self.parts_count() > 1 or self.has_deadlines()):
             return None
         if self.expiry != NO_EXPIRY and self.expiry[TIME_IN_EXPIRY_AT:] not in NEVER:
             return None
@@ -243,9 +257,18 @@ class Collection:
 
     def receipts(self) -> Receipts:
         """Return the receipts, to write them as a part of the present change."""
-        part = self.part(RECEIPTS, stamped(self.context.intervals[self._changing][-1], self._changing))
+        part = self._present_part(RECEIPTS)
         assert isinstance(part, Receipts)
         return part
+
+    def deadlines(self) -> Deadlines:
+        """Return the deadlines, to write them as a part of the present change."""
+        part = self._present_part(DEADLINES)
+        assert isinstance(part, Deadlines)
+        return part
+
+    def _present_part(self, kind: int) -> Part:
+        return self.part(kind, stamped(self.context.intervals[self._changing][-1], self._changing))
 
     def end_at(self, stamp: int, version: bytes) -> None:
         """Remove all elements as a SET at an earlier stamp would: also the expiry, and older writes that are unseen."""
@@ -281,7 +304,7 @@ class Collection:
         self._keep_touched()
         self.parts, string, fields, (deltas_count, replaced_count, self._told) = mark
         self.context, self.expiry, self.gone, self._changing, self._after, self._is_cleared = fields
-        self.link_receipts()
+        self.link_parts()
         for part, changes in reversed(self._replaced[replaced_count:]):
             changes.undo(part)
         if string is not None:
@@ -324,7 +347,7 @@ class Collection:
             COLLECTION_FORMS[first_kind(cells)],
             NO_FLOOR,
             self.expiry,
-            ONE_INTERVAL,
+            _TIMER_AND_INTERVAL if DEADLINES in cells else ONE_INTERVAL,
             actor,
             after,
             stamp,
@@ -446,7 +469,7 @@ class Collection:
             if part.cells.is_divided:
                 self.shed.append(part)
         if self.parts:
-            self.link_receipts()
+            self.link_parts()
 
     def _drop_removed(self, other: Collection) -> None:
         """Remove the entries that the other copy has seen and does not have any more."""
@@ -500,6 +523,7 @@ class Collection:
     def _drop_empty(self) -> None:
         if any(not part.cells for part in self.parts.values()):
             self.parts = {kind: part for kind, part in self.parts.items() if part.cells}
+            self.link_parts()
 
     def raise_floor(self, floor: bytes) -> None:
         """Take note that this copy has everything up to a version that another one has."""
@@ -548,7 +572,17 @@ class Collection:
 
     def identity(self) -> bytes:
         """Return the bytes that equal copies have in common, whatever they hold."""
-        return identity_of(self.context, self.expiry, self.kind())
+        return identity_of(self.context, self.expiry, self.kind(), self._timer())
+
+    def _timer(self) -> bytes:
+        deadlines = self.parts.get(DEADLINES)
+        if not isinstance(deadlines, Deadlines) or not len(deadlines):
+            return b""
+        # With another type, the key outlives its fields.
+        is_alone = not any(len(part) for kind, part in self.parts.items() if kind != HASH and kind in ORDER)
+        return pack_timer(
+            first_due_ms=deadlines.first_due_ms(), last_expiry_ms=deadlines.last_expiry_ms() if is_alone else FOREVER
+        )
 
     def pack(self) -> bytes:
         """Return the record. What equals a plain record is stored as one."""
@@ -610,8 +644,8 @@ def version_before(version: bytes) -> bytes:
     return max(int.from_bytes(version, "big") - 1, 0).to_bytes(VERSION_BYTES, "big")
 
 
-def identity_of(context: CausalContext, expiry: bytes, kind: int) -> bytes:
-    packed = context.pack()
+def identity_of(context: CausalContext, expiry: bytes, kind: int, timer: bytes = b"") -> bytes:
+    packed = timer + context.pack()
     count = ONE_INTERVAL if len(packed) == INTERVAL_BYTES else (len(packed) // INTERVAL_BYTES).to_bytes(2, "big")
     return b"%b%b%b%b%b%b" % (context.newest(), COLLECTION_FORMS[kind], context.floor, expiry, count, packed)
 
@@ -650,8 +684,8 @@ def _unpack(record: bytes, *, is_divisible: bool) -> Collection:
         collection.parts[kind] = new_part(kind, Cells(cells, is_ordered=kind in ORDERED, is_divisible=is_divisible))
     for kind, name, version in gone:
         collection.gone.setdefault((kind, name), []).append(version)
-    if RECEIPTS in parts:
-        collection.link_receipts()
+    if len(parts) > 1:
+        collection.link_parts()
     return collection
 
 

@@ -20,7 +20,8 @@ from xxhash import xxh64_digest
 
 from respkv.datatypes.causal_context import STAMP_MAX, CausalContext
 from respkv.datatypes.cells import Cell, entries_of, is_sum, joined, replaced_by
-from respkv.datatypes.collection import Collection, identity_of, version_before
+from respkv.datatypes.collection import DELTA_TIMER, Collection, identity_of, version_before
+from respkv.datatypes.deadlines import DEADLINES
 from respkv.datatypes.kinds import first_kind
 from respkv.datatypes.sections import Section, bytes_in, hash_of
 from respkv.versions.records import (
@@ -317,4 +318,5 @@ def _pack(
     # Every delta tells the expiry, because copies that had expired before are dropped. It cannot be later than what the
     # delta has seen.
     expiry = min(expiry[:VERSION_BYTES], context.newest()) + expiry[VERSION_BYTES:]
-    return identity_of(context, expiry, first_kind(packed)) + _encode((packed, sorted(gone)))
+    timer = DELTA_TIMER if DEADLINES in packed else b""
+    return identity_of(context, expiry, first_kind(packed), timer) + _encode((packed, sorted(gone)))

@@ -18,6 +18,7 @@ Rule 5: A sum begins when its anchor began, and all folds have the same actor. S
 as with two totals of a leader (see `cells.counting`). It includes the earlier one, even if it does not know of it.
 Rule 6: A total with a receipt (see `receipts`) is not folded. A fold removes the receipts that apply to no total, once
 all replicas have the reset that wrote them, and all that came before it.
+Rule 7: A field is not folded while it has a deadline that has passed. Its totals tell whether that one is void.
 """
 
 from __future__ import annotations
@@ -45,11 +46,14 @@ from respkv.datatypes.cells import (
     versions_in,
 )
 from respkv.datatypes.collection import Collection
+from respkv.datatypes.deadlines import DEADLINES, TIME_AT
 from respkv.datatypes.kinds import new_part
 from respkv.datatypes.receipts import COUNTING, RECEIPTS, is_in_use, name_of
 from respkv.datatypes.sorted_sets import score_of
+from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
     ACTOR_AT,
+    HASH,
     NEVER,
     SORTED_SET,
     TIME_IN_EXPIRY_AT,
@@ -186,6 +190,8 @@ def fold(collection: Collection, places: list[Place], survey: Survey, *, after: 
             if cell is not None and is_everywhere and _is_spent(collection, name, cell, survey):
                 delta.gone[kind, name] = versions_in(cell)
             continue
+        if kind == HASH and _is_overdue(collection, name, stamp):
+            continue
         dead = _foldable(kind, cell, survey._replace(living=survey.living | _with_receipts(collection, kind, name)))
         total = _sum(kind, cell, dead, version=version) if dead else b""
         if not total:
@@ -202,6 +208,11 @@ def fold(collection: Collection, places: list[Place], survey: Survey, *, after: 
         return None
     delta.context.intervals[FOLDER] = [after, stamp]
     return delta
+
+
+def _is_overdue(collection: Collection, name: bytes, stamp: int) -> bool:
+    cell = collection.parts[DEADLINES].cells.get(name) if DEADLINES in collection.parts else None
+    return any(stamp_at(entry, TIME_AT) <= milliseconds(stamp) for entry in entries_of(cell)[0])
 
 
 def _with_receipts(collection: Collection, kind: int, name: bytes) -> set[bytes]:

@@ -11,12 +11,14 @@ stream       the ID of an entry                                its fields and va
              `STATE`                                           what is known of removed entries
              longer names, see `consumer_groups`               consumer groups
 (hidden)     see `receipts`                                    how much of a total was removed
+(hidden)     field                                             when it expires, see `deadlines`
 """
 
 from __future__ import annotations
 
 from typing import Any, Final
 
+from respkv.datatypes.deadlines import DEADLINES, Deadlines, Hash
 from respkv.datatypes.lists import List
 from respkv.datatypes.parts import Part
 from respkv.datatypes.receipt_part import Receipts
@@ -28,8 +30,8 @@ from respkv.versions.records import COLLECTION, HASH, LIST, ORDERED, SET, SORTED
 
 ORDER: Final = (LIST, SET, SORTED_SET, HASH, STREAM, STRING)
 """If a key holds several types after a cut, clients see the first of them."""
-KINDS: Final = (*ORDER, RECEIPTS)
-"""The types of all parts, also the hidden one."""
+KINDS: Final = (*ORDER, RECEIPTS, DEADLINES)
+"""The types of all parts, also the hidden ones."""
 COLLECTION_FORMS: Final = {kind: bytes((COLLECTION, kind)) for kind in (0, *ORDER)}
 """The form and the type in the record of a collection, by its type."""
 
@@ -37,6 +39,8 @@ COLLECTION_FORMS: Final = {kind: bytes((COLLECTION, kind)) for kind in (0, *ORDE
 def new_part(kind: int, cells: Cells | None = None) -> Part:
     """Return a part with these cells, or an empty one. Raises KeyError for an unknown type."""
     cells = Cells(is_ordered=kind in ORDERED) if cells is None else cells
+    if kind == HASH:
+        return Hash(cells)
     if kind == SORTED_SET:
         return SortedSet(cells)
     if kind == LIST:
@@ -45,6 +49,8 @@ def new_part(kind: int, cells: Cells | None = None) -> Part:
         return Stream(cells)
     if kind == RECEIPTS:
         return Receipts(cells)
+    if kind == DEADLINES:
+        return Deadlines(cells)
     if kind not in ORDER:
         raise KeyError(kind)
     return Part(cells)

@@ -62,6 +62,7 @@ from respkv.versions.records import (
     VALUE,
     VERSION_BYTES,
     expiry_of,
+    has_timer,
     have_same,
     intervals_count,
     is_collection,
@@ -294,6 +295,7 @@ def replaces(record: bytes, newer: bytes, *, floor: bytes = NO_FLOOR) -> int:
         or newer[INTERVALS_COUNT_AT]
         or newer[-1] != _END
         or len(newer) > COPIED_BYTES_MAX
+        or has_timer(newer)
     ):
         return 0
     if not record:
@@ -321,6 +323,7 @@ def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FL
         delta[FORM_AT:TYPE_AT] != COLLECTION_FORM
         or delta[INTERVALS_COUNT_AT:INTERVALS_AT] != ONE_INTERVAL
         or delta[FLOOR_AT:FLOOR_END] != NO_FLOOR
+        or has_timer(record)
     ):
         return None
     if len(elements) + len(delta) > (PACKED_BYTES_MAX if delta[TYPE_AT] == STRING else sections.BYTES_MAX):

@@ -1,6 +1,6 @@
 """The elements of one type in a collection, and the delta of their changes. Pure.
 
-Hashes, sets and strings are plain parts. `kinds` lists the other classes, and what the cells of each type hold.
+Sets and strings are plain parts. `kinds` lists the other classes, and what the cells of each type hold.
 """
 
 from __future__ import annotations
@@ -173,6 +173,10 @@ class Part:
         if isinstance(old, list):
             self.note_reset(name, old[1])
         return False
+
+    def rewrite(self, name: bytes, value: bytes) -> None:
+        """Write an element. A field keeps its expiry."""
+        self.put(name, value)
 
     def add(self, name: bytes, amount: bytes, result: bytes) -> None:
         """Add an amount to a number, which gives `result`."""

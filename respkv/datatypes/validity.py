@@ -22,6 +22,7 @@ from respkv.datatypes.cells import (
     replaced_by,
 )
 from respkv.datatypes.consumer_groups import is_of_group
+from respkv.datatypes.deadlines import DEADLINES, is_deadline
 from respkv.datatypes.kinds import KINDS, first_kind
 from respkv.datatypes.packed import is_counter
 from respkv.datatypes.packed_totals import is_increment
@@ -35,7 +36,6 @@ from respkv.versions.records import (
     ACTOR_AT,
     AFTER_IN_INTERVAL_AT,
     COLLECTION,
-    COLLECTION_HEADER_BYTES,
     EXPIRY_AT,
     FLOOR_AT,
     FLOOR_END,
@@ -56,9 +56,10 @@ from respkv.versions.records import (
     STRING,
     TYPE_AT,
     VERSION_BYTES,
-    context_end,
+    has_timer,
     have_same,
     is_identity,
+    packed_intervals,
     stamp_at,
 )
 
@@ -103,7 +104,7 @@ def are_increments(kind: int, numbers: dict[bytes, bytes]) -> bool:
 
 def _context_of(record: bytes) -> CausalContext | None:
     """Return what the copy has seen, or None if the header is malformed."""
-    packed = record[COLLECTION_HEADER_BYTES : context_end(record)]
+    packed = packed_intervals(record)
     context = unpack_context(record[FLOOR_AT:FLOOR_END], packed)
     if record[EXPIRY_AT:INTERVALS_AT] == _PLAIN_DELTA and context.floor == NO_FLOOR:
         # One actor's writes, as leaders send them all the time.
@@ -129,7 +130,7 @@ def _is_collection(record: bytes) -> bool:
         parts, gone = read_body(record)
     except msgspec.MsgspecError:
         return False
-    if context is None or record[TYPE_AT] != first_kind(parts):
+    if context is None or record[TYPE_AT] != first_kind(parts) or has_timer(record) != (DEADLINES in parts):
         return False
     for kind, cells in parts.items():
         if kind not in KINDS or not cells:
@@ -140,15 +141,19 @@ def _is_collection(record: bytes) -> bool:
                     _is_value(kind, cell, context) if isinstance(cell, bytes) else _are_entries(kind, cell, context)
                 ):
                     return False
-        if kind == STRING and not are_of_string(cells):
-            return False
-        if kind == STREAM and not all(
-            _is_of_stream(name, entry[VERSION_BYTES:]) for name in cells for entry in entries_of(cells[name])[0]
-        ):
-            return False
-        if kind == RECEIPTS and not all(_are_receipts(name, cell) for name, cell in cells.items()):
+        if kind != HASH and not _suit_their_type(kind, cells):
             return False
     return _are_removals(gone, parts, record)
+
+
+def _suit_their_type(kind: int, cells: dict[bytes, Cell]) -> bool:
+    if kind == STRING:
+        return are_of_string(cells)
+    if kind == STREAM:
+        return all(_is_of_stream(name, entry[VERSION_BYTES:]) for name in cells for entry in entries_of(cells[name])[0])
+    if kind == RECEIPTS:
+        return all(_are_receipts(name, cell) for name, cell in cells.items())
+    return kind != DEADLINES or all(is_deadline(entry) for cell in cells.values() for entry in entries_of(cell)[0])
 
 
 def _are_removals(gone: list[tuple[int, bytes, bytes]], parts: dict[int, Any], record: bytes) -> bool:

@@ -8,6 +8,7 @@ Rule 2: The floor also removes earlier writes that have not arrived. So it does 
 still sending what it wrote then. A command ends the key as with one leader in that case.
 Rule 3: Nothing is deleted unasked before all that other regions wrote until its expiry has arrived.
 Rule 4: That deletion gets the earliest possible version. It must not look like a write after the key's next life.
+Rule 5: Rules 3 and 4 also hold for the expired fields of a hash. No floor rises for them, because the key lives on.
 """
 
 from __future__ import annotations
@@ -25,6 +26,11 @@ def end_of(expiry: bytes) -> int:
     """
     end = stamp_at(expiry, TIME_IN_EXPIRY_AT) << LOGIC_BITS
     return end if stamp_at(expiry, STAMP_IN_EXPIRY_AT) < end else stamp_at(expiry, 0)
+
+
+def earliest_version(collection: Collection, end: int, version: bytes) -> bytes:
+    """Return the first possible version after the stamp `end`, by the actor of another version."""
+    return stamped(max(end, stamp_at(collection.context.newest(), 0)) + 1, version[ACTOR_AT:])
 
 
 class Endings:
@@ -54,6 +60,9 @@ class Endings:
         if not self.may_delete(collection.expiry):
             return False
         end = end_of(collection.expiry)
-        earliest = stamped(max(end, stamp_at(collection.context.newest(), 0)) + 1, version[ACTOR_AT:])
-        self._resets.end_at(collection, end, earliest)
+        self._resets.end_at(collection, end, earliest_version(collection, end, version))
         return True
+
+    def fields_until_ms(self) -> int:
+        """Return the time up to which expired fields may be removed unasked."""
+        return self.arrived_ms - 1 if self.is_in_step else -1

@@ -479,6 +479,8 @@ class Executor:
             job = batch.jobs[place]
             if keyspace.unions.unsent_bytes > RUN_BYTES_MAX * WRITTEN_RATIO:
                 left_bytes = 0
+            if keyspace.rehearsal is not None and left_bytes > 0 and not self._delete_expired_fields(job):
+                left_bytes = 0
             if job.is_write and write_error is not None and (deletion_error is not None or not self._is_exempt(job)):
                 job.refuse(write_error)
             elif job.joined and left_bytes > 0:
@@ -535,7 +537,10 @@ class Executor:
         if not (keyspace.has_fragments or keyspace.is_followed or keyspace.observer is not None):
             for call in job.calls():
                 job.words = call
-                self.execute(job)
+                try:
+                    self.execute(job)
+                except NotReadyError:
+                    break
                 replies.append(job.reply)
                 bytes_max -= len(job.reply) + bytes_in(call) // WRITTEN_RATIO
                 if bytes_max <= 0 or keyspace.unions.unsent_bytes > RUN_BYTES_MAX * WRITTEN_RATIO:
@@ -614,6 +619,21 @@ class Executor:
                 if keyspace.observer is not None:
                     # The command may have to wait or to start again, but the deletion is written with this batch.
                     self._expired.append(("expired", key))
+
+    def _delete_expired_fields(self, job: Job) -> bool:
+        """Do the same for some expired fields. Returns False if the command has to wait, because more are left.
+
+        A reserved key stays as it is. Otherwise a script that takes long would have to start again and again.
+        """
+        keyspace = self.keyspace
+        for key in job.keys if job.words[0] != EXPIRED else ():
+            if keyspace.has_expired_fields(key) and key not in keyspace.reserved:
+                keyspace.delete_expired_fields(key, until_ms=keyspace.now_ms)
+                self._expired += keyspace.events
+                keyspace.events.clear()
+                if keyspace.has_expired_fields(key):
+                    return False
+        return True
 
     def check_room(self, run: Run, keys: list[bytes]) -> None:
         """Raise an error if a command would add to a large collection while large collections fill the memory."""

@@ -134,7 +134,9 @@ class KeyChanges:
         collection = self._store.open(partition, key)
         # The clock is already past the stamps of a key that was changed since the last `take`.
         version = self._version(partition, ABSENT if key in self.collections else record)
-        if is_new and (collection.parts_count() or collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER):
+        if is_new and (
+            collection.parts_count() or collection.has_deadlines() or collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER
+        ):
             # An expired value may be gone already, but not its expiry.
             if self.rehearsal is not None or not self.endings.end_before_write(collection, version, now_ms=self.now_ms):
                 self.resets.clear(collection, version)
@@ -172,7 +174,10 @@ class KeyChanges:
             if not kind and collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER:
                 collection.set_expiry(self._version(partition, ABSENT), FOREVER)
             record = self._store.held(partition, key)
-            if records.is_collection_of(record, kind) and records.has_collection_expiry(record, collection.expiry):
+            is_alike = records.is_collection_of(record, kind) and records.has_collection_expiry(
+                record, collection.expiry
+            )
+            if is_alike and not (collection.has_deadlines() or records.has_timer(record)):
                 self._outdated[key] = None
             else:
                 self._store.update(partition, key, collection)

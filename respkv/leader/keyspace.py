@@ -6,18 +6,22 @@ else happens while it runs. `executor` calls it, and sends what `key_changes` ha
 Rule 1: A command raises its errors before it changes anything.
 Rule 2: A key that has expired does not exist. Its elements are removed before the next write, never by reading.
 Rule 3: A collection without elements does not exist either, and has lost its expiry.
+Rule 4: Nor does a hash whose fields have all expired. A write adds to it nevertheless (see `datatypes.fields`).
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import cast
 
 from respkv.coordinator.actor import LocalActor
 from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.consumer_groups import keep_late_entries
+from respkv.datatypes.deadlines import DEADLINES
+from respkv.datatypes.fields import Fields, deadlines_of
 from respkv.datatypes.lists import List
 from respkv.datatypes.packed import delta_of_expiry, expiring, incremented, value_in
 from respkv.datatypes.packed_totals import incremented_among_others
@@ -25,6 +29,7 @@ from respkv.datatypes.parts import Part
 from respkv.datatypes.sorted_sets import SortedSet
 from respkv.datatypes.unions import PIECE_BYTES, StringView, copy_union, is_union, set_bit, set_registers, view_of
 from respkv.errors import ClientError, WrongTypeError
+from respkv.leader.endings import earliest_version
 from respkv.leader.key_changes import KeyChanges
 from respkv.leader.limits import Limits
 from respkv.leader.room import Room
@@ -35,13 +40,14 @@ from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions import records
-from respkv.versions.clock import HybridClock
+from respkv.versions.clock import LOGIC_BITS, HybridClock
 from respkv.versions.records import (
     ABSENT,
     COLLECTION,
     EXPIRING_HEADER_BYTES,
     FOREVER,
     FORM_AT,
+    HASH,
     HEADER_BYTES,
     LIST,
     SIBLINGS,
@@ -59,8 +65,8 @@ Run = Callable[["Keyspace", list[bytes]], bytes]
 class Keyspace(KeyChanges):
     """The keys.
 
-    The owner sets `scripts` and `unions.want_format`. The caller of a command calls `begin` before it, and `end` after
-    it.
+    The owner sets `scripts`, `require_field_expiry` and `unions.want_format`. The caller of a command calls `begin`
+    before it, and `end` after it.
     """
 
     def __init__(
@@ -76,6 +82,8 @@ class Keyspace(KeyChanges):
         super().__init__(store=store, clock=clock, turn=turn, local_actor=local_actor)
         self._statistics, self.rng, self.limits = statistics, rng, Limits()
         self.scripts: Scripts
+        self.require_field_expiry: Callable[[], None]
+        """Raises ClientError or NotReadyError unless the format in use lets fields expire."""
         self.asked: list[bytes] | None = None
         """The keys that the other replicas were asked about. They are in memory. None if no replica has to be asked."""
         self.usable: set[bytes] | None = None
@@ -196,8 +204,9 @@ class Keyspace(KeyChanges):
             self.events.append(("evicted", key))
 
     def has_expired(self, key: bytes) -> bool:
-        """Return whether a key still holds a value that has expired."""
-        return records.holds_value(self._store.get(key)) and not self._visible(key)
+        """Return whether a key still holds a value, and its own expiry has passed."""
+        is_hidden = records.holds_value(self._store.get(key)) and not self._visible(key)
+        return is_hidden and not self.has_only_expired_fields(key)
 
     def delete_expired(self, key: bytes) -> bool:
         """Delete a collection that has expired, or in a linearizable database any value. Returns whether it did."""
@@ -264,6 +273,9 @@ class Keyspace(KeyChanges):
             return
         if kind == STRING:
             self.set_string(key, value.string() or b"", None if at_ms == FOREVER else at_ms)
+            return
+        if kind == HASH and value.has_deadlines():
+            self.overwrite_fields(key, at_ms).copy_from(Fields(value, self.now_ms))
             return
         copy = self.overwrite(key, kind, at_ms)
         copy.copy_from(value.parts[kind])
@@ -493,7 +505,13 @@ class Keyspace(KeyChanges):
         partition, record = self._locate(key)
         is_there = self._has(record, kind)
         self._count(is_hit=is_there)
-        return self._store.open(partition, key).parts[kind] if is_there else None
+        if not is_there:
+            return None
+        collection = self._store.open(partition, key)
+        if kind == HASH and DEADLINES in collection.parts and collection.has_deadlines():
+            fields = Fields(collection, self.now_ms)
+            return fields if len(fields) else None
+        return collection.parts[kind]
 
     def read_list(self, key: bytes) -> List | None:
         return cast("List | None", self.read(key, LIST))
@@ -507,7 +525,12 @@ class Keyspace(KeyChanges):
         It is created if the key does not exist. Raises WrongTypeError.
         """
         part = self.write_existing(key, kind)
-        return self.overwrite(key, kind) if part is None else part
+        if part is not None:
+            return part
+        partition, record = self._locate(key)
+        if kind == HASH and records.has_timer(record):
+            return self.write_fields(key)
+        return self._write_part(partition, key, record, kind=kind, is_new=True)
 
     def write_existing(self, key: bytes, kind: int) -> Part | None:
         """Return the elements of a collection to change them, or None if the key does not exist.
@@ -518,7 +541,11 @@ class Keyspace(KeyChanges):
         if part is not None:
             return part
         partition, record = self._locate(key)
-        return self._write_part(partition, key, record, kind=kind, is_new=False) if self._has(record, kind) else None
+        if not self._has(record, kind):
+            return None
+        if kind == HASH and records.has_timer(record):
+            return self.write_fields(key)
+        return self._write_part(partition, key, record, kind=kind, is_new=False)
 
     def write_list(self, key: bytes) -> List:
         return cast("List", self.write(key, LIST))
@@ -542,3 +569,72 @@ class Keyspace(KeyChanges):
 
     def overwrite_sorted_set(self, key: bytes) -> SortedSet:
         return cast("SortedSet", self.overwrite(key, SORTED_SET))
+
+    # --- hashes whose fields expire
+
+    def write_fields(self, key: bytes, *, hides_expired: bool = True) -> Fields:
+        """Return a hash to change its fields and their expiry. Otherwise it is like `write`."""
+        partition, record = self._locate(key)
+        is_emptied = records.has_only_expired_fields(record, self.now_ms)
+        is_new = not (is_emptied or self._has(record, HASH))
+        part = self._write_part(partition, key, record, kind=HASH, is_new=is_new)
+        collection = self._changed[-1][2]
+        if is_emptied and records.expiry_of(record) is not None:
+            collection.set_expiry(part.version, FOREVER)
+        fields = Fields(collection, self.now_ms if hides_expired else 0)
+        fields.on_expired = partial(self._note_expired_fields, key, 1)
+        return fields
+
+    def overwrite_fields(self, key: bytes, expire_at_ms: int) -> Fields:
+        self.overwrite(key, HASH, expire_at_ms)
+        return Fields(self._changed[-1][2], self.now_ms)
+
+    def has_only_expired_fields(self, key: bytes) -> bool:
+        return records.has_only_expired_fields(self._locate(key)[1], self.now_ms)
+
+    def has_expired_fields(self, key: bytes) -> bool:
+        """Return whether there is work for `delete_expired_fields`."""
+        return records.fields_due_ms(self._locate(key)[1]) <= self.now_ms and not self.has_expired(key)
+
+    def next_field_expiry_ms(self, key: bytes) -> int:
+        """Return when clients will next see a field of a key disappear, or FOREVER."""
+        record = self._visible(key)
+        deadlines = deadlines_of(self.collection(key)) if records.has_timer(record) else None
+        return FOREVER if deadlines is None else deadlines.next_expiry_ms(self.now_ms)
+
+    def delete_expired_fields(self, key: bytes, *, until_ms: int) -> bool:
+        """Delete some of the fields that have expired by a time, as a command of its own. Returns whether it did.
+
+        Nobody has asked for this. So with a leader in each region it must neither look like a recent write, nor
+        remove an expiry that another one has given to the next life of the key (see `endings`).
+        """
+        partition, record = self._locate(key)
+        has_one_leader = not self.endings.has_regions or self.rehearsal is not None
+        until_ms = until_ms if has_one_leader else min(until_ms, self.endings.fields_until_ms())
+        due_ms = records.fields_due_ms(record)
+        if due_ms > until_ms:
+            return False
+        self._keep(partition, key)
+        collection, version = self._store.open(partition, key), self._version(partition, record)
+        if not has_one_leader:
+            version = min(version, earliest_version(collection, due_ms << LOGIC_BITS, version))
+        count = len(collection.part(HASH, version))
+        if has_one_leader and collection.is_divided() and records.has_only_expired_fields(record, until_ms):
+            self.resets.clear(collection, version)
+        else:
+            count = Fields(collection, until_ms).remove_expired()
+            self.resets.end_command(collection)
+        if has_one_leader and not collection.kind() and collection.expire_at_ms() != FOREVER:
+            collection.set_expiry(version, FOREVER)
+        self._store.update(partition, key, collection)
+        self.collections[key] = collection
+        if count:
+            self._note_expired_fields(key, count)
+            if self.observer is not None and not collection.kind():
+                self.events.append(("del", key))
+        return True
+
+    def _note_expired_fields(self, key: bytes, count: int) -> None:
+        self._statistics.expired_fields_total += count
+        if self.observer is not None:
+            self.events.append(("hexpired", key))

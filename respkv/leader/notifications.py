@@ -30,7 +30,7 @@ _CLASSES: Final = {
     "$": "set append setrange incrby incrbyfloat setbit pfadd",
     "l": "lpush rpush lpop rpop linsert lset lrem ltrim sortstore",
     "s": "sadd srem spop sinterstore sunionstore sdiffstore",
-    "h": "hset hincrby hincrbyfloat hdel",
+    "h": "hset hincrby hincrbyfloat hdel hexpire hpersist hexpired",
     "z": "zadd zincr zrem zpopmin zpopmax zremrangebyscore zremrangebyrank zremrangebylex "
     "zunionstore zinterstore zdiffstore zrangestore geosearchstore georadiusstore",
     "t": "xadd xdel xtrim xsetid xgroup-create xgroup-destroy xgroup-setid xgroup-createconsumer xgroup-delconsumer",
@@ -119,7 +119,7 @@ class Notifications:
             # The commands inside it are watched one by one.
             return run(db, words)
         before = {key: db.exists(key) for key in names}
-        expired = [key for key in names if not before[key] and db.has_expired(key)] if declared is not _EXPIRY else []
+        ended = {key: _end_of(db, key) for key in names if not before[key]} if declared is not _EXPIRY else {}
         named = declared.names if declared.names_before is None else declared.names_before(db, words)
         state = None if declared.state is None else declared.state(db, words)
         pairs_count, events_count = len(db.pairs), len(db.events)
@@ -134,20 +134,26 @@ class Notifications:
             or (declared.state is not None and state == declared.state(db, words))
         ):
             return reply
-        # The command has added some events itself, which come last.
+        # The command has added some events itself. They come last, unless it has overwritten expired fields.
         further = db.events[events_count:]
         del db.events[events_count:]
         events = (named if isinstance(named, str) else named(words)).split(" ")
         found = [(key, events[min(place, len(events) - 1)]) for place, key in enumerate(names)]
         for key, event in dict.fromkeys(found[::-1] if declared.is_reversed else found):
             if key in changed:
-                if key in expired:
-                    db.events.append(("expired", key))
+                db.events += ended.get(key) or [each for each in further if each == ("hexpired", key)][:1]
                 db.events += _events_on(declared, key, event, existed=before[key], exists=db.exists(key))
                 if declared.expires is not None and declared.expires(words):
                     db.events.append(("expire", key))
-        db.events += further
+        db.events += [each for each in further if each[0] != "hexpired"]
         return reply
+
+
+def _end_of(db: Keyspace, key: bytes) -> list[Event | Message]:
+    """Return the events that are still due for a key that does not exist."""
+    if db.has_expired(key):
+        return [("expired", key)]
+    return [("hexpired", key), ("del", key)] if db.has_only_expired_fields(key) else []
 
 
 def _events_on(declared: KeyEvents, key: bytes, event: str, *, existed: bool, exists: bool) -> Iterator[Event]:

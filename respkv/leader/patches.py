@@ -12,6 +12,7 @@ leaders as the commands of the script would.
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from typing import Annotated, Final
 
 import msgspec
@@ -19,6 +20,8 @@ import msgspec
 from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.cells import SCORE_TOTAL, TOTAL_BASE_AT, Cell, difference, entries_of, versions_in
 from respkv.datatypes.collection import Collection
+from respkv.datatypes.deadlines import DEADLINES, is_time
+from respkv.datatypes.fields import deadlines_of
 from respkv.datatypes.kinds import ORDER, new_part
 from respkv.datatypes.parts import Part
 from respkv.datatypes.sorted_sets import SortedSet
@@ -29,7 +32,7 @@ from respkv.leader.internal_names import INSIDE, PATCH
 from respkv.leader.jobs import Job
 from respkv.leader.keyspace import Keyspace
 from respkv.transport.bounds import LONG_BYTES
-from respkv.versions.records import ACTOR_AT, FOREVER, STRING, VERSION_BYTES
+from respkv.versions.records import ACTOR_AT, FOREVER, HASH, STRING, VERSION_BYTES
 
 LONG_PATCH_S: Final = 10.0
 """A script may have changed hundreds of thousands of elements. Its leader and each replica write them in one turn."""
@@ -53,10 +56,14 @@ class Patch(msgspec.Struct, array_like=True):
     """The amount and the result, as they stand in a total (see `datatypes.cells`)."""
     expire_at_ms: Annotated[int, msgspec.Meta(ge=0)] | None = None
     """None if the expiry stays."""
+    field_expiries: dict[bytes, int] = {}
+    """When fields of a hash expire after these changes, or FOREVER for those that have lost their expiry."""
 
     def is_well_formed(self) -> bool:
         if not self.kind:
             return self == Patch(self.key, 0, deletes=self.deletes, overwrites=self.overwrites)
+        if self.field_expiries and (self.kind != HASH or not all(map(is_time, self.field_expiries.values()))):
+            return False
         return self.kind in ORDER and are_values(self.kind, self.written) and are_increments(self.kind, self.increments)
 
     def changes_elements(self) -> bool:
@@ -80,6 +87,8 @@ def patch_between(key: bytes, old: Collection, new: Collection, *, was_cleared: 
         patch.deletes, old = old is not _NOTHING, _NOTHING
     if patch.kind:
         _compare(patch, old.parts.get(patch.kind) or new_part(patch.kind), new.parts[patch.kind])
+        if patch.kind == HASH and (old.has_deadlines() or new.has_deadlines()):
+            _compare_deadlines(patch, old, new)
         is_new = old is _NOTHING or (patch.kind == STRING and BASE in patch.written)
         if new.expire_at_ms() != FOREVER if is_new else new.expiry != old.expiry:
             patch.expire_at_ms = new.expire_at_ms()
@@ -115,8 +124,8 @@ def _continues(before: Cell | None, cell: Cell) -> bool:
     return bool(values) or any(total[ACTOR_AT:TOTAL_BASE_AT] in began for total in totals)
 
 
-def _compare(patch: Patch, old: Part, new: Part) -> None:
-    """Add the differences between two parts. A section that has kept the number of its row has not changed."""
+def _differences(old: Part, new: Part) -> Iterator[tuple[bytes, Cell | None]]:
+    """Yield the cells that have changed, and None for removed ones. A section that has kept its row has none."""
     kept = {section.row for _, section in new.cells.sections()} & {section.row for _, section in old.cells.sections()}
     kept.discard(0)
     before: dict[bytes, Cell] = {}
@@ -125,14 +134,31 @@ def _compare(patch: Patch, old: Part, new: Part) -> None:
             before |= section.view()
     for _, section in new.cells.sections():
         for name, cell in () if section.row in kept else section.view().items():
-            former = before.pop(name, None)
-            if cell == former:
-                continue
-            if isinstance(cell, bytes):
-                patch.written[name] = cell[VERSION_BYTES:]
-            else:
-                _add_number(patch, name, old=old, new=new)
-    patch.removed += before
+            if cell != before.pop(name, None):
+                yield name, cell
+    for name in before:
+        yield name, None
+
+
+def _compare(patch: Patch, old: Part, new: Part) -> None:
+    """Add the differences between two parts."""
+    for name, cell in _differences(old, new):
+        if cell is None:
+            patch.removed.append(name)
+        elif isinstance(cell, bytes):
+            patch.written[name] = cell[VERSION_BYTES:]
+        else:
+            _add_number(patch, name, old=old, new=new)
+
+
+def _compare_deadlines(patch: Patch, old: Collection, new: Collection) -> None:
+    """Add the expiry of the fields that the patch writes, and of those whose deadlines have changed."""
+    before, after, empty = deadlines_of(old), deadlines_of(new), new_part(DEADLINES)
+    changed = [name for name, _ in _differences(before or empty, after or empty)]
+    for name in [*changed, *patch.written, *patch.increments]:
+        at_ms = FOREVER if after is None else after.time_of(name)
+        if name in new.parts[HASH].cells and (at_ms != FOREVER or (before is not None and name in before.cells)):
+            patch.field_expiries[name] = at_ms
 
 
 def _add_number(patch: Patch, name: bytes, *, old: Part, new: Part) -> None:
@@ -181,7 +207,9 @@ def apply(db: Keyspace, patch: Patch) -> None:
             return
     elif patch.deletes or patch.overwrites:
         _delete(db, key, overwrites=patch.overwrites)
-    if patch.removed or written or patch.increments:
+    if patch.kind == HASH and (patch.changes_elements() or patch.field_expiries):
+        _change_hash(db, patch)
+    elif patch.removed or written or patch.increments:
         part = db.write_string(key) if patch.kind == STRING else db.write(key, patch.kind)
         _change(part, removed=patch.removed, written=written, increments=patch.increments, adds=not db.has_one_order)
         db.end()
@@ -198,6 +226,20 @@ def _delete(db: Keyspace, key: bytes, *, overwrites: bool) -> None:
         db.write_string(key)
         db.end()
     db.delete(key)
+    db.end()
+
+
+def _change_hash(db: Keyspace, patch: Patch) -> None:
+    """Change the fields as the script has seen them, even if some have expired since."""
+    fields, adds = db.write_fields(patch.key, hides_expired=False), not db.has_one_order
+    _change(fields, removed=patch.removed, written=patch.written, increments=patch.increments, adds=adds)
+    for name, at_ms in patch.field_expiries.items():
+        if name not in fields.cells or at_ms == (fields.expire_at_ms(name) or FOREVER):
+            continue
+        if at_ms == FOREVER:
+            fields.persist(name, has_one_order=db.has_one_order)
+        else:
+            fields.set_expiry(name, at_ms)
     db.end()
 
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from respkv.datatypes import sections
 from respkv.datatypes.cells import anchors_in, entries_of, without
 from respkv.datatypes.collection import Collection
+from respkv.datatypes.kinds import ORDER
 from respkv.datatypes.receipts import RECEIPTS
 from respkv.versions.records import ACTOR_AT
 
@@ -45,9 +46,7 @@ class Resets:
         collection.end_at(stamp, version)
 
     def _leaves_receipts(self, collection: Collection, version: bytes) -> bool:
-        count = collection.count()
-        if RECEIPTS in collection.parts:
-            count -= len(collection.parts[RECEIPTS].cells)
+        count = sum([len(part) for kind, part in collection.parts.items() if kind in ORDER])
         is_small = count <= sections.CELLS_MAX or (count <= CELLS_MAX and self.expects_other_leaders())
         return is_small and collection.needs_receipts(version[ACTOR_AT:]) and self.want_format()
 

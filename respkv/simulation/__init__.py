@@ -17,6 +17,7 @@ A seed decides everything, so each failure can be repeated.
 `copies`      checks of what nodes hold
 `promises`    checks of what clients were told
 `elements`    checks of the elements of sets, hashes, sorted sets and lists
+`field_deadlines`  checks of the times at which the fields of hashes expire
 `caches`      checks of a database that evicts keys
 `groups`      checks of consumer groups
 `verdict`     one run of a seed, from the start of the cluster to the checks

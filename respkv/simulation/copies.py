@@ -10,8 +10,9 @@ from xxhash import xxh64_intdigest
 
 from respkv import formats
 from respkv.databases import database_of, is_linearizable, shown
-from respkv.datatypes.cells import take_body
+from respkv.datatypes.cells import entries_of, take_body
 from respkv.datatypes.collection import merge, open_record
+from respkv.datatypes.deadlines import DEADLINES, TIME_AT
 from respkv.datatypes.sorted_sets import SortedSet
 from respkv.node.node import Node
 from respkv.repair.tombstones import KEEP, SETTLE, plan
@@ -21,13 +22,16 @@ from respkv.simulation.world import World
 from respkv.storage.hash_trees import item_hash
 from respkv.versions.records import (
     ABSENT,
+    FOREVER,
     HEADER_BYTES,
     STRING,
     context_end,
     expiry_of,
+    has_timer,
     holds_value,
     is_collection,
     is_visible,
+    stamp_at,
     value_of,
     without_expired_value,
 )
@@ -218,10 +222,19 @@ def last_expiry_s(world: World) -> float:
     left_ms = [0]
     for key in all_keys(world):
         for process in world.primaries(key):
-            when = expiry_of(held_record(process, key))
-            if when is not None and when - now_ms < EXPIRES_SOON_MS:
-                left_ms.append(when - now_ms)
+            left_ms += [
+                when - now_ms for when in _expiries(held_record(process, key)) if when - now_ms < EXPIRES_SOON_MS
+            ]
     return max(left_ms) / 1000 + 2 * world.skew_now_s() + 0.5
+
+
+def _expiries(record: bytes) -> list[int]:
+    """Return when a key expires, and the times of all deadlines of its fields."""
+    cells = open_record(record).parts[DEADLINES].cells.together().values() if has_timer(record) else ()
+    return [
+        expiry_of(record) or FOREVER,
+        *(stamp_at(entry, TIME_AT) for cell in cells for entry in entries_of(cell)[0]),
+    ]
 
 
 def check_idle(world: World) -> Iterator[str]:

@@ -19,6 +19,7 @@ from typing import Final
 from respkv.datatypes import hyperloglog
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID
+from respkv.datatypes.fields import Fields
 from respkv.datatypes.lists import List
 from respkv.datatypes.streams import Stream
 from respkv.resp.replies import blobs_in
@@ -28,13 +29,15 @@ from respkv.simulation.promises import SAME_MOMENT_S, is_done_before, is_exact, 
 from respkv.simulation.world import World
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, is_visible
 
-FAMILIES: Final = {b"t": SET, b"h": HASH, b"z": SORTED_SET, b"l": LIST, b"x": STREAM}
+FAMILIES: Final = {b"t": SET, b"h": HASH, b"f": HASH, b"z": SORTED_SET, b"l": LIST, b"x": STREAM}
 """Keys by their first letter."""
 STRING_FAMILIES: Final = frozenset((b"i", b"j", b"d"))
 Names = Callable[[list[bytes]], list[bytes]]
 ADDING: Final[dict[bytes, Names]] = {
     b"SADD": lambda words: words,
     b"HSET": lambda words: words[::2],
+    b"HSETEX": lambda words: words[-2:-1],
+    b"HINCRBY": lambda words: words[:1],
     b"ZADD": lambda words: words[1::2],
     b"RPUSH": lambda words: words,
     b"LPUSH": lambda words: words,
@@ -44,11 +47,16 @@ ADDING: Final[dict[bytes, Names]] = {
     b"INCRBY": lambda words: words,
 }
 """The names of the elements in the words after the key."""
-REMOVING: Final = frozenset((b"SREM", b"HDEL", b"ZREM", b"LREM"))
+REMOVING: Final = frozenset((b"SREM", b"HDEL", b"HGETDEL", b"ZREM", b"LREM"))
 """Commands that remove the element that is their last word."""
 POPPING: Final = frozenset((b"SPOP", b"ZPOPMIN", b"LPOP", b"RPOP"))
 CLEARING: Final = frozenset((b"DEL", b"GETDEL", b"SET", b"XTRIM"))
 READING: Final = frozenset((b"SMEMBERS", b"HKEYS", b"ZRANGE", b"LRANGE", b"XRANGE"))
+
+
+def field_ttl_s(words: list[bytes]) -> float:
+    """Return the time to live that a command with the word FIELDS gives."""
+    return NEVER if words[0] == b"HPERSIST" else int(words[words.index(b"FIELDS") - 1]) / 1000
 
 
 @dataclass(slots=True)
@@ -61,6 +69,8 @@ class Removal:
     is_certain: bool = False
     until: float = NEVER
     """It removes nothing that was added after this time."""
+    delay_s: float = 0.0
+    """It removes nothing for so long after it was sent."""
 
 
 @dataclass(slots=True)
@@ -74,6 +84,9 @@ class Story:
     def note(self, request: Request, *, slack_s: float) -> None:
         command, key, *words = request.words
         is_done, reply = request.outcome is Outcome.DONE, request.reply
+        if command in {b"HSETEX", b"HPEXPIRE", b"HGETEX"} and request.outcome is not Outcome.REFUSED:
+            delay_s = max(field_ttl_s(request.words) - slack_s, 0.0)
+            self.removals.append(Removal(request, words[words.index(b"FIELDS") + 2], delay_s=delay_s))
         if command in ADDING:
             self.added |= dict.fromkeys(ADDING[command](words), request)
         elif command == b"GET" or (command == b"GETDEL" and is_done):
@@ -84,7 +97,7 @@ class Story:
             if isinstance(reply, list):
                 names = [fields[0] for _, fields in reply] if command == b"XRANGE" else reply
                 self.reads.append((request, names))
-        elif request.outcome is Outcome.REFUSED or (is_done and reply in (0, None, [])):
+        elif request.outcome is Outcome.REFUSED or (is_done and reply in (0, None, [], [None])):
             pass
         elif command in REMOVING:
             self.removals.append(Removal(request, words[-1], is_certain=is_done))
@@ -118,11 +131,12 @@ class Story:
         possible = [name for name, request in self.added.items() if request.outcome is not Outcome.REFUSED]
         return [name for name in possible if hyperloglog.added(registers, [name]) == registers]
 
-    def may_be_removed(self, name: bytes, *, by: float = NEVER) -> bool:
+    def may_be_removed(self, name: bytes, *, by: float) -> bool:
         """Return whether a request that was sent before a time may have removed an element."""
         added = self.added[name].invoked
         return any(
-            each.name in {None, name} and each.request.invoked < by and added <= each.until for each in self.removals
+            each.name in {None, name} and each.request.invoked + each.delay_s < by and added <= each.until
+            for each in self.removals
         )
 
     def may_be_undone(self, removal: Removal) -> bool:
@@ -164,9 +178,12 @@ def stories(history: History, *, slack_s: float) -> dict[bytes, Story]:
 def final_names(world: World, key: bytes) -> list[bytes]:
     """Return the elements that are there once everything is merged, those of lists and streams in their order."""
     record = newest_record(world, key)
-    part = open_record(record).parts.get(FAMILIES[family_of(key)]) if is_visible(record, world.last_wall_ms()) else None
+    collection = open_record(record)
+    part = collection.parts.get(FAMILIES[family_of(key)]) if is_visible(record, world.last_wall_ms()) else None
     if part is None:
         return []
+    if collection.has_deadlines():
+        part = Fields(collection, world.last_wall_ms())
     if isinstance(part, Stream):
         return [blobs_in(fields)[0] for _, fields in part.entries(FIRST_ID, LAST_ID)]
     return part.slice(0, len(part.cells)) if isinstance(part, List) else sorted(part.cells)
@@ -196,7 +213,7 @@ def _check_end(world: World, key: bytes, story: Story, held: set[bytes]) -> Iter
         if (
             name not in held
             and request.outcome is Outcome.DONE
-            and not story.may_be_removed(name)
+            and not story.may_be_removed(name, by=world.schedule.now)
             and not is_excused(world, request)
         ):
             yield f"{key!r}: an element is lost that nobody has removed: {name!r} of {request}"

@@ -10,6 +10,7 @@ Keys belong to families, named by their first letter, because each command promi
 `b` pairs of accounts, between which scripts and transactions move amounts. Their names are like `{b1}1` and `{b1}2`,
     or `b1:1` and `b1:2` in a database that is together
 `t` sets, `h` hashes, `z` sorted sets and `l` lists, whose elements are added once
+`f` hashes like these, whose fields expire
 `g` streams with a consumer group
 `i` bitmaps, `j` HyperLogLogs and `d` counters that GETDEL collects. They are checked like sets: their elements are
     bits, what PFADD adds, and increments, each of which is another power of two

@@ -65,6 +65,9 @@ FAMILIES = {
     "money": "MGET m1 m2 p, EVAL transfer 0 1|10|100, EVAL transfer 1 m1 1000, EVAL follow 1 p, SET p m1|m2",
     "hashes": "HGETALL h, HSET h %v 1 %v 2, HSET h f|g %v, HDEL h %o, HDEL h f|g %o, HINCRBY h n 1|10, HGET h f|n, "
     "HLEN h, DEL|PERSIST|EXISTS h",
+    "fields": "HMGET y f g, HMGET y f g, HSETEX y FNX PX 20|100|400 FIELDS 1 f|g %v, HSETEX y KEEPTTL FIELDS 1 f|g %v, "
+    "HSETEX y PX 100|400 FIELDS 1 f|g %v, HPEXPIRE y 50|300 FIELDS 1 f|g, HGETEX y PX 300 FIELDS 1 f|g, "
+    "HPERSIST|HPTTL|HGETDEL y FIELDS 1 f|g, GET a",
     "sets": "SMEMBERS s, SMEMBERS t, SADD s|t %v %v, SADD s %o, SREM s|t %o, SPOP s|t, SMOVE s t %o, SCARD s, "
     "PEXPIRE t 100|1000",
     "sorted sets": "ZRANGE z 0 -1 WITHSCORES, ZADD z 1|2 %v 3|4 %v, ZINCRBY z 1|5 %o, ZREM z %o, ZPOPMIN z, "
@@ -78,7 +81,7 @@ FAMILIES = {
     "DEL k, DEL k, PEXPIRE k 50",
 }
 """The patterns of each family."""
-READS = frozenset((b"GET", b"MGET", b"HGETALL", b"SMEMBERS", b"ZRANGE", b"LRANGE", b"XRANGE"))
+READS = frozenset((b"GET", b"MGET", b"HMGET", b"HGETALL", b"SMEMBERS", b"ZRANGE", b"LRANGE", b"XRANGE"))
 BLOCKING = frozenset((b"BLPOP", b"BRPOP", b"BLMOVE", b"BZPOPMIN"))
 KEYS = b"a b c d owner fence e m1 m2 p h s t z l q r x k".split()
 RECENT_LEN = 4

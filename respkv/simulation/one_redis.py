@@ -172,6 +172,8 @@ def keys_of(words: Words, scripts: Mapping[bytes, Script]) -> Words:
         return [*words[3 : 3 + int(words[2])], *scripts[words[1]].undeclared]
     if name == b"MSETEX":
         return words[2 : 2 + 2 * int(words[1]) : 2]
+    if name in _ON_FIELDS:
+        return [_field_key(words[1], field) for field in _EXPIRING_FIELDS]
     return words[_COMMANDS[name].keys]
 
 
@@ -481,6 +483,43 @@ def _eval(run: Run, script: bytes, count: bytes, *words: bytes) -> object:
     return run.scripts[script].run(run.call, words[: int(count)], words[int(count) :])
 
 
+# --- Hashes whose fields expire. Each field is a string of its own, and a command names one of them.
+
+_EXPIRING_FIELDS: Final = (b"f", b"g")
+
+
+def _field_key(key: bytes, field: bytes) -> bytes:
+    return key + b" " + field
+
+
+def _hsetex(run: Run, key: bytes, *words: bytes) -> object:
+    *options, _, _, field, value = words
+    conditions = {b"FNX": b"NX", b"FXX": b"XX"}
+    return int(_set(run, _field_key(key, field), value, *(conditions.get(word, word) for word in options)) == OK)
+
+
+def _hgetex(run: Run, key: bytes, *words: bytes) -> object:
+    value = _get(run, _field_key(key, words[-1]))
+    _pexpire(run, _field_key(key, words[-1]), words[1])
+    return [value]
+
+
+def _hpersist(run: Run, key: bytes, *words: bytes) -> object:
+    field = _field_key(key, words[-1])
+    return [-2 if run.find(field) is None else _persist(run, field) or -1]
+
+
+_ON_FIELDS: Final[dict[bytes, Callable[..., object]]] = {
+    b"HSETEX": _hsetex,
+    b"HGETEX": _hgetex,
+    b"HPERSIST": _hpersist,
+    b"HPEXPIRE": lambda run, key, ttl_ms, *words: [_pexpire(run, _field_key(key, words[-1]), ttl_ms) or -2],
+    b"HPTTL": lambda run, key, *words: [_pttl(run, _field_key(key, words[-1]))],
+    b"HGETDEL": lambda run, key, *words: [_getdel(run, _field_key(key, words[-1]))],
+    b"HMGET": lambda run, key, *fields: _mget(run, *(_field_key(key, field) for field in fields)),
+}
+
+
 class _Command(NamedTuple):
     run: Callable[..., object]
     keys: slice = slice(1, 2)
@@ -517,6 +556,7 @@ _COMMANDS: Final = {
     b"HINCRBY": _Command(_hincrby),
     b"HGETALL": _Command(_hgetall),
     b"HLEN": _Command(partial(_length, kind="hash")),
+    **{name: _Command(run) for name, run in _ON_FIELDS.items()},
     b"SADD": _Command(_sadd),
     b"SREM": _Command(partial(_remove, kind="set")),
     b"SISMEMBER": _Command(lambda run, key, name: int(name in _members(run, key))),

@@ -74,6 +74,7 @@ def draw_regions(seed: int) -> Scenario:
         memtable_bytes=rng.choice((1 << 26, 1 << 26, 1 << 12)),
         reaps=rng.random() < 0.45,
         groups=rng.random() < 0.1,
+        fields=random.Random(f"fields {seed}").random() < 0.15,
     )
     scenario = _with_linearizable(_with_change(_with_features(scenario, rng), rng), rng)
     if scenario.reaps:

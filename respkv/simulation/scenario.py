@@ -97,6 +97,8 @@ class Scenario:
     factors: tuple[int, ...] = ()
     """The values of N that clients choose from with CONFIG SET during the load. R and W are then given as words."""
     groups: bool = False
+    fields: bool = False
+    """Whether clients also use hashes whose fields expire."""
     bursts: bool = False
     """Whether pipelines often repeat a command on one key."""
     operates: bool = False
@@ -299,6 +301,7 @@ class Scenario:
                 "factors",
                 "flushes",
                 "forgets",
+                "fields",
                 "groups",
                 "moves",
                 "operates",

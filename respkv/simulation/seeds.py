@@ -93,6 +93,7 @@ def _with_features(scenario: Scenario, forced: Collection[str]) -> Scenario:
     for name, (ratio, change) in RARE.items():
         own = random.Random(f"{name} {seed}")
         is_excluded = "old format" in forced and name in NEED_DATABASES
+        is_excluded = is_excluded or ("fields" in forced and name == "old format")
         if (own.random() < ratio and not is_excluded) or name in forced:
             scenario = change(scenario, own)
     return scenario
@@ -319,6 +320,11 @@ def _with_collectors(scenario: Scenario, rng: random.Random) -> Scenario:
     )
 
 
+def _with_fields(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Let fields of hashes expire, unless the format is too old for that."""
+    return replace(scenario, fields=scenario.first_format >= formats.FIELD_EXPIRY)
+
+
 def _with_second_database(scenario: Scenario) -> Scenario:
     """Return a scenario that has several databases from its start."""
     databases = scenario.databases if len(scenario.databases) > 1 else (0, 1)
@@ -343,6 +349,7 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "cache": (0.08, _with_cache),
     "linearizable": (0.05, _with_linearizable),
     "collectors": (0.05, _with_collectors),
+    "fields": (0.2, _with_fields),
 }
 """Rare features: how often each occurs, and how it changes a scenario.
 

@@ -14,7 +14,7 @@ from respkv.databases import database_of, shown
 from respkv.datatypes import sections
 from respkv.ids import NodeId
 from respkv.placement.layout import Layout
-from respkv.simulation import caches, copies, elements, groups, promises
+from respkv.simulation import caches, copies, elements, field_deadlines, groups, promises
 from respkv.simulation.clients import Client, Reader, unanswered
 from respkv.simulation.faults import Faults
 from respkv.simulation.forgetting import Forgetting
@@ -44,6 +44,7 @@ CHECKS = (
     promises.check_counters,
     promises.check_transfers,
     elements.check_elements,
+    field_deadlines.check_field_deadlines,
     promises.check_appends,
     promises.check_beginnings,
     promises.check_siblings,

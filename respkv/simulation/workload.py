@@ -77,6 +77,16 @@ TRANSFERS = (
 """One script for each number of declared keys."""
 ENDING = [b"DEL %k", b"PEXPIRE %k 100", b"PEXPIRE %k 1000", b"PERSIST %k", b"SET %k string"]
 """Commands that remove all elements, or change when that happens."""
+FIELDS = (
+    *[b"HSETEX %k PX 100|1000|3000|100000 FIELDS 1 %e 1"] * 4,
+    b"HSET %k %e 1",
+    b"HINCRBY %k %e 1",
+    *[b"HPEXPIRE %k 100|1000|100000 FIELDS 1 %o"] * 2,
+    b"HGETEX %k PX 1000|100000 FIELDS 1 %o",
+    b"HPERSIST %k FIELDS 1 %o",
+    b"HGETDEL %k FIELDS 1 %o",
+    *[b"HKEYS %k"] * 4,
+)
 STRINGS_OF_ELEMENTS = {
     "bitmaps": ("i", b"SETBIT %k %n 1", [b"GET %k"]),
     "hyperloglogs": ("j", b"PFADD %k %e", [b"GET %k"]),
@@ -125,6 +135,8 @@ class Workload:
             choices |= {self._siblings: 8, partial(self._one_of, PLAIN_ON_SIBLINGS, "u"): 4}
         if scenario.groups:
             choices[self._group] = 8
+        if scenario.fields:
+            choices[self._field] = 16
         if scenario.flushes:
             choices[lambda: [b"FLUSHALL"]] = RARE
         if scenario.flushes and len(scenario.databases) > 1:
@@ -282,6 +294,9 @@ class Workload:
         adding, removing, popping, reading = COLLECTIONS[family]
         (chosen,) = rng.choices((adding, removing, popping or removing, reading, ENDING), (10, 3, 3, 4, 1))
         return self._fill(rng.choice(chosen), key)
+
+    def _field(self) -> list[bytes]:
+        return self._one_of(ENDING if self._rng.random() < RARE else FIELDS, "f")
 
     def _string_of_elements(self, family: str, adding: bytes, reading: list[bytes]) -> list[bytes]:
         rng, key = self._rng, self._key(family)

@@ -6,22 +6,29 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from itertools import filterfalse
 from typing import Final
 
 from respkv.storage.timetables import TICK_MS, ColdTimetable, Slot, Timetable
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
     ABSENT,
+    COLLECTION,
+    FOREVER,
     FORM_AT,
+    HAS_DEADLINES,
     HOLDS_SIBLINGS,
     HOLDS_VALUE,
     IS_REAPABLE,
+    IS_TIMED,
     SIBLINGS,
     VALUE_EXPIRING,
     WILL_EXPIRE,
     expiry_of,
+    fields_due_ms,
     holds_value,
     is_reapable,
+    is_timed,
     siblings_in,
     stamp_of,
     traits,
@@ -43,6 +50,13 @@ def first_expiry_ms(record: bytes) -> int:
     return expiry_of(record) or 0
 
 
+def first_due_ms(record: bytes) -> int:
+    """Return when the first value or field of a record has to be removed. It `is_timed`."""
+    if record[FORM_AT] == COLLECTION:
+        return min(expiry_of(record) or FOREVER, fields_due_ms(record))
+    return first_expiry_ms(record)
+
+
 def _reapable_since_ms(record: bytes) -> int:
     """Return when a record became reapable, or an earlier time."""
     written_ms = milliseconds(stamp_of(record))
@@ -57,6 +71,7 @@ class KeyCounts:
         "conflicted",
         "live",
         "live_bytes",
+        "only_deadlines",
         "reapable",
         "reapable_dropped",
         "reapable_total",
@@ -64,6 +79,7 @@ class KeyCounts:
         "unscanned",
         "volatile",
         "volatile_total",
+        "with_deadlines",
     )
 
     def __init__(self, *, partitions_count: int) -> None:
@@ -74,7 +90,10 @@ class KeyCounts:
         self.conflicted: list[int] = [0] * partitions_count
         """The number of keys with several values."""
         self.volatile: list[dict[bytes, Slot]] = [{} for _ in range(partitions_count)]
-        """Keys in memory that expire, with their places in `timetable`."""
+        """Keys in memory that expire, or whose fields do, with their places in `timetable`."""
+        self.with_deadlines: list[set[bytes]] = [set() for _ in range(partitions_count)]
+        self.only_deadlines: list[set[bytes]] = [set() for _ in range(partitions_count)]
+        """Those of them whose fields expire, and those of these that have no expiry of their own."""
         self.timetable = Timetable()
         self.cold_timetable = ColdTimetable()
         self.reapable: list[dict[bytes, int]] = [{} for _ in range(partitions_count)]
@@ -92,7 +111,7 @@ class KeyCounts:
     def replace(self, partition: int, key: bytes, old: bytes, new: bytes, *, floor: bytes) -> None:
         """Note that a record in memory was replaced. If the old one lies below `floor`, it is not counted any more."""
         before, now = 0, traits(new)
-        if now & WILL_EXPIRE:
+        if now & IS_TIMED:
             self._expect(partition, key, new)
             self.volatile_total += 1
         if now & HOLDS_VALUE:
@@ -105,7 +124,9 @@ class KeyCounts:
                 return
         self.live[partition] += bool(now & HOLDS_VALUE) - bool(before & HOLDS_VALUE)
         self.conflicted[partition] += bool(now & HOLDS_SIBLINGS) - bool(before & HOLDS_SIBLINGS)
-        if old and not now & WILL_EXPIRE:
+        if (now | before) & HAS_DEADLINES:
+            self._note_deadlines(partition, key, now)
+        if old and not now & IS_TIMED:
             self._drop_volatile(partition, key)
         if now & IS_REAPABLE:
             self.reapable[partition][key] = _reapable_since_ms(new)
@@ -118,9 +139,26 @@ class KeyCounts:
         if holds_value(record):
             self.live_bytes[partition] += more_bytes
 
+    def _note_deadlines(self, partition: int, key: bytes, now: int) -> None:
+        """Keep the sets of hashes up to date, given the traits of a key."""
+        self.with_deadlines[partition].discard(key)
+        self.only_deadlines[partition].discard(key)
+        if now & HAS_DEADLINES:
+            self.with_deadlines[partition].add(key)
+            if not now & WILL_EXPIRE:
+                self.only_deadlines[partition].add(key)
+
+    def expiring(self, partition: int) -> Iterable[bytes]:
+        """Return the keys in memory that have an expiry of their own."""
+        volatile, others = self.volatile[partition], self.only_deadlines[partition]
+        return filterfalse(others.__contains__, volatile) if others else volatile
+
+    def expiring_count(self, partition: int) -> int:
+        return max(len(self.volatile[partition]) - len(self.only_deadlines[partition]), 0)
+
     def _expect(self, partition: int, key: bytes, record: bytes) -> None:
         """Let a key come up in the timetable when it expires, unless it does so before."""
-        slot, at_ms = self.volatile[partition].get(key), first_expiry_ms(record)
+        slot, at_ms = self.volatile[partition].get(key), first_due_ms(record)
         if slot is not None:
             if slot.at_ms < at_ms + TICK_MS:
                 return
@@ -141,8 +179,9 @@ class KeyCounts:
     def load(self, partition: int, key: bytes, record: bytes) -> None:
         """Note that a record came into memory from the tables. It is counted already."""
         now = traits(record)
-        if now & WILL_EXPIRE:
+        if now & IS_TIMED:
             self._expect(partition, key, record)
+            self._note_deadlines(partition, key, now)
         if now & IS_REAPABLE:
             self.reapable[partition][key] = _reapable_since_ms(record)
             self.reapable_dropped[partition] = max(self.reapable_dropped[partition] - 1, 0)
@@ -151,7 +190,8 @@ class KeyCounts:
         """Note that only the tables have a record now."""
         slot = self._drop_volatile(partition, key)
         if slot is not None:
-            self.cold_timetable.add(key, max(slot.at_ms, first_expiry_ms(record)))
+            self.cold_timetable.add(key, max(slot.at_ms, first_due_ms(record)))
+            self._note_deadlines(partition, key, 0)
         if self.reapable[partition].pop(key, None) is not None:
             self._count_dropped(partition)
 
@@ -161,8 +201,8 @@ class KeyCounts:
         self.live[partition] += bool(now & HOLDS_VALUE)
         self.resize(partition, record, entry_bytes(key, record))
         self.conflicted[partition] += bool(now & HOLDS_SIBLINGS)
-        if now & WILL_EXPIRE:
-            self.cold_timetable.add(key, first_expiry_ms(record))
+        if now & IS_TIMED:
+            self.cold_timetable.add(key, first_due_ms(record))
         if now & IS_REAPABLE:
             self._count_dropped(partition)
 
@@ -189,6 +229,8 @@ class KeyCounts:
         """Note that the store is empty."""
         self.forget_values(range(len(self.live)))
         self.volatile = [{} for _ in self.live]
+        self.with_deadlines = [set() for _ in self.live]
+        self.only_deadlines = [set() for _ in self.live]
         self.timetable = Timetable()
         self.cold_timetable.clear()
         self.reapable = [{} for _ in self.live]
@@ -206,8 +248,10 @@ class KeyCounts:
         sizes += [size for key, size in elsewhere.items() if key not in shard]
         self.live[partition], self.live_bytes[partition] = len(sizes), sum(sizes)
         self.conflicted[partition] = sum(bool(traits(record) & HOLDS_SIBLINGS) for record in shard.values())
-        for key in [key for key in self.volatile[partition] if not will_expire(shard.get(key, ABSENT))]:
+        for key in [key for key in self.volatile[partition] if not is_timed(shard.get(key, ABSENT))]:
             self._drop_volatile(partition, key)
+        for key in list(self.with_deadlines[partition]):
+            self._note_deadlines(partition, key, traits(shard.get(key, ABSENT)))
         self.reapable[partition] = {
             key: since for key, since in self.reapable[partition].items() if is_reapable(shard.get(key, ABSENT))
         }

@@ -113,7 +113,7 @@ def read_sections(record: bytes, rows: Mapping[int, bytes], *, ranks: bool = Tru
             sections.append((start, Section(packed=rows[number], count=count, row=number)))
         part = collection.parts[kind] = new_part(kind)
         part.cells.fill(sections)
-    collection.link_receipts()
+    collection.link_parts()
     members = collection.parts.get(SORTED_SET)
     if ranks and isinstance(members, SortedSet):
         members.ranking()

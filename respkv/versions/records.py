@@ -13,6 +13,9 @@ r"""The bytes of a stored record.
     COLLECTION      [18:34] floor, [34:66] expiry, [66:68] number of intervals, the intervals (24 bytes each), then the
                     elements (see `datatypes.collection`). The type is that of the elements, or 0 if there are none
 
+If fields of a hash have deadlines (format 6), a *timer* takes the place of a first interval, and is counted like one:
+`TIMER_MARK`, when the first deadline is due, and when the last field expires (unix ms, or FOREVER).
+
 Rule 1: The first three forms are plain. Of two plain records the one with the greater bytes wins: the later stamp, then
 the greater actor, then the later and longer expiry, then the greater value. This is a total order, so all replicas
 agree.
@@ -89,6 +92,8 @@ INTERVALS_AT: Final = 68
 INTERVAL_AFTER_AT: Final = 76
 INTERVAL_LAST_AT: Final = 84
 FIRST_INTERVAL_END: Final = 92
+_FIRST_DUE_AT: Final = 76
+_LAST_EXPIRY_AT: Final = 84
 # Inside the expiry of a collection, and inside one interval:
 STAMP_IN_EXPIRY_AT: Final = 16
 TIME_IN_EXPIRY_AT: Final = 24
@@ -104,6 +109,8 @@ COLLECTION_HEADER_BYTES: Final = 68
 INTERVAL_BYTES: Final = 24
 INTERVALS_KEPT: Final = 2
 """With more intervals than this, a collection is shortened. Each process that leads the key adds one."""
+TIMER_MARK: Final = b"\x00fields\x00"
+"""It stands where an interval has its actor."""
 NEVER: Final = (bytes(8), b"\xff" * 8)
 """The last bytes of the expiry of a collection that never expires."""
 
@@ -111,6 +118,9 @@ HOLDS_VALUE: Final = 1
 HOLDS_SIBLINGS: Final = 2
 WILL_EXPIRE: Final = 4
 IS_REAPABLE: Final = 8
+HAS_DEADLINES: Final = 16
+IS_TIMED: Final = WILL_EXPIRE | HAS_DEADLINES
+"""The traits of the records that are in a timetable."""
 
 TYPE_NAMES: Final = {STRING: "string", HASH: "hash", SET: "set", SORTED_SET: "zset", LIST: "list", STREAM: "stream"}
 _VALUE_HEADER: Final = bytes((VALUE, STRING))
@@ -273,7 +283,42 @@ def context_end(record: bytes) -> int:
 
 
 def intervals_count(record: bytes) -> int:
+    """How many intervals a collection has, with its timer."""
     return read_u16_be(record, INTERVALS_COUNT_AT)
+
+
+def packed_intervals(record: bytes) -> bytes:
+    """The intervals of a collection, without its timer."""
+    return record[FIRST_INTERVAL_END if has_timer(record) else INTERVALS_AT : context_end(record)]
+
+
+# --- hashes whose fields expire
+
+
+def pack_timer(*, first_due_ms: int, last_expiry_ms: int) -> bytes:
+    return TIMER_MARK + _EXPIRY.pack(first_due_ms, last_expiry_ms)
+
+
+def has_timer(record: bytes) -> bool:
+    """Whether this is a collection with deadlines. Elements never begin like the mark."""
+    return (
+        len(record) >= FIRST_INTERVAL_END
+        and record[INTERVALS_AT] == 0
+        and record[FORM_AT] == COLLECTION
+        and have_same(record, INTERVALS_AT, TIMER_MARK, 0)
+    )
+
+
+def fields_due_ms(record: bytes) -> int:
+    """When the leader has to remove the first field or deadline of a key, or FOREVER."""
+    return stamp_at(record, _FIRST_DUE_AT) if has_timer(record) and record[TYPE_AT] else FOREVER
+
+
+def has_only_expired_fields(record: bytes, now_ms: int) -> bool:
+    """Whether a hash is hidden although the key itself has not expired."""
+    if not has_timer(record) or record[TYPE_AT] != HASH or stamp_at(record, _LAST_EXPIRY_AT) > now_ms:
+        return False
+    return not 0 < stamp_at(record, EXPIRY_TIME_AT) <= now_ms
 
 
 # --- what a client sees
@@ -307,8 +352,10 @@ def is_visible(record: bytes, now_ms: int) -> bool:
     if form == VALUE_EXPIRING:
         return len(record) > EXPIRED_BYTES and stamp_at(record, _VALUE_EXPIRY_TIME_AT) > now_ms
     if form == COLLECTION:
-        at_ms = stamp_at(record, EXPIRY_TIME_AT)
-        return bool(record[TYPE_AT]) and (at_ms > now_ms or at_ms == 0)
+        at_ms, kind = stamp_at(record, EXPIRY_TIME_AT), record[TYPE_AT]
+        if kind == HASH and has_timer(record) and stamp_at(record, _LAST_EXPIRY_AT) <= now_ms:
+            return False
+        return kind != 0 and (at_ms > now_ms or at_ms == 0)
     return form == VALUE or (form == SIBLINGS and any(is_visible(sibling, now_ms) for sibling in siblings_in(record)))
 
 
@@ -389,7 +436,7 @@ def check_form(record: bytes) -> None:
 
 
 def traits(record: bytes) -> int:
-    """The sum of what holds for a record: `HOLDS_VALUE`, `HOLDS_SIBLINGS`, `WILL_EXPIRE` and `IS_REAPABLE`."""
+    """The sum of what holds for a record: `HOLDS_VALUE`, `WILL_EXPIRE`, `IS_REAPABLE` and so on."""
     if not record:
         return 0
     form = record[FORM_AT]
@@ -398,9 +445,14 @@ def traits(record: bytes) -> int:
     if form == COLLECTION:
         if not record[TYPE_AT]:
             return IS_REAPABLE
+        found, count = HOLDS_VALUE, intervals_count(record)
+        if has_timer(record):
+            count -= 1
+            if stamp_at(record, _FIRST_DUE_AT) < FOREVER:
+                found |= HAS_DEADLINES
         if 0 < read_u64_be(record, EXPIRY_TIME_AT) < FOREVER:
-            return HOLDS_VALUE | WILL_EXPIRE
-        return HOLDS_VALUE | IS_REAPABLE if intervals_count(record) > INTERVALS_KEPT else HOLDS_VALUE
+            return found | WILL_EXPIRE
+        return found | IS_REAPABLE if count > INTERVALS_KEPT else found
     if form == SIBLINGS:
         found = reduce(or_, map(traits, siblings_in(record)), IS_REAPABLE)
         return found | (HOLDS_SIBLINGS if siblings_count(record) > 1 else 0)
@@ -421,6 +473,11 @@ def holds_value(record: bytes) -> bool:
 def will_expire(record: bytes) -> bool:
     """Whether value bytes are stored that have to be removed one day."""
     return traits(record) & WILL_EXPIRE != 0
+
+
+def is_timed(record: bytes) -> bool:
+    """Whether the key or some of its fields have to be removed one day."""
+    return traits(record) & IS_TIMED != 0
 
 
 def is_reapable(record: bytes) -> bool:

@@ -196,7 +196,7 @@ def test_commands_errors_hits_and_misses(nodes: int) -> None:
     assert told["total_error_replies"] == "2"
     assert told["latency_percentiles_usec_set"].startswith("p50=")
     assert int(told["total_commands_processed"]) >= 9
-    assert told["db0"] == "keys=2,expires=0,avg_ttl=0"
+    assert told["db0"] == "keys=2,expires=0,avg_ttl=0,subexpiry=0"
 
 
 def test_quorums_hints_and_ring() -> None:

@@ -18,8 +18,8 @@ from tests.support.harness import World
 
 
 @pytest.fixture
-def hgetdel():
-    @write_command("HGETDEL key field ...", flags="write fast", group="hash", access=BOTH, event="hdel")
+def htake():
+    @write_command("HTAKE key field ...", flags="write fast", group="hash", access=BOTH, event="hdel")
     def run(db, words):
         """Returns the values of fields and deletes them."""
         reply = hmget(db, words)
@@ -28,13 +28,13 @@ def hgetdel():
 
     users._commands_of.cache_clear()
     yield
-    del COMMANDS["HGETDEL"], TABLE[b"HGETDEL"], TABLE[b"hgetdel"]
+    del COMMANDS["HTAKE"], TABLE[b"HTAKE"], TABLE[b"htake"]
     for cache in (users._commands_of, users.read_user):
         cache.cache_clear()
     script._ALLOWED.clear()
 
 
-@pytest.mark.usefixtures("hgetdel")
+@pytest.mark.usefixtures("htake")
 def test_rights_events_scripts_and_transactions_follow_from_a_declaration() -> None:
     world = World()
     client, listener, writer = world.connect(), world.connect(), world.connect()
@@ -43,11 +43,11 @@ def test_rights_events_scripts_and_transactions_follow_from_a_declaration() -> N
     listener.ask("SUBSCRIBE __keyevent@0__:hdel")
     writer.ask("AUTH writer any")
 
-    assert writer.ask("HGETDEL h a").startswith(b"-NOPERM No permissions to access a key")
-    assert writer("HGETDEL", "other", "a") == [None]
-    assert client("HGETDEL", "h", "a") == [b"1"]
-    assert client("EVAL", "return redis.call('HGETDEL', KEYS[1], 'b')", 1, "h") == [b"2"]
-    assert client.ask("MULTI", "HGETDEL h c", "EXEC").endswith(b"*1\r\n*1\r\n$1\r\n3\r\n")
+    assert writer.ask("HTAKE h a").startswith(b"-NOPERM No permissions to access a key")
+    assert writer("HTAKE", "other", "a") == [None]
+    assert client("HTAKE", "h", "a") == [b"1"]
+    assert client("EVAL", "return redis.call('HTAKE', KEYS[1], 'b')", 1, "h") == [b"2"]
+    assert client.ask("MULTI", "HTAKE h c", "EXEC").endswith(b"*1\r\n*1\r\n$1\r\n3\r\n")
     assert client("HKEYS", "h") == [b"d"]
     assert [listener.receive() for _ in range(3)] == [[b"message", b"__keyevent@0__:hdel", b"h"]] * 3
 
@@ -55,8 +55,8 @@ def test_rights_events_scripts_and_transactions_follow_from_a_declaration() -> N
 @pytest.mark.parametrize("facts", [{}, {"access": BOTH}, {"event": "hdel"}])
 def test_a_write_cannot_be_declared_without_its_rights_and_its_event(facts) -> None:
     with pytest.raises(TypeError, match="has to declare `access` and `event`"):
-        key_command("HGETDEL key field ...", flags="write", group="hash", **facts)(hdel)
-    assert "HGETDEL" not in COMMANDS
+        key_command("HTAKE key field ...", flags="write", group="hash", **facts)(hdel)
+    assert "HTAKE" not in COMMANDS
 
 
 @pytest.mark.parametrize(
@@ -71,18 +71,18 @@ def test_a_write_cannot_be_declared_without_its_rights_and_its_event(facts) -> N
 def test_a_write_cannot_be_declared_so_that_its_categories_are_wrong(flags, group, problem):
     """Without the flag, a user with -@write and a read-only script could run it."""
     with pytest.raises(ValueError, match=problem):
-        write_command("HGETDEL key field ...", flags=flags, group=group, access=BOTH, event="hdel")(hdel)
-    assert "HGETDEL" not in COMMANDS
+        write_command("HTAKE key field ...", flags=flags, group=group, access=BOTH, event="hdel")(hdel)
+    assert "HTAKE" not in COMMANDS
 
 
 def test_a_command_on_keys_has_to_say_whether_it_writes():
     with pytest.raises(ValueError, match="needs the flag write or readonly"):
-        key_command("HGETDEL key field ...", flags="fast", group="hash")(hdel)
+        key_command("HTAKE key field ...", flags="fast", group="hash")(hdel)
 
 
 def test_an_unknown_event_is_refused() -> None:
-    with pytest.raises(ValueError, match="hgetdel"):
-        write_command("HGETDEL key field ...", flags="write", group="hash", access=BOTH, event="hgetdel")(hdel)
+    with pytest.raises(ValueError, match="htake"):
+        write_command("HTAKE key field ...", flags="write", group="hash", access=BOTH, event="htake")(hdel)
 
 
 def test_the_registry_lists_every_module_that_declares_commands() -> None:

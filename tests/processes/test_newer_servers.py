@@ -11,9 +11,8 @@ import pytest
 import redis
 
 from respkv.cli import backups, redis_source
-from respkv.datatypes.rdb.values import FIELDS_EXPIRE
 from tests.cli.running import respkv
-from tests.support.sample_data import LIBRARY, contents, fill
+from tests.support.sample_data import EXPIRY_MS, LIBRARY, contents, fill
 from tests.support.stock import stock_server
 from tools.cluster.harness import HOST, Cluster, free_ports, wait_until
 
@@ -52,6 +51,18 @@ def fill_with_streams(client: Any) -> None:
     client.function_load(LIBRARY)
 
 
+def let_fields_expire(client: Any) -> None:
+    """Give two different times to some fields of a small hash, and of one that travels in pieces."""
+    for key in ("hash:5", "hash:1500"):
+        names = sorted(client.hkeys(key))
+        client.hpexpireat(key, EXPIRY_MS + 1, *names[::3])
+        client.hpexpireat(key, EXPIRY_MS - 70_000, names[1])
+
+
+def field_expiries(client: Any) -> list[list[int]]:
+    return [client.hpexpiretime(key, *sorted(client.hkeys(key))) for key in ("hash:1", "hash:5", "hash:1500")]
+
+
 def copy(way: str, source: Any, cluster: Cluster, folder: Path) -> int:
     if way == "restore":
         source.save()
@@ -71,10 +82,10 @@ def pending_of(client: Any, key: str) -> list[tuple[Any, ...]]:
 @pytest.mark.slow
 def test_their_data_comes_in(cluster: Cluster, ours: Any, theirs: Any, program: str, way: str, tmp_path: Path) -> None:
     fill_with_streams(theirs)
-    for key in ("hash:5", "hash:1500"):
-        name = theirs.hrandfield(key)
-        theirs.hexpire(key, 1000, name)
-        theirs.hpersist(key, name)
+    let_fields_expire(theirs)
+    name = theirs.hrandfield("hash:1")
+    theirs.hexpire("hash:1", 1000, name)
+    theirs.hpersist("hash:1", name)
     if program == "redis-8":
         theirs.execute_command("XNACK", "sizes", "g", "FAIL", "IDS", 1, "16377-1")
     assert copy(way, theirs, cluster, tmp_path) == 0
@@ -84,6 +95,7 @@ def test_their_data_comes_in(cluster: Cluster, ours: Any, theirs: Any, program: 
         {key: at for key, (at, _) in expected.items()}, rel=1e-8
     )
     assert pending_of(ours, "sizes") == pending_of(theirs, "sizes")
+    assert field_expiries(ours) == field_expiries(theirs)
     assert ours.fcall("hello", 0) == b"hi"
     # What has come in can leave again.
     theirs.restore("back", 0, ours.dump("sizes"))
@@ -113,15 +125,12 @@ def test_what_respkv_cannot_hold_is_named_and_the_rest_is_copied(
 ) -> None:
     strings = {b"key:%d" % number: b"%d" % number for number in range(100)}
     theirs.mset(strings)
-    for key, count in (("small\x1b[2J", 2), ("large", 2500)):
-        theirs.hset(key, mapping={f"field:{number}": number for number in range(count)})
-        theirs.hexpire(key, 1000, "field:1")
     theirs.function_load(LIBRARY)
     if program == "redis-8":
-        theirs.execute_command("VADD", "vectors", "VALUES", 2, 1, 2, "element")
+        theirs.execute_command("VADD", "vectors\x1b[2J", "VALUES", 2, 1, 2, "element")
         theirs.execute_command("ARINSERT", "array", "short", 1, 3.5, "a text that is stored on its own")
         reasons = [
-            "vectors: respkv cannot hold values of this type (module vectorset)",
+            r"vectors\x1b[2J: respkv cannot hold values of this type (module vectorset)",
             "array: respkv cannot hold values of this type",
         ]
     else:
@@ -131,11 +140,8 @@ def test_what_respkv_cannot_hold_is_named_and_the_rest_is_copied(
     summary, *lines = capsys.readouterr().out.splitlines()
     assert summary.startswith("100 keys")
     failures = [line.partition(": ")[2] for line in lines if line.startswith("not ")]
-    assert len(failures) == 1 + len(reasons), lines
+    assert len(failures) == len(reasons), lines
     assert all(any(line.startswith(reason) for line in failures) for reason in reasons), lines
-    assert {f"{names}: {FIELDS_EXPIRE}" for names in (r"large, small\x1b[2J", r"small\x1b[2J, large")} & set(
-        failures
-    ), lines
     assert {key: ours.get(key) for key in ours.scan_iter()} == strings
     assert ours.fcall("hello", 0) == b"hi"
 
@@ -143,12 +149,15 @@ def test_what_respkv_cannot_hold_is_named_and_the_rest_is_copied(
 @pytest.mark.parametrize("program", [REDIS, VALKEY])
 def test_they_start_from_a_backup(cluster: Cluster, ours: Any, program: str, tmp_path: Path) -> None:
     fill_with_streams(ours)
+    if program == "redis-8":
+        let_fields_expire(ours)
     assert respkv("backup", tmp_path / "dump.rdb", "-p", cluster[0].port) == 0
     (port,) = free_ports(1)
     theirs: Any
     options = ["--port", str(port), "--sanitize-dump-payload", "yes"]
     with stock_server(tmp_path, *options, program=program), redis.Redis(HOST, port, protocol=2) as theirs:
         assert contents(theirs) == contents(ours)
+        assert field_expiries(theirs) == field_expiries(ours)
         assert theirs.xrevrange("sizes") == ours.xrevrange("sizes")
         assert pending_of(theirs, "sizes") == pending_of(ours, "sizes")
         assert theirs.fcall("hello", 0) == b"hi"

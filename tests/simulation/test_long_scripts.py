@@ -39,6 +39,12 @@ WRITES = [
     *("ZPOPMIN @z 3", "RPUSH @l {m} {n}", "LPUSH @l {m}", "LSET @l 0 {m}", "LINSERT @l AFTER {m} {n}", "LTRIM @l 1 -2"),
     *("XADD @x 1-* f {m}", "XTRIM @x MAXLEN {n}", "XGROUP CREATE @x g 0", "XREADGROUP GROUP g c COUNT 2 STREAMS @x >"),
     "XACK @x g 1-{n}",
+    *(
+        "HPEXPIREAT @h 400000000000{n} FIELDS 3 a b {m}",
+        "HPERSIST @h FIELDS 1 {m}",
+        "HSETEX @h KEEPTTL FIELDS 1 {m} {n}",
+    ),
+    "HSETEX @h PXAT 400000000000{n} FIELDS 1 {m} {n}",
 ]
 RENAMES = ["RENAME @{key} @{other}", "COPY @{key} @{other} REPLACE", "PEXPIREAT @{key} 1", "ZINCRBY @z 0.1 {m}"]
 READS = [
@@ -47,6 +53,7 @@ READS = [
     *(f"PEXPIRETIME @{name}" for name in NAMES),
     *(f"TYPE @{name}" for name in NAMES),
     "XREADGROUP GROUP g c STREAMS @x >",
+    "HPEXPIRETIME @h FIELDS 8 a b c d e f g h",
 ]
 
 

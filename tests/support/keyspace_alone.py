@@ -37,6 +37,7 @@ class Leader:
             rng=random.Random(1),
         )
         self.db.unions.want_format = lambda: True
+        self.db.require_field_expiry = lambda: None
         self.at(wall_ms)
 
     def at(self, wall_ms: int) -> None:

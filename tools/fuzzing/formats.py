@@ -20,6 +20,7 @@ from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.consumer_groups import Consumer, Group, Pending
 from respkv.datatypes.entry_ids import pack_id
+from respkv.datatypes.fields import Fields
 from respkv.datatypes.rdb import encoding, values
 from respkv.datatypes.rdb import files as rdb_files
 from respkv.datatypes.rdb.listpacks import listpack
@@ -102,6 +103,8 @@ def restore_dump(data: bytes) -> None:
         if value.kind != STRING:
             collection = Collection(CausalContext())
             part = collection.part(value.kind, _VERSION)
+            if isinstance(value.elements, values.ExpiringFields):
+                part = Fields(collection, -1)
             value.fill(part)
             assert all(map(is_well_formed, collection.take_deltas())), "replicas would refuse the value"
             assert values.restored(values.dumped(value.kind, part, collection.context)).kind == value.kind
@@ -151,8 +154,9 @@ def dump_seeds() -> list[bytes]:
         15: node + b"\x00",
         18: b"\x02\x01\x01a\x02" + _compressed(listpack([1] * 40)),
         21: node + group,
-        24: bytes(8) + b"\x01\x00\x01a\x01b",
-        25: bytes(8) + encoding.string(listpack([b"a", b"b", 0])),
+        22: b"\x02\x01a\x01b" + struct.pack("<q", -1) + b"\x01c\x01d" + struct.pack("<q", 2**42),
+        24: struct.pack("<q", 2**42) + b"\x02\x00\x01a\x01b\x05\x01c\x01d",
+        25: bytes(8) + encoding.string(listpack([b"a", b"b", 0, b"c", b"d", 2**42])),
         26: node + group + producers,
         27: node + group + b"\x01" + pack_id(1, 0) + producers,
         **dict.fromkeys((10, 12, 13), ziplist),

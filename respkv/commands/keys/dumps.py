@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.options import options_in
-from respkv.datatypes.rdb.values import dumped, dumped_string, restored
+from respkv.datatypes.rdb.values import ExpiringFields, Value, dumped, dumped_string, restored
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import WRITE
 from respkv.errors import ClientError, SyntaxProblemError
@@ -25,7 +24,8 @@ def dump(db: Keyspace, words: list[bytes]) -> bytes:
         return db.nil
     if kind == STRING:
         return bulk(dumped_string(db.string(words[1]) or b""))
-    return bulk(dumped(kind, elements_of(db, words[1], kind), db.collection(words[1]).context))
+    part = db.read(words[1], kind)
+    return db.nil if part is None else bulk(dumped(kind, part, db.collection(words[1]).context))
 
 
 @write_command(
@@ -50,16 +50,21 @@ def restore(db: Keyspace, words: list[bytes]) -> bytes:
     elif b"ABSTTL" not in options:
         # An error would make `respkv import` fail for keys that expire at the latest possible time.
         expire_at_ms = min(expire_at_ms + db.now_ms, INTEGER_MAX)
-    kind, elements = value = restored(payload, db.limits.budget())
-    if expire_at_ms <= db.now_ms:
+    kind, elements = restored(payload, db.limits.budget())
+    if isinstance(elements, ExpiringFields):
+        elements = elements.left_at(db.now_ms)
+    if expire_at_ms <= db.now_ms or not elements:
         db.delete(key)
+    elif isinstance(elements, ExpiringFields):
+        db.require_field_expiry()
+        Value(kind, elements).fill(db.overwrite_fields(key, expire_at_ms))
     elif kind == STRING:
         assert isinstance(elements, list)
         (text,) = elements
         db.limits.check_length(len(text))
         db.set_string(key, text, None if expire_at_ms == FOREVER else expire_at_ms)
     else:
-        value.fill(db.overwrite(key, kind, expire_at_ms))
+        Value(kind, elements).fill(db.overwrite(key, kind, expire_at_ms))
     return OK
 
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from respkv.commands.shared.elements import elements_of
 from respkv.databases import database_of
+from respkv.datatypes.fields import Fields
 from respkv.datatypes.parts import Part
 from respkv.datatypes.sections import Cells
 from respkv.engine.declare import container, key_command
@@ -94,11 +95,11 @@ def _encoding_of(part: Part, kind: int) -> bytes:
         return b"listpack" if size <= LISTPACK_BYTES_MAX else b"quicklist"
     if kind == SET and _is_intset(names):
         return b"intset"
-    is_small = len(names) <= ENTRIES_MAX[kind] and max(map(len, names)) <= SMALL_NAME_BYTES
+    is_small = len(names) <= ENTRIES_MAX[kind] and max(map(len, names), default=0) <= SMALL_NAME_BYTES
     if is_small and kind == HASH:
         is_small = all(len(part.get(name) or b"") <= SMALL_NAME_BYTES for name in names)
     if is_small:
-        return b"listpack"
+        return b"listpackex" if isinstance(part, Fields) else b"listpack"
     return b"skiplist" if kind == SORTED_SET else b"hashtable"
 
 

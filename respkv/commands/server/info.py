@@ -205,6 +205,7 @@ def _stats(context: Context) -> Fields:
         "instantaneous_input_kbps": float(facts.get("instantaneous_input_kbps", 0)),
         "instantaneous_output_kbps": float(facts.get("instantaneous_output_kbps", 0)),
         "rejected_connections": statistics.connections_rejected_total,
+        "expired_subkeys": context.coordinator.statistics.expired_fields_total,
         "expired_keys": statistics.expired_keys,
         "evicted_keys": statistics.evicted_keys,
         "evicted_clients": statistics.output_limit_closes_total,
@@ -297,9 +298,10 @@ def _keyspace(context: Context) -> Fields:
     for database in range(DATABASES):
         partitions = context.store.layout.partitions_behind(context.prefix_for(database))
         if keys := sum(counts.live[partitions.start : partitions.stop]):
-            volatile = counts.volatile[partitions.start : partitions.stop]
-            expires, ttl_ms = sum(map(len, volatile)), _mean_ttl_ms(context, volatile)
-            fields[f"db{database}"] = f"keys={keys},expires={expires},avg_ttl={ttl_ms}"
+            expires = sum(map(counts.expiring_count, partitions))
+            ttl_ms = _mean_ttl_ms(context, map(counts.expiring, partitions))
+            hashes = sum(map(len, counts.with_deadlines[partitions.start : partitions.stop]))
+            fields[f"db{database}"] = f"keys={keys},expires={expires},avg_ttl={ttl_ms},subexpiry={hashes}"
     return fields
 
 

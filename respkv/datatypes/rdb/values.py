@@ -2,7 +2,8 @@
 
 Pure. Redis has several types for each kind of collection, because it saves small ones in packed forms. respkv reads all
 of them. It writes the oldest ones, which every Redis reads: a count, then the elements as strings, with the scores of a
-sorted set as numbers. Streams are an exception, because the oldest type lacks some of their counters.
+sorted set as numbers. Streams are an exception, because the oldest type lacks some of their counters, and so are
+hashes whose fields expire.
 
 To add a kind: a line in `_READERS`, its layout in `layouts`, and its form in `dumped`.
 """
@@ -15,6 +16,8 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from respkv.datatypes.causal_context import CausalContext
+from respkv.datatypes.deadlines import DEADLINE_MS_MAX
+from respkv.datatypes.fields import Fields
 from respkv.datatypes.lists import List
 from respkv.datatypes.parts import Part
 from respkv.datatypes.rdb.encoding import Reader, length, opened, sealed, string
@@ -25,7 +28,26 @@ from respkv.datatypes.sorted_sets import pack_score
 from respkv.datatypes.streams import Stream
 from respkv.errors import MalformedDumpError
 from respkv.resp.budget import Budget
-from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING
+from respkv.versions.records import FOREVER, HASH, LIST, SET, SORTED_SET, STREAM, STRING
+
+
+class ExpiringFields(dict[bytes, bytes]):
+    """The fields and values of a hash, with the times at which some of them expire."""
+
+    def __init__(self, values: dict[bytes, bytes], expiries: dict[bytes, int]) -> None:
+        super().__init__(values)
+        self.expiries = expiries
+        """In unix ms."""
+
+    def left_at(self, now_ms: int) -> dict[bytes, bytes]:
+        """Return the fields that have not expired."""
+        values = {name: value for name, value in self.items() if self.expiries.get(name, FOREVER) > now_ms}
+        return with_expiries(values, {name: at_ms for name, at_ms in self.expiries.items() if at_ms > now_ms})
+
+
+def with_expiries(values: dict[bytes, bytes], expiries: dict[bytes, int]) -> dict[bytes, bytes]:
+    return ExpiringFields(values, expiries) if expiries else values
+
 
 Elements = list[bytes] | dict[bytes, bytes] | Stream
 """The elements of a list, or the names and values of other collections, as `datatypes.kinds` describes them. A string
@@ -36,9 +58,8 @@ _TYPES: Final = {STRING: b"\x00", LIST: b"\x01", SET: b"\x02", HASH: b"\x04", SO
 _PLAIN_NODE: Final = 1
 """A node of a list that is a single long element, rather than a listpack."""
 _TEXTS_OF_SCORES: Final = {253: "nan", 254: "inf", 255: "-inf"}
-_WITH_FIELD_EXPIRY: Final = frozenset((22, 24, 25))
-"""The types of hashes whose fields expire: that of Valkey, and two of Redis."""
-FIELDS_EXPIRE: Final = "fields of the hash expire, and respkv can only let whole keys expire"
+_EXPIRING_HASH: Final = b"\x18"
+"""What respkv writes for a hash whose fields expire. Redis reads it since 7.4, and Valkey does not."""
 
 
 class Value(NamedTuple):
@@ -48,10 +69,14 @@ class Value(NamedTuple):
     elements: Elements
 
     def fill(self, part: Part) -> None:
-        """Write the elements into an empty collection of the same kind."""
+        """Write the elements into an empty collection of the same kind: for `ExpiringFields`, into `Fields`."""
         if isinstance(self.elements, dict):
             for name, value in self.elements.items():
                 part.put(name, value)
+            if isinstance(self.elements, ExpiringFields):
+                assert isinstance(part, Fields)
+                for name, at_ms in self.elements.expiries.items():
+                    part.set_expiry(name, at_ms)
         elif isinstance(self.elements, Stream):
             part.copy_from(self.elements)
         else:
@@ -69,11 +94,14 @@ def dumped(kind: int, part: Part, known: CausalContext) -> bytes:
         return sealed(_TYPES[kind] + packed_stream(part, known))
     if isinstance(part, List):
         return dumped_elements(kind, part.slice(0, len(part)))
-    return dumped_elements(kind, {name: part.get(name) or b"" for name in part.cells})
+    values = {name: part.get(name) or b"" for name in part.cells}
+    return dumped_elements(kind, with_expiries(values, part.expiries()) if isinstance(part, Fields) else values)
 
 
 def dumped_elements(kind: int, elements: list[bytes] | dict[bytes, bytes]) -> bytes:
     """Return what DUMP returns for the elements of a list, or for the names and values of another collection."""
+    if isinstance(elements, ExpiringFields):
+        return _dumped_expiring(elements)
     if isinstance(elements, list) or kind == SET:
         packed = [string(element) for element in elements]
     elif kind == HASH:
@@ -83,6 +111,16 @@ def dumped_elements(kind: int, elements: list[bytes] | dict[bytes, bytes]) -> by
         # The number is the same as here, but little-endian.
         packed = [string(name) + score[::-1] for name, score in elements.items()]
     return sealed(_TYPES[kind] + length(len(elements)) + b"".join(packed))
+
+
+def _dumped_expiring(fields: ExpiringFields) -> bytes:
+    """The inverse of `_expiring_pairs`."""
+    first_ms = min(fields.expiries.values())
+    packed = [
+        length(fields.expiries.get(name, first_ms - 1) - first_ms + 1) + string(name) + string(value)
+        for name, value in fields.items()
+    ]
+    return sealed(_EXPIRING_HASH + first_ms.to_bytes(8, "little") + length(len(fields)) + b"".join(packed))
 
 
 def restored(payload: bytes, budget: Budget | None = None) -> Value:
@@ -102,8 +140,6 @@ def restored(payload: bytes, budget: Budget | None = None) -> Value:
 def why_refused(payload: bytes) -> str:
     """Explain why `restored` has refused a payload. RESTORE itself only says what Redis says."""
     number = payload[0]
-    if number in _WITH_FIELD_EXPIRY:
-        return FIELDS_EXPIRE
     if number in _READERS:
         return "the value is damaged or too large, or a node is too old to read it"
     what = f"type {number} of the RDB format"
@@ -153,25 +189,36 @@ def _pairs(reader: Reader) -> list[bytes]:
     return [reader.string() for _ in range(2 * reader.length())]
 
 
-def _lasting_pairs(reader: Reader) -> list[bytes]:
-    """Read a hash with an expiry before each field. It is refused unless they are all 0, as after HPERSIST."""
+def _expiring_pairs(reader: Reader) -> dict[bytes, bytes]:
+    """Read the earliest expiry, and then each field behind its own: 0 for none, otherwise 1 more than the distance."""
+    first_ms = int.from_bytes(reader.take(8), "little")
+    fields = [(reader.length(), reader.string(), reader.string()) for _ in range(reader.length())]
+    return _expiring_hash([(name, value, first_ms + later - 1 if later else None) for later, name, value in fields])
+
+
+def _expiring_listpack(reader: Reader) -> dict[bytes, bytes]:
+    """Read a listpack that has an expiry after each value, or 0."""
     reader.skip(8)  # The earliest expiry.
-    words: list[bytes] = []
-    for _ in range(reader.length()):
-        if reader.length():
-            raise MalformedDumpError
-        words += (reader.string(), reader.string())
-    return words
-
-
-def _lasting_listpack(reader: Reader) -> list[bytes]:
-    """Read the fields and values of a listpack that has an expiry after each value. No field may expire."""
-    reader.skip(8)
     words = reader.elements(listpack_elements)
-    if len(words) % 3 or set(words[2::3]) != {b"0"}:
+    times = [int(word) or None for word in words[2::3]]
+    return _expiring_hash(list(zip(words[::3], words[1::3], times, strict=True)))
+
+
+def _expiring_pairs_of_valkey(reader: Reader) -> dict[bytes, bytes]:
+    """Read a hash that has an expiry after each value, or -1."""
+    fields: list[tuple[bytes, bytes, int | None]] = []
+    for _ in range(reader.length()):
+        name, value, at_ms = reader.string(), reader.string(), int.from_bytes(reader.take(8), "little", signed=True)
+        fields.append((name, value, None if at_ms == -1 else at_ms))
+    return _expiring_hash(fields)
+
+
+def _expiring_hash(fields: list[tuple[bytes, bytes, int | None]]) -> dict[bytes, bytes]:
+    """Valkey allows later times than Redis and respkv. They become the latest possible one."""
+    expiries = {name: min(at_ms, DEADLINE_MS_MAX) for name, _, at_ms in fields if at_ms is not None}
+    if min(expiries.values(), default=0) < 0:
         raise MalformedDumpError
-    del words[2::3]
-    return words
+    return with_expiries(_named([(name, value) for name, value, _ in fields]), expiries)
 
 
 def _scores(reader: Reader) -> dict[bytes, bytes]:
@@ -234,8 +281,9 @@ _READERS: Final[dict[int, tuple[int, Callable[[Reader], Elements]]]] = {
     19: (STREAM, lambda reader: read_stream(reader, 2)),
     20: (SET, lambda reader: _set(reader.elements(listpack_elements))),
     21: (STREAM, lambda reader: read_stream(reader, 3)),
-    24: (HASH, lambda reader: _hash(_lasting_pairs(reader))),
-    25: (HASH, lambda reader: _hash(_lasting_listpack(reader))),
+    22: (HASH, _expiring_pairs_of_valkey),
+    24: (HASH, _expiring_pairs),
+    25: (HASH, _expiring_listpack),
     26: (STREAM, lambda reader: read_stream(reader, 4)),
     27: (STREAM, lambda reader: read_stream(reader, 5)),
 }

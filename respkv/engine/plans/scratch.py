@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping
+from functools import partial
 
 from respkv import formats
 from respkv.coordinator.actor import LocalActor
 from respkv.engine.context import Request
 from respkv.engine.spec import Command
+from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
@@ -39,6 +41,7 @@ class Scratch:
         db.limits, db.observer = context.limits, context.executor.keyspace.observer
         has_unions = context.upgrades.in_use >= formats.REGIONS
         db.unions.want_format = lambda: has_unions
+        db.require_field_expiry = partial(_require_field_expiry, context.upgrades.in_use)
         for key, record in records.items():
             if record:
                 db.load(key, record)
@@ -57,6 +60,12 @@ class Scratch:
             return command.run(self.db, request.words)
         finally:
             self._store.hold({})
+
+
+def _require_field_expiry(in_use: int) -> None:
+    if in_use < formats.FIELD_EXPIRY:
+        number = formats.FIELD_EXPIRY
+        raise ClientError(f"the expiry of fields needs format {number}. Send RESPKV FORMAT {number}, and try again")
 
 
 def read_records(request: Request, command: Command, records: dict[bytes, bytes]) -> bytes:

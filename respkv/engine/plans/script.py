@@ -345,7 +345,9 @@ class ScriptRun(Caller):
         if self._admitted_bytes > WRITTEN_BYTES_MAX:
             raise ScriptEndedError(f"the names of its keys take more than {WRITTEN_BYTES_MAX >> 20} MiB")
         is_cold = not db.has_loaded([key])
-        is_current = key in db.known and not (is_cold or key in db.reserved or db.has_expired(key))
+        is_current = key in db.known and not (
+            is_cold or key in db.reserved or db.has_expired(key) or db.has_expired_fields(key)
+        )
         if (db.asked is not None or is_cold) and not is_current:
             if self._may_restart:
                 self._needed.append(key)

@@ -9,9 +9,11 @@ single sort would keep the node from running until they return. So this file is 
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import chain
 
 from respkv.databases import is_linearizable
 from respkv.datatypes.collection import Collection, open_record
+from respkv.datatypes.fields import deadlines_of
 from respkv.datatypes.parts import Part
 from respkv.datatypes.sorted_sets import SortedSet
 from respkv.engine.context import Request
@@ -44,8 +46,11 @@ class ScriptCopies(Scratch):
         """Add the large collections."""
         for key in self._sections:
             collection = self._original(key)
-            members = collection.parts.get(SORTED_SET)
-            for _ in members.rank_gradually() if isinstance(members, SortedSet) else ():
+            members, deadlines = collection.parts.get(SORTED_SET), deadlines_of(collection)
+            for _ in chain(
+                members.rank_gradually() if isinstance(members, SortedSet) else (),
+                () if deadlines is None else deadlines.schedule_gradually(),
+            ):
                 if is_killed():
                     return
             self._large_parts[key] = collection.parts.get(collection.kind())

@@ -172,7 +172,11 @@ class Scans:
             if is_collection(record):
                 collection = store.open(store.partition(key), key)
                 is_string = collection.kind() == STRING
-                size = view_of(collection.parts[STRING]).length if is_string else collection.count()
+                size = (
+                    view_of(collection.parts[STRING]).length
+                    if is_string
+                    else len(collection.parts.get(collection.kind(), ()))
+                )
             request.answer(KEY_STATE.encode_answer(KeyState(record, owners, size)))
 
         self._local.load_queue.when_loaded([key], answer)

@@ -151,8 +151,8 @@ class Eviction:
             if live_count <= 0:
                 continue
             records, volatile = store.records(partition), key_counts.volatile[partition]
-            keys: Iterable[bytes] = volatile if is_volatile else records
-            stride = max((len(volatile) if is_volatile else live_count) // wanted, 1)
+            keys: Iterable[bytes] = key_counts.expiring(partition) if is_volatile else records
+            stride = max((key_counts.expiring_count(partition) if is_volatile else live_count) // wanted, 1)
             some = islice(keys, self._rng.randrange(stride), None, stride)
             found_count = self._consider(quota, partition, [(key, records[key]) for key in some])
             visited += len(volatile) if is_volatile else len(records)

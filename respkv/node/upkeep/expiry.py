@@ -10,12 +10,14 @@ Rule 3: the elements of a collection are removed by its leader only, like by any
 itself would lose those of which another node has changed the expiry.
 Rule 4: in a linearizable database that also holds for strings, because a key must not return when the leader changes.
 Rule 5: with several regions, only the first live one deletes collections, when `leader.endings` allows it.
+Rule 6: rules 2 to 5 also hold for the expired fields of a hash, which are removed some at a time.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -26,7 +28,7 @@ from respkv.errors import ClientError
 from respkv.leader.endings import end_of
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
-from respkv.leader.keyspace import Keyspace
+from respkv.leader.keyspace import Keyspace, Run
 from respkv.leader.notifications import EXPIRED, Notifications
 from respkv.metrics import NodeStatistics
 from respkv.node.upkeep.far_writes import FarWrites
@@ -34,11 +36,19 @@ from respkv.pubsub.tracking import Tracking
 from respkv.repair.background import Arrears
 from respkv.repair.rows import RowReader, Rows
 from respkv.resp.writer import ONE, ZERO
-from respkv.storage.key_counts import first_expiry_ms
+from respkv.storage.key_counts import first_due_ms, first_expiry_ms
 from respkv.storage.timetables import NEVER_MS, tick_of
 from respkv.transport.steps import Pause, Steps
 from respkv.versions.clock import milliseconds
-from respkv.versions.records import EXPIRY_AT, INTERVALS_COUNT_AT, is_collection, stamp_of, will_expire
+from respkv.versions.records import (
+    EXPIRY_AT,
+    INTERVALS_COUNT_AT,
+    expiry_of,
+    fields_due_ms,
+    is_collection,
+    is_timed,
+    stamp_of,
+)
 
 INTERVAL_S: Final = 0.03
 KEYS_PER_TURN: Final = 200
@@ -63,24 +73,21 @@ tables."""
 PAUSE_AFTER_SWEEP_S: Final = 1.0
 CLOCKS_KNOWN_AFTER_S: Final = 1.0
 """A node that has just started may not know yet that its clock is ahead of its peers'."""
+_FIELDS_DELETED: Final = b"+FIELDS\r\n"
 
 
 class _Deletion(Job):
-    """Deletes an expired collection on its leader."""
+    """Deletes an expired collection on its leader, or expired fields."""
 
     __slots__ = ("_then",)
 
-    def __init__(self, key: bytes, then: Callable[[bytes, bytes], None]) -> None:
+    def __init__(self, run: Run, key: bytes, then: Callable[[bytes, bytes], None]) -> None:
         """`then` is called with the key and the reply."""
-        super().__init__(_delete, [EXPIRED, key], [key], is_write=True, is_blind=False, resp=2, quorum=None)
+        super().__init__(run, [EXPIRED, key], [key], is_write=True, is_blind=False, resp=2, quorum=None)
         self._then = then
 
     def finish(self) -> None:
         self._then(self.keys[0], self.reply)
-
-
-def _delete(db: Keyspace, words: list[bytes]) -> bytes:
-    return ONE if db.delete_expired(words[1]) else ZERO
 
 
 class Expiry:
@@ -210,28 +217,34 @@ class Expiry:
             # It lies below the floor of FLUSHALL. If it is written again before it is swept, that keeps its place.
             self._key_counts.postpone(partition, key, wall_ms + RETRY_MS_MIN, now_ms=wall_ms)
             return
-        at_ms = first_expiry_ms(record)
+        at_ms = first_due_ms(record)
         if at_ms <= wall_ms:
             at_ms = _retry_ms(at_ms, wall_ms)
-            if _needs_leader(key, record) and key not in self._deleting:
-                self._delete_collection(partition, key, record)
+            if _needs_leader(key, record) and key not in self._deleting and self._leads(partition):
+                at_ms = min(at_ms, self._delete_collection(partition, key, record))
         self._key_counts.postpone(partition, key, at_ms, now_ms=wall_ms)
 
-    def _delete_collection(self, partition: int, key: bytes, record: bytes) -> None:
-        """Delete an expired collection if this node leads its key."""
-        if not self._leads(partition):
-            return
+    def _delete_collection(self, partition: int, key: bytes, record: bytes) -> int:
+        """Delete an expired collection or fields. If they have to stay, return when the next field expires."""
         if self._may_miss_writes(partition) or not self._has_far_writes(key, record):
             # The other side of a network cut may have changed the expiry. Clients do not see the key meanwhile, nor may
             # they cache it.
             self._tracking.expired([key])
-            return
-        try:
-            self._executor.submit(_Deletion(key, self._deleted))
-        except ClientError:
-            # It is tried again when the key comes up next.
-            return
-        self._deleting.add(key)
+            return self._executor.keyspace.next_field_expiry_ms(key)
+        # After an error it is tried again when the key comes up next.
+        with suppress(ClientError):
+            self._executor.submit(_Deletion(self._delete, key, self._deleted))
+            self._deleting.add(key)
+        return NEVER_MS
+
+    def _delete(self, db: Keyspace, words: list[bytes]) -> bytes:
+        if self._has_own_expiry_passed(self._store.get(words[1])):
+            return ONE if db.delete_expired(words[1]) else ZERO
+        return _FIELDS_DELETED if db.delete_expired_fields(words[1], until_ms=self._wall_ms()) else ZERO
+
+    def _has_own_expiry_passed(self, record: bytes) -> bool:
+        """Return whether a key has expired as a whole, and not only some of its fields."""
+        return (expiry_of(record) or NEVER_MS) <= self._wall_ms()
 
     def _leads(self, partition: int) -> bool:
         return self._coordinator.table.first_live[partition] == self._coordinator.me
@@ -252,16 +265,26 @@ class Expiry:
     def _has_far_writes(self, key: bytes, record: bytes) -> bool:
         """Return whether all has arrived that other regions wrote before a collection expired. If not, ask them."""
         endings, expiry = self._executor.keyspace.endings, record[EXPIRY_AT:INTERVALS_COUNT_AT]
-        if not endings.has_regions or is_linearizable(key) or endings.may_delete(expiry):
+        if not endings.has_regions or is_linearizable(key):
             return True
-        self._far_writes.want(milliseconds(end_of(expiry)))
-        return False
+        if self._has_own_expiry_passed(record):
+            is_known, until_ms = endings.may_delete(expiry), milliseconds(end_of(expiry))
+        else:
+            is_known, until_ms = fields_due_ms(record) <= endings.fields_until_ms(), fields_due_ms(record)
+        if not is_known:
+            self._far_writes.want(until_ms)
+        return is_known
 
     def _deleted(self, key: bytes, reply: bytes) -> None:
         self._deleting.discard(key)
         self._statistics.expired_keys += reply == ONE
-        if reply == ONE and is_linearizable(key):
+        if reply in {ONE, _FIELDS_DELETED} and is_linearizable(key):
             self._tracking.expired([key])
+        partition = self._store.partition(key)
+        if reply == _FIELDS_DELETED and key in self._key_counts.volatile[partition]:
+            # More may have expired, and need not wait for a retry.
+            due_ms = first_due_ms(self._store.records(partition)[key])
+            self._key_counts.postpone(partition, key, due_ms, now_ms=self._wall_ms())
 
     # --- keys that another region has written after their end
 
@@ -320,9 +343,9 @@ class Expiry:
         can_delete = self._leads(partition) and not self._may_miss_writes(partition)
         urgent_count = 0
         for key, record in rows:
-            if key in shard or record < self._store.floors[partition] or not will_expire(record):
+            if key in shard or record < self._store.floors[partition] or not is_timed(record):
                 continue
-            at_ms = first_expiry_ms(record)
+            at_ms = first_due_ms(record)
             if at_ms <= wall_ms and _needs_leader(key, record) and not can_delete:
                 self._key_counts.cold_timetable.add(key, wall_ms + RETRY_MS_MAX)
             elif at_ms <= wall_ms or tick_of(at_ms) >= left_out_ms:

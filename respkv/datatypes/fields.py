@@ -1,0 +1,200 @@
+"""A hash whose fields may expire, as commands see and change it at one moment (see `deadlines`). Pure.
+
+Rule 1: An expired field is hidden, and stays in the cells. Another leader may have given it a later deadline in time.
+Rule 2: A command removes only the expired fields that it writes. The leader removes the others with `remove_expired`,
+once it has all that was written before their time.
+Rule 3: Whatever removes or overwrites a field removes its deadlines.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+from respkv.datatypes.cells import NO_VERSION, Cell, entries_of, joined
+from respkv.datatypes.collection import Collection
+from respkv.datatypes.deadlines import DEADLINES, SET_AT, TIME_AT, Deadlines
+from respkv.datatypes.parts import Part
+from respkv.datatypes.sections import Cells
+from respkv.versions.clock import milliseconds
+from respkv.versions.records import FOREVER, HASH, STAMP_BYTES, VERSION_BYTES, pack_stamp, stamp_at
+
+CHOICES_MAX: Final = 20
+"""After so many random fields that have all expired, the others are listed."""
+REMOVED_MIN: Final = 500
+REMOVED_MAX: Final = 5000
+BACKLOG_SHARE: Final = 16
+"""One step removes this share of the expired fields, within these limits. So it keeps up with long pipelines."""
+
+
+def deadlines_of(collection: Collection) -> Deadlines | None:
+    part = collection.parts.get(DEADLINES)
+    return part if isinstance(part, Deadlines) else None
+
+
+class UnexpiredCells(Cells):
+    """The cells of a hash without the expired ones. They can be looked up, counted, listed, scanned and chosen."""
+
+    __slots__ = ("_all", "_deadlines", "_listed", "_now_ms")
+
+    def __init__(self, cells: Cells, deadlines: Deadlines, now_ms: int) -> None:
+        super().__init__()
+        self._all = cells
+        self._deadlines = deadlines
+        self._now_ms = now_ms
+        self._listed: list[bytes] = []
+
+    def __len__(self) -> int:
+        return len(self._all) - self._deadlines.expired_count(self._now_ms)
+
+    def __contains__(self, name: object) -> bool:
+        assert isinstance(name, bytes)
+        return self.get(name) is not None
+
+    def get(self, name: bytes) -> Cell | None:
+        return self._all.get(name) if self._deadlines.time_of(name) > self._now_ms else None
+
+    def __iter__(self) -> Iterator[bytes]:
+        expired = set(self._deadlines.expired(self._now_ms, len(self._all)))
+        for name in self._all:
+            if name not in expired:
+                yield name
+
+    def choose(self, rng: random.Random) -> bytes:
+        if not self._listed:
+            for _ in range(CHOICES_MAX):
+                name = self._all.choose(rng)
+                if name in self:
+                    return name
+            self._listed = list(self)
+        return rng.choice(self._listed)
+
+    def names_from(self, place: bytes) -> Iterator[Iterable[bytes]]:
+        for names in self._all.names_from(place):
+            yield [name for name in names if name in self]
+
+
+class Fields(Part):
+    """Stands for the part of a hash during one command. To change it, `Collection.part` must have begun a change."""
+
+    __slots__ = ("_collection", "_hash", "_now_ms", "on_expired")
+
+    def __init__(self, collection: Collection, now_ms: int) -> None:
+        fields, deadlines = collection.parts[HASH], deadlines_of(collection)
+        cells = fields.cells
+        if deadlines is not None and deadlines.first_due_ms() <= now_ms:
+            cells = UnexpiredCells(cells, deadlines, now_ms)
+        super().__init__(cells)
+        self._collection = collection
+        self._hash = fields
+        self._now_ms = now_ms
+        self.on_expired: Callable[[], None] | None = None
+        """Is called for each expired field that a write removes."""
+
+    def _entry_of(self, name: bytes) -> bytes:
+        deadlines = deadlines_of(self._collection)
+        return b"" if deadlines is None else deadlines.entry_of(name)
+
+    def get(self, name: bytes) -> bytes | None:
+        return self._hash.get(name) if name in self.cells else None
+
+    def expire_at_ms(self, name: bytes) -> int | None:
+        """Return when a field expires, or None if it never does."""
+        entry = self._entry_of(name)
+        return stamp_at(entry, TIME_AT) if entry and stamp_at(entry, TIME_AT) != FOREVER else None
+
+    def expiries(self) -> dict[bytes, int]:
+        """Return the times of all fields that have yet to expire."""
+        deadlines = deadlines_of(self._collection)
+        found: dict[bytes, int] = {}
+        if deadlines is not None:
+            for at_ms, name in deadlines.schedule().expiring.slice(
+                deadlines.expired_count(self._now_ms), len(deadlines)
+            ):
+                found[name] = int(at_ms)
+        return found
+
+    # --- values
+
+    def put(self, name: bytes, value: bytes) -> bool:
+        """Write a field that does not expire. Returns whether it is new."""
+        self._remove_if_expired(name)
+        self._remove_deadlines(name)
+        return self._hash.put(name, value)
+
+    def rewrite(self, name: bytes, value: bytes) -> None:
+        self._remove_if_expired(name)
+        at_ms = self.expire_at_ms(name)
+        self.put(name, value)
+        if at_ms is not None:
+            self.set_expiry(name, at_ms)
+
+    def add(self, name: bytes, amount: bytes, result: bytes) -> None:
+        self._remove_if_expired(name)
+        entry = self._entry_of(name)
+        if not entry:
+            self._remove_deadlines(name)
+        elif milliseconds(stamp_at(self._hash.version, 0)) >= stamp_at(entry, TIME_AT):
+            # Otherwise the increment would make the deadline void.
+            self._collection.deadlines().put(name, entry[SET_AT:])
+        self._hash.add(name, amount, result)
+
+    def remove(self, name: bytes) -> bool:
+        self._remove_deadlines(name)
+        return self._hash.remove(name)
+
+    def copy_from(self, other: Part) -> None:
+        """Write the fields of another `Fields`, with their expiry."""
+        assert isinstance(other, Fields)
+        super().copy_from(other)
+        for name, at_ms in other.expiries().items():
+            self.set_expiry(name, at_ms)
+
+    def _remove_if_expired(self, name: bytes) -> None:
+        at_ms = self.expire_at_ms(name)
+        if at_ms is not None and at_ms <= self._now_ms:
+            self.remove(name)
+            if self.on_expired is not None:
+                self.on_expired()
+
+    # --- deadlines
+
+    def set_expiry(self, name: bytes, at_ms: int) -> None:
+        """Let a field expire, which exists."""
+        base, deadlines = self._keep_latest_value(name), self._collection.deadlines()
+        deadlines.put(name, deadlines.version[:STAMP_BYTES] + pack_stamp(at_ms) + base)
+
+    def persist(self, name: bytes, *, has_one_order: bool) -> None:
+        """Remove the expiry of a field. Unless there is one leader, that has to win over earlier, unseen deadlines."""
+        if has_one_order:
+            self._remove_deadlines(name)
+        else:
+            self.set_expiry(name, FOREVER)
+
+    def _keep_latest_value(self, name: bytes) -> bytes:
+        """Remove the concurrent values of a field that the latest one hides, and return the version of that one.
+
+        They are about to lose their deadlines, and would appear again if another leader removed only the latest.
+        """
+        values, totals = entries_of(self._hash.cells.get(name))
+        if len(values) > 1:
+            self._hash.change(name, joined([values[-1]], totals))
+        return values[-1][:VERSION_BYTES] if values else NO_VERSION
+
+    def _remove_deadlines(self, name: bytes) -> None:
+        deadlines = deadlines_of(self._collection)
+        if deadlines is not None and name in deadlines.cells:
+            deadlines.remove(name)
+
+    def remove_expired(self) -> int:
+        """Remove some expired fields and stale deadlines. Returns the number of these fields."""
+        deadlines = self._collection.deadlines()
+        count_max = min(max(deadlines.expired_count(self._now_ms) // BACKLOG_SHARE, REMOVED_MIN), REMOVED_MAX)
+        expired = deadlines.expired(self._now_ms, count_max)
+        for name in expired:
+            self.remove(name)
+        for name in deadlines.stale(self._now_ms, count_max - len(expired)):
+            self._keep_latest_value(name)
+            deadlines.remove(name)
+        return len(expired)

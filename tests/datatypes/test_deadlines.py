@@ -1,0 +1,149 @@
+"""Two leaders change the fields of a hash and their deadlines, and merge their deltas in any order."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from respkv.datatypes import sections
+from respkv.datatypes.collection import open_record
+from respkv.datatypes.deadlines import DEADLINES
+from respkv.datatypes.validity import is_well_formed
+from respkv.leader.patches import apply, patch_between
+from respkv.versions.records import fields_due_ms, identity
+from tests.support.beside_redis import decoded
+from tests.support.leaders import Peer, exchange
+
+START_MS = 1_800_000_000_000
+
+
+def at(ms: int, *peers: Peer) -> None:
+    for peer in peers:
+        peer.at(START_MS + ms)
+
+
+def remove_expired(peer: Peer) -> None:
+    peer.db.delete_expired_fields(b"k", until_ms=peer.turn.wall_ms)
+    peer.do()
+
+
+def test_an_increment_keeps_the_deadline_although_its_stamp_is_later() -> None:
+    """A node's stamps follow the fastest clock of the cluster."""
+    peer = Peer(1)
+    peer.do("HINCRBY k f 1", "HPEXPIRE k 100 FIELDS 1 f")
+    peer.clock.advance(START_MS + 3000)
+    assert peer.do("HINCRBY k f 1", "HPTTL k FIELDS 1 f") == [b"2", b"100"]
+
+
+def test_a_hidden_value_does_not_outlive_its_deadline() -> None:
+    one, other = Peer(1), Peer(2)
+    one.do("HSETEX k PX 100 FIELDS 1 f short")
+    at(1, other)
+    other.do("HSET k f long")
+    one.receive(*other.sent)
+    at(200, one, other)
+    remove_expired(one)
+    other.do("HDEL k f")
+    exchange(one, other)
+    assert one.do("HGET k f") == other.do("HGET k f") == [None]
+
+
+def test_deadlines_without_a_field_are_removed_and_spare_its_next_life() -> None:
+    one, other = Peer(1), Peer(2)
+    one.do("HSETEX k PX 100 FIELDS 3 a 1 b 1 c 1", "HSET k kept 1")
+    exchange(one, other)
+    one.do("HPERSIST k FIELDS 1 a", "HPEXPIRE k 200 FIELDS 2 b c")
+    other.do("HDEL k a b c")
+    exchange(one, other)
+    assert one.do("HINCRBY k c 1", "HPTTL k FIELDS 1 c") == [b"1", b"-1"]
+    at(200, one)
+    remove_expired(one)
+    assert DEADLINES not in open_record(one.whole()[1]).parts
+    assert one.do("HLEN k") == [b"2"]
+
+
+def test_malformed_deadlines_are_refused() -> None:
+    peer = Peer(1)
+    peer.do("HSETEX k PX 100 FIELDS 1 f v")
+    collection = open_record(peer.whole()[1])
+    head, entry = collection.identity(), collection.parts[DEADLINES].cells[b"f"]
+    for damaged in (entry[:-1], entry[:24] + b"\x7f" + entry[25:]):
+        collection.parts[DEADLINES].cells.put(b"f", damaged)
+        assert not is_well_formed(head + collection.pack_elements())
+    collection.parts[DEADLINES].cells.put(b"f", entry)
+    elements = collection.pack_elements()
+    del collection.parts[DEADLINES]
+    assert is_well_formed(head + elements)
+    assert not is_well_formed(head + collection.pack_elements())
+    assert not is_well_formed(collection.identity() + elements)
+
+
+LINES = (
+    *["HSETEX k PX {ms} FIELDS 1 {f} 5", "HINCRBY k {f} 1", "HPEXPIRE k {ms} FIELDS 2 {f} {g}"] * 3,
+    "HSET k {f} 7",
+    "HSETEX k KEEPTTL FIELDS 1 {f} 9",
+    "HPERSIST k FIELDS 1 {f}",
+    "HDEL k {f}",
+)
+RARE_LINES = ("DEL k", "PERSIST k", "EXPIRE k 1000", "COPY k other REPLACE", "COPY other k REPLACE")
+NAMES = "abcdefgh"
+
+
+def check_timer(peer: Peer) -> None:
+    """The identity in the store, which was kept up to date step by step, is the one that follows from the cells."""
+    record = peer.whole()[1]
+    assert identity(peer.store.get(b"k")) == identity(open_record(record).pack())
+    times = decoded(peer("HPEXPIRETIME", "k", "FIELDS", len(NAMES), *NAMES))
+    live = [name.encode() for name, time in zip(NAMES, times, strict=True) if time != -2]
+    assert sorted(decoded(peer("HKEYS", "k"))) == live
+    assert (decoded(peer("HLEN", "k")), peer.db.exists(b"k")) == (len(live), bool(live))
+    assert all(time >= fields_due_ms(record) for time in times if time > 0)
+
+
+@pytest.mark.parametrize("cells_max", [2, 256], ids=["large", "small"])
+@pytest.mark.parametrize("seed", range(6))
+def test_copies_become_equal_whatever_is_undone_or_late(seed: int, cells_max: int, monkeypatch) -> None:
+    monkeypatch.setattr(sections, "CELLS_MAX", cells_max)
+    rng, peers = random.Random(seed), [Peer(number) for number in range(3)]
+
+    def draw() -> str:
+        line = rng.choice(RARE_LINES if rng.random() < 0.1 else LINES)
+        return line.format(ms=rng.choice((20, 60, 400)), f=rng.choice(NAMES), g=rng.choice(NAMES))
+
+    for step in range(120):
+        at(5 * step, *peers)
+        peer, other = rng.sample(peers, 2)
+        match rng.randrange(8):
+            case 0:
+                peer.receive(*rng.sample(other.sent, len(other.sent) // 2))
+            case 1:
+                peer.receive(other.whole())
+            case 2:
+                remove_expired(peer)
+            case 3:
+                before = identity(peer.store.get(b"k"))
+                peer.db.begin_rehearsal(())
+                for _ in range(4):
+                    peer(*draw().split())
+                peer.db.end_rehearsal()
+                assert identity(peer.store.get(b"k")) == before
+            case _:
+                peer.do(draw(), draw())
+        check_timer(peer)
+    exchange(*peers)
+    for peer in peers:
+        check_timer(peer)
+    assert len({identity(peer.store.get(b"k")) for peer in peers}) == 1
+    assert len({peer("HMGET", "k", *NAMES) + peer("HPTTL", "k", "FIELDS", len(NAMES), *NAMES) for peer in peers}) == 1
+
+
+def test_a_patch_changes_a_field_that_has_expired_since_its_script_saw_it() -> None:
+    leader, script = Peer(1), Peer(2)
+    leader.do("HSETEX k PX 100 FIELDS 2 counted 10 longer 10", "HSET k kept 1")
+    script.receive(leader.whole())
+    script.do("HINCRBY k counted 1", "HINCRBY k longer 1", "HPEXPIRE k 500 FIELDS 1 longer")
+    old, new = (open_record(peer.whole()[1]) for peer in (leader, script))
+    at(200, leader)
+    apply(leader.db, patch_between(b"k", old, new, was_cleared=False, now_ms=START_MS))
+    assert leader.do("HGET k counted", "HGET k longer", "HPTTL k FIELDS 1 longer") == [None, b"11", b"300"]
