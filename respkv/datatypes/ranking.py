@@ -39,27 +39,22 @@ def scored(member: bytes) -> tuple[float, bytes]:
 class Ranking:
     """Ranked members. Those that are added have to be new, and those that are removed have to be there."""
 
-    __slots__ = ("_blocks", "_ends")
+    __slots__ = ("_blocks", "_bounds", "_ends")
 
     def __init__(self, members: list[bytes]) -> None:
         members.sort()
         half = BLOCK_MAX // 2
         self._blocks: list[list[bytes]] = [members[start : start + half] for start in range(0, len(members), half)]
         """None of them is empty."""
+        self._bounds: list[bytes] = [block[0] for block in self._blocks[1:]]
+        """Between two blocks: what is above all members of the first one, and not above any of the second."""
         self._ends: list[int] = []
         """The rank behind each block, or nothing if that has changed."""
 
-    def _number(self, member: bytes) -> int:
-        """Return the first block that does not end before a member."""
-        blocks = self._blocks
-        low, high = 0, len(blocks)
-        while low < high:
-            middle = (low + high) >> 1
-            if blocks[middle][-1] < member:
-                low = middle + 1
-            else:
-                high = middle
-        return low
+    def _drop(self, number: int) -> None:
+        del self._blocks[number]
+        if self._bounds:
+            del self._bounds[max(number - 1, 0)]
 
     def add(self, member: bytes) -> None:
         blocks = self._blocks
@@ -67,23 +62,24 @@ class Ranking:
         if not blocks:
             blocks.append([member])
             return
-        number = min(self._number(member), len(blocks) - 1)
+        number = bisect_right(self._bounds, member)
         block = blocks[number]
         insort(block, member)
         if len(block) > BLOCK_MAX:
             half = BLOCK_MAX // 2
             blocks.insert(number + 1, block[half:])
+            self._bounds.insert(number, block[half])
             del block[half:]
 
     def remove(self, member: bytes) -> None:
-        number = self._number(member)
+        number = bisect_right(self._bounds, member)
         block = self._blocks[number]
         place = bisect_left(block, member)
         assert block[place] == member
         self._ends = []
         del block[place]
         if not block:
-            del self._blocks[number]
+            self._drop(number)
 
     def pop(self, count: int, *, is_last: bool) -> list[tuple[float, bytes]]:
         """Remove the first or the last members, and return their scores and names.
@@ -97,18 +93,19 @@ class Ranking:
             block = blocks[-1 if is_last else 0]
             found.append(scored(block.pop() if is_last else block.pop(0)))
             if not block:
-                del blocks[-1 if is_last else 0]
+                self._drop(len(blocks) - 1 if is_last else 0)
         return found
 
     def free(self) -> bool:
         """Free some of the members, which nobody needs any more. Returns whether there are more."""
         del self._blocks[-1:]
+        del self._bounds[-1:]
         return bool(self._blocks)
 
     def rank(self, score: float, name: bytes = b"") -> int:
         """Return how many members stand before this one, or before all with this score."""
         bound = ranked(score, name)
-        number = self._number(bound)
+        number = bisect_right(self._bounds, bound)
         return self._before(number) + (bisect_left(self._blocks[number], bound) if number < len(self._blocks) else 0)
 
     def slice(self, start: int, stop: int) -> list[tuple[float, bytes]]:
