@@ -305,9 +305,7 @@ class Reads:
                 self._divide(batch, parts)
                 return
         if 0 < batch.need < spread and not batch.quorum.pr:
-            # Take turns, so that equal replicas get equal work.
-            peers, first = route.read_peers, route.turn_peer
-            route.turn_peer = (first + 1) % spread
+            peers, first = route.read_peers, self._first_to_ask(route)
             for step in range(batch.need):
                 self._ask(batch, peers[(first + step) % spread], body)
             if batch.queue_was_full:
@@ -319,6 +317,15 @@ class Reads:
                 self._finish(batch)
             else:
                 self._conclude(batch)
+
+    def _first_to_ask(self, route: Route) -> int:
+        """Return the place of a replica that gets a frame anyway. Take turns, so that equal replicas get equal work."""
+        spread, first = route.spread_count, route.turn_peer
+        route.turn_peer = (first + 1) % spread
+        for step in range(spread):
+            if route.read_peers[(first + step) % spread] in self._turn.messages:
+                return (first + step) % spread
+        return first
 
     def _ask(self, batch: ReadBatch, peer: NodeId, body: bytes) -> None:
         batch.asked.add(peer)
