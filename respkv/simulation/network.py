@@ -220,10 +220,10 @@ class Network:
             return
         if self._echoes:
             link.recent.append(frame)
-        can_wait = frame[frames.HEADER_BYTES] == frames.GOSSIP
-        if can_wait and target.region:
-            # Clients of regions measure their latency, so no request may wait behind gossip.
-            can_wait = all(kind == frames.GOSSIP for kind, _, _ in frames.messages(frame))
+        # Clients measure their latency, so no request may wait behind gossip.
+        can_wait = frame[frames.HEADER_BYTES] == frames.GOSSIP and all(
+            kind == frames.GOSSIP for kind, _, _ in frames.messages(frame)
+        )
         target.deliver((turns.PEER_FRAME, source.me, frame), can_wait=can_wait)
 
     def _echo(self, link: Link) -> None:
