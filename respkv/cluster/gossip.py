@@ -34,6 +34,9 @@ from respkv.config.settings import Settings
 from respkv.ids import NodeId
 
 PROBES_MAX = 3
+IN_STEP_PEERS_MAX = 6
+"""With so few peers, all nodes have their rounds together: an idle one wakes once for its own round and for theirs. In
+a large cluster, many nodes would then tell a peer the same news at the same moment."""
 STALL_MIN_S = 0.1
 WAKING_S = 1.0
 """After a pause this long, a node speaks to all peers at once, because some may be about to declare it down."""
@@ -96,12 +99,20 @@ class Membership:
                 self._liveness.check(now, sample=False)
             targets = [self._peers[node] for node in self._greetings]
         else:
-            self._gossip_due = now + self._settings.gossip_interval / 1000
+            self._gossip_due = now + self._until_round_ms(wall_ms) / 1000
             self._me.heartbeat += 1
             self._liveness.check(now, sample=True)
             targets = self._targets(now)
         self._greetings.clear()
         return self._round(targets, now) if targets else []
+
+    def _until_round_ms(self, wall_ms: int) -> int:
+        """Return the time until the next round. In a small cluster that is at a multiple of the interval."""
+        interval_ms = self._settings.gossip_interval
+        if len(self._peers) > IN_STEP_PEERS_MAX:
+            return interval_ms
+        half_ms = interval_ms // 2
+        return interval_ms + half_ms - (wall_ms + half_ms) % interval_ms
 
     def _stalled(self, now: float, seconds: float) -> None:
         """Record that this node did not run for some time."""

@@ -14,13 +14,16 @@ from typing import Final
 
 from respkv.errors import PeerProtocolError
 from respkv.node import turns
-from respkv.node.wiring import Wiring
+from respkv.node.wiring import Waiting, Wiring
 from respkv.repair.anti_entropy import CHANGES_MAX
 from respkv.transport import frames
 
 SEALS_PER_TURN_MAX: Final = 64
 LOOK_S: Final = 0.002
 """How often a node that never waits looks at its timers."""
+SLACK_S: Final = 0.2
+"""How long a patient machine waits for a turn that has another cause, such as gossip. Waking the process takes longer
+than what the machine does."""
 
 
 class Node(Wiring):
@@ -201,11 +204,15 @@ class Node(Wiring):
         """
         if self.schedule.needs_turn():
             return self._turn.now
-        self._look_at = self._next_due()
-        return min(self._look_at, self.framing.held_until)
+        due = _first_due(self.waiting, min(self.membership.next_due, self.anti_entropy.follow_at))
+        patient_due = _first_due(self.patient, math.inf)
+        self._look_at = min(due, patient_due)
+        if patient_due > self._turn.now:
+            patient_due += SLACK_S
+        return min(due, patient_due, self.framing.held_until)
 
-    def _next_due(self) -> float:
-        first = self.membership.next_due
-        for part in self.waiting:
-            first = min(first, part.next_due())
-        return first
+
+def _first_due(parts: tuple[Waiting, ...], first: float) -> float:
+    for part in parts:
+        first = min(first, part.next_due())
+    return first

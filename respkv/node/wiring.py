@@ -583,6 +583,16 @@ class Wiring:
             self.linearizable,
         )
         """The background work, in the order in which it runs."""
+        self.patient: tuple[Machine, ...] = (
+            self.cron,
+            self.joining,
+            self.ring_changes,
+            self.downtime,
+            self.anti_entropy,
+            self.anti_entropy.far,
+            self.reaper,
+        )
+        """The machines that are due again and again, even if nothing happens. They wait a little for another turn."""
         self.waiting: tuple[Waiting, ...] = (
             self.executor,
             self.operations,
@@ -591,7 +601,7 @@ class Wiring:
             self.expiry,
             self.persistence,
             self.schedule,
-            *self.machines,
+            *[machine for machine in self.machines if machine not in self.patient],
             self.stopping,
         )
         self._look_at = 0.0

@@ -136,7 +136,8 @@ class AntiEntropy:
         self._look_at = 0.0
         self._is_sparing = True
         """Whether any node has clients."""
-        self._follow_at = math.inf
+        self.follow_at = math.inf
+        """When the hash trees take in changes next. Unlike the rest of its work, that is not `patient`."""
         """When the hash trees take in the next changes. While there are clients, they only do so for a change of the
         ring."""
         self.figures = ExchangeStats()
@@ -157,9 +158,9 @@ class AntiEntropy:
         excess = store.changes.count() - CHANGES_MAX
         if excess > 0:
             store.update_trees(CHANGES_PER_TURN + excess // EXCESS_SHARE)
-        elif now >= self._follow_at:
+        elif now >= self.follow_at:
             is_done = store.update_trees(SPARING_CHANGES if self._is_sparing else CHANGES_PER_TURN)
-            self._follow_at = math.inf if is_done else now + SPARING_PAUSE_S * self._is_sparing
+            self.follow_at = math.inf if is_done else now + SPARING_PAUSE_S * self._is_sparing
 
     def tick(self) -> None:
         now = self._local.turn.now
@@ -172,7 +173,7 @@ class AntiEntropy:
         self._look_at = now + LOOK_S
         self._is_sparing = self._local.background.pace().is_sparing
         may_lag = self._is_sparing and not self._local.table.whole.stage
-        self._follow_at = math.inf if may_lag or not self._local.store.changes.count() else now
+        self.follow_at = math.inf if may_lag or not self._local.store.changes.count() else now
         self._look_at_pairs(now)
         self._publish()
         if self._exchange is not None:
@@ -184,7 +185,7 @@ class AntiEntropy:
             self._local.operations.start(self._rebuild_trees(), on_done=self._end_reading)
 
     def next_due(self) -> float:
-        return min(self._follow_at, self._look_at)
+        return min(self.follow_at, self._look_at)
 
     def is_busy_for(self, peer: NodeId) -> bool:
         """Return whether another node has to wait with its exchange.

@@ -13,9 +13,9 @@ from __future__ import annotations
 import gc
 import time
 
-import trio
-
 INTERVAL_S = 0.1
+GROWTH_MIN = 700
+"""A run needs this many more objects than the last one has left. So an idle node has almost none."""
 SLOW_S = 0.002
 """A run that takes longer is followed by a freeze. So the collector takes at most 2 % of the time of a node whose data
 does not grow."""
@@ -28,14 +28,10 @@ def take_over_collector() -> None:
     gc.freeze()
 
 
-async def collect_garbage() -> None:
-    """Run until the node stops."""
-    while True:
-        await trio.sleep(INTERVAL_S)
-        collect_once()
-
-
-def collect_once() -> None:
+def collect_garbage() -> None:
+    """Call this every `INTERVAL_S` while there are turns."""
+    if gc.get_count()[0] < GROWTH_MIN:
+        return
     started = time.thread_time()
     gc.collect()
     if time.thread_time() - started > SLOW_S:

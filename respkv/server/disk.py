@@ -44,6 +44,8 @@ FREEZE_REST: Final = 4
 freeze at the same moment. If all of them wrote without a pause, clients on a small machine would wait longer for
 seconds."""
 PRESSURE_INTERVAL_S: Final = 0.2
+PRESSURE_INTERVAL_IDLE_S: Final = 2.0
+"""While nothing is written. The first write ends the wait."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +136,7 @@ class Disk:
         self._threads = trio.CapacityLimiter(math.inf)
         """Each task uses one thread at most. It must not wait for other users of trio's default limiter."""
         self._is_quiet = False
+        self._next_write: trio.Event | None = None
         self._free_bytes = free_disk_bytes(directory)
         self._keys_loaded_total = self._rows_written_total = self._rows_scanned_total = 0
         self._write_stalls_total = self._flushes_total = 0
@@ -142,6 +145,9 @@ class Disk:
         """Write to the log now, and begin the other work."""
         if departures.log:
             self._log.append_all(departures.log)
+            if self._next_write is not None:
+                self._next_write.set()
+                self._next_write = None
             self._crash_hook("after_append")
         if departures.freeze is not None:
             # The freeze includes this turn, so its log records have to be in the older segments.
@@ -360,10 +366,17 @@ class Disk:
         self._post((SAVED, name))
 
     async def _watch_pressure(self) -> None:
+        position = -1
         while True:
             self._free_bytes = await trio.to_thread.run_sync(free_disk_bytes, self._directory, limiter=self._threads)
             self._post((PRESSURE, self._room_bytes()))
-            await trio.sleep(PRESSURE_INTERVAL_S)
+            position, last_position = self._log.position, position
+            if position == last_position and self.is_quiet:
+                self._next_write = written = trio.Event()
+                with trio.move_on_after(PRESSURE_INTERVAL_IDLE_S):
+                    await written.wait()
+            else:
+                await trio.sleep(PRESSURE_INTERVAL_S)
 
     def _room_bytes(self) -> int:
         """Return the free space after moving the log into the tables and during a compaction.

@@ -29,7 +29,7 @@ from respkv.errors import ConfigurationError, DamageError, StorageError
 from respkv.migration.steps import migrate
 from respkv.node import turns
 from respkv.server.clients import Clients
-from respkv.server.collector import collect_garbage, take_over_collector
+from respkv.server.collector import take_over_collector
 from respkv.server.config_file import read_files
 from respkv.server.disk import Disk
 from respkv.server.housekeeping import keep_house, process_facts
@@ -279,7 +279,6 @@ async def _shells(reactor: Reactor, origin: Origin, on_ready: Callable[[], None]
         nursery.start_soon(keep_links, reactor.peers, origin)
         nursery.start_soon(keep_house, reactor)
         nursery.start_soon(reactor.snapshots.run)
-        nursery.start_soon(collect_garbage)
         nursery.start_soon(
             reload_certificates, reactor.peers.certificates, reactor.sockets.settings, reactor.sockets.on_event
         )

@@ -17,6 +17,7 @@ from typing import Final
 import trio
 
 from respkv.node import turns
+from respkv.server import collector
 from respkv.server.clients import Clients
 from respkv.server.disk import Disk
 from respkv.server.peers import Peers
@@ -46,6 +47,7 @@ class Reactor:
         """When the sockets were last polled."""
         self._shared_at = 0.0
         """When other tasks last had a chance to run."""
+        self._collected_at = 0.0
         self._threads_count = 0
 
     async def run(self) -> None:
@@ -77,6 +79,9 @@ class Reactor:
                 ready_since = self._polled_at = monotonic()
             sockets.serve(events)
             self._turn(ready_since)
+            if ready_since > self._collected_at + collector.INTERVAL_S:
+                self._collected_at = ready_since
+                collector.collect_garbage()
 
     def _turn(self, ready_since: float) -> None:
         arrivals = self.sockets.take()

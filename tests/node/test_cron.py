@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 from respkv.engine.table import COMMANDS
+from respkv.node.node import SLACK_S
 from tests.support.harness import World
 
 
@@ -39,7 +40,7 @@ def test_node_whose_turns_are_late_sends_no_speculative_requests() -> None:
     node = world.processes[0].node
     for lag_ms, is_allowed in ((60, False), (3, True)):
         node.context.facts["loop_lag_ms"] = lag_ms
-        world.run(1.0)
+        world.run(1.0 + SLACK_S)
         assert node.coordinator.deadlines.speculation_allowed is is_allowed
 
 

@@ -19,7 +19,7 @@ from respkv.node import turns
 from respkv.node.membership.addresses import ADDRESSES_FILE, GUEST_S, MEET_S, MEETINGS_MAX, decode_addresses
 from respkv.node.membership.founding import Application, NotYetError
 from respkv.node.membership.joining import DISMISSAL_S, PATIENCE_S
-from respkv.node.node import Node
+from respkv.node.node import SLACK_S, Node
 from respkv.node.startup import Startup
 from respkv.placement.ring import Member, first_ring
 from respkv.storage.small_files import COMPLETE_NAME
@@ -54,7 +54,7 @@ def test_a_member_that_misses_another_one_dials_the_addresses_that_it_is_told_fo
     assert [each.port for each in node.addresses.to_dial() if each.host == "127.0.0.9"] == list(
         range(2, MEETINGS_MAX + 2)
     )
-    world.run(MEET_S)
+    world.run(MEET_S + SLACK_S)
     assert node.addresses.to_dial() == node.membership.addresses()
     assert world.processes[0].is_alive
 

@@ -74,3 +74,13 @@ def test_hash_trees_follow_clients_while_partitions_move() -> None:
     assert min(waiting[False][-3:]) > 300
     # The trees are brought up to date in every second round.
     assert min(waiting[True][-3:]) == 0
+
+
+def test_an_idle_node_wakes_only_for_gossip() -> None:
+    world = World(1)
+    world.run(10.0)
+    node, now, wakes = world.processes[0].node, world.now, 0
+    while (now := node.wake_at()) < world.now + 10:
+        node.turn(now, world.wall_ms + round((now - world.now) * 1000), [])
+        wakes += 1
+    assert wakes <= 55

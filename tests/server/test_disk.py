@@ -420,3 +420,14 @@ async def test_damaged_tables_end_the_disk_and_are_rebuilt_by_the_next_start(tmp
     assert 0 < records.count(None) < 200
     recovery.tables.close()
     directory.close()
+
+
+async def test_an_idle_disk_is_measured_again_after_the_first_write(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("respkv.server.disk.PRESSURE_INTERVAL_S", 0.0)
+    monkeypatch.setattr("respkv.server.disk.PRESSURE_INTERVAL_IDLE_S", 3600.0)
+    async with running(tmp_path) as run:
+        await run.inbox.wait_for(PRESSURE, count=2)
+        await trio.sleep(0.05)
+        assert len(run.inbox.of(PRESSURE)) == 2
+        run.obey(log=[(1, b"record")])
+        await run.inbox.wait_for(PRESSURE, count=3)

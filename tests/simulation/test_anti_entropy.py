@@ -397,7 +397,7 @@ def test_nodes_under_full_load_do_not_keep_each_other_waiting(monkeypatch: pytes
 
     monkeypatch.setattr(Background, "step", step)
     monkeypatch.setattr(local_node, "CHANGES_PER_STEP", 1)
-    monkeypatch.setattr(anti_entropy.AntiEntropy, "follow", lambda self: setattr(self, "_follow_at", math.inf))
+    monkeypatch.setattr(anti_entropy.AntiEntropy, "follow", lambda self: setattr(self, "follow_at", math.inf))
     scene = Scene(nodes=3, directives=RARELY)
     keys = [b"k%d" % number for number in range(300)]
     for key in keys:
@@ -414,7 +414,7 @@ def test_nodes_under_full_load_do_not_keep_each_other_waiting(monkeypatch: pytes
 
 
 def test_a_node_asks_again_while_the_trees_of_the_other_one_are_behind(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(anti_entropy.AntiEntropy, "follow", lambda self: setattr(self, "_follow_at", math.inf))
+    monkeypatch.setattr(anti_entropy.AntiEntropy, "follow", lambda self: setattr(self, "follow_at", math.inf))
     monkeypatch.setattr(local_node, "CHANGES_PER_STEP", 5)
     monkeypatch.setattr(exchange, "FOLLOW_S", 0.0)
     scene = Scene(nodes=3, directives=NEVER)
