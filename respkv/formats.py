@@ -41,6 +41,8 @@ FIELD_EXPIRY: Final = 6
 """The first format in which the fields of a hash can expire."""
 PATCHES: Final = 6
 """The first format in which long scripts copy large collections, and write back single elements."""
+MONITORED: Final = 6
+"""The first format in which a leader returns the calls of a script, for MONITOR on the node of its client."""
 
 
 def check_readable(number: int, *, where: str, newest: int = NEWEST) -> None:

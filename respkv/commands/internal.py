@@ -24,6 +24,7 @@ from respkv.engine.plans.transaction import TOO_LONG, has_changed
 from respkv.engine.spec import KeyPositions, Where
 from respkv.engine.table import find, find_forwarded, find_with_subcommand
 from respkv.errors import ClientError, NotReadyError, OutOfMemoryError, WrongTypeError
+from respkv.leader.events import CALLED
 from respkv.leader.internal_names import (
     APART,
     AS_READER,
@@ -41,6 +42,8 @@ from respkv.leader.internal_names import (
     LAST,
     LIST_END,
     MEMBER,
+    MONITORED_READER,
+    MONITORED_WRITER,
     MOVE,
     NOTHING,
     PATCH,
@@ -54,6 +57,7 @@ from respkv.leader.internal_names import (
     UNREAD,
     VERSIONS,
     WAIT,
+    WITH_CALLS,
 )
 from respkv.leader.key_names import NotListedError
 from respkv.leader.keyspace import Keyspace
@@ -64,7 +68,7 @@ from respkv.leader.script_cache import ABANDONED_S
 from respkv.leader.wait_list import decode_wait
 from respkv.resp.numbers import parse_integer
 from respkv.resp.replies import blobs_in
-from respkv.resp.writer import NULL_2, OK, ONE, ZERO, bulk, bulks
+from respkv.resp.writer import NULL_2, OK, ONE, ZERO, array, bulk, bulks
 from respkv.storage.section_rows import outline_of
 from respkv.transport import codec
 from respkv.versions.records import LIST, SET, STREAM, is_well_formed
@@ -202,6 +206,27 @@ def as_caller(db: Keyspace, words: list[bytes]) -> bytes:
         return _run(db, words[2:])
     finally:
         db.scripts.caller = b""
+
+
+def _keys_behind_name(words: list[bytes]) -> list[bytes]:
+    command = find_forwarded(words[1:])
+    return command.keys.of(words[1:]) if command is not None else []
+
+
+@internal(MONITORED_WRITER, keys=KeyPositions(find=_keys_behind_name))
+@internal(MONITORED_READER, keys=KeyPositions(find=_keys_behind_name), flags="readonly")
+def monitored(db: Keyspace, words: list[bytes]) -> bytes:
+    """Run a script or a transaction, and return the lines for MONITOR with its reply instead of showing them here."""
+    start, db.scripts.is_monitored = len(db.events), True
+    try:
+        reply = _run(db, words[1:])
+    except ClientError as error:
+        reply = error.reply()
+    finally:
+        db.scripts.is_monitored = False
+    lines = [event[1] for event in db.events[start:] if event[0] == CALLED]
+    db.events[start:] = [event for event in db.events[start:] if event[0] != CALLED]
+    return WITH_CALLS + array(lines) + reply if lines else reply
 
 
 # --- transactions

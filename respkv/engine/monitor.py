@@ -1,15 +1,22 @@
-"""Shows the commands of this node's clients and scripts to the clients that use MONITOR."""
+"""Shows the commands of this node's clients and scripts to the clients that use MONITOR.
+
+The calls of a script are shown once: on the node of its client if that is monitored, and otherwise on its leader.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 
+from respkv import formats
 from respkv.config.founders import is_unix_address
 from respkv.config.quoting import in_quotes
 from respkv.engine.client import Client
 from respkv.engine.context import Context
 from respkv.engine.slowlog import without_secrets
 from respkv.engine.spec import Command
+from respkv.engine.table import find_forwarded
+from respkv.leader.internal_names import MONITORED_READER, MONITORED_WRITER, WITH_CALLS
+from respkv.resp.replies import split_replies
 
 WORD_BYTES_MAX: Final = 16 << 10
 """Longer words are cut. Quoting them would take too long."""
@@ -39,3 +46,25 @@ def show_line(context: Context, line: bytes) -> None:
     # One that reads too slowly is closed here, and leaves the list.
     for each in [each for each in context.monitors if not each.closing]:
         each.push_behind(line)
+
+
+def asking_for_calls(context: Context, words: list[bytes]) -> list[bytes]:
+    """Return what to send to the leader of a script or a transaction. Its reply has to go through `show_calls`.
+
+    MONITOR is no reason to switch the format, which would end the way back to an earlier release.
+    """
+    if not context.monitors or context.upgrades.in_use < formats.MONITORED:
+        return words
+    command = find_forwarded(words)
+    assert command is not None
+    return [MONITORED_WRITER if command.is_write else MONITORED_READER, *words]
+
+
+def show_calls(context: Context, reply: bytes) -> bytes:
+    """Show the calls that a leader has returned with a reply, if any, and return the reply alone."""
+    if not reply.startswith(WITH_CALLS + b"*"):
+        return reply
+    lines, reply = split_replies(reply[len(WITH_CALLS) :])
+    for line in split_replies(lines.partition(b"\r\n")[2]):
+        show_line(context, line)
+    return reply

@@ -333,6 +333,8 @@ class Scripts:
         self.caller = b""
         """The name and the rights of the user for whom scripts run now. Empty if there is nothing that the user may not
         do."""
+        self.is_monitored = False
+        """Whether the node for whose client scripts run now has clients that use MONITOR."""
         self.clock: Callable[[], float] = _no_time
         """Tells how long a script has run. The process sets it. In the simulator, turns and scripts take no time."""
         self._timed_turn = 0

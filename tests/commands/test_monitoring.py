@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from respkv import formats
 from tests.support.harness import Connection, World
 from tests.support.stock import Command, StockConnection, stock_server
 
@@ -54,6 +55,63 @@ def test_monitor_shows_the_commands_of_others_as_redis_does(tmp_path: Path) -> N
         # Two commands are refused, CONFIG is for administrators, and the script calls two commands.
         expected = their_monitor.replies(len(COMMANDS) - 3 + 2)
     assert without_time(monitor.take()) == without_time(expected)
+
+
+SCRIPTS: list[str | Command] = [
+    *([b"EVAL", b"return redis.call('GET', '%b')" % key, b"0"] for key in (b"a", b"b", b"c")),
+    [b"EVAL_RO", b"return {redis.call('GET', KEYS[1]), {}}", b"1", b"a"],
+    [b"EVAL", b"redis.call('INCR', KEYS[1]) redis.call('PUBLISH', 'news', 'x') return 1", b"1", b"a"],
+    [b"EVAL", b"redis.call('SET', 'b', 1) return redis.pcall('LPUSH', 'b', 1)", b"0"],
+    [b"EVAL", b"return redis.call('PING')", b"0"],
+    [b"EVAL", b"return 1", b"1", b"a"],
+    "GET a",
+]
+
+
+@pytest.mark.parametrize(("database", "user"), [(0, "default"), (1, "limited"), (2, "default")])
+def test_the_calls_of_a_script_are_shown_on_the_node_of_its_client(stock_newer: Path, database: int, user: str) -> None:
+    world = World(3, db2_consistency="linearizable")
+    monitors = [world.connect(index) for index in range(3)]
+    opening = ["ACL SETUSER limited on nopass ~* &* +@all -keys", f"AUTH {user} x", f"SELECT {database}", "FLUSHDB"]
+    for index, monitor in enumerate(monitors):
+        ours = world.connect(index)
+        with StockConnection(stock_newer) as their_monitor, StockConnection(stock_newer) as theirs:
+            for line in opening:
+                assert ours.ask(line) == theirs.ask(line) == b"+OK\r\n"
+            assert monitor.ask("MONITOR") == their_monitor.ask("MONITOR")
+            for each in monitors:
+                each.take()
+            for words in SCRIPTS:
+                assert ours.ask(words) == theirs.ask(words)
+            expected = their_monitor.replies(len(SCRIPTS) + 9)
+        assert without_time(monitor.take()) == without_time(expected)
+        assert [each.take() for each in monitors] == [b""] * 3
+
+
+def test_the_calls_of_a_script_that_fails_or_is_part_of_a_transaction_are_shown() -> None:
+    world = World(3)
+    index = (world.leader_of(b"k") + 1) % 3
+    monitor, client = world.connect(index), world.connect(index)
+    monitor("MONITOR")
+    assert "broken" in str(client("EVAL", "redis.call('INCR', KEYS[1]) error('broken')", 1, "k"))
+    client.ask("MULTI", [b"EVAL", b"return redis.call('DECR', KEYS[1])", b"1", b"k"], "GET k")
+    assert client("EXEC") == [0, b"0"]
+    calls = [line.partition(b"] ")[2] for line in monitor.take().split(b"\r\n") if b" lua] " in line]
+    assert calls == [b'"INCR" "k"', b'"DECR" "k"']
+
+
+@pytest.mark.parametrize("is_old_format", [False, True])
+def test_otherwise_the_calls_of_a_script_are_shown_on_its_leader(monkeypatch, *, is_old_format: bool) -> None:
+    """The client's node has no monitor, or the leader may be of a release that cannot return them."""
+    monkeypatch.setattr(formats, "MONITORED", formats.NEWEST + is_old_format)
+    world = World(3)
+    leader = world.leader_of(b"k")
+    monitor, client = world.connect(leader), world.connect((leader + 1) % 3)
+    monitor("MONITOR")
+    if is_old_format:
+        world.connect(client.index)("MONITOR")
+    assert client("EVAL", "return redis.call('INCR', KEYS[1])", 1, "k") == 1
+    assert without_time(monitor.take()) == [b'"INCR" "k"', b""]
 
 
 def test_monitoring_ends_with_reset_or_the_connection() -> None:

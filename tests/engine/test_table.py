@@ -180,7 +180,7 @@ def test_keys_have_the_flags_that_redis_gives_them(stock_8: Path) -> None:
         ours, theirs = key_flags(client), key_flags(stock)
         for line in [f"COMMAND {name} {line}" for name in ("GETKEYS", "GETKEYSANDFLAGS") for line in lines]:
             assert client.ask(line) == stock.ask(line), line
-    shared = (ours.keys() & theirs.keys()) - {b"restore"}
+    shared = ours.keys() & theirs.keys()
     assert {name: ours[name] for name in shared} == {name: theirs[name] for name in shared}
 
 

@@ -36,6 +36,7 @@ def dump(db: Keyspace, words: list[bytes]) -> bytes:
     access=WRITE,
     event=KeyEvents("restore", only_del=True),
     categories="dangerous",
+    key_flags="OW update",
 )
 def restore(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates a key from the serialized representation of a value."""

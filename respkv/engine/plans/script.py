@@ -22,7 +22,7 @@ from respkv.databases import SPREAD, database_of, prefix_of, shown, stored
 from respkv.engine.acl import check_in_script
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
-from respkv.engine.monitor import line_of
+from respkv.engine.monitor import asking_for_calls, line_of
 from respkv.engine.plans.cross_partition import new_token, release
 from respkv.engine.spec import FIRST, Command, Where
 from respkv.engine.table import COMMANDS, INTERNAL, REDIS_VERSION, find_with_subcommand
@@ -165,7 +165,7 @@ class ScriptRun(Caller):
         self.allows_oom = False
         """Whether it has the flag allow-oom, and may add to a database that is full."""
         self._may_restart = scripts.may_restart and not scripts.has_restarted
-        self._showable_bytes = SHOWN_BYTES_MAX if scripts.host.monitors else 0
+        self._showable_bytes = SHOWN_BYTES_MAX if scripts.host.monitors or scripts.is_monitored else 0
         self._undo: Undo | None = db.new_undo() if self._showable_bytes else None
         """Knows what was written, and the events. Set before the first of them."""
         self._written_bytes = 0
@@ -430,7 +430,7 @@ def run_without_leader(request: Request, command: Command) -> Steps:
 
 def _run_at(request: Request, key: bytes, words: list[bytes]) -> Steps:
     """Run a script that declares no keys on the leader of a key."""
-    (reply,) = yield Lead([[AT_KEY, key, *words]], request.resp)
+    (reply,) = yield Lead([asking_for_calls(request.context, [AT_KEY, key, *words])], request.resp)
     if reply.startswith(TAKES_LONG):
         # It runs again in a thread, and may use other keys then.
         release(request, key, *blobs_in(reply))

@@ -20,6 +20,7 @@ import msgspec
 
 from respkv.databases import database_of, prefix_of, stored
 from respkv.engine.context import Context, Request
+from respkv.engine.monitor import asking_for_calls, show_calls
 from respkv.engine.plans.quorum_read import heading
 from respkv.engine.plans.script import for_caller
 from respkv.engine.slowlog import note_slow_command
@@ -92,8 +93,11 @@ def execute_together(request: Request, queued: Queued, watched: Mapping[bytes, W
         name = EXECUTE
     payload = _encode(([(key, *version) for key, version in watched.items()], [words for _, words in queued]))
     caller = [] if name == EXECUTE_BLINDLY else for_caller(request.client, is_write=name == EXECUTE)
-    started = request.context.turn.now
-    (reply,) = yield Lead([[*caller, name, b"%d" % len(keys), *keys, payload]], request.resp)
+    sent, started = [*caller, name, b"%d" % len(keys), *keys, payload], request.context.turn.now
+    if request.context.monitors and any(command.group == "scripting" for command, _ in queued):
+        sent = asking_for_calls(request.context, sent)
+    (reply,) = yield Lead([sent], request.resp)
+    reply = show_calls(request.context, reply)
     if reply.startswith(b"-") or reply == APART:
         return bytes(reply)
     if reply == NULL_2:

@@ -10,12 +10,13 @@ from respkv.coordinator.batches import BLIND_WRITES, ONE_COMMAND, READS, ReplySl
 from respkv.databases import is_linearizable, prefix_of
 from respkv.engine.context import Context, Request
 from respkv.engine.forwarding import CommandJob, Forwarding
-from respkv.engine.monitor import show
+from respkv.engine.monitor import asking_for_calls, show, show_calls
 from respkv.engine.plans.cross_partition import joined
 from respkv.engine.plans.script import TAKES_LONG, with_rights
 from respkv.engine.plans.script_thread import run_in_thread
 from respkv.engine.plans.transaction import with_stored_names
 from respkv.engine.spec import Command, Where
+from respkv.engine.table import INTERNAL
 from respkv.errors import ClientError, ConsistencyChangedError, OverloadedError, error_from
 from respkv.leader.jobs import NO_ITEMS, is_deletion
 from respkv.leader.room import Room
@@ -292,7 +293,10 @@ class _Waiting:
     def end(self, reply: bytes) -> None:
         """Reply to the client."""
         command, session = self._command, self.session
-        if command.group == "scripting" and reply.startswith(TAKES_LONG):
+        is_script = command.group == "scripting"
+        if is_script:
+            reply = show_calls(self._dispatcher.context, reply)
+        if is_script and reply.startswith(TAKES_LONG):
             context = self._dispatcher.context
             quorum = session.quorum_of(context, is_write=command.is_write)
             request = Request(context, self._words, client=session.subject, resp=session.resp, quorum=quorum)
@@ -364,6 +368,9 @@ class ClientJob(CommandJob):
     ) -> None:
         client = session.subject
         run, passed = with_rights(client, command, words)
+        if dispatcher.context.monitors and command.group == "scripting":
+            passed = asking_for_calls(dispatcher.context, passed)
+            run = INTERNAL.get(passed[0], run)
         super().__init__(
             run, passed, keys, resp=session.resp, quorum=quorum, client=client, now=dispatcher.context.turn.now
         )
