@@ -6,10 +6,8 @@ import random
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any, Final
 
-from respkv import formats
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.ring_paxos import RingPaxos
@@ -151,10 +149,6 @@ class Context:
     """The fields of INFO repair."""
     linearizable: Callable[[], Linearizable]
     """Return the linearizable databases, as far as this node leads them."""
-
-    def __post_init__(self) -> None:
-        keyspace = self.executor.keyspace
-        keyspace.require_field_expiry = partial(self.upgrades.check, formats.FIELD_EXPIRY, "the expiry of fields")
 
     @property
     def limits(self) -> Limits:

@@ -547,6 +547,9 @@ class Wiring:
         self.operations.lead = self.coordinator.request_stats.lead = self.forwarding.run_words
         self.executor.keyspace.scripts = self.scripts
         self.executor.keyspace.unions.want_format = partial(self.upgrades.want, formats.REGIONS)
+        self.executor.keyspace.require_field_expiry = partial(
+            self.upgrades.check, formats.FIELD_EXPIRY, "the expiry of fields"
+        )
         self.executor.redirect = self.forwarding.redirect
         self.coordinator.writes.relay.owed_since = self.anti_entropy.far.owed_since
         self.executor.decide = self.linearizable.begin
