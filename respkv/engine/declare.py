@@ -37,7 +37,6 @@ class Facts(TypedDict, total=False):
 
     immediate: bool
     waits: bool
-    script_check: Callable[[list[bytes]], None]
     in_script: Run
     further_keys: Callable[[Keyspace, list[bytes]], list[bytes]]
     load_script: Callable[[Keyspace, list[bytes]], None]

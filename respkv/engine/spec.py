@@ -131,8 +131,6 @@ class Command:
     quick: Run | None = None
     """`run`, if the command always runs on the leader of its keys. Either the first argument is the only key, or it
     runs a script."""
-    script_check: Callable[[list[bytes]], None] | None = None
-    """Raises a ClientError if a script may not run it with these words."""
     in_script: Run | None = None
     """What scripts call instead of `run`, for this command and its subcommands."""
     further_keys: Callable[[Keyspace, list[bytes]], list[bytes]] | None = None

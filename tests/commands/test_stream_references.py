@@ -127,6 +127,17 @@ def test_a_read_of_the_last_entry_waits_for_an_empty_stream() -> None:
     assert waiting.receive() == [[b"b", [[b"1-0", [b"f", b"v"]]]]]
 
 
+def test_a_read_with_block_returns_at_once_in_a_script() -> None:
+    play(
+        World(3),
+        """
+        0 XGROUP CREATE s g 0 MKSTREAM -> OK
+        0 EVAL "return redis.call('xread', 'block', 0, 'streams', KEYS[1], '$')" 1 s -> nil
+        0 EVAL "return redis.call('xreadgroup', 'group', 'g', 'c', 'block', 0, 'streams', KEYS[1], '>')" 1 s -> nil
+        """,
+    )
+
+
 def test_the_count_of_deliveries_stops_at_the_highest_integer() -> None:
     play(
         World(1),

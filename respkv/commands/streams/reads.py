@@ -217,14 +217,8 @@ def _joined(replies: list[bytes]) -> bytes:
     return b"%b%d\r\n%b" % (found[0][:1], len(found), b"".join([reply[4:] for reply in found]))
 
 
-def _refuse_block(words: list[bytes]) -> None:
-    if parse_reading(words).block_s is not None:
-        raise ClientError(f"{as_text(words[0])} command is not allowed with BLOCK option from scripts")
-
-
 _reading = partial(
     key_command,
-    script_check=_refuse_block,
     keys=KeyPositions(find_places=_places_of_keys),
     group="stream",
     since="5.0.0",

@@ -138,8 +138,6 @@ def _allow(words: list[bytes]) -> _Allowed:
             "BY and GET patterns of SORT are denied in scripts, because they read keys of other nodes. "
             "Use a database from 1 on"
         )
-    if command.script_check is not None:
-        command.script_check(words)
     allowed = _Allowed(command, run, refusal=refusal)
     is_fixed = "|" not in command.name and not command.subcommands and "movablekeys" not in command.flags
     if is_fixed and len(_ALLOWED) < SPELLINGS_MAX:
