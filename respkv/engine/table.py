@@ -14,8 +14,8 @@ from respkv.engine.spec import Command
 from respkv.errors import ClientError, as_text
 from respkv.leader.notifications import KeyEvents
 
-REDIS_VERSION = "7.2.4"
-"""The Redis version whose syntax and replies respkv follows, reported to clients that ask."""
+REDIS_VERSION = "8.4.0"
+"""The highest version of Redis whose core commands and options respkv has. Libraries choose their commands by it."""
 
 NAME_SHOWN_MAX: Final = 128
 ARGUMENTS_SHOWN_BYTES_MAX: Final = 128

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from respkv.commands.connection.basic import HELLO_VERSION
 from respkv.engine.client import Client, describe
+from respkv.engine.table import REDIS_VERSION
 from respkv.node import turns
 from tests.support.harness import Connection, World, packed, split_replies
 from tests.support.script import ask, play
@@ -68,7 +68,7 @@ def test_hello_describes_the_server(client: Connection) -> None:
         b"server",
         b"redis",
         b"version",
-        HELLO_VERSION.encode(),
+        REDIS_VERSION.encode(),
         b"proto",
         2,
         b"id",

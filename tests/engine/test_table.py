@@ -9,7 +9,7 @@ import pytest
 
 from respkv.commands.server.command_info import tips
 from respkv.engine.spec import Where
-from respkv.engine.table import COMMANDS, all_entries, find, text_of
+from respkv.engine.table import COMMANDS, REDIS_VERSION, all_entries, find, text_of
 from tests.support.harness import Connection, World
 from tests.support.script import ask
 from tests.support.stock import StockConnection, stock_server
@@ -49,7 +49,6 @@ EXCEPTIONS = {
 }
 # Later releases have added options to these.
 EXTENDED = {"arguments": {b"set", b"bitop", b"hscan", b"zscan", b"xadd", b"xtrim", b"xreadgroup"}}
-NEWEST = b"8.4.0"
 # Only the nodes of Redis Cluster send these to each other.
 LEFT_OUT = {b"cluster|syncslots", b"trimslots"}
 # What 7.2 has changed since 7.0.
@@ -138,8 +137,10 @@ def test_the_commands_and_options_of_the_reported_version_are_there(stock_8: Pat
     ours = descriptions(World(scan_scope="primary").connect())
     with StockConnection(stock_8) as client:
         theirs = descriptions(client)
-    newer = {name for name, facts in theirs.items() if b"7.2.0" < facts["since"] <= NEWEST and name.islower()}
-    assert {name for name in newer - ours.keys() if theirs[name]["group"] != b"hash"} == LEFT_OUT
+    newer = {
+        name for name, facts in theirs.items() if b"7.2.0" < facts["since"] <= REDIS_VERSION.encode() and name.islower()
+    }
+    assert newer - ours.keys() == LEFT_OUT
     for name in newer & ours.keys():
         facts = ["arity", "flags", "keys", "categories", "key places", "since", "group", "policies"]
         assert [ours[name][fact] for fact in facts] == [theirs[name][fact] for fact in facts], name

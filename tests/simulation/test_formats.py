@@ -229,3 +229,22 @@ def test_write_regions_stays_out_of_the_shared_config_of_earlier_formats():
 def test_write_regions_in_the_file_is_ignored_in_earlier_formats():
     scene = Scene(first_format=4, directives={"write-regions": "all"})
     assert scene.ask(0, "CONFIG GET write-regions") == [[b"write-regions", b"1"]]
+
+
+def versions(scene, index):
+    hello, info = scene.ask(index, "HELLO 2", "INFO server")
+    return hello[3].decode(), info.partition(b"redis_version:")[2].split()[0].decode()
+
+
+def test_the_higher_version_of_redis_is_named_only_while_all_members_have_its_commands():
+    scene = Scene(first_format=5)
+    restart(scene, 1, newest_format=5)
+    scene.wait_for_rest()
+    assert versions(scene, 0) == ("7.4.0", "7.2.4")
+    restart(scene, 1, newest_format=6)
+    scene.wait_for_rest()
+    assert [versions(scene, index) for index in range(3)] == [("8.4.0", "8.4.0")] * 3
+    assert in_use(scene) == [5, 5, 5]
+    scene.process(2).kill()
+    scene.run(10.0)
+    assert versions(scene, 0) == ("8.4.0", "8.4.0")

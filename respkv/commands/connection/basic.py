@@ -8,6 +8,7 @@ from respkv import formats
 from respkv.commands.connection.client import check_name
 from respkv.commands.connection.tracking import stop_tracking
 from respkv.commands.shared.options import options_in
+from respkv.commands.shared.version import EARLIER_IN_HELLO, redis_version
 from respkv.databases import database_of
 from respkv.engine.acl import note_refusal
 from respkv.engine.context import Request
@@ -20,9 +21,6 @@ from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, PONG, RESET, bulk, bulks, encode
 from respkv.transport.steps import Steps
 
-HELLO_VERSION = "7.4.0"
-"""redis-py caches replies only if HELLO says that the server has this version. Tools that ask which commands there are
-look at INFO."""
 _OPENING = "noscript loading stale fast no_auth allow_busy"
 
 
@@ -99,7 +97,7 @@ def hello(request: Request) -> bytes:
     client.resp = protocol
     answer = {
         "server": "redis",
-        "version": HELLO_VERSION,
+        "version": redis_version(request.context, earlier=EARLIER_IN_HELLO),
         "proto": client.resp,
         "id": client.id,
         "mode": "cluster" if request.context.cluster.is_spread else "standalone",

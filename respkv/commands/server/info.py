@@ -13,11 +13,12 @@ from typing import Any
 
 from respkv.commands.server.info_respkv import OWN_SECTIONS, flatten
 from respkv.commands.server.latency import histograms
+from respkv.commands.shared.version import EARLIER_IN_INFO, redis_version
 from respkv.databases import DATABASES
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
 from respkv.engine.plans.script import ask_node
-from respkv.engine.table import COMMANDS, REDIS_VERSION, all_entries
+from respkv.engine.table import COMMANDS, all_entries
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from respkv.pubsub.tracking import Mode
 from respkv.resp.writer import verbatim
@@ -83,7 +84,7 @@ def _server(context: Context) -> Fields:
     facts, turn = context.facts, context.turn
     uptime_s = int(turn.now - context.started)
     return {
-        "redis_version": REDIS_VERSION,
+        "redis_version": redis_version(context, earlier=EARLIER_IN_INFO),
         "redis_git_sha1": "00000000",
         **_zeros("redis_git_dirty redis_build_id"),
         "redis_mode": "cluster" if context.cluster.is_spread else "standalone",

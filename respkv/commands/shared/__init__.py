@@ -1,5 +1,5 @@
 """What the handlers of several types use.
 
 `options` parses options, `expiry` times to live, and `scan_options` those of SCAN and its like.
-`elements` reads and removes the elements of collections.
+`elements` reads and removes the elements of collections. `version` has the version of Redis that clients are told.
 """
