@@ -45,7 +45,7 @@ def check_ready(address: Address, conf: ConfOption = None) -> int:
     """
     address = with_password_from(conf, address)
     with explained(address), connect(address, timeout_s=TIMEOUT_S) as client:
-        fields = pairs_of(client.execute_command("INFO", "respkv"))
+        fields = pairs_of(client.execute_command("INFO", "respkv", "quorum"))
         if "respkv_rebuilding" not in fields:
             raise RefusedError(f"{address} is no node of respkv")
         fields |= service_of(client)
@@ -67,6 +67,8 @@ def why_not_ready(fields: Mapping[str, str]) -> str:
     # A rolling upgrade must not stop the next node while this one does not count.
     if int(fields["respkv_rebuilding"]):
         return "this node is being rebuilt from the other replicas"
+    if "respkv_near_nodes" in fields and fields.get("respkv_n") == "0":
+        return f"region {fields['respkv_region']} has no copy of the data: it is still being added, or has left"
     # What the majority cannot serve, no other node can. Without any ready node, clients would lose all other keys as
     # well.
     if served == slots or (served and 2 * counting > members):

@@ -11,7 +11,7 @@ from redis.exceptions import NoPermissionError
 
 from respkv import formats
 from respkv.cli.output import RefusedError, complain
-from respkv.cli.redis_node import RedisNode, is_unknown
+from respkv.cli.redis_node import REPEATED, RedisNode, is_unknown
 from respkv.databases import DATABASES
 
 PROBED_MAX: Final = 1024
@@ -52,6 +52,8 @@ def _databases_of(node: RedisNode) -> dict[int, int] | None:
             if "respkv_version" in fields and number < DATABASES:
                 _check_hidden(node, _listed_in(fields), selectable_count=number)
             return counts
+        if isinstance(count, Exception) and str(count).startswith(REPEATED):
+            raise RefusedError(f"database {number} cannot be read: {node.address} answered: {count}")
         counts[number] = node.checked(count)
     return None
 

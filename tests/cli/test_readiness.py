@@ -61,6 +61,13 @@ def test_a_node_is_ready_for_clients_if_it_serves_all_keys_or_what_the_majority_
     assert why_not_ready({name: str(value) for name, value in fields.items()}) == reason
 
 
+def test_a_node_says_that_its_region_has_no_data():
+    fields = {"cluster_known_nodes": 5, "cluster_slots_assigned": 16384, "cluster_slots_ok": 0}
+    fields |= {"respkv_nodes_counting": 5, "respkv_rebuilding": 0, "respkv_region": "us", "respkv_n": 0}
+    fields |= {"respkv_near_nodes": 3, "respkv_near_nodes_counting": 3}
+    assert why_not_ready({name: str(value) for name, value in fields.items()}).startswith("region us has no copy")
+
+
 @pytest.mark.parametrize(("near", "in_all", "is_ready"), [(3, 3, True), (2, 7, False)])
 def test_only_the_own_region_decides_whether_a_node_is_ready(near, in_all, is_ready):
     fields = {"cluster_known_nodes": 10, "cluster_slots_assigned": 16384, "cluster_slots_ok": 9000}

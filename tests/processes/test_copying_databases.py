@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.cli import redis_node
 from respkv.datatypes.rdb import files
 from tests.cli.running import respkv
-from tools.cluster.harness import running_cluster
+from tools.cluster.harness import running_cluster, wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -54,6 +55,17 @@ def test_databases_are_saved_restored_and_copied(is_cluster, tmp_path, capsys):
         for same in ([source], [f"{source}/0"], [f"{source}/2", "--into", 2]):
             assert respkv("import", *same, "-p", first.port) == 1
             assert "copied onto themselves" in capsys.readouterr().err
+
+
+def test_a_backup_names_the_database_that_has_no_quorum(tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(redis_node, "REPEATS_MAX", 0)
+    with running_cluster(tmp_path, count=2, directives=["--read-quorum", "1", "--db2-read-quorum", "2"]) as cluster:
+        live, dead, path = *cluster.nodes, tmp_path / "backup.rdb"
+        dead.kill()
+        wait_until("the other node is missed", lambda: "down" in {node["state"] for node in live.status()["nodes"]})
+        assert respkv("backup", path, "-p", live.port) == 1
+        assert "database 2 cannot be read" in capsys.readouterr().err
+        assert not path.exists()
 
 
 def test_a_node_with_fewer_databases_hides_none_and_takes_none(tmp_path, capsys):
