@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 from respkv.cli.connection import refusal_of
 from respkv.cli.redis_node import Command, RedisNode, batched, is_unknown
@@ -21,6 +21,7 @@ RAISE_LIMITS: Final = (
 )
 """Lets a node accept the longest RESTORE. Streams and strings cannot travel in pieces."""
 WRITES: Final = {LIST: b"RPUSH", SET: b"SADD", HASH: b"HSET", SORTED_SET: b"ZADD"}
+LENGTHS: Final = {LIST: b"LLEN", SET: b"SCARD", HASH: b"HLEN", SORTED_SET: b"ZCARD"}
 _LIBRARY_NAME: Final = re.compile(rb"#!.*?\bname=(\S+)")
 
 
@@ -79,10 +80,15 @@ class Writer:
         """Write a collection. A part of one is deleted again: it would look complete, and never expire."""
         try:
             self._need([b"DEL", value.key])
-            is_empty = True
+            is_empty, lasting_count = True, 0
             for piece in batched(value.elements, lambda element: sum(map(len, element)), PIECE_BYTES):
-                self._need(*_writing(value, piece))
+                commands = _writing(value, piece)
+                for command, reply in zip(commands, self._need(*commands), strict=True):
+                    lasting_count += _lasting_added(command, reply)
                 is_empty = False
+            # A cache may evict the key between two pieces. The later ones then begin it anew.
+            if lasting_count and self._need([LENGTHS[value.kind], value.key])[0] < lasting_count:
+                raise LeftOutError("it was evicted, or clients removed from it, while it was written in pieces")
             expiry = value.expiry()
             if expiry is None or is_empty:
                 self._need([b"DEL", value.key])
@@ -94,10 +100,19 @@ class Writer:
             is_left = isinstance(self._cluster.ask([b"DEL", value.key])[0], Exception)
             self._tally.fail(value.key, f"{error}; a part of it may be in the cluster" if is_left else str(error))
 
-    def _need(self, *commands: Command) -> None:
-        for reply in self._cluster.ask(*commands):
+    def _need(self, *commands: Command) -> list[Any]:
+        replies = self._cluster.ask(*commands)
+        for reply in replies:
             if isinstance(reply, Exception):
                 raise LeftOutError(f"the cluster answered: {refusal_of(reply)}")
+        return replies
+
+
+def _lasting_added(command: Command, reply: Any) -> int:
+    """Return how many elements without an expiry of their own a command of `_writing` has added."""
+    if command[0] == b"HSETEX":
+        return 0
+    return len(command) - 2 if command[0] == b"RPUSH" else int(reply)
 
 
 def _writing(value: Large, piece: list[tuple[bytes, ...]]) -> list[Command]:

@@ -29,7 +29,7 @@ class RecordingNode(RedisNode):
 
     def _send(self, commands: Any) -> list[Any]:
         self.commands += commands
-        return [[command[2], b"1000"] if command[0] == b"CONFIG" else b"OK" for command in commands]
+        return [[command[2], b"1000"] if command[0] == b"CONFIG" else 1 for command in commands]
 
 
 class RefusingNode(RecordingNode):
@@ -95,7 +95,7 @@ def test_the_expiry_of_a_large_collection_is_read_after_its_last_piece(verb: byt
     node = RecordingNode()
     large = Large(b"list", LIST, [(b"element",)], lambda: 1000 * len(node.commands))
     Writer(node, Tally("copied"), is_expiry_absolute=verb == b"PEXPIREAT").write([large])
-    assert node.commands[1:] == [[b"DEL", b"list"], [b"RPUSH", b"list", b"element"], [verb, b"list", 3000]]
+    assert node.commands[2:] == [[b"RPUSH", b"list", b"element"], [b"LLEN", b"list"], [verb, b"list", 4000]]
 
 
 def test_a_part_of_a_collection_is_not_left_behind() -> None:

@@ -12,9 +12,14 @@ import pytest
 import redis
 
 from respkv.cli import backups, redis_source
-from respkv.cli.redis_node import Command, RedisNode
+from respkv.cli.connection import Address
+from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode
+from respkv.cli.redis_source import Large
+from respkv.cli.redis_target import Writer
+from respkv.cli.tally import Tally
 from respkv.datatypes.rdb import files
 from respkv.datatypes.rdb.values import dumped_string
+from respkv.versions.records import HASH, LIST, SET, SORTED_SET
 from tests.cli.running import respkv
 from tests.support.sample_data import EXPIRY_MS, LIBRARY, contents, fill
 from tests.support.stock import stock_server
@@ -132,6 +137,21 @@ def test_keys_that_change_are_saved_with_the_expiry_of_their_value(cluster: Clus
             is_done.set()
         changing.result()
     assert seen == {(dumped_string(b"taken"), EXPIRY_MS), (dumped_string(b"free"), 0)}
+
+
+@pytest.mark.parametrize("kind", [LIST, SET, HASH, SORTED_SET])
+def test_a_collection_that_is_evicted_between_its_pieces_is_named_and_not_left_in_part(cluster, kind):
+    def elements():
+        for number in range(COUNT_MAX + 10):
+            if number == COUNT_MAX:
+                assert cluster[0].ask("DEL", "large") == 1
+            yield (b"%d" % number, b"1")[: 1 if kind in {LIST, SET} else 2]
+
+    tally = Tally("restored")
+    target = RedisNode(Address(cluster[0].host, cluster[0].port))
+    Writer(target, tally, is_expiry_absolute=True).write([Large(b"large", kind, elements(), lambda: 0)])
+    assert (tally.count, cluster[0].ask("EXISTS", "large")) == (0, 0)
+    assert "evicted" in next(tally.failures())
 
 
 def test_a_backup_has_all_keys_whatever_the_scan_scope(cluster: Cluster, tmp_path: Path) -> None:
