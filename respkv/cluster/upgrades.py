@@ -28,6 +28,7 @@ from respkv.cluster.ring_paxos import RingChangedError, RingPaxos
 from respkv.cluster.state import SAVE_S, ClusterState
 from respkv.config.founders import host_and_port
 from respkv.errors import ClientError, NotReadyError, OverloadedError
+from respkv.ids import NodeId
 from respkv.placement.ring import Ring
 from respkv.resp.writer import OK
 from respkv.transport.backoff import Backoff
@@ -192,6 +193,16 @@ class Upgrades:
         if away:
             problems.append(f"these nodes are away and must be started, or removed from the cluster: {_some(away)}")
         return "; ".join(problems)
+
+    def ask_who_reads(
+        self, number: int, nodes: list[NodeId], *, timeout_s: float
+    ) -> Generator[Any, Any, dict[NodeId, bool]]:
+        """Return whether each node that answers reads a format. This is for fresh nodes, which get no gossip.
+
+        They are asked to mark a ring that no member has. All releases check the format before the ring.
+        """
+        answers = yield MARK_FORMAT.to(nodes, (0, number), timeout_s=timeout_s)
+        return {node: answer == _OTHER_RING for node, answer in answers.items() if answer is not None}
 
     # --- The switch.
 

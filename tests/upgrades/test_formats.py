@@ -162,3 +162,19 @@ def test_a_newer_format_is_refused_untouched(tmp_path, capsys):
     assert respkv("up", "--dir", folder, "--port", free_ports(1)[0]) == 1
     assert REFUSAL in " ".join(capsys.readouterr().err.split())
     assert tree_of(folder) == before
+
+
+def test_a_release_without_regions_does_not_add_the_node_of_another_region_to_its_own(tmp_path, release):
+    with running_cluster(tmp_path, count=1, directives=PATIENT, start=False) as cluster:
+        (member,) = cluster.nodes
+        present, member.entry = member.entry, [*release(FORMAT_4), "server"]
+        cluster.start()
+        far = cluster.add("--region", "us")
+        wait_until(
+            "the refusal", lambda: "region us needs format 5, but" in far.log() or len(member.ring().members) > 1
+        )
+        assert len(member.ring().members) == 1
+        stop(member)
+        member.entry = present
+        member.start()
+        wait_until("it joins", lambda: far.ring().regions == ("default", "us"))

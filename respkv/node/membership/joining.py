@@ -13,11 +13,12 @@ found another one.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
-from typing import Final
+from collections.abc import Callable, Generator, Mapping
+from typing import Any, Final
 
 import msgspec
 
+from respkv import formats
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.cluster.state import ClusterState
@@ -121,8 +122,11 @@ class Joining:
         own, cluster = self._application(), self._cluster
         # Strangers only have to hear of the cluster.
         strangers = set(nodes) - cluster.members if cluster.is_founded and not cluster.was_removed else set()
-        news = msgspec.structs.replace(own, is_member=False)
-        answers = yield JOIN.to_each({node: news if node in strangers else own for node in nodes}, timeout_s=ANSWER_S)
+        news, is_careful = msgspec.structs.replace(own, is_member=False), self._regions.needs_support()
+        questions = {node: news if is_careful or node in strangers else own for node in nodes}
+        answers = yield JOIN.to_each(questions, timeout_s=ANSWER_S)
+        if is_careful and (members := [node for node, answer in answers.items() if answer is None]):
+            answers |= yield from self._ask_for_region(members)
         refusals = sorted(answer for answer in answers.values() if is_error(answer) and answer.startswith(_REFUSED))
         if refusals and not cluster.is_founded:
             self._founding.hear_of_cluster()
@@ -131,6 +135,16 @@ class Joining:
         else:
             self._try_to_found({node: answer for node, answer in answers.items() if isinstance(answer, Application)})
         return b""
+
+    def _ask_for_region(self, members: list[NodeId]) -> Generator[Any, Any, dict[NodeId, Any]]:
+        """Ask those members that know regions to add this node. Returns their answers, or refusals if none does."""
+        support = yield from self._regions.ask_for_support(members, timeout_s=ANSWER_S)
+        if able := [node for node in support if support[node]]:
+            answers: dict[NodeId, Any] = yield JOIN.to(able, self._application(), timeout_s=ANSWER_S)
+            return answers
+        region = self._cluster.settings.region
+        reason = f"region {region} needs format {formats.REGIONS}, but the members are behind and must be upgraded"
+        return dict.fromkeys(support, _REFUSED + reason.encode())
 
     def _application(self) -> Application:
         me, cluster = self._me, self._cluster

@@ -3,17 +3,21 @@
 Rule 1: the ring has the region of each member. The directive `region` only counts when a node joins, and to give the
 default region its name.
 Rule 2: a node without the directive never begins a region beside named ones. It would get a copy of everything.
+Rule 3: a fresh node with the directive asks only members that know regions to add it. Others would put it into theirs.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Generator
+from typing import Any
 
 from respkv import formats
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
 from respkv.errors import ClientError
+from respkv.ids import NodeId
 from respkv.placement.planning import copies_problem
 from respkv.placement.ring import DEFAULT_REGION, Member, Ring
 
@@ -46,6 +50,14 @@ class Regions:
         ):
             raise ClientError(problem)
         return region
+
+    def needs_support(self) -> bool:
+        """Return whether only a member that knows regions may add this node."""
+        return not self._cluster.is_founded and self._cluster.settings.region not in {"", DEFAULT_REGION}
+
+    def ask_for_support(self, members: list[NodeId], *, timeout_s: float) -> Generator[Any, Any, dict[NodeId, bool]]:
+        """Return, for the members that answer, whether they know regions."""
+        return self._upgrades.ask_who_reads(formats.REGIONS, members, timeout_s=timeout_s)
 
     def _new_name(self, ring: Ring) -> str:
         """Return the name that this node's file gives to the default region, or nothing."""
