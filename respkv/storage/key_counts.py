@@ -12,7 +12,6 @@ from typing import Final
 from respkv.storage.timetables import TICK_MS, ColdTimetable, Slot, Timetable
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
-    ABSENT,
     COLLECTION,
     FOREVER,
     FORM_AT,
@@ -27,8 +26,6 @@ from respkv.versions.records import (
     expiry_of,
     fields_due_ms,
     holds_value,
-    is_reapable,
-    is_timed,
     siblings_in,
     stamp_of,
     traits,
@@ -244,17 +241,22 @@ class KeyCounts:
 
         `is_whole` if those have no others.
         """
-        sizes = [entry_bytes(key, record) for key, record in shard.items() if holds_value(record)]
+        found = {key: traits(record) for key, record in shard.items()}
+        sizes = [entry_bytes(key, record) for key, record in shard.items() if found[key] & HOLDS_VALUE]
         sizes += [size for key, size in elsewhere.items() if key not in shard]
         self.live[partition], self.live_bytes[partition] = len(sizes), sum(sizes)
-        self.conflicted[partition] = sum(bool(traits(record) & HOLDS_SIBLINGS) for record in shard.values())
-        for key in [key for key in self.volatile[partition] if not is_timed(shard.get(key, ABSENT))]:
+        self.conflicted[partition] = sum([bool(now & HOLDS_SIBLINGS) for now in found.values()])
+        for key in [key for key in self.volatile[partition] if not found.get(key, 0) & IS_TIMED]:
             self._drop_volatile(partition, key)
-        for key in list(self.with_deadlines[partition]):
-            self._note_deadlines(partition, key, traits(shard.get(key, ABSENT)))
-        self.reapable[partition] = {
-            key: since for key, since in self.reapable[partition].items() if is_reapable(shard.get(key, ABSENT))
-        }
+        self.with_deadlines[partition], self.only_deadlines[partition] = set(), set()
+        # A flush that removes elements of a collection can make it a tombstone, or leave stale deadlines.
+        known, self.reapable[partition] = self.reapable[partition], {}
+        for key, now in found.items():
+            if now & IS_REAPABLE:
+                self.reapable[partition][key] = known.get(key) or _reapable_since_ms(shard[key])
+            if now & HAS_DEADLINES:
+                self._expect(partition, key, shard[key])
+                self._note_deadlines(partition, key, now)
         # FLUSHALL has removed most reapable rows. The others are counted when they are unloaded again.
         self.reapable_dropped[partition] = 0
         if not is_whole:

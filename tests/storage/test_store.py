@@ -19,6 +19,7 @@ from respkv.storage.timetables import tick_of
 from respkv.versions import records
 from respkv.versions.records import ABSENT, pack_stamp
 from respkv.versions.vectors import successor
+from tests.support.keyspace_alone import Leader
 
 RING_SIZE = 16
 KEYS = [b"key:%d" % number for number in range(12)]
@@ -416,3 +417,21 @@ def test_the_keys_of_a_freeze_are_freed_little_by_little() -> None:
     assert freeze.deleted == []
     store.garbage.free_some()
     assert sum(map(len, freeze.keys)) == len(keys) - FREED_PER_TURN
+
+
+def test_what_a_flush_leaves_of_collections_is_reaped_or_removed() -> None:
+    """Their last changes are later than the flush, and the elements that these were about are not."""
+    leader = Leader()
+    leader("SADD", "emptied", "a", "b")
+    leader("HSETEX", "hash", "EX", 100, "FIELDS", 1, "old", 1)
+    leader.end_turn()
+    floor = records.pack_stamp(leader.clock.next())
+    for line in ("SREM emptied a", "HPERSIST hash FIELDS 1 old", "HSET hash new 1"):
+        leader(*line.split())
+    leader.end_turn()
+    store, counts = leader.store, leader.store.key_counts
+    store.raise_floors({0: floor}, highest=records.pack_stamp(leader.clock.last))
+    for partition in range(store.layout.ring_size):
+        store.sweep(partition)
+    assert [key for keys in counts.reapable for key in keys] == [b"emptied"]
+    assert [key for keys in (*counts.volatile, *counts.with_deadlines) for key in keys] == [b"hash"] * 2
