@@ -182,16 +182,22 @@ class Upgrades:
         """Return why the cluster cannot switch to a format, as far as gossip tells, or nothing."""
         if not self._cluster.is_founded:
             return "this node belongs to no cluster yet"
-        behind, away = [], []
+        behind, away, left = [], [], []
         for member in sorted(self._membership.members(self._cluster.turn.now), key=lambda member: member.address.node):
             version, newest = release_of(member)
-            if version and newest < number:
+            if newest >= number and member.state is MemberState.UP:
+                continue
+            if member.address.node in self._cluster.members - self._cluster.ring.active:
+                left.append(_name(member))
+            elif version and newest < number:
                 behind.append(f"{_name(member)} (respkv {version}, format {newest})")
-            elif not version or member.state is not MemberState.UP:
+            else:
                 away.append(_name(member))
         problems = [f"these nodes are behind and must be upgraded: {_some(behind)}"] if behind else []
         if away:
             problems.append(f"these nodes are away and must be started, or removed from the cluster: {_some(away)}")
+        if left:
+            problems.append(f"these nodes have left and must be forgotten (respkv forget): {_some(left)}")
         return "; ".join(problems)
 
     def ask_who_reads(

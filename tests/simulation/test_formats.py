@@ -52,6 +52,17 @@ def test_a_cluster_stays_in_format_2_until_a_feature_wants_more_and_then_keeps_f
     assert "cannot go back" in str(scene.ask(0, "RESPKV FORMAT 2"))
 
 
+def test_a_node_of_an_earlier_release_that_has_left_is_to_be_forgotten_and_not_upgraded():
+    scene = Scene(first_format=2, nodes=4)
+    restart(scene, 3, newest_format=2)
+    scene.wait_for_rest()
+    old = scene.process(3).me
+    assert scene.ask(0, f"RESPKV LEAVE {old}") == [b"OK"]
+    scene.wait_until(lambda: old not in scene.node(0).cluster.ring.active)
+    scene.process(3).kill()
+    assert f"have left and must be forgotten (respkv forget): {old[:8]} at " in str(scene.ask(0, "RESPKV FORMAT 3"))
+
+
 def test_a_command_names_the_nodes_that_are_behind_or_away_and_nothing_is_marked():
     scene = Scene(first_format=2, nodes=4)
     restart(scene, 1, newest_format=2)
