@@ -62,6 +62,10 @@ class PeerChannel(Channel):
         if self.peer is None:
             self._authenticate()
             return
+        if not self.interest and mask != READ:
+            # epoll reports a reset even for the link of an ignored peer. What waits in it must not cross the cut.
+            self._peers.close_incoming(self, "reset")
+            return
         sockets = self._peers.sockets
         frames = sockets.frames
         reader, peer = self._reader, self.peer
