@@ -363,6 +363,7 @@ def isolate(db: Keyspace, words: list[bytes]) -> bytes:
     token, milliseconds, step = words[end:]
     for key in words[2:end]:
         db.reserve(key, token, seconds=int(milliseconds) / 1000)
+    db.isolated.update(words[2:end])
     if step in {BUSY, BUSY_FUNCTION}:
         db.busy |= dict.fromkeys(words[2:end], step == BUSY_FUNCTION)
     return bulks([_copy_of(db, key) for key in words[2:end]]) if step == COPY else OK

@@ -6,26 +6,34 @@ Rule 2: they are never sent on to a third region. Each region gets a write from 
 Rule 3: a delta is refused if it would take the place of an expired copy, or adds to a value that was dropped here when
 it expired. Its hint then brings the whole key.
 Rule 4: a node that cannot reach the leader sends to the next replica. That one tells the leader, where commands wait.
+Rule 5: writes of a key that a long script has copied are held back until it ends, as if they were still on their way.
+Otherwise it would start again for each. They are not acknowledged meanwhile, so their sender keeps them, too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 
 import msgspec
 
 from respkv.coordinator.coordinator import Coordinator
+from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import NOT_HELD, QUEUE_FULL, Replica, decode_pairs
 from respkv.datatypes.packed import outlives
 from respkv.errors import ClientError
 from respkv.ids import NodeId
 from respkv.transport import frames
+from respkv.transport.steps import Steps, Until
 from respkv.versions.records import VERSION_BYTES, floor_of, has_dropped_value, is_collection
 
 TOO_OLD: Final = "a record may be older than a forgotten tombstone"
 NEEDS_WHOLE: Final = "a key has expired here, so all of it is needed"
+IN_SCRIPT: Final = "a long script uses a key"
+HELD_BYTES_MAX: Final = 8 << 20
+"""Beyond this, writes are refused instead of held back. All enter in one turn when the script ends."""
 
 OnEnd = Callable[[str], None]
 """Gets an empty string once W replicas have some records, or else the reason why they have not."""
@@ -53,11 +61,16 @@ def _ignore(_: object) -> None:
     """Stands for a callback that nobody has asked for."""
 
 
+def _without(pairs: list[bytes], keys: Collection[bytes]) -> list[bytes]:
+    return [word for pair in zip(pairs[::2], pairs[1::2], strict=True) if pair[0] not in keys for word in pair]
+
+
 class Entrance:
     """Where this node's partitions get the writes of other regions."""
 
-    def __init__(self, coordinator: Coordinator, replica: Replica) -> None:
+    def __init__(self, coordinator: Coordinator, replica: Replica, operations: Operations) -> None:
         self._coordinator = coordinator
+        self._operations = operations
         self._replica = replica
         self._turn = coordinator.turn
         self._store = coordinator.store
@@ -66,6 +79,11 @@ class Entrance:
         """Called with [key, record, ...] before this node merges them."""
         self.on_entered: Callable[[list[bytes]], None] = _ignore
         """Called with keys whose writes this node has merged."""
+        self.isolated: Collection[bytes] = ()
+        """The keys that long scripts have copied."""
+        self._held: dict[bytes, list[tuple[NodeId, int, bytes]]] = {}
+        """The messages that wait for each of them: the sender, the sequence and the body."""
+        self._held_bytes = 0
 
     def on_write(self, peer: NodeId, sequence: int, body: bytes) -> None:
         self._receive(peer, sequence, body, is_hinted=False)
@@ -95,13 +113,37 @@ class Entrance:
             replica.gave_way_count += len(outliving)
         elif outliving:
             replica.refuse(peer, sequence, NEEDS_WHOLE)
-            self.spread(
-                [word for pair in zip(keys, pairs[1::2], strict=True) if pair[0] not in outliving for word in pair]
-            )
+            self.spread(_without(pairs, outliving.union(self.isolated)))
+            return
+        if self.isolated and (isolated := [key for key in keys if key in self.isolated]):
+            self._hold_back(isolated[0], peer, sequence, pairs, is_hinted=is_hinted)
             return
         if peer not in self._coordinator.table.near:
             self._tell_leaders(partitions, pairs)
         self._write(partitions, pairs, partial(self._answer, peer, sequence))
+
+    def _hold_back(self, key: bytes, peer: NodeId, sequence: int, pairs: list[bytes], *, is_hinted: bool) -> None:
+        """Let a message enter when a script has released a key. Its other keys enter now as well."""
+        if others := _without(pairs, self.isolated):
+            self.spread(others)
+        body = msgspec.msgpack.encode(pairs)
+        # Nothing checks whether a hinted record is too old, so it must not wait here.
+        if is_hinted or self._held_bytes + len(body) > HELD_BYTES_MAX:
+            self._replica.refuse(peer, sequence, IN_SCRIPT)
+            return
+        self._held_bytes += len(body)
+        if key in self._held:
+            self._held[key].append((peer, sequence, body))
+        else:
+            self._held[key] = [(peer, sequence, body)]
+            self._operations.start(self._enter_after_script(key), on_done=_ignore)
+
+    def _enter_after_script(self, key: bytes) -> Steps:
+        yield Until(lambda: key not in self.isolated, math.inf)
+        for peer, sequence, body in self._held.pop(key):
+            self._held_bytes -= len(body)
+            self.on_write(peer, sequence, body)
+        return b""
 
     def _answer(self, peer: NodeId, sequence: int, failure: str) -> None:
         if failure:

@@ -282,6 +282,7 @@ class BlockedCommands:
             if not owners:
                 del reserved[key]
                 self._keyspace.busy.pop(key, None)
+                self._keyspace.isolated.discard(key)
                 freed.append(key)
         self._is_released = self._is_released or bool(freed)
         return freed

@@ -99,6 +99,8 @@ class Keyspace(KeyChanges):
         """Keys that only some commands may use (see `blocked`). For each token: until when, and the moved element."""
         self.busy: dict[bytes, bool] = {}
         """Reserved keys on which commands get -BUSY, because a script, or a function (true), has used them for long."""
+        self.isolated: set[bytes] = set()
+        """Reserved keys that a long script has copied. The writes of other regions wait for them, too."""
         self.is_followed = False
         """Whether commands wait, or keys are reserved, so that `blocked` has to follow each command."""
         self.places: Sequence[int] = ()

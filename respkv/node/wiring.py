@@ -231,7 +231,7 @@ class Wiring:
             statistics=self.coordinator.statistics,
             is_outsider=lambda node: self.cluster.ring.is_outsider(node),  # noqa: PLW0108 - the ring changes
         )
-        self.entrance = Entrance(self.coordinator, self.replica)
+        self.entrance = Entrance(self.coordinator, self.replica, self.operations)
         self.persistence = Persistence(
             coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics
         )
@@ -310,6 +310,7 @@ class Wiring:
         self.collection_syncs = CollectionSyncs(
             self.local,
             on_entered=lambda keys: self.entrance.on_entered(keys),  # noqa: PLW0108 - it is set later
+            isolated=self.executor.keyspace.isolated,
         )
         self.handoff = Handoff(
             me=self.me,
@@ -556,6 +557,7 @@ class Wiring:
         catching_up = CatchingUp(self.local, self.executor, self.collection_syncs, self.forwarding)
         self.executor.hold, self.executor.repair = catching_up.hold, catching_up.repair
         self.entrance.on_entering, self.entrance.on_entered = self._on_entering, self._on_entered
+        self.entrance.isolated = self.executor.keyspace.isolated
         self.coordinator.writes.on_long_hinted = self.handoff.expect
         self.coordinator.request_stats.on_ended = self.command_stats.plain_ended
         # This is the last draw from `rng`. The keyspace keeps the generator with which the actor was built.

@@ -369,8 +369,14 @@ def _raise_floor(
 class CollectionSyncs:
     """The syncs that hints and leaders ask for. Only one repair of a key runs with each peer."""
 
-    def __init__(self, local: LocalNode, *, on_entered: Callable[[list[bytes]], None]) -> None:
-        """`on_entered` is called with keys that were taken from another region."""
+    def __init__(
+        self, local: LocalNode, *, on_entered: Callable[[list[bytes]], None], isolated: Container[bytes]
+    ) -> None:
+        """`on_entered` is called with keys that were taken from another region.
+
+        None is taken from there while it is `isolated` for a long script (see `coordinator.entrance`).
+        """
+        self._isolated = isolated
         self._local = local
         self._on_entered = on_entered
         self._repairing: set[tuple[NodeId, bytes]] = set()
@@ -425,7 +431,7 @@ class CollectionSyncs:
         return [TAKE.served_by(self._serve_take)]
 
     def _serve_take(self, request: RpcRequest, key: bytes) -> None:
-        if key in self._taking:
+        if key in self._taking or (key in self._isolated and self._crosses_regions(request.source, key)):
             request.answer(TAKING)
         elif not self._may_take(request.source, key):
             request.answer(b"-ERR this node cannot take this collection now\r\n")

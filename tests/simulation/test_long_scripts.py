@@ -7,8 +7,11 @@ import random
 
 import pytest
 
+from respkv.coordinator import entrance
 from respkv.datatypes import sections
+from respkv.node import turns
 from respkv.simulation.clients import Reader
+from respkv.simulation.process import Process
 from tests.simulation.scene import Scene
 from tests.support.equal_replicas import check_equal
 
@@ -130,3 +133,45 @@ def test_a_long_script_undoes_nothing_that_another_region_writes(monkeypatch: py
     check_equal(scene)
     for short, long in pairs:
         assert ask(there, short, READS) == ask(there, long, READS), played[short, long]
+
+
+MOVE_ALL = b"""
+    local jobs = redis.call('ZRANGE', KEYS[1], 0, -1)
+    for _, job in ipairs(jobs) do redis.call('RPUSH', KEYS[2], job) redis.call('ZREM', KEYS[1], job) end
+    return #jobs
+"""
+
+
+@pytest.mark.parametrize(
+    ("jobs_count", "takes_s", "room"), [(400, 0.5, 9999), (400, 6.0, 9999), (400, 2.0, 0), (150, 6.0, 9999)]
+)
+def test_a_backlog_is_moved_while_another_region_adds_to_it(
+    jobs_count: int, takes_s: float, room: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After three seconds, or without room, the far writes come again as hints, or by a sync of a large collection."""
+    scene = with_slow_scripts(regions="eu eu us us")
+
+    def run_slowly(process: Process, departures: turns.Departures) -> None:
+        for work, done in departures.threads:
+            work()
+            scene.world.schedule.after(takes_s, process.deliver, (turns.THREAD_ENDED, done))
+
+    monkeypatch.setattr(Process, "_run_threads", run_slowly)
+    monkeypatch.setattr(entrance, "HELD_BYTES_MAX", room)
+    jobs = [f"old{number}" for number in range(jobs_count)]
+    scene.ask(0, "ZADD {q}due " + " ".join(f"1 {job}" for job in jobs), "HSETEX format6 EX 999 FIELDS 1 a 1")
+    scene.wait_for_rest()
+    worker = Reader(scene.world, scene.process(0))
+    worker.send([[b"EVAL", MOVE_ALL, b"2", b"{q}due", b"{q}ready"]])
+    scene.run(0.2)
+    scene.ask(2, "ZADD {q}due 2 old0")
+    while worker.waiting:
+        jobs.append(f"new{len(jobs)}")
+        assert scene.ask(2, f"ZADD {{q}}due 1 {jobs[-1]}", f"SADD {{q}}other {jobs[-1]}") == [1, 1]
+        scene.run(0.2)
+        assert scene.ask(1, f"SISMEMBER {{q}}other {jobs[-1]}") == [1]
+    assert worker.replies == [jobs_count]
+    scene.wait_for_rest()
+    check_equal(scene)
+    due, ready = scene.ask(3, "ZRANGE {q}due 0 -1", "LRANGE {q}ready 0 -1")
+    assert sorted(due + ready) == sorted(job.encode() for job in [*jobs, "old0"])
