@@ -540,8 +540,8 @@ class Reports:
         "10000", alias="commandlog-execution-slower-than", minimum=-1, maximum=INT64_MAX, unit="microseconds"
     )
     """Commands that take longer than this are kept in SLOWLOG. Unlike in Redis, this includes the time spent waiting
-    for other nodes. If many plain GETs and SETs are slow together, only the first few are kept. 0 to 10 keep every
-    command, which makes the node slower; -1 keeps none."""
+    for other nodes. If many plain GETs and SETs are slow together, only the first few are kept. Raise it if quorums
+    fill the log. 0 to 10 keep every command, which makes the node slower; -1 keeps none."""
     slowlog_max_len = Integer("128", alias="commandlog-slow-execution-max-len", maximum=1_000_000, unit="entries")
     """How many entries SLOWLOG keeps. Raise it if entries disappear before anybody reads them."""
     latency_monitor_threshold = Integer("0", maximum=INT64_MAX, unit="milliseconds")

@@ -66,8 +66,15 @@ def test_slow_commands_and_late_turns_are_events() -> None:
     assert client("LATENCY", "LATEST") == []
 
 
+def timed_by_first(world):
+    """The nodes of one process share the statistics of commands. So the others would add their estimates."""
+    for node in world.nodes[1:]:
+        node.cron.due = math.inf
+    return world
+
+
 def test_histograms_of_commands() -> None:
-    world = World(3)
+    world = timed_by_first(World(3))
     client = world.connect()
     client("CONFIG", "RESETSTAT")
     client("SET", "a", "1")
@@ -79,7 +86,7 @@ def test_histograms_of_commands() -> None:
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_histograms_count_each_call_of_their_own_command(nodes: int) -> None:
-    world = World(nodes)
+    world = timed_by_first(World(nodes))
     client = world.connect()
     client("CONFIG", "RESETSTAT")
     lines = ["SET {k}a 1", "MSET {k}b 1 {k}c 2", "GET {k}a", "MGET {k}b {k}c", "INCR {k}n", "SET {k}d 1 EX 9", "PING"]
@@ -134,7 +141,7 @@ def test_plain_commands_that_time_out_are_recorded() -> None:
 
 
 def test_a_few_slow_plain_commands_of_each_batch_are_recorded() -> None:
-    world = SlowWorld(3, latency_monitor_threshold="100", speculative_retry="0")
+    world = timed_by_first(SlowWorld(3, latency_monitor_threshold="100", speculative_retry="0"))
     client = world.connect()
     client("CONFIG", "RESETSTAT")
     client("SLOWLOG", "RESET")

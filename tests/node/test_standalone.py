@@ -49,7 +49,7 @@ def test_status_key_and_info_know_the_databases(spread):
     found = json.loads(client("RESPKV", "KEY", "k"))
     assert (found["key"], found["database"], found["preference_list"]) == ("k", 2, two["replicas"])
     assert [replica["size"] for replica in found["replicas"]] == [1000] * 3
-    lines = [line.rpartition(b",")[0] for line in client("INFO", "keyspace").split()[2:]]
+    lines = [line.partition(b",avg_ttl=")[0] for line in client("INFO", "keyspace").split()[2:]]
     assert lines == [b"db0:keys=3,expires=0", b"db2:keys=1,expires=1"]
 
 

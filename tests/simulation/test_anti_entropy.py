@@ -170,13 +170,15 @@ def test_an_exchange_waits_for_hints_but_not_for_ever(flapping_s: float, monkeyp
     scene.cut(*both_ways(holder, peer))
     assert scene.ask(holder, "SET k v") == [b"OK"]
     scene.run(10.0)
-    figures = scene.node(starter).anti_entropy.figures
-    before = figures.exchanges
+    # It may be refused, because the peer wants an exchange at the same moment, and goes first.
+    comparing, started = scene.node(starter).anti_entropy, []
+    start = comparing._start
+    monkeypatch.setattr(comparing, "_start", lambda node, *rest, **named: started.append(start(node, *rest, **named)))
     for is_expected in (False, True):
         for _ in range(round(3.0 / flapping_s)):
             scene.world.network.reset(scene.process(starter), scene.process(peer))
             scene.run(flapping_s)
-        assert (figures.exchanges > before) == is_expected
+        assert bool(started) == is_expected
 
 
 # --- requests of operators
