@@ -42,10 +42,11 @@ from respkv.repair.reap_messages import KEYS_PER_BATCH, LOOK_RPC, REAP_RPC, Cand
 from respkv.repair.shortening import FORMAT as FOLD_FORMAT
 from respkv.repair.tombstones import KEEP, RAISE_FLOOR, REAP, SETTLE
 from respkv.resp.writer import OK
+from respkv.storage.key_counts import is_for_reaper
 from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import Pause, Rest, RpcRequest, Step, Steps, Until
 from respkv.versions.clock import milliseconds
-from respkv.versions.records import is_collection, is_plain, is_reapable
+from respkv.versions.records import is_collection, is_plain, traits
 from respkv.versions.vectors import settled
 
 ANSWER_S: Final = 5.0
@@ -341,7 +342,7 @@ class Reaper:
             cold = [
                 (key, record)
                 for key, record in rows
-                if key not in shard and record >= store.floors[partition] and is_reapable(record)
+                if key not in shard and record >= store.floors[partition] and is_for_reaper(key, traits(record))
             ]
             ripe = [key for key, record in cold if self._decide(record, age_ms) != KEEP]
             has_left_some |= len(ripe) < len(cold)

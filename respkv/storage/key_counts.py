@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from itertools import filterfalse
 from typing import Final
 
+from respkv.databases import is_linearizable
 from respkv.storage.timetables import TICK_MS, ColdTimetable, Slot, Timetable
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
@@ -52,6 +53,11 @@ def first_due_ms(record: bytes) -> int:
     if record[FORM_AT] == COLLECTION:
         return min(expiry_of(record) or FOREVER, fields_due_ms(record))
     return first_expiry_ms(record)
+
+
+def is_for_reaper(key: bytes, found: int) -> bool:
+    """Return whether the reaper has work with a record of these `traits`. It settles no linearizable value."""
+    return found & IS_REAPABLE != 0 and not (found & HOLDS_VALUE and is_linearizable(key))
 
 
 def _reapable_since_ms(record: bytes) -> int:
@@ -125,7 +131,7 @@ class KeyCounts:
             self._note_deadlines(partition, key, now)
         if old and not now & IS_TIMED:
             self._drop_volatile(partition, key)
-        if now & IS_REAPABLE:
+        if now & IS_REAPABLE and is_for_reaper(key, now):
             self.reapable[partition][key] = _reapable_since_ms(new)
             self.reapable_total += 1
         elif old:
@@ -179,7 +185,7 @@ class KeyCounts:
         if now & IS_TIMED:
             self._expect(partition, key, record)
             self._note_deadlines(partition, key, now)
-        if now & IS_REAPABLE:
+        if is_for_reaper(key, now):
             self.reapable[partition][key] = _reapable_since_ms(record)
             self.reapable_dropped[partition] = max(self.reapable_dropped[partition] - 1, 0)
 
@@ -200,7 +206,7 @@ class KeyCounts:
         self.conflicted[partition] += bool(now & HOLDS_SIBLINGS)
         if now & IS_TIMED:
             self.cold_timetable.add(key, first_due_ms(record))
-        if now & IS_REAPABLE:
+        if is_for_reaper(key, now):
             self._count_dropped(partition)
 
     def _count_dropped(self, partition: int) -> None:
@@ -252,7 +258,7 @@ class KeyCounts:
         # A flush that removes elements of a collection can make it a tombstone, or leave stale deadlines.
         known, self.reapable[partition] = self.reapable[partition], {}
         for key, now in found.items():
-            if now & IS_REAPABLE:
+            if is_for_reaper(key, now):
                 self.reapable[partition][key] = known.get(key) or _reapable_since_ms(shard[key])
             if now & HAS_DEADLINES:
                 self._expect(partition, key, shard[key])

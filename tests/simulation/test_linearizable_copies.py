@@ -5,6 +5,8 @@ Each scene fails with a planted bug, see `planted.SCENES`.
 
 from __future__ import annotations
 
+import pytest
+
 from respkv.consensus.ballots import Kind
 from respkv.placement.ring import BOTH
 from respkv.repair.reaper import PASS_PAUSE_S, REST_S
@@ -93,6 +95,33 @@ def test_a_collection_is_not_settled_under_a_proposed_removal() -> None:
     proposals.deliver()
     assert scene.end(removing) == [1, None]
     assert scene.call(a, "HGET h f") is None
+
+
+@pytest.mark.parametrize("maxmemory", ["0", "1"])
+def test_a_collection_of_several_leaders_does_not_wait_for_the_reaper(maxmemory: str) -> None:
+    """Nothing is ever done with it. So it is neither counted as remains, nor loaded from the tables."""
+    scene = BallotScene(directives={"tombstone-grace": "2", "maxmemory": maxmemory})
+    a, _, _ = scene.replicas
+
+    def remains() -> int:
+        figures = [node.reaper.figures() for _, node in scene.world.nodes()]
+        return sum(each["remains"] + each["remains_on_disk"] for each in figures)
+
+    for number in range(INTERVALS_KEPT + 1):
+        scene.node(a).local.coordinator.local_actor.renew_actor()
+        assert scene.call(a, f"SADD s {number}") == 1
+    assert [scene.call(a, line) for line in ("SET k v", "DEL k")] == [OK, 1]
+    for _, node in scene.world.nodes():
+        node.freeze_soon()
+    scene.run(2 * REAPING_S)
+    assert scene.node(a).reaper.reaped_total == 1
+    unloaded = scene.node(a).statistics.unloaded_records_total
+    assert bool(unloaded) == (maxmemory != "0")
+    scene.run(REAPING_S)
+    assert scene.node(a).statistics.unloaded_records_total == unloaded
+    assert remains() == 0
+    assert scene.call(a, "DEL s") == 1
+    scene.wait_until(lambda: all(node.reaper.reaped_total == 2 for _, node in scene.world.nodes()))
 
 
 # --- Lost disks.

@@ -15,6 +15,7 @@ from respkv.repair.differences import record_hash
 from respkv.repair.partition_transfer import sources_needed
 from respkv.repair.reaper import Reaper
 from respkv.repair.rebuild import Rebuild
+from respkv.storage import key_counts
 from respkv.storage.store import Store
 from tests.simulation.bug import Patch, bug
 
@@ -42,7 +43,7 @@ def reaped_without_a_rest() -> list[Patch]:
 def decided_collection_settled() -> list[Patch]:
     """Collections are settled. That only harms if increments leave totals, and settling gives these new versions.
 
-    So this bug removes all three guards.
+    So this bug removes all guards.
     """
     select = Reaper._select
 
@@ -58,6 +59,7 @@ def decided_collection_settled() -> list[Patch]:
 
     return [
         (Reaper, "_select", all_kinds),
+        (key_counts, "is_linearizable", lambda key: False),
         (Keyspace, "has_one_order", False),
         (Collection, "settle", lambda self: self.collapse(frozenset())),
     ]
