@@ -314,8 +314,11 @@ class Handoff:
 
     def on_refused(self, peer: NodeId, sequence: int) -> None:
         flow = self._flows.get(peer)
-        if flow is not None and flow.sent.pop(sequence, None) is not None and sequence == flow.awaited:
+        if flow is not None and (batch := flow.sent.pop(sequence, None)) is not None and sequence == flow.awaited:
             self._pause(flow)
+            if peer in self._far_members:
+                # One key may be the cause, because a long script uses it. The hints behind it must not wait for that.
+                self._hints.postpone(peer, batch.identities)
 
     def on_peer_opened(self, peer: NodeId) -> None:
         """Begin anew with a far node, once it can answer. Hints for the absent nodes of its region wait, too."""

@@ -142,6 +142,15 @@ MOVE_ALL = b"""
 """
 
 
+def let_threads_take(takes_s: float, scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    def run_slowly(process: Process, departures: turns.Departures) -> None:
+        for work, done in departures.threads:
+            work()
+            scene.world.schedule.after(takes_s, process.deliver, (turns.THREAD_ENDED, done))
+
+    monkeypatch.setattr(Process, "_run_threads", run_slowly)
+
+
 @pytest.mark.parametrize(
     ("jobs_count", "takes_s", "room"), [(400, 0.5, 9999), (400, 6.0, 9999), (400, 2.0, 0), (150, 6.0, 9999)]
 )
@@ -150,13 +159,7 @@ def test_a_backlog_is_moved_while_another_region_adds_to_it(
 ) -> None:
     """After three seconds, or without room, the far writes come again as hints, or by a sync of a large collection."""
     scene = with_slow_scripts(regions="eu eu us us")
-
-    def run_slowly(process: Process, departures: turns.Departures) -> None:
-        for work, done in departures.threads:
-            work()
-            scene.world.schedule.after(takes_s, process.deliver, (turns.THREAD_ENDED, done))
-
-    monkeypatch.setattr(Process, "_run_threads", run_slowly)
+    let_threads_take(takes_s, scene, monkeypatch)
     monkeypatch.setattr(entrance, "HELD_BYTES_MAX", room)
     jobs = [f"old{number}" for number in range(jobs_count)]
     scene.ask(0, "ZADD {q}due " + " ".join(f"1 {job}" for job in jobs), "HSETEX format6 EX 999 FIELDS 1 a 1")
@@ -175,3 +178,26 @@ def test_a_backlog_is_moved_while_another_region_adds_to_it(
     check_equal(scene)
     due, ready = scene.ask(3, "ZRANGE {q}due 0 -1", "LRANGE {q}ready 0 -1")
     assert sorted(due + ready) == sorted(job.encode() for job in [*jobs, "old0"])
+
+
+def test_hints_of_other_keys_pass_those_that_wait_for_a_script(monkeypatch: pytest.MonkeyPatch) -> None:
+    scene = with_slow_scripts(regions="eu us")
+    let_threads_take(30.0, scene, monkeypatch)
+    scene.ask(0, "ZADD {q}due " + " ".join(f"1 old{number}" for number in range(150)))
+    scene.ask(0, "HSETEX format6 EX 999 FIELDS 1 a 1")
+    scene.wait_for_rest()
+    scene.cut(*scene.around("us"), breaks=True)
+    scene.run(5.0)
+    others = [f"k{number}" for number in range(3000)]
+    scene.ask(1, "ZADD {q}due 1 new", *[f"SET {key} v" for key in others])
+    worker = Reader(scene.world, scene.process(0))
+    worker.send([[b"EVAL", MOVE_ALL, b"2", b"{q}due", b"{q}ready"]])
+    scene.run(5.0)
+    scene.mend(*scene.around("us"), breaks=True)
+    scene.wait_until(lambda: scene.ask(0, "EXISTS " + " ".join(others)) == [len(others)], within_s=20.0)
+    assert worker.waiting
+    scene.wait_until(lambda: not worker.waiting, within_s=100.0)
+    scene.wait_for_rest()
+    check_equal(scene)
+    # The comparison after the cut may bring the new job before the script has ended.
+    assert [*worker.replies, *scene.ask(1, "LLEN {q}ready", "ZCARD {q}due")] in ([150, 150, 1], [151, 151, 0])
