@@ -52,7 +52,8 @@ class Forgetting:
     def __init__(self, world: World, rng: random.Random) -> None:
         self._world = world
         self._rng = rng
-        self._uses = {b"f%d" % number: USES[number % len(USES)] for number in range(KEYS)}
+        self._uses = {b"F%d" % number: USES[number % len(USES)] for number in range(KEYS)}
+        """The names belong to no family of the other clients (see `history`)."""
         scenario = world.scenario
         self._database = scenario.databases[-1] if scenario.first_format >= formats.DATABASES else 0
         self._away: Process | None = None
