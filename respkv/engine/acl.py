@@ -43,6 +43,12 @@ def check_in_script(context: Context, caller: bytes, command: Command, words: li
     _check(context, read_user(name, rights), command, words, client=None)
 
 
+def is_allowed_in_script(caller: bytes, command: Command, words: list[bytes]) -> bool:
+    """Return whether the rights of a script's user allow a command. Nothing is added to ACL LOG."""
+    name, _, rights = caller.partition(b" ")
+    return read_user(name, rights).denial(command, words) is None
+
+
 def _check(context: Context, user: User, command: Command, words: list[bytes], *, client: Client | None) -> None:
     """A script has no `client`, because the leader of its keys runs it."""
     denial = user.denial(command, words)

@@ -58,6 +58,10 @@ class Caller:
         """Return the reply of a command, in version 2 or 3 of the protocol."""
         raise NotImplementedError
 
+    def allows(self, words: list[bytes]) -> bool:
+        """Return whether the user of the script may run a command. Raises a ClientError if there is no such command."""
+        raise NotImplementedError
+
     def is_over(self) -> bool:
         """Return whether the script has to end.
 
@@ -216,6 +220,7 @@ class Machine:
             "replies": (self._lend(_format_double),),
             "redis": (
                 self._run_command,
+                self._check_command,
                 self._stage_words,
                 self._set_resp,
                 self._write_log,
@@ -303,6 +308,19 @@ class Machine:
                 if len(values) <= _ARGUMENTS_MAX and bulks(values) == reply:
                     return True, False, *values
             return reply == OK or (True, reply)
+        except ClientError as error:
+            return True, error.reply()
+        except BaseException as error:
+            self._failure = error
+            return None
+
+    def _check_command(self, *words: Any) -> Any:
+        """Return 1 if a command is allowed, 0 if not, or an error as `_run_command` does."""
+        staged, self._staged_words = self._staged_words, []
+        try:
+            assert self._caller is not None
+            line = [word if isinstance(word, bytes) else _as_bytes(word) for word in [*staged, *words]]
+            return int(self._caller.allows(line)) if line else (True, _NO_ARGUMENTS)
         except ClientError as error:
             return True, error.reply()
         except BaseException as error:

@@ -1,6 +1,6 @@
 -- The functions of `redis`.
 
-local host_call, host_stage, host_set_resp, host_log, host_sha1, version, version_number, safe_kb = ...
+local host_call, host_allows, host_stage, host_set_resp, host_log, host_sha1, version, version_number, safe_kb = ...
 local floor, unpack = math.floor, unpack
 local collectgarbage, error, gcinfo, select, tostring, type = collectgarbage, error, gcinfo, select, tostring, type
 local decode, refuse = respkv.decode, respkv.refuse
@@ -42,8 +42,8 @@ local redis = {
 }
 respkv.redis = redis
 
--- Runs a command with more than five words.
-local function call_with_many(...)
+-- Passes any number of words to a function of Python.
+local function call_with_many(host, ...)
   local words, count = {...}, select("#", ...)
   -- Lua keeps a repeated string once, but Python gets a copy for each word.
   local size = 0
@@ -62,7 +62,7 @@ local function call_with_many(...)
     host_stage(unpack(words, first, first + WORDS_MAX - 1))
     first = first + WORDS_MAX
   end
-  return host_call(unpack(words, first, count))
+  return host(unpack(words, first, count))
 end
 
 -- Does the same as `as_value`, but raises errors.
@@ -82,7 +82,7 @@ function redis.call(...)
     make_room()
   end
   if select("#", ...) > 5 then
-    return as_result(call_with_many(...))
+    return as_result(call_with_many(host_call, ...))
   end
   return as_result(host_call(...))
 end
@@ -91,7 +91,10 @@ function redis.pcall(...)
   if gcinfo() > safe_kb then
     make_room()
   end
-  return as_value((select("#", ...) > 5 and call_with_many or host_call)(...))
+  if select("#", ...) > 5 then
+    return as_value(call_with_many(host_call, ...))
+  end
+  return as_value(host_call(...))
 end
 
 function redis.status_reply(...)
@@ -164,8 +167,12 @@ end
 
 function redis.replicate_commands() return true end
 
--- Each command is checked when it runs.
-function redis.acl_check_cmd() return true end
+function redis.acl_check_cmd(...)
+  if gcinfo() > safe_kb then
+    make_room()
+  end
+  return as_result(call_with_many(host_allows, ...)) == 1
+end
 
 -- There is no debugger.
 function redis.breakpoint() return false end

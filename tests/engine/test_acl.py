@@ -295,3 +295,29 @@ def test_the_log_does_not_keep_long_names() -> None:
     assert b"b" * 1000 in reply
     assert b"c" * 1000 in reply
     assert len(reply) < 5000
+
+
+@pytest.mark.stock("redis-8")
+@pytest.mark.parametrize("index", range(3))
+def test_scripts_can_ask_what_their_user_may_do(stock_8: Path, index: int) -> None:
+    ours = World(3).connect(index)
+    calls = [
+        "'get', 'a'",
+        "'get', 'b'",
+        "'set', 'a', 1",
+        "'config', 'get', 'x'",
+        "'mget', 'a', 'a', 'a', 'a', 'a', 'b'",
+    ]
+    wrong = ["", "'nosuch'", "'get'", "'get', {}"]
+    expected = [b":1\r\n", b"$-1\r\n", b"$-1\r\n", b"$-1\r\n", b"$-1\r\n"] + [b"-ERR "] * len(wrong)
+    with StockConnection(stock_8) as theirs:
+        for client in (ours, theirs):
+            client.ask("ACL SETUSER asker reset on nopass +eval +get +mget +acl ~a")
+            assert client.ask([b"EVAL", b"return redis.acl_check_cmd('set', 'b', 1)", b"0"]) == b":1\r\n"
+            client.ask("AUTH asker x")
+            client.ask("ACL LOG RESET")
+            for call, reply in zip(calls + wrong, expected, strict=True):
+                script = f"return redis.acl_check_cmd({call})".encode()
+                assert client.ask([b"EVAL", script, b"1", b"a"]).startswith(reply), call
+            assert client.ask("ACL LOG") == b"*0\r\n"
+        assert theirs.ask("ACL DELUSER asker") == b":1\r\n"

@@ -61,6 +61,9 @@ class Answers(Caller):
     def call(self, words: list[bytes], resp: int) -> bytes:
         return self._call(words, resp)
 
+    def allows(self, words: list[bytes]) -> bool:
+        return True
+
     def is_over(self) -> bool:
         return self._is_over()
 

@@ -19,7 +19,7 @@ from typing import Final
 
 from respkv import formats
 from respkv.databases import SPREAD, database_of, prefix_of, shown, stored
-from respkv.engine.acl import check_in_script
+from respkv.engine.acl import check_in_script, is_allowed_in_script
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
 from respkv.engine.monitor import asking_for_calls, line_of
@@ -265,6 +265,16 @@ class ScriptRun(Caller):
             return self._call(allowed, words, resp)
         except NotListedError as error:
             raise ScriptEndedError(str(error)) from None
+
+    def allows(self, words: list[bytes]) -> bool:
+        true_words, caller = self._scripts.host.true_words, self._scripts.caller
+        translated = words if true_words is None else true_words(words)
+        command = None if translated is None else find_with_subcommand(translated)
+        if translated is None or command is None:
+            raise ClientError("Invalid command passed to redis.acl_check_cmd()")
+        if not command.accepts(len(translated)):
+            raise ClientError("Wrong number of args for redis.acl_check_cmd()")
+        return not caller or is_allowed_in_script(caller, command, translated)
 
     def _call(self, allowed: _Allowed, words: list[bytes], resp: int) -> bytes:
         db, known = self._db, self._known
