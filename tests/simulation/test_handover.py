@@ -343,3 +343,17 @@ def test_a_repair_that_ends_does_not_fail_the_commands_that_wait_for_the_same_co
         scene.run(0.2)
     scene.wait_until(lambda: len(results) == 20, within_s=2.0)
     assert results == [True] * 20
+
+
+@pytest.mark.parametrize("index", range(3))
+def test_a_blocking_command_does_not_overtake_its_pipeline_while_the_leader_returns(index):
+    scene = Scene(nodes=3, delay_s=(0.001, 0.001))
+    key, handover = scene.key_of(primary=0), scene.node(0).handover
+    scene.ask(0, f"RPUSH {key} old")
+    handover._begin_holding(until=scene.node(0).coordinator.turn.now + 1.0)
+    sent = scene.send(index, f"LPUSH {key} new", f"BLPOP {key} 1")
+    scene.run(0.1)
+    handover._forwarding.divert = None
+    handover._end_holding()
+    scene.run(1.0)
+    assert sent.replies == [2, [key.encode(), b"new"]]

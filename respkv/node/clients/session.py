@@ -448,7 +448,8 @@ class Session(Client):
         context.close_client(self.id)
 
     def _must_wait(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
-        if command.waits:
+        # Leaders put blocking commands in the order of their age, which may be before the other commands.
+        if command.waits or (command.blocks and not self.is_admitted):
             return True
         if not keys:
             return "fast" not in command.flags
