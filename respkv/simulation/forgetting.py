@@ -82,6 +82,7 @@ class Forgetting:
             world.network.cut(pairs, breaks=True)
         else:
             victim.kill()
+        removed_at = world.schedule.now
         if self._repeat([[b"RESPKV", b"LEAVE", victim.me.encode()]]) and self._repeat(
             [[b"CLUSTER", b"FORGET", victim.me.encode()]]
         ):
@@ -93,6 +94,8 @@ class Forgetting:
             world.network.mend(pairs, breaks=True)
         victim.start()
         self._wait(lambda: all(victim.me in node.live.usable() for _, node in world.nodes()), step_s=WRITE_PAUSE_S)
+        if is_cut_off:
+            world.outcast = victim.index, removed_at, world.schedule.now
         for key in names[1::3]:
             self._use([key])
             world.schedule.run_until(world.schedule.now + WRITE_PAUSE_S)

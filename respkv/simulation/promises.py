@@ -109,6 +109,11 @@ def check_registers(world: World) -> Iterator[str]:
 
 def is_fresh(world: World, read: Request) -> bool:
     """Return whether a read has to see the acknowledged writes of its region."""
+    if world.outcast is not None and any(quorum.r == 1 for quorum in world.scenario.all_quorums):
+        # It answers alone, and cannot know that writes to all replicas leave it out.
+        index, began, ended = world.outcast
+        if read is not END and read.node == index and began <= read.invoked <= ended:
+            return False
     return world.scenario.within(read.region).reads_overlap
 
 

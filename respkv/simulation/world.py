@@ -39,6 +39,8 @@ class World:
         self.scenario = scenario
         self.schedule = Schedule()
         self.trace = Trace(self.schedule, is_kept=keep_trace)
+        self.outcast: tuple[int, float, float] | None = None
+        """A node that was removed from the ring while it was cut off: its index, and when that began and ended."""
         self.rng = random.Random(f"world {scenario.seed}")
         self.settings = scenario.settings()
         addresses = [
