@@ -90,6 +90,8 @@ class ScriptThread:
         self.started = started
         self.is_function = words[0].upper().startswith(b"FCALL")
         self.is_killed = False
+        self.kill_reason = ""
+        """The error for its client, unless a user has killed it."""
         self.ended: Result[None] = Result()
         self._seconds = 0.0
 
@@ -102,12 +104,12 @@ class ScriptThread:
         """Return the command without most of what may be long."""
         return [word[:SHOWN_MAX] for word in self.words[:SHOWN_MAX]]
 
-    def kill(self) -> None:
+    def kill(self, *, reason: str = "") -> None:
         """End the script.
 
         Nobody waits for its thread: a single call of a function like `string.find` can take minutes.
         """
-        self.is_killed = True
+        self.is_killed, self.kill_reason = True, reason
         self.ended.set(None)
 
 

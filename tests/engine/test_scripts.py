@@ -295,6 +295,17 @@ def test_others_get_busy_until_a_long_script_is_killed(nodes: int, kind: str, ot
     assert not any(node.scripts.running for node in world.nodes)
 
 
+def test_a_node_that_stops_names_that_as_the_cause_of_a_scripts_end() -> None:
+    world = with_slow_scripts(3)
+    world.thread_s = 10.0
+    client = world.connect()
+    client.post([b"EVAL", b"(%b)(KEYS)" % ENDLESS, b"1", b"a"])
+    world.run(1.0)
+    world.connect().post("SHUTDOWN")
+    world.run(1.0)
+    assert client.take() == b"-ERR the script was ended because its node is stopping; nothing was done\r\n"
+
+
 def test_long_scripts_with_the_same_first_key_run_one_after_the_other() -> None:
     """They shared one reservation, and undid each other until some of them gave up."""
     world = with_slow_scripts(3)

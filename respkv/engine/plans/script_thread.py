@@ -173,7 +173,7 @@ class _LongScript:
         if run.failure is not None:
             raise run.failure
         if run.is_killed:
-            raise ClientError(KILLED)
+            raise ClientError(run.kill_reason or KILLED)
         return run
 
     def _copy(self) -> Generator[Step, Any, dict[bytes, bytes]]:
