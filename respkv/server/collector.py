@@ -15,7 +15,9 @@ import time
 
 INTERVAL_S = 0.1
 GROWTH_MIN = 700
-"""A run needs this many more objects than the last one has left. So an idle node has almost none."""
+"""A run needs this many more objects than the last one has left. So an idle node has few runs."""
+INTERVAL_MAX_S = 10.0
+"""After this time it runs in any case, because a few objects can hold long values."""
 SLOW_S = 0.002
 """A run that takes longer is followed by a freeze. So the collector takes at most 2 % of the time of a node whose data
 does not grow."""
@@ -28,11 +30,20 @@ def take_over_collector() -> None:
     gc.freeze()
 
 
-def collect_garbage() -> None:
-    """Call this every `INTERVAL_S` while there are turns."""
-    if gc.get_count()[0] < GROWTH_MIN:
-        return
-    started = time.thread_time()
-    gc.collect()
-    if time.thread_time() - started > SLOW_S:
-        gc.freeze()
+class Collector:
+    """Decides when to run."""
+
+    def __init__(self) -> None:
+        self.due = 0.0
+        self._ran_at = 0.0
+
+    def tick(self, now: float) -> None:
+        """Call this after the first turn at or after `due`."""
+        self.due = now + INTERVAL_S
+        if gc.get_count()[0] < GROWTH_MIN and now < self._ran_at + INTERVAL_MAX_S:
+            return
+        self._ran_at = now
+        started = time.thread_time()
+        gc.collect()
+        if time.thread_time() - started > SLOW_S:
+            gc.freeze()

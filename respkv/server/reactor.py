@@ -17,8 +17,8 @@ from typing import Final
 import trio
 
 from respkv.node import turns
-from respkv.server import collector
 from respkv.server.clients import Clients
+from respkv.server.collector import Collector
 from respkv.server.disk import Disk
 from respkv.server.peers import Peers
 from respkv.server.snapshots import SnapshotProcess
@@ -47,7 +47,7 @@ class Reactor:
         """When the sockets were last polled."""
         self._shared_at = 0.0
         """When other tasks last had a chance to run."""
-        self._collected_at = 0.0
+        self._collector = Collector()
         self._threads_count = 0
 
     async def run(self) -> None:
@@ -79,9 +79,8 @@ class Reactor:
                 ready_since = self._polled_at = monotonic()
             sockets.serve(events)
             self._turn(ready_since)
-            if ready_since > self._collected_at + collector.INTERVAL_S:
-                self._collected_at = ready_since
-                collector.collect_garbage()
+            if ready_since >= self._collector.due:
+                self._collector.tick(ready_since)
 
     def _turn(self, ready_since: float) -> None:
         arrivals = self.sockets.take()

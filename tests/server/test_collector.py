@@ -3,6 +3,8 @@
 import gc
 import weakref
 
+import pytest
+
 from respkv.server import collector
 
 
@@ -11,17 +13,19 @@ class Cycle:
         self.itself = self
 
 
-def test_it_runs_only_after_enough_new_objects(monkeypatch):
+@pytest.mark.parametrize(("cycles_count", "now"), [(2 * collector.GROWTH_MIN, 2.0), (0, collector.INTERVAL_MAX_S)])
+def test_it_runs_after_many_new_objects_or_a_long_time(monkeypatch, cycles_count, now):
     monkeypatch.setattr(collector, "SLOW_S", 3600.0)
+    running = collector.Collector()
     gc.disable()
     try:
         gc.collect()
         is_there = weakref.ref(Cycle())
-        collector.collect_garbage()
+        running.tick(1.0)
         assert is_there() is not None
-        for _ in range(2 * collector.GROWTH_MIN):
+        for _ in range(cycles_count):
             Cycle()
-        collector.collect_garbage()
+        running.tick(now)
         assert is_there() is None
     finally:
         gc.enable()
