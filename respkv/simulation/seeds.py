@@ -298,6 +298,8 @@ def _with_linearizable(scenario: Scenario, rng: random.Random) -> Scenario:
     """Add a linearizable database. It promises nothing if a majority of its replicas are rebuilt at once."""
     if scenario.forgets or scenario.operates or "max-downtime" in scenario.directives:
         return scenario
+    if 2 * scenario.sync_s[1] >= scenario.settings().request_timeout / 1000:
+        return scenario  # Nor does it promise progress on such slow disks.
     database = rng.choice([number for number in range(1, DATABASES) if number not in scenario.databases])
     return replace(scenario, linearizable=database, first_format=formats.NEWEST, selects_from_s=0.0, flushes=False)
 
