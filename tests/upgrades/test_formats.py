@@ -101,21 +101,20 @@ def test_a_node_can_go_back_until_the_switch_and_is_refused_afterwards(tmp_path,
 def test_only_nodes_that_read_its_format_join_a_cluster(tmp_path, release):
     earlier = release(FORMAT_2)
     with running_cluster(tmp_path, count=1, directives=PATIENT) as cluster:
-        first = cluster[0]
+        first, new = cluster[0], cluster.add()
+        # Until a node has founded its cluster, it accepts the links of all releases.
+        wait_until("one joins", lambda: releases_seen_by(first) == {first.port: __version__, new.port: __version__})
         old = NodeProcess("old", folder=tmp_path / "old", directives=["--cluster-nodes", first.address])
         old.entry = [*earlier, "server"]
         cluster.nodes.append(old)
         old.start()
-        new = cluster.add()
         wait_until(
             "it is refused",
             lambda: f"speaks version {formats.FORMATS[formats.NEWEST].handshake}, this node 8" in old.log(),
         )
         said = f"node {old.id[:8]} reads format 2, and this cluster uses format {formats.NEWEST}: upgrade it to respkv"
         wait_until("the member says why", lambda: said in first.log(), within_s=2 * PATIENCE_S)
-        wait_until(
-            "the other one joins", lambda: releases_seen_by(first) == {first.port: __version__, new.port: __version__}
-        )
+        assert releases_seen_by(first) == {first.port: __version__, new.port: __version__}
         assert (read_format(new.folder), old.ring().epoch, len(first.ring().members)) == (formats.NEWEST, 0, 2)
 
 
