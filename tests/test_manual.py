@@ -59,6 +59,7 @@ SETTLE_S = 60.0
 REQUEST_TIMEOUT_MS = 5000
 """Other tests keep the machine busy, so commands may take longer than usual."""
 POLL_S = 0.2
+CHANGES_ITS_ANSWER = re.compile(r"\b(?:INCR|INCRBY|NX|DELUSER)\b")
 
 README_LINES_MAX = 150
 POINTER_LINES_MAX = 10
@@ -227,7 +228,10 @@ class Reader:
         return done.stdout + done.stderr
 
     def type(self, command: str, expected: str) -> str:
-        """Type a command, and repeat it until it prints what is expected. Return what it printed last."""
+        """Type a command, and repeat it until it prints what is expected. Return what it printed last.
+
+        A command that answers differently the second time is repeated only after an error.
+        """
         if command.endswith("&"):
             self.start(command.removesuffix("&"), self.folder / f"background-{len(self.started)}.log")
             return expected
@@ -241,6 +245,8 @@ class Reader:
             done = self.run(["bash", "-c"], command)
             printed = done.stdout + done.stderr
             if prints(self.adapted(expected), printed) or time.monotonic() >= deadline:
+                return printed
+            if CHANGES_ITS_ANSWER.search(command) and not printed.startswith("(error)"):
                 return printed
             time.sleep(POLL_S)
 

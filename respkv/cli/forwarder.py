@@ -57,6 +57,13 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     ways: frozenset[Way] = frozenset()
     cuts: frozenset[tuple[str, str]] = frozenset()
     """Nothing passes from the first region of each pair to the second."""
+    cut_paths: dict[str, str] = {}
+    """Nothing passes to or from a region while its file exists."""
+
+    def is_cut(self, regions: tuple[str, str]) -> bool:
+        """Look for the files each time: what is sent after a `touch` must not cross, however short the link is."""
+        paths = (self.cut_paths[region] for region in regions if region in self.cut_paths)
+        return regions in self.cuts or any(os.access(path, os.F_OK) for path in paths)
 
 
 class Report(msgspec.Struct, kw_only=True):
@@ -114,7 +121,7 @@ class Connection:
             return
         except OSError:
             data, direction.is_reset = b"", True
-        if not data and (direction.pause_s or direction.regions in self._forwarder.plan.cuts):
+        if not data and (direction.pause_s or self._forwarder.plan.is_cut(direction.regions)):
             if not self._is_connected:
                 self._close()
                 return
@@ -136,7 +143,7 @@ class Connection:
         if self._is_closed:
             return
         forwarder, chunks, now = self._forwarder, direction.chunks, time.monotonic()
-        if direction.regions in forwarder.plan.cuts:
+        if forwarder.plan.is_cut(direction.regions):
             first_s = forwarder.plan.round_trip_s + RETRANSMISSION_MIN_S
             direction.pause_s = min(2 * direction.pause_s or first_s, RETRANSMISSION_MAX_S)
             forwarder.call_at(now + direction.pause_s, partial(self._deliver, direction))

@@ -2,7 +2,7 @@
 
 DIR/cluster.json        its format, the number of nodes, how many of them founded the cluster, and the first port;
                         with regions, also that of each node, and the round trip between them
-DIR/cut-us              asks `respkv up` to cut a region off, as long as it exists
+DIR/cut-us              cuts a region off, as long as it exists
 DIR/n1/respkv.conf      the configuration of a node; `respkv up` changes only its own lines
 DIR/n1/respkv.log       the output of a node
 DIR/n1/start            asks `respkv up` to start a node again; `respkv console` creates it
@@ -126,21 +126,23 @@ class LocalCluster:
         return list(dict.fromkeys(node.region for node in self.nodes if node.region))
 
     def cut_path(self, region: str) -> Path:
-        """Return the file that asks `respkv up` to cut a region off."""
+        """Return the file that cuts a region off."""
         return self.folder / f"cut-{region}"
 
-    def regions_to_cut(self) -> list[str]:
+    def cut_regions(self) -> list[str]:
         return [region for region in self.regions if self.cut_path(region).exists()]
 
     @contextmanager
-    def linked(self) -> Iterator[SlowLink]:
+    def linked(self) -> Iterator[None]:
         """Run the link between the regions, without cuts. With one region it has nothing to do, and no process."""
         with closing(self._link()) as link:
+            for region in self.regions:
+                self.cut_path(region).unlink(missing_ok=True)
+                link.cut_while_exists(region, self.cut_path(region))
             for node in self.nodes:
                 if node.region:
-                    self.cut_path(node.region).unlink(missing_ok=True)
                     link.add(node.region, host=LOOPBACK, cluster_port=node.cluster_port)
-            yield link
+            yield
 
     def _link(self) -> SlowLink:
         return SlowLink(first_port=self.nodes[0].cluster_port, regions=self.regions, round_trip_ms=self.round_trip_ms)

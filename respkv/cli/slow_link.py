@@ -11,6 +11,7 @@ import contextlib
 import subprocess
 import sys
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -57,9 +58,9 @@ class SlowLink:
         """Cut a region off from some others, or from all. Earlier cuts stay."""
         self._change(cuts=self._plan.cuts | self._pairs(region, others or self._gateways))
 
-    def cut_only(self, regions: Iterable[str]) -> None:
-        """Cut each of these regions off from all others, and end all other cuts."""
-        self._change(cuts=frozenset(pair for region in regions for pair in self._pairs(region, self._gateways)))
+    def cut_while_exists(self, region: str, path: Path) -> None:
+        """Cut a region off from all others whenever this file exists."""
+        self._change(cut_paths=self._plan.cut_paths | {region: str(path)})
 
     def heal(self, *regions: str) -> None:
         """End the cuts of some regions, or all."""

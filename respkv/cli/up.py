@@ -27,7 +27,6 @@ from respkv.cli.local_cluster import (
 )
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, own_command, say
 from respkv.cli.readiness import problem_among
-from respkv.cli.slow_link import SlowLink
 from respkv.cli.units import show_nodes
 
 TICK_S = 0.1
@@ -107,9 +106,9 @@ def run_cluster(
             region_count=regions,
             round_trip_ms=round_trip,
         )
-        with held_by_this_process(cluster), cluster.linked() as link:
+        with held_by_this_process(cluster), cluster.linked():
             cluster.write()
-            return Supervisor(cluster, link, restart=restart).run()
+            return Supervisor(cluster, restart=restart).run()
     except OSError as error:
         raise RefusedError(f"cannot work in {folder}: {error.filename or folder}: {error.strerror or error}") from None
 
@@ -121,9 +120,8 @@ def server_line(node: LocalNode) -> str:
 class Supervisor:
     """Starts, watches and stops the processes. Its loop runs ten times a second."""
 
-    def __init__(self, cluster: LocalCluster, link: SlowLink, *, restart: bool = False) -> None:
+    def __init__(self, cluster: LocalCluster, *, restart: bool = False) -> None:
         self._cluster = cluster
-        self._link = link
         self._cut_regions: list[str] = []
         self._is_restarting = restart
         self._restarts = {node: Restart() for node in cluster.nodes}
@@ -164,7 +162,7 @@ class Supervisor:
             now = time.monotonic()
             self._reap(now)
             self._start_again(now)
-            self._follow_cuts()
+            self._report_cuts()
             if not self._running and all(restart.due == math.inf for restart in self._restarts.values()):
                 say("All nodes of this `respkv up` have ended.")
                 return EXIT_PROBLEM
@@ -202,13 +200,11 @@ class Supervisor:
                     self._start(node)
                     say(f"{node.name} is started again (process {self._running[node].pid}).")
 
-    def _follow_cuts(self) -> None:
-        """Cut off the regions that `respkv console` or the user has asked for, and no others."""
-        wanted = self._cluster.regions_to_cut()
-        if wanted != self._cut_regions:
-            self._link.cut_only(wanted)
-            self._cut_regions = wanted
-            say(f"Cut off from all other regions: {', '.join(wanted)}." if wanted else "The link is healed.")
+    def _report_cuts(self) -> None:
+        regions = self._cluster.cut_regions()
+        if regions != self._cut_regions:
+            self._cut_regions = regions
+            say(f"Cut off from all other regions: {', '.join(regions)}." if regions else "The link is healed.")
 
     def _announce_if_ready(self, now: float) -> None:
         by_address = {self._cluster.address_of(node): node for node in self._running}

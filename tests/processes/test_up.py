@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -148,3 +149,23 @@ def test_wrong_arguments_are_refused_before_anything_is_written(
     assert "port" in refusal(tmp_path / "data", first_port=60000)
     nowhere = Path("/proc/nowhere")
     assert refusal(nowhere) == f"respkv: cannot work in {nowhere}: {nowhere}: No such file or directory\n"
+
+
+def test_no_write_crosses_the_link_once_the_file_of_a_cut_exists(tmp_path: Path) -> None:
+    eu = free_run(2)
+    us, cut = eu + 1, tmp_path / "data" / "cut-us"
+    with supervised(cut.parent, "--regions", "2", "--nodes", "1", "--round-trip", "0", "--port", str(eu)) as up:
+        up.read_until("Ctrl-C stops all nodes.")
+        assert ask(eu, "SET", "before", "v") == b"OK"
+        wait_until("a write has crossed", lambda: ask(us, "GET", "before") == b"v")
+        # However late the supervisor notices the file.
+        up.process.send_signal(signal.SIGSTOP)
+        cut.touch()
+        assert ask(eu, "INCRBY", "visits", "2") == 2
+        time.sleep(0.5)
+        assert ask(us, "INCRBY", "visits", "3") == 3
+        up.process.send_signal(signal.SIGCONT)
+        up.read_until("Cut off from all other regions: us.")
+        cut.unlink()
+        wait_until("both have the sum", lambda: ask(eu, "GET", "visits") == ask(us, "GET", "visits") == b"5")
+        assert up.stop() == 0

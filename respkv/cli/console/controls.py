@@ -83,10 +83,10 @@ class Controls:
         cluster = self._cluster
         if cluster is None or not cluster.regions or not is_locked(cluster.folder):
             return None
-        return Link(cluster.round_trip_ms, cluster.regions_to_cut())
+        return Link(cluster.round_trip_ms, cluster.cut_regions())
 
     def cut_only(self, regions: Collection[str]) -> None:
-        """Ask `respkv up` to cut these regions off, and to heal all other cuts."""
+        """Cut these regions off, and heal all other cuts."""
         if self._cluster is None or self.link() is None:
             raise RefusedError("only the link of a running `respkv up --regions` on this machine can be cut")
         if not set(regions) <= set(self._cluster.regions):
