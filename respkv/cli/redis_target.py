@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterable
 from typing import Any, Final
 
 from respkv.cli.connection import refusal_of
 from respkv.cli.redis_node import Command, RedisNode, batched, is_unknown
-from respkv.cli.redis_source import PIECE_BYTES, Item, Large, LeftOutError
+from respkv.cli.redis_source import MISSING, PIECE_BYTES, Item, Large, LeftOutError
 from respkv.cli.tally import Tally
 from respkv.config.settings import Settings
 from respkv.datatypes.rdb.files import dumped_library
@@ -22,6 +23,9 @@ RAISE_LIMITS: Final = (
 """Lets a node accept the longest RESTORE. Streams and strings cannot travel in pieces."""
 WRITES: Final = {LIST: b"RPUSH", SET: b"SADD", HASH: b"HSET", SORTED_SET: b"ZADD"}
 LENGTHS: Final = {LIST: b"LLEN", SET: b"SCARD", HASH: b"HLEN", SORTED_SET: b"ZCARD"}
+CLOCK_DIFFERENCE_S: Final = 10
+"""By so much the clock that ends a field may be ahead of that of the node that is asked."""
+_EVICTED: Final = "it was evicted, or clients removed from it, while it was written in pieces"
 _LIBRARY_NAME: Final = re.compile(rb"#!.*?\bname=(\S+)")
 
 
@@ -80,15 +84,7 @@ class Writer:
         """Write a collection. A part of one is deleted again: it would look complete, and never expire."""
         try:
             self._need([b"DEL", value.key])
-            is_empty, lasting_count = True, 0
-            for piece in batched(value.elements, lambda element: sum(map(len, element)), PIECE_BYTES):
-                commands = _writing(value, piece)
-                for command, reply in zip(commands, self._need(*commands), strict=True):
-                    lasting_count += _lasting_added(command, reply)
-                is_empty = False
-            # A cache may evict the key between two pieces. The later ones then begin it anew.
-            if lasting_count and self._need([LENGTHS[value.kind], value.key])[0] < lasting_count:
-                raise LeftOutError("it was evicted, or clients removed from it, while it was written in pieces")
+            is_empty = not self._write_pieces(value)
             expiry = value.expiry()
             if expiry is None or is_empty:
                 self._need([b"DEL", value.key])
@@ -100,12 +96,45 @@ class Writer:
             is_left = isinstance(self._cluster.ask([b"DEL", value.key])[0], Exception)
             self._tally.fail(value.key, f"{error}; a part of it may be in the cluster" if is_left else str(error))
 
+    def _write_pieces(self, value: Large) -> bool:
+        """Return whether there was any element.
+
+        A cache may evict the key between two pieces, and the later ones then begin it anew. Its length shows that,
+        unless fields expire. Then the earlier field that lives longest shows it: it is missing if any is.
+        """
+        lasting_count, has_expiring = 0, False
+        witnesses: list[tuple[bytes, ...]] = []
+        for piece in batched(value.elements, lambda element: sum(map(len, element)), PIECE_BYTES):
+            commands = _writing(value, piece)
+            for command, reply in zip(commands, self._need(*commands), strict=True):
+                lasting_count += _lasting_added(command, reply)
+                has_expiring |= command[0] == b"HSETEX"
+            witnesses += piece
+            if has_expiring:
+                self._need_fields(value.key, witnesses)
+            witnesses = [max(witnesses, key=_expiry_ms_of)]
+        if lasting_count and self._need([LENGTHS[value.kind], value.key])[0] < lasting_count:
+            raise LeftOutError(_EVICTED)
+        return bool(witnesses)
+
+    def _need_fields(self, key: bytes, elements: list[tuple[bytes, ...]]) -> None:
+        """Raise LeftOutError if a field is missing before its time."""
+        question: Command = [b"HPEXPIRETIME", key, b"FIELDS", len(elements), *(element[0] for element in elements)]
+        times, (now_s, _) = self._need(question, [b"TIME"])
+        due_ms = (int(now_s) + CLOCK_DIFFERENCE_S) * 1000
+        if any(time == MISSING and _expiry_ms_of(each) > due_ms for each, time in zip(elements, times, strict=True)):
+            raise LeftOutError(_EVICTED)
+
     def _need(self, *commands: Command) -> list[Any]:
         replies = self._cluster.ask(*commands)
         for reply in replies:
             if isinstance(reply, Exception):
                 raise LeftOutError(f"the cluster answered: {refusal_of(reply)}")
         return replies
+
+
+def _expiry_ms_of(element: tuple[bytes, ...]) -> float:
+    return int(element[2]) if element[2:] else math.inf
 
 
 def _lasting_added(command: Command, reply: Any) -> int:

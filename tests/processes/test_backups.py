@@ -154,6 +154,39 @@ def test_a_collection_that_is_evicted_between_its_pieces_is_named_and_not_left_i
     assert "evicted" in next(tally.failures())
 
 
+def write_fields(cluster, expiry_of, *, evicted_at=None):
+    """Write a hash of three pieces, in which field number n has the expiry `expiry_of(n)`, unless that is None."""
+
+    def elements():
+        for number in range(2 * COUNT_MAX + 10):
+            if number == evicted_at:
+                assert cluster[0].ask("DEL", "large") == 1
+            expiry = expiry_of(number)
+            yield (b"%d" % number, b"1", *([] if expiry is None else [b"%d" % expiry]))
+
+    tally = Tally("restored")
+    target = RedisNode(Address(cluster[0].host, cluster[0].port))
+    Writer(target, tally, is_expiry_absolute=True).write([Large(b"large", HASH, elements(), lambda: 0)])
+    return tally
+
+
+@pytest.mark.parametrize("evicted_at", [COUNT_MAX, 2 * COUNT_MAX])
+@pytest.mark.parametrize(
+    "expiry_of",
+    [lambda n: EXPIRY_MS + n // 100, lambda n: EXPIRY_MS - n // 100, lambda n: None if n == 5 else EXPIRY_MS],
+    ids=["later and later", "earlier and earlier", "one lasts"],
+)
+def test_an_eviction_between_pieces_is_noticed_if_fields_expire(cluster, expiry_of, evicted_at):
+    tally = write_fields(cluster, expiry_of, evicted_at=evicted_at)
+    assert (tally.count, cluster[0].ask("EXISTS", "large")) == (0, 0)
+    assert "evicted" in next(tally.failures())
+
+
+def test_fields_that_have_expired_are_not_taken_for_an_eviction(cluster):
+    tally = write_fields(cluster, lambda n: 1000 if n <= COUNT_MAX else EXPIRY_MS)
+    assert (tally.count, list(tally.failures()), cluster[0].ask("HLEN", "large")) == (1, [], COUNT_MAX + 9)
+
+
 def test_a_backup_has_all_keys_whatever_the_scan_scope(cluster: Cluster, tmp_path: Path) -> None:
     """With `scan-scope primary` it had a fifth of them."""
     keys = sorted(b"key:%d" % number for number in range(100))
