@@ -20,7 +20,7 @@ from respkv.engine.spec import BOTH, EITHER, READ, WRITE, Command
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.internal_names import MEMBER, NOTHING
 from respkv.leader.keyspace import Keyspace
-from respkv.leader.notifications import KeyEvents
+from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least
 from respkv.resp.writer import ONE, ZERO, array, bulk, bulks, integer, set_of
 from respkv.transport.steps import Lead, Steps
@@ -124,13 +124,19 @@ def _move_across(request: Request, _: Command) -> Steps:
     return ONE
 
 
+def _move_events(db: Keyspace, words: list[bytes]) -> str:
+    """A member that the destination has already only gets a new version there."""
+    has_member = db.kind(words[2]) == SET and words[3] in db.collection(words[2]).parts[SET].cells
+    return f"srem {NO_EVENT if has_member else 'sadd'}"
+
+
 @write_command(
     "SMOVE source:key destination:key member",
     flags="write fast",
     group="set",
     across=_move_across,
     access=(BOTH, WRITE),
-    event="srem sadd",
+    event=KeyEvents(NO_EVENT, names_before=_move_events),
     key_flags="RW access delete, RW insert",
 )
 def smove(db: Keyspace, words: list[bytes]) -> bytes:

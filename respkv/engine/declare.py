@@ -66,7 +66,7 @@ class Facts(TypedDict, total=False):
 def _events_of(name: str, event: str | KeyEvents | None) -> KeyEvents:
     """Raises ValueError if an event has no class, because nobody could subscribe to it."""
     events = event if isinstance(event, KeyEvents) else KeyEvents(event or NO_EVENT)
-    if isinstance(events.names, str) and not CLASS_OF.keys() >= set(events.names.split()):
+    if isinstance(events.names, str) and not CLASS_OF.keys() >= set(events.names.replace(",", " ").split()):
         raise ValueError(f"{name} has the event '{events.names}', which is not in `notifications.CLASS_OF`")
     return events
 

@@ -39,6 +39,8 @@ _CLASSES: Final = {
     "n": "new",
 }
 CLASS_OF: Final = {event: letter for letter, events in _CLASSES.items() for event in events.split()}
+_REPLACING: Final = frozenset(("rename_to", "copy_to", "move_to", "restore"))
+"""A key with such an event is `new` even if it existed, and that comes before all other events of the command."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +48,10 @@ class KeyEvents:
     """The events that a command declares. It also has `new` for a key that it creates, and `del` for one it removes."""
 
     names: str | Callable[[list[bytes]], str]
-    """The event, or two: one for the first key and one for all others. A function is given the words of the command."""
+    """The event, or two: one for the first key and one for all others. Commas join several events of one key.
+
+    A function is given the words of the command.
+    """
     names_before: Callable[[Keyspace, list[bytes]], str] | None = None
     """Replaces `names` if they depend on what the key held before the command."""
     is_reversed: bool = False
@@ -61,8 +66,8 @@ class KeyEvents:
     """The reply that tells that elements only got new versions, which no client sees."""
     state: Callable[[Keyspace, list[bytes]], object] | None = None
     """Returns what clients see of the key. There is no event if the command leaves that as it was."""
-    expires: Callable[[list[bytes]], bool] | None = None
-    """Tells from the words whether the event `expire` follows."""
+    repeats: bool = False
+    """Whether a key that is named twice has its events twice."""
 
 
 _EXPIRY: Final = KeyEvents("expired", omits_del=True)
@@ -139,12 +144,21 @@ class Notifications:
         del db.events[events_count:]
         events = (named if isinstance(named, str) else named(words)).split(" ")
         found = [(key, events[min(place, len(events) - 1)]) for place, key in enumerate(names)]
-        for key, event in dict.fromkeys(found[::-1] if declared.is_reversed else found):
-            if key in changed:
-                db.events += ended.get(key) or [each for each in further if each == ("hexpired", key)][:1]
-                db.events += _events_on(declared, key, event, existed=before[key], exists=db.exists(key))
-                if declared.expires is not None and declared.expires(words):
-                    db.events.append(("expire", key))
+        done: set[tuple[bytes, str]] = set()
+        for key, event in found[::-1] if declared.is_reversed else found:
+            if key not in changed:
+                continue
+            exists = db.exists(key)
+            if (key, event) not in done:
+                done.add((key, event))
+                first = ended.get(key) or [each for each in further if each == ("hexpired", key)][:1]
+                if exists and (not before[key] or event in _REPLACING):
+                    first.append(("new", key))
+                start = events_count if event in _REPLACING else len(db.events)
+                db.events[start:start] = first
+            elif not (declared.repeats and exists):
+                continue
+            db.events += _events_on(declared, key, event, exists=exists)
         db.events += [each for each in further if each[0] != "hexpired"]
         return reply
 
@@ -156,11 +170,10 @@ def _end_of(db: Keyspace, key: bytes) -> list[Event | Message]:
     return [("hexpired", key), ("del", key)] if db.has_only_expired_fields(key) else []
 
 
-def _events_on(declared: KeyEvents, key: bytes, event: str, *, existed: bool, exists: bool) -> Iterator[Event]:
-    if exists and (not existed or event in {"rename_to", "copy_to"}):
-        yield "new", key
+def _events_on(declared: KeyEvents, key: bytes, event: str, *, exists: bool) -> Iterator[Event]:
     has_only_del = not exists and (event == "expire" or declared.only_del)
     if event not in {NO_EVENT, "del"} and not has_only_del:
-        yield event, key
+        for name in event.split(","):
+            yield name, key
     if not exists and not declared.omits_del:
         yield "del", key

@@ -104,28 +104,40 @@ def events_in(data: bytes) -> list[tuple[bytes, bytes]]:
     return [(line[6].removeprefix(b"__keyevent@0__:"), line[8]) for line in lines if line[2] == b"pmessage"]
 
 
-@pytest.mark.stock("redis-server")
-@pytest.mark.parametrize("nodes", [1, 3])
-def test_events_of_keys_are_those_of_redis(tmp_path: Path, nodes: int) -> None:
-    """Their order differs for a few commands that change several keys."""
+@pytest.mark.stock("redis-8")
+@pytest.mark.parametrize(("nodes", "database"), [(1, 0), (3, 0), (3, 1)])
+def test_events_of_keys_are_those_of_redis(tmp_path: Path, nodes: int, database: int) -> None:
+    """Their order differs for a few commands whose keys have several leaders."""
+    unordered = set() if database else {b"DEL", b"SMOVE"}
     world = World(nodes, notify_keyspace_events="EAn")
     ours, our_listener = world.connect(0), world.connect(nodes - 1)
     with (
-        stock_server(tmp_path, "--notify-keyspace-events", "EAn") as path,
+        stock_server(tmp_path, "--notify-keyspace-events", "EAn", program="redis-8") as path,
         StockConnection(path) as theirs,
         StockConnection(path) as their_listener,
     ):
         our_listener.ask("PSUBSCRIBE __key*")
         their_listener.ask("PSUBSCRIBE __key*")
-        for words in itertools.chain(*sections_of("events")):
+        for words in itertools.chain([[b"SELECT", b"%d" % database]], *sections_of("events")):
             assert is_same(ours.ask(words), theirs.ask(words)) or words[0] == b"SPOP", words
             world.run(0.01)
             their_listener.socket.sendall(packed("PING end"))
             data = b""
             while not data.endswith(b"end\r\n"):
                 data += their_listener.socket.recv(1 << 20)
-            arranged = sorted if words[0] in {b"DEL", b"RENAME", b"RENAMENX", b"SMOVE", b"EXEC"} else list
+            arranged = sorted if words[0] in unordered else list
             assert arranged(events_in(our_listener.take())) == arranged(events_in(data)), words
+
+
+def test_msetex_with_a_time_that_has_passed_has_the_events_of_set() -> None:
+    world = World(3, notify_keyspace_events="EAn")
+    client, listener = world.connect(0), world.connect(1)
+    client.ask("MSET {a}1 1 b 1")
+    listener.ask("PSUBSCRIBE __key*")
+    for command, key in [("MSETEX 3 {a}1 1 {a}2 1 {a}1 2 PXAT 1", b"{a}1"), ("MSETEX 2 a 1 b 1 PXAT 1", b"b")]:
+        client.ask(command)
+        world.run(0.5)
+        assert events_in(listener.take()) == [(b"del", key)]
 
 
 @pytest.mark.parametrize("command", ["SET k 2", "RPUSH k 1", "INCR k", "PEXPIRE k 1"])

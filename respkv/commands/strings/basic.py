@@ -6,6 +6,8 @@ writes without reading, so it runs on the node that received it.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from respkv.commands.shared.expiry import (
     COMPARISONS,
     EXPIRY_SYNTAX,
@@ -23,6 +25,7 @@ from respkv.engine.plans.cross_partition import exclusively
 from respkv.engine.plans.quorum_read import heading
 from respkv.engine.spec import BOTH, EITHER, WRITE, Where
 from respkv.errors import ArgumentCountError, ClientError
+from respkv.leader.events import Event
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_integer
@@ -65,8 +68,8 @@ def _key_flags_of_set(words: list[bytes]) -> str:
     return "RW update" if any(name in COMPARISONS for name in names) else "OW update"
 
 
-def _has_expiry(words: list[bytes]) -> bool:
-    return any(name in UNITS for name in _option_names(words))
+def _set_events(words: list[bytes]) -> str:
+    return "set,expire" if any(name in UNITS for name in _option_names(words)) else "set"
 
 
 @command(
@@ -75,7 +78,7 @@ def _has_expiry(words: list[bytes]) -> bool:
     group="string",
     where=_where_set,
     access=_access_of_set,
-    event=KeyEvents("set", omits_del=True, expires=_has_expiry),
+    event=KeyEvents(_set_events, only_del=True),
     key_flags="RW access update",
     key_flags_of=_key_flags_of_set,
 )
@@ -122,17 +125,13 @@ def store_string(db: Keyspace, key: bytes, value: bytes, expire_at_ms: int | Non
         db.set_string(key, value, expire_at_ms)
 
 
-def _always(_: list[bytes]) -> bool:
-    return True
-
-
 @command(
     "PSETEX key milliseconds:integer value",
     flags="write denyoom",
     group="string",
     since="2.6.0",
     access=WRITE,
-    event=KeyEvents("set", omits_del=True, expires=_always),
+    event="set,expire",
     key_flags="OW update",
 )
 @command(
@@ -141,7 +140,7 @@ def _always(_: list[bytes]) -> bool:
     group="string",
     since="2.0.0",
     access=WRITE,
-    event=KeyEvents("set", omits_del=True, expires=_always),
+    event="set,expire",
     key_flags="OW update",
 )
 def setex(request: Request) -> Write:
@@ -240,7 +239,7 @@ def mget(db: Keyspace, words: list[bytes]) -> bytes:
     group="string",
     since="1.0.1",
     access=WRITE,
-    event="set",
+    event=KeyEvents("set", repeats=True),
     key_flags="OW update",
     tips="request_policy:multi_shard response_policy:all_succeeded",
     splits=True,
@@ -266,7 +265,7 @@ def mset_led(db: Keyspace, words: list[bytes]) -> bytes:
     since="1.0.1",
     where=Where.LEADER,
     access=WRITE,
-    event="set",
+    event=KeyEvents("set", repeats=True),
     key_flags="OW insert",
 )
 def msetnx(request: Request) -> Steps:
@@ -283,8 +282,17 @@ def _set_if_none_exists(request: Request) -> Steps:
     if any(is_visible(record, request.now_ms) for record in records):
         return ZERO
     yield _write_all(request)
-    request.context.notifications.publish([(event, key) for key in request.words[1::2] for event in ("new", "set")])
+    request.context.notifications.publish(_events_of_new(request.words[1::2]))
     return ONE
+
+
+def _events_of_new(keys: list[bytes]) -> Iterator[Event]:
+    created: set[bytes] = set()
+    for key in keys:
+        if key not in created:
+            created.add(key)
+            yield "new", key
+        yield "set", key
 
 
 @at_leader("MSETNX")

@@ -27,7 +27,7 @@ from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import BOTH, READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
-from respkv.leader.notifications import KeyEvents
+from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import ONE, ZERO, array, integer
 
@@ -238,7 +238,7 @@ def _access_of_bitfield(words: list[bytes]) -> str:
     group="bitmap",
     since="3.2.0",
     access=_access_of_bitfield,
-    event="setbit",
+    event=NO_EVENT,
     key_flags="RW access update",
     key_flags_of=lambda words: "RO access" if _access_of_bitfield(words) == READ else "RW access update",
 )
@@ -253,6 +253,11 @@ def bitfield(db: Keyspace, words: list[bytes]) -> bytes:
     replies = [_change(buffer, operation) for operation in operations]
     if (new := bytes(buffer)) != old:
         db.set_string(words[1], new, db.expire_at_ms(words[1]))
+        # The string grows even if all writes overflow. Redis has no event for that.
+        if db.observer is not None and any(
+            reply is not None and operation.name != b"GET" for operation, reply in zip(operations, replies, strict=True)
+        ):
+            db.events.append(("setbit", words[1]))
     return array([db.nil if reply is None else integer(reply) for reply in replies])
 
 

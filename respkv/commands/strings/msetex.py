@@ -50,9 +50,9 @@ def _parse(words: list[bytes], *, now_ms: int) -> _Setting:
     return _Setting(values, options, moment_in(options, command=words[0], now_ms=now_ms))
 
 
-def _has_expiry(words: list[bytes]) -> bool:
-    """It is called for each key of a command that has succeeded."""
-    return any(word.upper() in UNITS for word in words[2 + 2 * int(words[1]) :])
+def _events(words: list[bytes]) -> str:
+    """Return the events of a command that has succeeded. Redis has them in the opposite order of those of SET."""
+    return "expire,set" if any(word.upper() in UNITS for word in words[2 + 2 * int(words[1]) :]) else "set"
 
 
 def _set_across(request: Request, _: Command) -> Steps:
@@ -84,7 +84,7 @@ def _set_each(request: Request, setting: _Setting) -> Steps:
     since="8.4.0",
     across=_set_across,
     access=WRITE,
-    event=KeyEvents("set", omits_del=True, expires=_has_expiry),
+    event=KeyEvents(_events, only_del=True, repeats=True),
     key_flags="OW update",
     tips="request_policy:multi_shard response_policy:all_succeeded",
 )
