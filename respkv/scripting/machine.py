@@ -10,6 +10,7 @@ Rule 3: Functions that Lua calls raise no exceptions, because scripts could catc
 from __future__ import annotations
 
 import hashlib
+import math
 import pkgutil
 import struct
 from collections.abc import Callable
@@ -358,11 +359,12 @@ def _as_bytes(word: object) -> bytes:
     if isinstance(word, int) and not isinstance(word, bool):
         return digits(word) if -_EXACT_MAX < word < _EXACT_MAX else format_double(float(word))
     if isinstance(word, float):
-        return format_double(word)
+        return b"-nan" if math.isnan(word) and math.copysign(1, word) < 0 else format_double(word)
     raise ClientError("Lua redis lib command arguments must be strings or integers")
 
 
 def _error_reply(name: str, error: bytes, place: bytes | None = None) -> bytes:
+    error = error.partition(b"\0")[0]
     if place is not None:
         error += b" script: %b, on %b." % (name.encode(), place)
     return b"-%b\r\n" % error.replace(b"\r", b" ").replace(b"\n", b" ")

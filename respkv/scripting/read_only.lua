@@ -67,6 +67,13 @@ function aware.rawset(...)
   return rawset(...)
 end
 
+function aware.setmetatable(...)
+  if contents[(...)] then
+    error(READ_ONLY, 0)
+  end
+  return setmetatable(...)
+end
+
 function table.insert(...)
   if contents[(...)] then
     error(READ_ONLY, 0)

@@ -3,7 +3,7 @@
 local host_call, host_allows, host_stage, host_set_resp, host_log, host_sha1, version, version_number, safe_kb = ...
 local floor, unpack = math.floor, unpack
 local collectgarbage, error, gcinfo, select, tostring, type = collectgarbage, error, gcinfo, select, tostring, type
-local decode, refuse = respkv.decode, respkv.refuse
+local before_nul, decode, refuse = respkv.before_nul, respkv.decode, respkv.refuse
 
 local WORDS_MAX = 50
 
@@ -110,7 +110,7 @@ function redis.error_reply(...)
   if select("#", ...) ~= 1 or type(text) ~= "string" then
     return {err = "ERR wrong number or type of arguments"}
   end
-  text = text:gsub("^%-", ""):gsub("[\r\n]+$", "")
+  text = before_nul(text):gsub("^%-", ""):gsub("[\r\n]+$", "")
   return {err = text:find(" ", 1, true) and text or "ERR " .. text}
 end
 

@@ -89,6 +89,13 @@ local function one_line(text)
   return parts[text]
 end
 
+-- Redis treats some texts as strings of C, which end at the first NUL.
+local function before_nul(text)
+  local nul_at = find(text, "\0", 1, true)
+  return nul_at and sub(text, 1, nul_at - 1) or text
+end
+respkv.before_nul = before_nul
+
 local function add(text)
   count = count + 1
   parts[count] = text
@@ -155,7 +162,7 @@ local function encode_verbatim(verbatim, resp)
   if type(text) ~= "string" or type(kind) ~= "string" then
     return false
   elseif resp == 3 then
-    add("=" .. #text + 4 .. "\r\n" .. sub(kind .. "   ", 1, 3) .. ":" .. text .. "\r\n")
+    add("=" .. #text + 4 .. "\r\n" .. sub(before_nul(kind) .. "   ", 1, 3) .. ":" .. text .. "\r\n")
   else
     add_bulk(text)
   end
@@ -165,8 +172,8 @@ end
 -- A table with one of these fields stands for another type. The first that exists counts.
 local SPECIAL = {"err", "ok", "double", "big_number", "verbatim_string", "map", "set"}
 local ENCODERS = {
-  err = {"string", function(text) add("-" .. one_line(text) .. "\r\n") end},
-  ok = {"string", function(text) add("+" .. one_line(text) .. "\r\n") end},
+  err = {"string", function(text) add("-" .. one_line(before_nul(text)) .. "\r\n") end},
+  ok = {"string", function(text) add("+" .. one_line(before_nul(text)) .. "\r\n") end},
   double = {"number", function(number, resp)
     local text = host_double(format("%.17g", number)) or error("not enough memory", 0)
     if resp == 3 then

@@ -65,7 +65,7 @@ end
 -- Returns the globals of scripts, or those of functions. As in Redis, each has its own settings of `cjson`.
 local function new_globals()
   local globals = {_VERSION = _VERSION, cjson = read_only(respkv.new_cjson())}
-  for _, name in ipairs({"assert", "error", "gcinfo", "ipairs", "rawequal", "select", "setmetatable", "tonumber", "tostring", "type"}) do
+  for _, name in ipairs({"assert", "error", "gcinfo", "ipairs", "rawequal", "select", "tonumber", "tostring", "type"}) do
     globals[name] = _G[name]
   end
   for _, fields in ipairs({LIBRARIES, respkv.aware_of_read_only}) do

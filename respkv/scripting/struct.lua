@@ -70,8 +70,11 @@ local function pack_number(option, size, value, position)
   value = respkv.check_number(value, position, "pack")
   if option == "f" or option == "d" then
     return respkv.float_bytes(value, size)
+  elseif value < 0 then
+    -- Redis does not extend the sign beyond eight bytes.
+    return ("\0"):rep(size - 8) .. respkv.integer_bytes(math.ceil(value), math.min(size, 8))
   end
-  return respkv.integer_bytes(value < 0 and math.ceil(value) or math.floor(value), size)
+  return respkv.integer_bytes(math.floor(value), size)
 end
 
 local function pack(layout, ...)
