@@ -101,6 +101,7 @@ def test_big_values_and_long_pipelines(cluster: Cluster) -> None:
     # redis-py sends the whole pipeline before it reads the first reply.
     value = bytes(range(256)) * 4
     with cluster[0].client() as client:
+        client.config_set("request-timeout", 30_000)
         big = value * 8192
         assert client.set("big", big)
         assert client.get("big") == big
