@@ -97,7 +97,9 @@ class Upgrades:
         self._is_busy = False
         self._retry = Backoff(RETRY_MIN_S, RETRY_MAX_S)
         self._want_at = 0.0
-        """Before this time, `want` begins no switch."""
+        """Before this time, `want` begins no switch, except for an urgent first try."""
+        self._has_failed = False
+        """Whether the last switch that `want` began has failed."""
         self._give_up_at = cluster.turn.now + UNUSED_MARK_S
         if newest > formats.BASE:
             membership.publish(published.RELEASE, __version__)
@@ -110,20 +112,25 @@ class Upgrades:
 
     # --- For features.
 
-    def want(self, number: int) -> bool:
-        """Return whether background work may use a format. If not, begin the switch, provided that all members can."""
+    def want(self, number: int, *, is_urgent: bool = False) -> bool:
+        """Return whether a feature may use a format. If not, begin the switch, provided that all members can.
+
+        A new ring makes a move of partitions repeat its present stage, so background work waits for the end of the
+        move. `is_urgent` is for commands that fail without the format. They wait only once a switch has failed.
+        """
         if self.in_use >= number:
             return True
         now = self._cluster.turn.now
-        if not self._is_busy and now >= self._want_at:
+        goes_first = is_urgent and not self._has_failed
+        if not self._is_busy and (goes_first or now >= self._want_at):
             self._want_at = now + LOOK_S
-            # A new ring would make a move of partitions repeat its present stage.
-            if not self._cluster.ring.stage and not self.obstacle(number):
+            if (goes_first or not self._cluster.ring.stage) and not self.obstacle(number):
                 self.start(self._switch(number), self._on_wanted)
         return False
 
     def _on_wanted(self, reply: bytes) -> None:
-        if reply != OK:
+        self._has_failed = reply != OK
+        if self._has_failed:
             self._want_at = self._cluster.turn.now + self._retry.failed()
             reason = reply.decode(errors="replace").partition(" ")[2].strip()
             self._cluster.turn.events.append(("notice", f"the cluster stays in format {self.in_use} for now: {reason}"))
@@ -152,7 +159,7 @@ class Upgrades:
 
     def check(self, number: int, feature: str) -> None:
         """Do what `require` does, for a command on its leader. Raises NotReadyError while the switch is under way."""
-        if self.want(number):
+        if self.want(number, is_urgent=True):
             return
         if self._is_busy:
             raise NotReadyError

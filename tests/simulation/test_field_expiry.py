@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import math
+
 import pytest
 
 from respkv import formats
 from respkv.datatypes import fields, sections
+from respkv.repair.ring_changes import RingChanges
 from respkv.simulation.copies import held_record
 from respkv.versions.records import has_timer, holds_value
 from tests.simulation.listener import Listener
@@ -242,6 +245,61 @@ def test_the_first_expiry_waits_for_the_switch(way: str, nodes: int) -> None:
     assert scene.ask(0, *lines)[-len(expected) :] == expected
     assert scene.ask(0, "HGET k n", "HTTL k FIELDS 1 n") == [b"1", [100]]
     scene.wait_until(lambda: formats_in_use(scene) == {formats.FIELD_EXPIRY})
+
+
+def moving_in_format_5() -> Scene:
+    """Return a cluster of upgraded nodes whose fourth one is slow to leave."""
+    slow = {"handoff-rate-min": "1024", "handoff-rate-max": "1024"}
+    scene = Scene(nodes=4, first_format=formats.REGIONS, directives=slow)
+    scene.ask(0, *(f"SET key{number} {'v' * 1000}" for number in range(200)))
+    assert scene.ask(0, f"RESPKV LEAVE {scene.process(3).me}") == [b"OK"]
+    scene.run(2.0)
+    return scene
+
+
+def test_the_first_expiry_does_not_wait_for_a_change_of_the_ring() -> None:
+    scene = moving_in_format_5()
+    assert scene.ask(0, "HSETEX k EX 1000 FIELDS 1 f v") == [1]
+    assert scene.node(0).cluster.ring.stage
+    scene.wait_until(lambda: scene.process(3).me not in scene.node(0).cluster.ring.active, within_s=300.0)
+    assert scene.ask(0, "HGET k f", "DBSIZE") == [b"v", 201]
+
+
+def test_a_long_script_begins_the_switch_during_a_change_of_the_ring_but_background_work_does_not() -> None:
+    scene = moving_in_format_5()
+    assert not scene.node(0).upgrades.want(formats.PATCHES)
+    scene.run(0.5)
+    assert formats_in_use(scene) == {formats.REGIONS}
+    scene.node(0).scripts.host.want_patches()
+    scene.run(0.5)
+    assert formats_in_use(scene) == {formats.PATCHES}
+    assert scene.node(0).cluster.ring.stage
+
+
+def test_a_switch_that_fails_disturbs_a_change_of_the_ring_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    scene = moving_in_format_5()
+    monkeypatch.setattr(RingChanges, "next_due", lambda _: math.inf)
+    key, epoch = scene.key_of(primary=0), scene.node(0).cluster.ring.epoch
+    monkeypatch.setattr(scene.node(1).upgrades, "newest", formats.REGIONS)
+    for _ in range(3):
+        assert "send RESPKV FORMAT 6" in str(scene.ask(0, f"HSETEX {key} EX 1000 FIELDS 1 f v"))
+        scene.run(10.0)
+    assert scene.node(0).cluster.ring.stage
+    assert scene.node(0).cluster.ring.epoch == epoch + 1
+
+
+def test_the_first_expiry_works_as_soon_as_the_last_node_is_upgraded() -> None:
+    scene = Scene(nodes=3, first_format=formats.REGIONS)
+    scene.process(1).newest_format = formats.REGIONS
+    restart(scene, 1)
+    scene.wait_for_rest()
+    line = f"HSETEX {scene.key_of(primary=0)} EX 9 FIELDS 1 f v"
+    scene.process(1).newest_format = formats.FIELD_EXPIRY
+    assert "are behind" in str(scene.ask(0, line))
+    scene.process(1).kill()
+    scene.process(1).start()
+    scene.wait_until(lambda: not scene.node(0).upgrades.obstacle(formats.FIELD_EXPIRY), step_s=0.01)
+    assert scene.ask(0, line) == [1]
 
 
 def test_no_deadline_is_written_while_a_node_is_behind() -> None:

@@ -95,7 +95,7 @@ def host_of(context: Context) -> Host:
         check_caller=partial(check_in_script, context),
         true_words=context.renames.true_words if context.renames.is_used else None,
         ask_node=partial(_answer, context),
-        want_patches=partial(context.upgrades.want, formats.PATCHES),
+        want_patches=partial(context.upgrades.want, formats.PATCHES, is_urgent=True),
     )
 
 
