@@ -199,6 +199,26 @@ def region_warnings(status: Status, down: Sequence[Node]) -> list[Text]:
     return lines
 
 
+def refusal_warnings(status: Status) -> list[Text]:
+    """Name the nodes that store no writes, and the linearizable databases that cannot do without them."""
+    lines = []
+    has_fallbacks = any(node.state == "up" and not node.refuses_writes for node in status.nodes)
+    instead = (
+        "others stand in while they have room" if has_fallbacks else "there is nobody to stand in: clients are refused"
+    )
+    for reason in sorted({node.refuses_writes for node in status.nodes if node.refuses_writes}):
+        names = ", ".join(node.name for node in status.nodes if node.refuses_writes == reason)
+        lines.append(warning(f"no writes are stored by {names}: {reason}; {instead}"))
+    if not lines:
+        return []
+    storing = {node.id for node in status.nodes if node.state != "down" and not node.refuses_writes}
+    for each in status.databases:
+        if each.is_linearizable and each.has_quorum and 2 * len(storing & {*each.replicas}) <= len(each.replicas):
+            text = f"the linearizable database {each.number} refuses writes until most of its replicas store them"
+            lines.append(warning(text))
+    return lines
+
+
 def warnings(status: Status) -> list[Text]:
     down = [node for node in status.nodes if node.state == "down" and not node.has_left]
     is_region_away = any(region.is_away for region in status.regions)
@@ -220,13 +240,7 @@ def warnings(status: Status) -> list[Text]:
     marked = [node.name for node in status.nodes if node.must_rebuild and not node.rebuilding]
     if marked:
         lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))
-    has_fallbacks = any(node.state == "up" and not node.refuses_writes for node in status.nodes)
-    instead = (
-        "others stand in while they have room" if has_fallbacks else "there is nobody to stand in: clients are refused"
-    )
-    for reason in sorted({node.refuses_writes for node in status.nodes if node.refuses_writes}):
-        names = ", ".join(node.name for node in status.nodes if node.refuses_writes == reason)
-        lines.append(warning(f"no writes are stored by {names}: {reason}; {instead}"))
+    lines += refusal_warnings(status)
     if status.cluster.problem:
         lines.append(warning(status.cluster.problem))
     if status.cluster.change is not None:

@@ -24,18 +24,19 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, Final
 
+from respkv.cluster.published import REFUSES, STOPPING
 from respkv.consensus.ballots import Request, Write, ballot_of, node_of
 from respkv.consensus.leaders import leader_with_majority
 from respkv.consensus.proposer import Learning, Proposer
 from respkv.consensus.rounds import Rounds
 from respkv.databases import linearizable_prefix
-from respkv.errors import ClientError, NoMajorityError, NoQuorumError, QuorumTimeoutError
+from respkv.errors import ClientError, NoMajorityError, NoQuorumError, OverloadedError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.leader.asking import ask_majority
 from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import ELSEWHERE, SETTLE, WAIT
-from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job
+from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, is_deletion
 from respkv.leader.patches import extra_time_s
 from respkv.repair.collection_sync import CollectionSyncs
 from respkv.repair.local_node import LocalNode
@@ -44,6 +45,7 @@ from respkv.transport.backoff import Backoff
 from respkv.transport.bounds import bytes_in
 from respkv.transport.rpc_methods import RAW, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, RpcRequest, Step, Steps
+from respkv.versions.records import holds_value
 
 RESIGN: Final = RpcMethod("resign", argument=packed(int), answer=RAW)
 """The leader of a database answers OK once it has no batch under way, and has dropped its ballot."""
@@ -246,6 +248,7 @@ class _Leadership:
         if write is None:
             raise NoMajorityError(was_stored=False)
         self._check_length(batch, write)
+        self._check_room(batch, write)
         if extra_s := extra_time_s(batch.jobs):
             self._rounds.not_late_before = self._turn.now + extra_s
         if write or (not proposer.is_at_rest and any(job.words[0] == SETTLE for job in batch.jobs)):
@@ -273,6 +276,21 @@ class _Leadership:
         else:
             queue.singles_count = sum(job.count() for job in batch.jobs)
         raise NoMajorityError(was_stored=False)
+
+    def _check_room(self, batch: CommandBatch, write: Write) -> None:
+        """Refuse a write that too few replicas would store. Once it is proposed, its clients can only get -TIMEOUT."""
+        route, value = self._local.table.routes[self._home], self._local.membership.application_value
+        # A node that stops still takes proposals.
+        reasons = [why for node in route.counting if (why := value(node, REFUSES)) and why != STOPPING]
+        if not reasons or len(route.counting) - len(reasons) >= route.quorum.pw:
+            return
+        adding = [job for job in batch.jobs if job.is_write and not is_deletion(job.words)]
+        if adding and any(map(holds_value, write[1::2])):
+            batch.keep_only([job for job in batch.jobs if not job.is_write or is_deletion(job.words)])
+            for job in adding:
+                job.has_replaced = False
+                job.fail(OverloadedError(f"too few replicas store writes: {min(reasons)}; nothing was done"))
+            raise NoMajorityError(was_stored=False)
 
     def _rehearse(self, batch: CommandBatch) -> Write | None:
         """Return what the commands would change, or None if this node may have lost its copy meanwhile."""

@@ -4,7 +4,7 @@ import msgspec
 
 from respkv.cli.console.exposition import exposition
 from respkv.cli.output import print_parts
-from respkv.cli.status import database_warnings, databases
+from respkv.cli.status import database_warnings, databases, warnings
 from respkv.commands.cluster.reports import Status
 from respkv.databases import linearizable_prefix
 from tests.simulation.scene import Scene, both_ways
@@ -90,3 +90,24 @@ def test_info_counts_what_a_leader_does():
     assert after["led"] == ""
     assert int(after["failed_rounds"]) > int(before["failed_rounds"])
     assert counters_of(scene, second)["led"] == "2"
+
+
+def test_writes_are_refused_for_certain_and_status_warns_if_most_disks_are_full():
+    scene, (leader, second, third) = scene_of(3)
+
+    def warned():
+        return [line.plain for line in warnings(status_of(scene, leader)) if "linearizable" in line.plain]
+
+    scene.process(second).press(free_bytes=1)
+    scene.run(1.0)
+    assert (scene.ask(leader, "SELECT 2", "MSET a 1 b 2")[1], warned()) == (b"OK", [])
+    scene.process(third).press(free_bytes=1)
+    scene.run(1.0)
+    refusal = "BUSY too few replicas store writes: the disk is nearly full (min-free-disk); nothing was done"
+    assert str(scene.ask(leader, "INCR a")[0]) == refusal
+    _, *others = scene.ask(leader, "SET c 3", "DEL b", "MGET a b c")
+    assert others == [1, [b"1", None, None]]
+    assert warned() == ["[WARN] the linearizable database 2 refuses writes until most of its replicas store them"]
+    scene.process(third).press(free_bytes=1 << 40)
+    scene.run(1.0)
+    assert (scene.ask(leader, "INCR a"), warned()) == ([2], [])
