@@ -357,3 +357,11 @@ def test_a_blocking_command_does_not_overtake_its_pipeline_while_the_leader_retu
     handover._end_holding()
     scene.run(1.0)
     assert sent.replies == [2, [key.encode(), b"new"]]
+
+
+def test_nodes_of_a_region_that_has_left_stop_at_once():
+    scene = Scene(regions="eu eu eu us us us")
+    assert scene.ask(0, "RESPKV LEAVE eu") == [b"OK"]
+    scene.wait_until(lambda: not scene.node(0).cluster.ring.regional("eu").replica_count)
+    scene.wait_for_rest()
+    assert max(stop(scene, index) for index in scene.indexes("eu")) < 1.0

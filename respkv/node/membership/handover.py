@@ -268,6 +268,9 @@ class Handover:
         return not others
 
     def _disagreeing(self, name: str) -> list[NodeId]:
+        if name == published.LEADERS and not self._coordinator.quorum.n:
+            # In a region without a copy of the data, nobody leads anything.
+            return []
         value, peers = self._membership.application_value, self._peers(everywhere=name == published.WORLD_LEADERS)
         return [node for node in peers if value(node, name) != value(self._me, name)]
 
