@@ -131,3 +131,18 @@ def test_the_suggested_recovery_names_all_regions_that_are_away():
     (remedy,) = {shown.remedy(status, region) for region in status.regions if region.is_away}
     names = remedy.partition("--without ")[2]
     assert scene.ask(0, f"RESPKV RECOVER WITHOUT {names}") == [b"OK"]
+
+
+def test_the_keys_of_a_region_are_not_overestimated_while_it_gets_its_copies():
+    scene = Scene(regions="eu eu eu us us us", newcomers=3)
+    scene.ask(0, *(f"SET k{number} v" for number in range(KEYS)))
+    scene.start_region("us")
+    seen = set()
+
+    def has_copies():
+        seen.update((each.copies, each.keys or 0) for each in status_of(scene, 0).regions if each.name == "us")
+        return (3, KEYS) in seen
+
+    scene.wait_until(has_copies, step_s=0.1)
+    assert any(keys for copies, keys in seen if not copies)
+    assert max(keys for _, keys in seen) == KEYS

@@ -5,6 +5,7 @@ Sizes come from gossip, so a report never waits for a node, and is a second or t
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from respkv.cluster import published
@@ -51,9 +52,19 @@ def _size_of_copy(context: Context, holders: Sequence[NodeId], number: int) -> t
         first = table.ring.layout.partitions_behind(prefix).start
         leaders = (table.first_live[first], *table.far_leaders[first])
         return next((live[node] for node in leaders if node in live), max(live.values()))
-    places, shares = {table.whole.places[node] for node in live}, table.whole.sets_of_shares
-    held = sum(place in places for replicas in shares for place in replicas)
-    keys, size = (sum(column) * len(shares) // max(held, 1) for column in zip(*live.values(), strict=True))
+    return _size_of_spread(table.whole, live)
+
+
+def _size_of_spread(ring: Ring, sizes: dict[NodeId, tuple[int, int]]) -> tuple[int, int]:
+    """Estimate one copy of a spread database from what some nodes hold, and their shares of the ring."""
+    placements = ring.placements[: ring.size]
+    present = Counter(node for placement in placements for node in placement.present if node in sizes)
+    stored = Counter(node for placement in placements for node in placement.stored if node in sizes)
+    # A node that gets partitions has an unknown part of them, so it only counts if there is no other.
+    chosen = [node for node in present if present[node] == stored[node]] or list(sizes)
+    held = sum(stored[node] for node in chosen) or ring.size
+    columns = zip(*(sizes[node] for node in chosen), strict=True)
+    keys, size = (max(sum(column) * ring.size // held, *column) for column in columns)
     return keys, size
 
 
