@@ -20,7 +20,8 @@ from typing import Any
 
 from xxhash import xxh64_intdigest
 
-from respkv.datatypes.collection import merge
+from respkv.datatypes.collection import merge, without_flushed
+from respkv.storage.section_rows import refers_to_rows
 from respkv.storage.store import Store
 from respkv.transport.steps import Pause, Result, Step
 from respkv.transport.turn import Turn
@@ -132,12 +133,19 @@ class RowReader:
         return self._merged(partition, [*rows, *found], end), end
 
     def fetch_tables(self, partition: int, first_hash: int, limit: int) -> Generator[Step, Any, Scanned]:
-        """Return rows of the tables only."""
+        """Return rows of the tables only. Those above the floor are as they would be in memory."""
         token = self._turn.next_sequence()
         scanned = self._scans[token] = Result()
         self.requests.append((token, partition, first_hash, limit))
         yield scanned
-        return scanned.value
+        (rows, next_hash), floor = scanned.value, self._store.floors[partition]
+        if floor:
+            # A node that learns of a flush late has stored newer writes together with flushed ones.
+            rows = [
+                (key, record if record < floor or refers_to_rows(record) else without_flushed(record, floor))
+                for key, record in rows
+            ]
+        return rows, next_hash
 
     def on_scanned(self, token: int, rows: Rows, next_hash: int | None) -> None:
         self._scans.pop(token).set((rows, next_hash))

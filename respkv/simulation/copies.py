@@ -11,7 +11,7 @@ from xxhash import xxh64_intdigest
 from respkv import formats
 from respkv.databases import database_of, is_linearizable, shown
 from respkv.datatypes.cells import entries_of, take_body
-from respkv.datatypes.collection import merge, open_record
+from respkv.datatypes.collection import merge, open_record, without_flushed
 from respkv.datatypes.deadlines import DEADLINES, TIME_AT
 from respkv.datatypes.sorted_sets import SortedSet
 from respkv.node.node import Node
@@ -20,6 +20,7 @@ from respkv.simulation.clients import Reader
 from respkv.simulation.process import Process
 from respkv.simulation.world import World
 from respkv.storage.hash_trees import item_hash
+from respkv.storage.section_rows import refers_to_rows
 from respkv.versions.records import (
     ABSENT,
     FOREVER,
@@ -54,6 +55,9 @@ def held_record(process: Process, key: bytes) -> bytes:
     else:
         # The key was removed from memory, and will be removed from the tables with the next flush.
         record = ABSENT if node.store.is_on_its_way(partition, key) else process.disk.row(partition, key) or ABSENT
+        if not refers_to_rows(record):
+            # So does every reader of the tables.
+            record = without_flushed(record, node.store.floors[partition])
     return record if record >= node.store.floors[partition] else ABSENT
 
 

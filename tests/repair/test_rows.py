@@ -94,6 +94,22 @@ def test_records_that_leave_memory_during_a_scan_are_not_missed() -> None:
     assert set(dict(rows)) == {*records, b"{tag}late"}
 
 
+def test_rows_lack_what_a_flush_has_removed_that_the_node_learnt_of_late() -> None:
+    world = World(1)
+    process, client = world.processes[0], world.connect()
+    client("HSET", "h", "flushed", "1")
+    floor = (process.node.clock.last + 1).to_bytes(8)
+    world.run(1.0)
+    client("HSET", "h", "later", "1")
+    process.flush_to_tables()
+    partition = process.node.store.partition(b"h")
+    assert b"h" not in process.node.store.records(partition)
+    process.node.flush.raise_floors({0: floor})
+    ((_, row),) = read_all(world, partition, limit=10)
+    assert client("HKEYS", "h") == [b"later"]
+    assert row == process.node.store.get_whole(b"h")
+
+
 def test_sorted_keys_are_dropped_when_nobody_reads_them() -> None:
     world, partition, _ = filled(20)
     reader = world.processes[0].node.rows

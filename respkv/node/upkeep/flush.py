@@ -15,7 +15,6 @@ import math
 from collections.abc import Mapping
 
 from respkv.coordinator.operations import Operations
-from respkv.datatypes.collection import without_flushed
 from respkv.repair.rows import RowReader
 from respkv.storage.hints import HintBook
 from respkv.storage.key_counts import entry_bytes
@@ -99,9 +98,9 @@ class Flush:
                 return b""
             # Large collections are always in memory.
             found |= {
-                key: entry_bytes(key, kept)
+                key: entry_bytes(key, record)
                 for key, record in rows
-                if not refers_to_rows(record) and holds_value(kept := without_flushed(record, floor))
+                if record >= floor and not refers_to_rows(record) and holds_value(record)
             }
         store.sweep(partition, found)
         return b""
