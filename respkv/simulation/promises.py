@@ -100,11 +100,28 @@ def check_registers(world: World) -> Iterator[str]:
         yield from check_deadlines(key, register, order)
         yield from check_monotonic(world, key, register)
         lasting = [write for write in register.writes if write.is_certain and not may_be_lost(world, write.request)]
-        if scenario.keeps_all_siblings and (scenario.regions or not scenario.reads_overlap):
-            # A deletion only removes the siblings that it has read.
-            lasting = [write for write in lasting if write.value is not None or write.is_flush]
+        is_divided = scenario.keeps_all_siblings and (bool(scenario.regions) or not scenario.reads_overlap)
         for read in [*(read for read in register.reads if is_fresh(world, read.request)), final]:
-            yield from check_read(key, register, read, order, lasting=lasting)
+            hiding = hiding_siblings(lasting, register, read, order) if is_divided else lasting
+            yield from check_read(key, register, read, order, lasting=hiding)
+
+
+def hiding_siblings(lasting: list[Write], register: Register, read: Read, order: Order) -> list[Write]:
+    """Return the writes that hide older values from a read, if writers may not have seen those.
+
+    A deletion only removes the siblings that it has read. An older one is then visible again.
+    """
+    deletions = [
+        write
+        for write in register.writes
+        if write.value is None and not write.is_flush and write.invoked <= read.request.replied
+    ]
+    return [
+        write
+        for write in lasting
+        if write.is_flush
+        or (write.value is not None and (read.value is None or all(order.is_before(each, write) for each in deletions)))
+    ]
 
 
 def is_fresh(world: World, read: Request) -> bool:

@@ -87,6 +87,10 @@ FOUND = [
     # A coordinator was killed before it wrote a hint, without anti-entropy. The check allowed that only in other
     # scenarios.
     44006075,
+    # Rows of the tables still had what a flush had removed, of which their node had learnt late.
+    910131,
+    # A deletion of the newer siblings let an older one return. The check did not allow for that rule.
+    910137,
 ]
 """Seeds that failed once, each below its cause. The cause also has a short test of its own."""
 
