@@ -34,7 +34,7 @@ from respkv.simulation.history import (
     family_of,
 )
 from respkv.simulation.world import World
-from respkv.versions.records import siblings_in, value_of
+from respkv.versions.records import ABSENT, siblings_in, value_of
 
 SAME_MOMENT_S = 0.003
 """Clocks show milliseconds, so writes that are closer than this may have either order."""
@@ -437,7 +437,8 @@ def stories(history: History) -> dict[bytes, Story]:
 
 
 def final_values(world: World, key: bytes) -> set[bytes]:
-    record = max(held_record(process, key) for process in world.primaries(key))
+    # In a format without databases, their keys have no replicas.
+    record = max((held_record(process, key) for process in world.primaries(key)), default=ABSENT)
     wall_ms = world.last_wall_ms()
     return {value for sibling in siblings_in(record) if (value := value_of(sibling, wall_ms)) is not None}
 

@@ -91,6 +91,8 @@ FOUND = [
     910131,
     # A deletion of the newer siblings let an older one return. The check did not allow for that rule.
     910137,
+    # An emptied node accepted SELECT, and then joined a cluster without databases. The check needed a replica.
+    921465,
 ]
 """Seeds that failed once, each below its cause. The cause also has a short test of its own."""
 
