@@ -29,6 +29,7 @@ FORMATS: Final = {
     4: Format(release="0.3.0", handshake=10),
     5: Format(release="0.4.0", handshake=11),
     6: Format(release="0.5.0", handshake=12),
+    7: Format(release="0.6.0", handshake=13),
 }
 NEWEST: Final = max(FORMATS)
 BASE: Final = 2
@@ -43,6 +44,8 @@ PATCHES: Final = 6
 """The first format in which long scripts copy large collections, and write back single elements."""
 MONITORED: Final = 6
 """The first format in which a leader returns the calls of a script, for MONITOR on the node of its client."""
+BOUNDED_SCORES: Final = 7
+"""The first format in which a score tells that `ZADD GT` or `LT` has written it."""
 
 
 def check_readable(number: int, *, where: str, newest: int = NEWEST) -> None:

@@ -13,6 +13,7 @@ FORMAT_2 = "0f2420d2"
 FORMAT_3 = "e233f3e8"
 FORMAT_4 = "63374665"
 FORMAT_5 = "57dd2b3f"
+FORMAT_6 = "7f6c948d"
 
 
 def has_commit(commit: str) -> bool:
