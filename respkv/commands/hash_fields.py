@@ -203,7 +203,7 @@ def _expire(db: Keyspace, key: bytes, fields: Part, names: list[bytes], *, at_ms
     if at_ms <= db.now_ms:
         _delete(db, key, fields, names)
         return
-    db.require_field_expiry()
+    db.rules.require_field_expiry()
     written = db.write_fields(key)
     for name in names:
         written.set_expiry(name, at_ms)
@@ -374,7 +374,7 @@ def hsetex(db: Keyspace, words: list[bytes]) -> bytes:
         _delete(db, key, held, _existing(held, list(values)))
         return ONE
     if at_ms is not None:
-        db.require_field_expiry()
+        db.rules.require_field_expiry()
     fields = db.write_fields(key)
     for name, value in values.items():
         if arguments.expiry == b"KEEPTTL":

@@ -6,6 +6,7 @@
 `jobs`            are commands on their way to the leader and back.
 `keyspace`        is what a command sees and changes; `limits` bounds its values and replies.
 `key_changes`     is its base: it versions and stores the changes, and collects them for the replicas.
+`rules`           are what it has to know about its cluster and its database.
 `endings`         decides how expired collections end while there are several regions.
 `undo`            measures what a script or a transaction has changed, and can take it back.
 `resets`          decides when a removal of numbers leaves receipts.

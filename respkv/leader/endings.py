@@ -34,11 +34,13 @@ def earliest_version(collection: Collection, end: int, version: bytes) -> bytes:
 
 
 class Endings:
-    """What a `Keyspace` knows of other regions. Only `node.upkeep.far_writes` changes it."""
+    """What a `Keyspace` knows of other regions. Only `node.upkeep.far_writes` changes it.
+
+    That of copies is never in step. Their leader ends the key when it writes what has changed.
+    """
 
     def __init__(self, resets: Resets) -> None:
         self._resets = resets
-        self.has_regions = False
         self.is_in_step = False
         """Whether there are other regions, and they lag only by the writes on their way."""
         self.arrived_ms = 0

@@ -53,8 +53,10 @@ from respkv.leader.events import Event
 from respkv.leader.internal_names import ELSEWHERE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job, is_deletion
 from respkv.leader.keyspace import Keyspace, Run
+from respkv.leader.limits import Limits
 from respkv.leader.notifications import EXPIRED
 from respkv.leader.patches import extra_time_s
+from respkv.leader.rules import Rules
 from respkv.pubsub.messages import Message
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.transport.bounds import LONG_BYTES, bytes_in
@@ -77,6 +79,19 @@ SYNCS_MAX: Final = 5
 might never agree."""
 
 
+def _keyspace_of(coordinator: Coordinator, rules: Rules) -> Keyspace:
+    return Keyspace(
+        store=coordinator.store,
+        clock=coordinator.clock,
+        turn=coordinator.turn,
+        local_actor=coordinator.local_actor,
+        statistics=coordinator.statistics,
+        rng=coordinator.local_actor.rng,
+        rules=rules,
+        limits=Limits(),
+    )
+
+
 class Executor:
     """The commands that this node runs as the leader of their keys."""
 
@@ -89,6 +104,7 @@ class Executor:
         fetch: Callable[[list[bytes], Route, Callable[[], None]], None],
         growing: frozenset[Run],
         taking: frozenset[bytes],
+        rules: Rules,
         internal_error: Callable[[Exception], object],
     ) -> None:
         """`fetch` gets the scripts for a route from other nodes. `growing` run commands that may add elements."""
@@ -96,14 +112,7 @@ class Executor:
         self._coordinator, self._replica, self._me = coordinator, replica, coordinator.me
         self._store, self._load_queue, self._turn = store, coordinator.load_queue, turn
         self._reads, self._writes = coordinator.reads, coordinator.writes
-        keyspace = self.keyspace = Keyspace(
-            store=store,
-            clock=coordinator.clock,
-            turn=turn,
-            local_actor=coordinator.local_actor,
-            statistics=coordinator.statistics,
-            rng=coordinator.local_actor.rng,
-        )
+        keyspace = self.keyspace = _keyspace_of(coordinator, rules)
         self.publish = publish
         self.fetch = fetch
         self.growing = growing
@@ -152,7 +161,6 @@ class Executor:
     def use_routes(self, table: RouteTable) -> None:
         """Call this before `Coordinator.use_routes`, because requests that are sent again there can run commands."""
         self._routes, self._leaders, self._epoch = table.routes, table.first_live, table.ring.epoch
-        self.keyspace.places = table.places
         self._has_new_routes = True
         for database in sorted(set(self._linearizable) ^ set(table.ring.linearizable)):
             queue = self._queues[table.ring.layout.first(database)]

@@ -6,7 +6,7 @@ command if the next one would see a difference, and otherwise at the next `take`
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Container
 
 from respkv.coordinator.actor import LocalActor
 from respkv.datatypes.collection import Collection
@@ -14,6 +14,7 @@ from respkv.datatypes.parts import Part
 from respkv.leader.endings import Endings
 from respkv.leader.events import Event, Observer
 from respkv.leader.resets import Resets
+from respkv.leader.rules import Rules
 from respkv.leader.undo import Undo
 from respkv.pubsub.messages import Message
 from respkv.storage.store import Store
@@ -27,8 +28,6 @@ class UnionWrites:
     """The writes to the cells of bitmaps and HyperLogLogs (see `datatypes.unions`)."""
 
     def __init__(self) -> None:
-        self.want_format: Callable[[], bool]
-        """Returns whether such cells may be written."""
         self.unsent_bytes = 0
         """About how much was written since the last `KeyChanges.take`. A short command writes a whole cell."""
 
@@ -36,9 +35,10 @@ class UnionWrites:
 class KeyChanges:
     """What commands have changed since the last `take`. `Keyspace` adds the operations that they call."""
 
-    def __init__(self, *, store: Store, clock: HybridClock, turn: Turn, local_actor: LocalActor) -> None:
+    def __init__(self, *, store: Store, clock: HybridClock, turn: Turn, local_actor: LocalActor, rules: Rules) -> None:
         self._store, self._clock, self._turn, self._local_actor = store, clock, turn, local_actor
-        self.resets, self.unions = Resets(), UnionWrites()
+        self.rules = rules
+        self.resets, self.unions = Resets(rules), UnionWrites()
         self.endings = Endings(self.resets)
         self.pairs: list[bytes] = []
         """[key, record, ...] that the other replicas need."""

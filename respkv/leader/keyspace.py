@@ -12,7 +12,7 @@ Rule 4: Nor does a hash whose fields have all expired. A write adds to it nevert
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import cast
 
@@ -33,6 +33,7 @@ from respkv.leader.endings import earliest_version
 from respkv.leader.key_changes import KeyChanges
 from respkv.leader.limits import Limits
 from respkv.leader.room import Room
+from respkv.leader.rules import Rules
 from respkv.leader.script_cache import Scripts
 from respkv.resp.numbers import INTEGER_MIN, parse_integer
 from respkv.resp.writer import null
@@ -65,8 +66,7 @@ Run = Callable[["Keyspace", list[bytes]], bytes]
 class Keyspace(KeyChanges):
     """The keys.
 
-    The owner sets `scripts`, `require_field_expiry` and `unions.want_format`. The caller of a command calls `begin`
-    before it, and `end` after it.
+    The owner sets `scripts`. The caller of a command calls `begin` before it, and `end` after it.
     """
 
     def __init__(
@@ -78,12 +78,12 @@ class Keyspace(KeyChanges):
         local_actor: LocalActor,
         statistics: CoordinatorStatistics,
         rng: random.Random,
+        rules: Rules,
+        limits: Limits,
     ) -> None:
-        super().__init__(store=store, clock=clock, turn=turn, local_actor=local_actor)
-        self._statistics, self.rng, self.limits = statistics, rng, Limits()
+        super().__init__(store=store, clock=clock, turn=turn, local_actor=local_actor, rules=rules)
+        self._statistics, self.rng, self.limits = statistics, rng, limits
         self.scripts: Scripts
-        self.require_field_expiry: Callable[[], None]
-        """Raises ClientError or NotReadyError unless the format in use lets fields expire."""
         self.asked: list[bytes] | None = None
         """The keys that the other replicas were asked about. They are in memory. None if no replica has to be asked."""
         self.usable: set[bytes] | None = None
@@ -103,8 +103,6 @@ class Keyspace(KeyChanges):
         """Reserved keys that a long script has copied. The writes of other regions wait for them, too."""
         self.is_followed = False
         """Whether commands wait, or keys are reserved, so that `blocked` has to follow each command."""
-        self.places: Sequence[int] = ()
-        """For each partition the place of this node among its replicas."""
         self.missing: set[bytes] | None = None
         """On copies (see `engine.plans.scratch`): the keys that a command has looked for in vain."""
         self.room: Room | None = None
@@ -117,7 +115,12 @@ class Keyspace(KeyChanges):
     @property
     def has_one_order(self) -> bool:
         """Whether no two leaders write at once. Then an increment writes its result, and no total for each leader."""
-        return self.rehearsal is not None
+        return self.rehearsal is not None or self.rules.has_one_order
+
+    @property
+    def has_leader_in_each_region(self) -> bool:
+        """Whether the keys have further leaders, whose writes may be on their way."""
+        return self.rules.has_regions() and not self.has_one_order
 
     def begin(
         self, asked: list[bytes] | None, *, resp: int, seen: bytes | None = None, missing: set[bytes] | None = None
@@ -196,7 +199,7 @@ class Keyspace(KeyChanges):
         """Delete the value of a key to make room, but no write that this node has not seen."""
         record = self._store.get(key)
         if records.is_collection(record):
-            self._clear(key, record, keeps_expiry=self.endings.has_regions)
+            self._clear(key, record, keeps_expiry=self.has_leader_in_each_region)
         elif records.is_plain(record) and not self.keeps_siblings(key):
             self._clock.absorb(records.newest_stamp_of(record))
             self._write(key, records.evicted(record, stamp=self._clock.next(), now_ms=self._turn.wall_ms))
@@ -215,7 +218,7 @@ class Keyspace(KeyChanges):
         record = self._store.get(key)
         if not self.has_expired(key) or not (records.is_collection(record) or self.rehearsal is not None):
             return False
-        if self.endings.has_regions and self.rehearsal is None:
+        if self.has_leader_in_each_region:
             partition = self.partition(key)
             collection = self._store.open(partition, key)
             if not self.endings.delete(collection, self._version(partition, record)):
@@ -252,7 +255,7 @@ class Keyspace(KeyChanges):
 
     def replica(self, key: bytes) -> int:
         """Return the place of this node among the replicas of a key. The first one usually leads."""
-        return self.places[self.partition(key)] if self.places else 0
+        return self.rules.place_in(self.partition(key))
 
     def size(self, key: bytes) -> int:
         """Return about how many bytes a key takes."""
@@ -436,7 +439,7 @@ class Keyspace(KeyChanges):
 
         One that changes often in a turn is opened instead.
         """
-        if self.rehearsal is not None:
+        if self.has_one_order:
             return None
         if key in self.collections or (len(self.pairs) > 5 and self.pairs[-6] == key) or self.keeps_siblings(key):
             return None
@@ -469,7 +472,7 @@ class Keyspace(KeyChanges):
         if self.has_one_order or self.keeps_siblings(key):
             return False
         record = self._locate(key)[1]
-        return not (record and record[FORM_AT] == SIBLINGS) and self.unions.want_format()
+        return not (record and record[FORM_AT] == SIBLINGS) and self.rules.want_unions()
 
     def set_bit(self, key: bytes, offset: int, bit: int) -> None:
         """Change one bit of a key that `unites`, and that holds a string or nothing."""
@@ -611,7 +614,7 @@ class Keyspace(KeyChanges):
         remove an expiry that another one has given to the next life of the key (see `endings`).
         """
         partition, record = self._locate(key)
-        has_one_leader = not self.endings.has_regions or self.rehearsal is not None
+        has_one_leader = not self.has_leader_in_each_region
         until_ms = until_ms if has_one_leader else min(until_ms, self.endings.fields_until_ms())
         due_ms = records.fields_due_ms(record)
         if due_ms > until_ms:

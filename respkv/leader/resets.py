@@ -6,13 +6,12 @@ Rule 2: Deleting a key takes no time that grows without limit. So a large collec
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from respkv.datatypes import sections
 from respkv.datatypes.cells import anchors_in, entries_of, without
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.kinds import ORDER
 from respkv.datatypes.receipts import RECEIPTS
+from respkv.leader.rules import Rules
 from respkv.versions.records import ACTOR_AT
 
 CELLS_MAX = 10_000
@@ -20,17 +19,11 @@ CELLS_MAX = 10_000
 `Final`, because tests change it."""
 
 
-def _never() -> bool:
-    return False
-
-
 class Resets:
-    """Removes elements for a `Keyspace`. Unless its owner sets the two callbacks, it leaves no receipts."""
+    """Removes elements for a `Keyspace`."""
 
-    def __init__(self) -> None:
-        self.want_format: Callable[[], bool] = _never
-        """Returns whether receipts may be written."""
-        self.expects_other_leaders: Callable[[], bool] = _never
+    def __init__(self, rules: Rules) -> None:
+        self._rules = rules
 
     def clear(self, collection: Collection, version: bytes) -> None:
         """Remove all elements."""
@@ -47,14 +40,14 @@ class Resets:
 
     def _leaves_receipts(self, collection: Collection, version: bytes) -> bool:
         count = sum([len(part) for kind, part in collection.parts.items() if kind in ORDER])
-        is_small = count <= sections.CELLS_MAX or (count <= CELLS_MAX and self.expects_other_leaders())
-        return is_small and collection.needs_receipts(version[ACTOR_AT:]) and self.want_format()
+        is_small = count <= sections.CELLS_MAX or (count <= CELLS_MAX and self._rules.expects_other_leaders())
+        return is_small and collection.needs_receipts(version[ACTOR_AT:]) and self._rules.want_receipts()
 
     def end_command(self, collection: Collection) -> None:
         """Leave the receipts for what a command has removed."""
         for part in collection.parts.values():
             if part.reset is not None:
-                if self.want_format():
+                if self._rules.want_receipts():
                     collection.leave_receipts()
                     return
                 part.reset = None
@@ -69,7 +62,7 @@ class Resets:
                 if len(known) == len(anchors):
                     part.remove(name)
                 elif entries_of(cell)[1] and kind in seen.parts and name in seen.parts[kind].cells:
-                    if not self.want_format():
+                    if not self._rules.want_receipts():
                         continue
                     if known:
                         part.change(name, without(cell, known))

@@ -42,6 +42,7 @@ from respkv.leader.linearizable import Linearizable
 from respkv.leader.notifications import Notifications
 from respkv.leader.renewals import Renewals
 from respkv.leader.room import Room
+from respkv.leader.rules import Rules
 from respkv.leader.script_cache import Peers, Scripts, Texts
 from respkv.metrics import NodeStatistics
 from respkv.node import turns
@@ -296,13 +297,24 @@ class Wiring:
                 each.run for each in COMMANDS.values() if "denyoom" in each.flags and each.run is not None
             ),
             taking=frozenset(name.encode() for name, command in COMMANDS.items() if command.only_takes),
+            rules=self._leader_rules(),
             internal_error=self.operations.internal_error,
         )
         self.renewals = Renewals(self.local)
-        resets, cluster = self.executor.keyspace.resets, self.cluster
-        resets.want_format = lambda: self.upgrades.want(formats.REGIONS)
-        resets.expects_other_leaders = lambda: (
-            cluster.ring.has_regions or not self.live.usable().issuperset(cluster.ring.places)
+
+    def _leader_rules(self) -> Rules:
+        """Return the rules for the keys that this node leads. They follow the ring."""
+        coordinator, cluster = self.coordinator, self.cluster
+        return Rules(
+            has_regions=lambda: coordinator.table.has_regions,
+            has_one_order=False,
+            place_in=lambda partition: coordinator.table.places[partition],
+            want_unions=lambda: self.upgrades.want(formats.REGIONS),
+            want_receipts=lambda: self.upgrades.want(formats.REGIONS),
+            expects_other_leaders=lambda: (
+                cluster.ring.has_regions or not self.live.usable().issuperset(cluster.ring.places)
+            ),
+            require_field_expiry=lambda: self.upgrades.check(formats.FIELD_EXPIRY, "the expiry of fields"),
         )
 
     def _build_repair(self, rng: random.Random) -> None:
@@ -547,10 +559,6 @@ class Wiring:
         """Set the fields that cannot be arguments of constructors, because what they refer to is built later."""
         self.operations.lead = self.coordinator.request_stats.lead = self.forwarding.run_words
         self.executor.keyspace.scripts = self.scripts
-        self.executor.keyspace.unions.want_format = partial(self.upgrades.want, formats.REGIONS)
-        self.executor.keyspace.require_field_expiry = partial(
-            self.upgrades.check, formats.FIELD_EXPIRY, "the expiry of fields"
-        )
         self.executor.redirect = self.forwarding.redirect
         self.coordinator.writes.relay.owed_since = self.anti_entropy.far.owed_since
         self.executor.decide = self.linearizable.begin

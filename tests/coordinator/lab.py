@@ -53,6 +53,7 @@ from respkv.transport import frames
 from respkv.transport.turn import Turn
 from respkv.versions import records
 from respkv.versions.clock import HybridClock
+from tests.support.keyspace_alone import rules_alone
 
 PARTITIONS = 16
 STAGES = {"": 0, "copy": COPY, "both": BOTH}
@@ -206,6 +207,7 @@ class Bench:
             fetch=lambda _, __, then: then(),
             growing=frozenset(),
             taking=frozenset(),
+            rules=rules_alone(),
             internal_error=lambda _: None,
         )
 

@@ -201,3 +201,20 @@ def test_hints_of_other_keys_pass_those_that_wait_for_a_script(monkeypatch: pyte
     check_equal(scene)
     # The comparison after the cut may bring the new job before the script has ended.
     assert [*worker.replies, *scene.ask(1, "LLEN {q}ready", "ZCARD {q}due")] in ([150, 150, 1], [151, 151, 0])
+
+
+@pytest.mark.parametrize("claim", ["XAUTOCLAIM @ g other 0 0", "XCLAIM @ g other 0 1-1"])
+def test_a_claim_keeps_an_entry_that_is_on_its_way_from_another_region(claim):
+    """The copies were not told that there are regions, so the entry counted as deleted."""
+    scene = with_slow_scripts(regions="eu us asia")
+    scene.ask(0, "XGROUP CREATE s g 0 MKSTREAM")
+    scene.run(0.1)
+    scene.cut(*scene.around("eu", "asia"))
+    scene.ask(0, "XADD s 1-1 f v")
+    scene.run(0.1)
+    scene.ask(1, "XREADGROUP GROUP g worker STREAMS s >")
+    scene.run(0.1)
+    Reader(scene.world, scene.process(2)).ask([b"EVAL", RUN_ALL, b"1", b"s", b"600", claim.encode()])
+    scene.mend(*scene.around("eu", "asia"))
+    scene.wait_until(lambda: not scene.differences())
+    assert scene.ask(0, "XPENDING s g")[0][:3] == [1, b"1-1", b"1-1"]

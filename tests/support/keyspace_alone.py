@@ -11,12 +11,27 @@ from respkv.datatypes.collection import merge
 from respkv.engine.table import find
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.limits import Limits
+from respkv.leader.rules import Rules
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
 from respkv.versions.records import identity
 
 ACTOR = b"actor--1"
+
+
+def rules_alone() -> Rules:
+    """Return the rules of the only leader, which needs no receipts."""
+    return Rules(
+        has_regions=lambda: False,
+        has_one_order=False,
+        place_in=lambda _: 0,
+        want_unions=lambda: True,
+        want_receipts=lambda: False,
+        expects_other_leaders=lambda: False,
+        require_field_expiry=lambda: None,
+    )
 
 
 class Leader:
@@ -35,9 +50,9 @@ class Leader:
             local_actor=local_actor,
             statistics=CoordinatorStatistics(),
             rng=random.Random(1),
+            rules=rules_alone(),
+            limits=Limits(),
         )
-        self.db.unions.want_format = lambda: True
-        self.db.require_field_expiry = lambda: None
         self.at(wall_ms)
 
     def at(self, wall_ms: int) -> None:

@@ -57,7 +57,7 @@ def restore(db: Keyspace, words: list[bytes]) -> bytes:
     if expire_at_ms <= db.now_ms or not elements:
         db.delete(key)
     elif isinstance(elements, ExpiringFields):
-        db.require_field_expiry()
+        db.rules.require_field_expiry()
         Value(kind, elements).fill(db.overwrite_fields(key, expire_at_ms))
     elif kind == STRING:
         assert isinstance(elements, list)

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping
-from functools import partial
+from collections.abc import Collection, Mapping
+from functools import cache, partial
 
 from respkv import formats
 from respkv.coordinator.actor import LocalActor
-from respkv.engine.context import Request
+from respkv.databases import is_linearizable
+from respkv.engine.context import Context, Request
 from respkv.engine.spec import Command
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.rules import Rules
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
@@ -37,11 +39,10 @@ class Scratch:
             local_actor=LocalActor(actor=coordinator.actor, store=store, clock=clock, turn=turn),
             statistics=coordinator.statistics,
             rng=rng,
+            rules=rules_for_copies(context, records),
+            limits=context.limits,
         )
-        db.limits, db.observer = context.limits, context.executor.keyspace.observer
-        has_unions = context.upgrades.in_use >= formats.REGIONS
-        db.unions.want_format = lambda: has_unions
-        db.require_field_expiry = partial(_require_field_expiry, context.upgrades.in_use)
+        db.observer = context.executor.keyspace.observer
         for key, record in records.items():
             if record:
                 db.load(key, record)
@@ -62,6 +63,23 @@ class Scratch:
             self._store.hold({})
 
 
+def rules_for_copies(context: Context, keys: Collection[bytes]) -> Rules:
+    """Return the rules that the leader of some keys has now. They do not change, so a thread may use them."""
+    table, in_use = context.coordinator.table, context.upgrades.in_use
+    partition = context.store.partition(next(iter(keys))) if keys else 0
+    return Rules(
+        has_regions=lambda: table.has_regions,
+        has_one_order=bool(keys) and all(map(is_linearizable, keys)),
+        # Only new entries of streams need it, and only scripts add them to copies. Their keys have one leader.
+        place_in=cache(lambda _: table.places_of(table.first_live[partition])[partition]),
+        want_unions=lambda: in_use >= formats.REGIONS,
+        # The leader leaves the receipts when it repeats the removals.
+        want_receipts=lambda: False,
+        expects_other_leaders=lambda: False,
+        require_field_expiry=partial(_require_field_expiry, in_use),
+    )
+
+
 def _require_field_expiry(in_use: int) -> None:
     if in_use < formats.FIELD_EXPIRY:
         number = formats.FIELD_EXPIRY
@@ -70,7 +88,8 @@ def _require_field_expiry(in_use: int) -> None:
 
 def read_records(request: Request, command: Command, records: dict[bytes, bytes]) -> bytes:
     """Run a command that changes nothing on records that replicas have returned. All such commands share a keyspace."""
-    scratch: Scratch = request.context.cached("records", None, lambda: Scratch(request, {}))
+    context = request.context
+    scratch: Scratch = context.cached("records", context.coordinator.table, lambda: Scratch(request, {}))
     return scratch.read(request, command, records)
 
 

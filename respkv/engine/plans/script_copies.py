@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import chain
 
-from respkv.databases import is_linearizable
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.fields import deadlines_of
 from respkv.datatypes.parts import Part
@@ -31,14 +30,11 @@ class ScriptCopies(Scratch):
         self, request: Request, records: dict[bytes, bytes], sections: dict[bytes, list[bytes]], *, turn: Turn
     ) -> None:
         """`sections` has the packed sections of each key whose record is an outline."""
-        super().__init__(request, {key: each for key, each in records.items() if key not in sections}, thread_turn=turn)
+        small = {key: ABSENT if key in sections else each for key, each in records.items()}
+        super().__init__(request, small, thread_turn=turn)
         self._records, self._sections = records, sections
-        coordinator = request.context.coordinator
-        self._policy = coordinator.local_actor.policy
-        if records:
-            # New entries of a stream get the IDs that its leader would give them. Other regions have other ones.
-            partition, table = coordinator.store.partition(next(iter(records))), coordinator.table
-            self.db.places = [table.places_of(table.first_live[partition])[partition]] * self._store.layout.count
+        self._policy = request.context.coordinator.local_actor.policy
+        """Copies keep no siblings, because only a replica may make them."""
         self._large_parts: dict[bytes, Part | None] = {}
         """The elements with which each large collection began. Deleting the key replaces this object."""
 
@@ -71,6 +67,6 @@ class ScriptCopies(Scratch):
             old, new = self._original(key), db.collection(key)
             was_cleared = key in self._large_parts and self._large_parts[key] is not new.parts.get(new.kind())
             patch = patch_between(key, old, new, was_cleared=was_cleared, now_ms=db.now_ms)
-            is_plain = is_linearizable(key) or (self._policy.is_used and self._policy.keeps_siblings(key))
+            is_plain = self._policy.is_used and self._policy.keeps_siblings(key)
             found.append(as_plain_string(patch, new) if is_plain else patch)
         return found

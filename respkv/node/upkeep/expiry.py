@@ -265,7 +265,7 @@ class Expiry:
     def _has_far_writes(self, key: bytes, record: bytes) -> bool:
         """Return whether all has arrived that other regions wrote before a collection expired. If not, ask them."""
         endings, expiry = self._executor.keyspace.endings, record[EXPIRY_AT:INTERVALS_COUNT_AT]
-        if not endings.has_regions or is_linearizable(key):
+        if not self._executor.keyspace.rules.has_regions() or is_linearizable(key):
             return True
         if self._has_own_expiry_passed(record):
             is_known, until_ms = endings.may_delete(expiry), milliseconds(end_of(expiry))

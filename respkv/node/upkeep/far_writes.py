@@ -35,8 +35,7 @@ class FarWrites:
         """Infinite during a round."""
 
     def follow_routes(self) -> None:
-        table, endings = self._local.table, self._endings
-        endings.has_regions = table.has_regions
+        table = self._local.table
         prompt = {region for node, region in table.far_members.items() if node in table.reachable - table.suspects}
         if not table.has_regions or table.away_regions or not table.far_regions <= prompt:
             self._returned_ms = None
