@@ -9,9 +9,11 @@ Which ring follows the present one is decided once, by the two rounds of Paxos (
 
 Rule 1: the voters are those of the present ring.
 Rule 2: a voter answers once its vote is on the disk.
-Rule 3: a node whose directory was copied may have forgotten its votes. So its answers count only once the ring names
-its new directory. Who has lost its disk is another node.
-Rule 4: a recovery leaps over some epochs, but competes for the same votes. So it finishes a ring first that a remaining
+Rule 3: a node whose directory was copied may have forgotten its votes. So it counts towards a majority only once the
+ring names its new directory. A node that has lost its disk is another node.
+Rule 4: if all active members answer, copies count as well. A member with a later ring would refuse to answer, so no
+forgotten vote has had an effect on any of them. A recovery asks all members but the lost ones in the same way.
+Rule 5: a recovery leaps over some epochs, but competes for the same votes. So it finishes a ring first that a remaining
 node has accepted.
 """
 
@@ -20,7 +22,7 @@ from __future__ import annotations
 import contextlib
 import random
 from collections.abc import Callable, Generator, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -74,6 +76,40 @@ VOTE: Final = RpcMethod("ring-vote", argument=packed(Proposal), answer=_VOTES)
 
 class RingChangedError(ClientError):
     """Another ring was chosen meanwhile."""
+
+
+class Electorate(NamedTuple):
+    """The nodes that are asked, and how many of them must agree."""
+
+    nodes: frozenset[NodeId]
+    needed: int
+    disks: Mapping[NodeId, str]
+    """The nodes that count only with a certain directory."""
+
+    def counted(self, answers: Mapping[NodeId, Votes]) -> dict[NodeId, Votes]:
+        return {node: votes for node, votes in answers.items() if self.disks.get(node, votes.disk) == votes.disk}
+
+    def follows(self, answers: Mapping[NodeId, Votes], ballot: Ballot) -> bool:
+        """Return whether enough nodes have followed a proposal."""
+        return sum(votes.promised == ballot for votes in self.counted(answers).values()) >= self.needed
+
+    def decisive_copies(self, answers: Mapping[NodeId, Votes]) -> frozenset[NodeId]:
+        """Return the nodes that have answered from copied directories, if the other answers are too few."""
+        counted = self.counted(answers)
+        return frozenset(answers.keys() - counted.keys() if len(counted) < self.needed <= len(answers) else ())
+
+
+def _majority(ring: Ring) -> Electorate:
+    disks = {member.node: member.disk for member in ring.members if member.disk}
+    return Electorate(ring.voters, len(ring.voters) // 2 + 1, disks)
+
+
+def _all_of(nodes: frozenset[NodeId]) -> Electorate:
+    return Electorate(nodes, len(nodes), {})
+
+
+class CopiedVotersError(NoQuorumError):
+    """There is no majority without nodes whose directories are copies, and a member is away."""
 
 
 class RingPaxos:
@@ -136,12 +172,13 @@ class RingPaxos:
     def choose(self, wanted: Ring, *, lost: frozenset[NodeId] = frozenset()) -> Steps:
         """Have a ring chosen as the next one. Returns OK, or raises a ClientError.
 
-        If nodes are `lost` for ever, all other members have to agree instead of a majority of the voters.
+        If nodes are `lost` for ever, or too many directories are copies, all other members have to agree instead of a
+        majority of the voters.
         """
         cluster, present = self._cluster, self._cluster.ring
         epoch = present.epoch + 1
-        voters = present.active - lost if lost else present.voters
-        needed = len(voters) if lost else len(voters) // 2 + 1
+        electorate = _all_of(present.active - lost) if lost else _majority(present)
+        copies: frozenset[NodeId] = frozenset()
         proposed = b""
         """What this call has proposed of its own."""
         give_up_at = cluster.turn.now + cluster.settings.request_timeout / 1000
@@ -154,15 +191,21 @@ class RingPaxos:
                 raise RingChangedError(f"{msg}; look again")
             self._highest += 1
             ballot = (self._highest, cluster.actor.hex())
-            asked = [node for node in cluster.live_peers() if node in voters]
-            if len(asked) < needed or cluster.turn.now >= give_up_at:
+            asked = [node for node in cluster.live_peers() if node in electorate.nodes]
+            if len(asked) < electorate.needed or cluster.turn.now >= give_up_at:
                 break
             promises = yield from self._ask(asked, Proposal(epoch, ballot))
-            if _count(promises, ballot) >= needed:
-                ring = max(promises.values(), key=lambda votes: votes.accepted).ring
+            copies = electorate.decisive_copies(promises) or copies
+            if copies and electorate.disks and present.active.issubset(cluster.live_peers()):
+                electorate = _all_of(present.active)
+                continue
+            if electorate.follows(promises, ballot):
+                counted = electorate.counted(promises)
+                ring = max(counted.values(), key=lambda votes: votes.accepted).ring
                 if not ring:
-                    ring = proposed = wanted.with_disks({node: votes.disk for node, votes in promises.items()}).encoded
-                if _count((yield from self._ask(asked, Proposal(epoch, ballot, ring))), ballot) >= needed:
+                    disks = {node: votes.disk for node, votes in counted.items() if not present.is_outsider(node)}
+                    ring = proposed = wanted.with_disks(disks).encoded
+                if electorate.follows((yield from self._ask(asked, Proposal(epoch, ballot, ring))), ballot):
                     chosen = decode_ring(ring)
                     if cluster.ring.epoch < chosen.epoch:
                         cluster.use_chosen(chosen)
@@ -172,14 +215,23 @@ class RingPaxos:
             yield Pause(cluster.turn.now + self._rng.uniform(0.5, 1.0) * PAUSE_S * 2**attempt)
         if proposed:
             raise QuorumTimeoutError("too few nodes have answered; the change may still be carried out")
-        raise NoQuorumError(
-            f"{needed} of the {len(voters)} nodes that choose the ring have to answer, and fewer do; "
-            "nothing was changed"
+        raise self._no_quorum(electorate, copies)
+
+    def _no_quorum(self, electorate: Electorate, copies: frozenset[NodeId]) -> NoQuorumError:
+        away = self._cluster.ring.active.difference(self._cluster.live_peers())
+        if copies and away:
+            return CopiedVotersError(
+                f"the ring cannot change while {_names(away)} is away, because {_names(copies)} started with a copied "
+                "directory and may have forgotten votes. Start all members, or if one is lost for ever: "
+                "respkv recover --without NODE; nothing was changed"
+            )
+        return NoQuorumError(
+            f"{electorate.needed} of the {len(electorate.nodes)} nodes that choose the ring have to answer, "
+            "and fewer do; nothing was changed"
         )
 
     def _ask(self, voters: Sequence[NodeId], proposal: Proposal) -> Generator[Rpc, Any, dict[NodeId, Votes]]:
-        """Ask some voters. Returns the votes of those whose directory the ring knows."""
-        disks = {member.node: member.disk for member in self._cluster.ring.members}
+        """Ask some voters. Returns the votes of those that answer."""
         # Operators wait for the two rounds of an attempt, and get an error after about twice the timeout of other
         # commands.
         turn, usual_s = self._cluster.turn, self._cluster.settings.request_timeout / 2000
@@ -194,7 +246,7 @@ class RingPaxos:
             node: votes for node, votes in answers.items() if isinstance(votes, Votes) and votes.epoch == proposal.epoch
         }
         self._highest = max(self._highest, *(votes.promised[0] for votes in found.values()), 0)
-        return {node: votes for node, votes in found.items() if disks.get(node) in {"", votes.disk}}
+        return found
 
     def unfinished(self) -> Ring | None:
         """Return a ring that this node accepted some time ago and that is not in force. Propose it again."""
@@ -205,9 +257,8 @@ class RingPaxos:
         return decode_ring(votes.ring) if is_open else None
 
 
-def _count(votes: Mapping[NodeId, Votes], ballot: Ballot) -> int:
-    """Return how many voters have followed a proposal."""
-    return sum(vote.promised == ballot for vote in votes.values())
+def _names(nodes: frozenset[NodeId]) -> str:
+    return ", ".join(sorted(node[:8] for node in nodes))
 
 
 def _can_follow(ring: Ring, present: Ring) -> bool:

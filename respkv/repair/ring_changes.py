@@ -28,7 +28,7 @@ from collections.abc import Generator, Mapping
 import msgspec
 
 from respkv.cluster.published import CLEANUP, DISK, MOVES, REFUSES, RING_EPOCH
-from respkv.cluster.ring_paxos import RingPaxos
+from respkv.cluster.ring_paxos import CopiedVotersError, RingPaxos
 from respkv.ids import NodeId
 from respkv.placement.moves import Move, regional_moves
 from respkv.placement.planning import copies_problem, has_wanted_counts, next_counts, plan_sets
@@ -190,7 +190,7 @@ class RingChanges:
         return (yield from self._ring_paxos.choose(following))
 
     def _new_disks(self, ring: Ring) -> dict[NodeId, str]:
-        """Return the new directories of nodes that have lost theirs.
+        """Return the new directories of nodes that have started with copies.
 
         Their votes count again once the ring names these.
         """
@@ -208,13 +208,13 @@ class RingChanges:
         return changed
 
     def _name(self, disks: Mapping[NodeId, str], ring: Ring) -> Steps:
-        """Have a ring chosen that names new directories.
-
-        If the other voters are no majority, all other members have to agree.
-        """
-        is_majority = 2 * len(ring.voters - disks.keys()) > len(ring.voters)
+        """Have a ring chosen that names new directories."""
         named = ring.with_members(ring.with_disks(disks).members, is_due=False)
-        return self._ring_paxos.choose(named, lost=frozenset() if is_majority else frozenset(disks))
+        try:
+            return (yield from self._ring_paxos.choose(named))
+        except CopiedVotersError as error:
+            self._tell("warning", str(error))
+            raise
 
     def _in_other_zones(self, ring: Ring) -> list[Member]:
         """Return the members with their present zones, or nothing if the ring has these already.
