@@ -10,14 +10,19 @@ from __future__ import annotations
 import random
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 
 from xxhash import xxh64_intdigest
 
+from respkv.cluster.state import VOTES_FILE
 from respkv.node import turns
 from respkv.node.turns import Departures
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.schedule import Schedule
+from respkv.storage import copies
+from respkv.storage.copies import DirectoryIdentity
 from respkv.storage.freeze import PARTITIONS_MAX, Row
+from respkv.storage.small_files import COPIED_NAME
 from respkv.versions.records import STAMP_BYTES
 
 RowKey = tuple[int, bytes]
@@ -25,6 +30,18 @@ BATCH_PAUSE_S = 0.002
 """The time between two batches of a freeze."""
 BATCH_ROWS = 16
 """Batches are small, so that commands change a collection while its sections are being written."""
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryCopy:
+    """What `cp -a` takes from the directory of a stopped node."""
+
+    log: tuple[tuple[int, bytes], ...]
+    log_start: int
+    tables: dict[RowKey, bytes]
+    files: dict[str, bytes]
+    damages: tuple[str, ...]
+    identity: DirectoryIdentity
 
 
 class Disk:
@@ -53,6 +70,7 @@ class Disk:
         self.files: dict[str, bytes] = {}
         self.damages: list[str] = []
         """What the next start will find damaged."""
+        self._identity = DirectoryIdentity(lock_inode=1, birth_ns=0)
         self._incarnation = 0
         self._sync_wanted = 0
         self._is_syncing = False
@@ -100,6 +118,27 @@ class Disk:
         self._visible.clear()
         for name in names:
             self.files.pop(name, None)
+
+    def copy(self) -> DirectoryCopy:
+        """Copy the directory, while its node is stopped."""
+        return DirectoryCopy(
+            tuple(self.log), self.log_start, dict(self.tables), dict(self.files), tuple(self.damages), self._identity
+        )
+
+    def put_back(self, copy: DirectoryCopy, *, reuses_inode: bool = True) -> None:
+        """Replace the directory of a stopped node by a copy, and do what the next start does if it notices that.
+
+        With `reuses_inode`, the lock gets the same inode number again, as it often does on ext4.
+        """
+        self.log, self.log_start, self.damages = list(copy.log), copy.log_start, list(copy.damages)
+        self.tables, self._visible, self.files = dict(copy.tables), dict(copy.tables), dict(copy.files)
+        self.synced = self.end
+        self._incarnation += 1
+        inode = copy.identity.lock_inode + (not reuses_inode)
+        self._identity = DirectoryIdentity(lock_inode=inode, birth_ns=self._incarnation)
+        if self.files and copies.is_copy(saved=copy.identity, present=self._identity):
+            self.files.pop(VOTES_FILE, None)
+            self.files[COPIED_NAME] = b"1"
 
     # --- Departures.
 

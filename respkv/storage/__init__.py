@@ -19,6 +19,8 @@
 `tables_salvage`    copies what can be read of damaged tables
 `directory`         the data directory: lock, small files, log and tables
 `format_file`       the small file that names the format of a directory
+`copies`            decides whether a directory is a copy. Pure
+`identity_file`     the small file that tells a directory from its copies
 `small_files`       names of small files. Pure
 `files`             replacing files in one step, locking a directory
 """

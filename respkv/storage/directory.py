@@ -25,7 +25,6 @@ from typing import Final
 
 from respkv.errors import ConfigurationError, DamageError
 from respkv.storage.files import (
-    LOCK_NAME,
     DirectoryLock,
     make_directory,
     read_checked,
@@ -34,6 +33,7 @@ from respkv.storage.files import (
     write_atomic,
 )
 from respkv.storage.format_file import refuse_newer_format
+from respkv.storage.identity_file import save_identity, was_copied
 from respkv.storage.log import CommitLog
 from respkv.storage.log_format import OWNER_BYTES, SALT_BYTES, Mark
 from respkv.storage.log_recovery import LogRecovery
@@ -42,7 +42,6 @@ from respkv.storage.small_files import (
     COMPLETE_NAME,
     DAMAGE_KNOWN_NAME,
     FORMAT_NAME,
-    INODE_NAME,
     LOG_BEGUN_NAME,
     LOSSES_NAME,
     TABLES_DAMAGED_NAME,
@@ -144,8 +143,7 @@ class DataDirectory:
                 self._lose(f"state/{name} fails its checksum")
         if TABLES_DAMAGED_NAME in damaged_names:
             self.small_files[TABLES_DAMAGED_NAME] = b""
-        self._inode = b"%d" % (path / LOCK_NAME).stat().st_ino
-        self.is_copied = self.small_files.get(INODE_NAME, self._inode) != self._inode
+        self.is_copied = was_copied(path, self.small_files)
         """Whether the directory was copied or restored since the last start."""
 
     @property
@@ -179,9 +177,8 @@ class DataDirectory:
         return marks[0].owner if marks else b""
 
     def remember_place(self) -> None:
-        """From now on the directory counts as the original."""
-        if self.small_files.get(INODE_NAME) != self._inode:
-            self.keep(INODE_NAME, self._inode)
+        """From now on the directory counts as the original, and what was copied from it so far as a copy."""
+        self.small_files.update(save_identity(self.path, self.small_files))
 
     def keep(self, name: str, content: bytes) -> None:
         """Write a small file durably."""

@@ -61,12 +61,14 @@ def write_all(descriptor: int, content: bytes) -> None:
 
 
 def write_atomic(path: Path, content: bytes) -> None:
-    """Replace a file for `read_checked`.
-
-    The first line has a checksum, which shows damage. The rest is the content, readable for people.
-    """
+    """Replace a file for `read_checked`."""
     with trying_to(f"write {path}"):
-        replace_file(path, b"%b %d %b\n%b" % (_HEADER_WORD, len(content), xxh3_64_hexdigest(content).encode(), content))
+        replace_file(path, with_checksum(content))
+
+
+def with_checksum(content: bytes) -> bytes:
+    """The first line has a checksum, which shows damage. The rest is the content, readable for people."""
+    return b"%b %d %b\n%b" % (_HEADER_WORD, len(content), xxh3_64_hexdigest(content).encode(), content)
 
 
 def temporary_path(path: Path) -> Path:
@@ -76,14 +78,21 @@ def temporary_path(path: Path) -> Path:
 
 def replace_file(path: Path, content: bytes | Iterable[bytes], *, mode: int = 0o600) -> None:
     """Replace a file. After a crash it has either the old or the new content, and after an exception the old one."""
+    with replacing(path, mode=mode) as descriptor:
+        for piece in [content] if isinstance(content, bytes) else content:
+            write_all(descriptor, piece)
+
+
+@contextmanager
+def replacing(path: Path, *, mode: int = 0o600) -> Iterator[int]:
+    """Yield the descriptor of a new file, which replaces another one in one step when the block ends."""
     temporary = temporary_path(path)
     try:
         temporary.unlink(missing_ok=True)
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
             os.fchmod(descriptor, mode)
-            for piece in [content] if isinstance(content, bytes) else content:
-                write_all(descriptor, piece)
+            yield descriptor
             os.fsync(descriptor)
         finally:
             os.close(descriptor)

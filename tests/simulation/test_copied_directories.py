@@ -1,4 +1,4 @@
-"""A replica of a linearizable database starts with a copy of its directory, which may lack what it has acknowledged."""
+"""Nodes start with copies of their directories, which may lack writes and votes of the originals."""
 
 import pytest
 
@@ -10,7 +10,6 @@ from tests.simulation.scene import Scene
 
 PREFIX = linearizable_prefix(2)
 LINEARIZABLE = {"db2-consistency": "linearizable"}
-DISK_FIELDS = ("log", "log_start", "synced", "tables", "files")
 
 
 def ask(scene, index, *lines):
@@ -23,16 +22,14 @@ class Copy:
     def __init__(self, process: Process) -> None:
         self._process = process
         process.kill()
-        self._fields = {name: getattr(process.disk, name) for name in DISK_FIELDS}
-        self._fields = {name: each if isinstance(each, int) else each.copy() for name, each in self._fields.items()}
+        self._copy = process.disk.copy()
         process.start()
 
     def put_back(self) -> None:
         process = self._process
-        process.kill()
-        vars(process.disk).update(self._fields)
-        process.disk.crash(power_lost=False)
-        process.disk.files[COPIED_NAME] = b"1"
+        if process.node is not None:
+            process.kill()
+        process.disk.put_back(self._copy)
         process.start()
 
 
@@ -96,3 +93,78 @@ def test_a_copy_without_linearizable_databases_counts_at_once_and_stays_as_it_is
     scene.run(3.0)
     assert scene.ask(0, "CONFIG SET db2-consistency linearizable") == [b"OK"]
     assert not scene.node(0).rebuild.lacks_data
+
+
+def change_ring(scene, index, database=3):
+    return scene.ask(index, f"CONFIG SET db{database}-consistency linearizable")[0]
+
+
+def names_all_directories(scene):
+    nodes = {process.me: node for process, node in scene.world.nodes()}
+    return all(
+        member.disk in {"", nodes[member.node].ring_paxos.votes.disk}
+        for node in nodes.values()
+        for member in node.cluster.ring.members
+    )
+
+
+@pytest.mark.parametrize(
+    ("regions", "count", "copied"),
+    [("", 1, 1), ("", 2, 1), ("", 2, 2), ("", 3, 1), ("", 3, 2), ("", 3, 3), ("", 5, 4), ("eu eu us us", 4, 4)],
+)
+def test_the_ring_changes_again_however_many_directories_are_copies(regions, count, copied):
+    scene = Scene(nodes=count, regions=regions, directives={"replication-factor": str(2 if regions else min(count, 3))})
+    # The ring names the directories of those that have voted.
+    assert change_ring(scene, 0, database=2) == b"OK"
+    scene.wait_for_rest()
+    assert ask(scene, 0, "SET lock one") == [b"OK"]
+    for copy in [Copy(process) for process in scene.world.processes[:copied]]:
+        copy.put_back()
+    scene.wait_until(lambda: names_all_directories(scene))
+    scene.wait_for_rest()
+    assert ask(scene, 0, "GET lock") == [b"one"]
+    assert change_ring(scene, 0) == b"OK"
+    assert scene.world.trace.problems == []
+
+
+@pytest.mark.parametrize("copied", [1, 2])
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_copies_change_no_ring_while_a_member_is_away_that_may_know_a_later_one(copied, is_lost):
+    scene = Scene()
+    assert scene.ask(0, f"RESPKV WEIGHT {scene.process(0).me} 1") == [b"OK"]
+    scene.run(5.0)
+    copies = [Copy(process) for process in scene.world.processes[:copied]]
+    scene.wait_for_rest()
+    epoch, away = scene.node(0).cluster.ring.epoch, scene.process(2)
+    away.kill()
+    for copy in copies:
+        copy.put_back()
+    scene.run(10.0)
+    reason = f"the ring cannot change while {away.me[:8]} is away"
+    assert sum(reason in line for _, line in scene.world.trace.lines) == 1
+    assert str(scene.ask(0, f"RESPKV WEIGHT {scene.process(0).me} 2")[0]).startswith(f"NOQUORUM {reason}")
+    assert scene.node(0).cluster.ring.epoch == epoch
+    if is_lost:
+        assert scene.ask(0, f"RESPKV RECOVER WITHOUT {away.me}") == [b"OK"]
+    else:
+        away.start()
+        scene.wait_until(lambda: names_all_directories(scene))
+    scene.run(5.0)
+    assert scene.ask(0, f"RESPKV WEIGHT {scene.process(0).me} 2") == [b"OK"]
+    assert scene.world.trace.problems == []
+
+
+def test_old_copies_follow_the_later_ring_of_the_last_original():
+    scene = Scene()
+    assert change_ring(scene, 0, database=2) == b"OK"
+    copies = [Copy(process) for process in scene.world.processes[:2]]
+    scene.wait_for_rest()
+    assert change_ring(scene, 0) == b"OK"
+    scene.wait_for_rest()
+    scene.process(2).kill()
+    for copy in copies:
+        copy.put_back()
+    scene.run(10.0)
+    scene.process(2).start()
+    scene.wait_until(lambda: names_all_directories(scene))
+    assert {node.cluster.ring.linearizable for _, node in scene.world.nodes()} == {(2, 3)}

@@ -289,16 +289,6 @@ def test_data_that_was_set_aside_is_not_read_again_and_not_reported(path: Path) 
     assert list((path / "tables.set-aside").iterdir())
 
 
-def test_a_copied_directory_is_noticed_until_it_is_accepted(path: Path, tmp_path: Path) -> None:
-    for place, is_copied in [(path, False), (path, False), (tmp_path / "copy", True), (tmp_path / "copy", False)]:
-        if not place.exists():
-            shutil.copytree(path, place)
-        directory = DataDirectory(place)
-        assert directory.is_copied is is_copied
-        directory.remember_place()
-        directory.close()
-
-
 @pytest.mark.parametrize("pattern", ["state/complete", "state/format", "log/mark", "log/*.seg"])
 def test_a_file_of_another_user_is_no_damage(path: Path, monkeypatch: pytest.MonkeyPatch, pattern: str) -> None:
     write_format(path, formats.BASE)
