@@ -44,6 +44,8 @@ PATCHES: Final = 6
 """The first format in which long scripts copy large collections, and write back single elements."""
 MONITORED: Final = 6
 """The first format in which a leader returns the calls of a script, for MONITOR on the node of its client."""
+FALLBACK_REPAIRS: Final = 7
+"""Nodes that read this format take old records as fallbacks, whichever format is in use."""
 BOUNDED_SCORES: Final = 7
 """The first format in which a score tells that `ZADD GT` or `LT` has written it."""
 

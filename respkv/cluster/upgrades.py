@@ -110,6 +110,11 @@ class Upgrades:
         """The format of what nodes may store and send."""
         return self._cluster.ring.format
 
+    def is_read_by(self, node: NodeId, *, number: int) -> bool:
+        """Return whether a member is known to read a format."""
+        newest = self._membership.application_value(node, published.FORMAT)
+        return self.in_use >= number or (isinstance(newest, int) and newest >= number)
+
     # --- For features.
 
     def want(self, number: int, *, is_urgent: bool = False) -> bool:

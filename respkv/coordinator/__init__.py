@@ -8,6 +8,7 @@
 `request_stats`  counts waiting clients, and reports slow and failed commands.
 `fallbacks`      take the writes that a replica does not. If there are none, this node keeps hints.
 `relay`          sends each write to the other regions, and `entrance` takes in theirs.
+`late_repairs`   get records that have entered to the nodes that refuse them as too old.
 `far_acks`       finds out which other regions have all earlier writes, for WAIT.
 `read_repairs`   send the newest record to replicas whose answers were stale.
 `actor`          has this node's actor, and makes the new records of keys that keep siblings.

@@ -8,6 +8,7 @@ it expired. Its hint then brings the whole key.
 Rule 4: a node that cannot reach the leader sends to the next replica. That one tells the leader, where commands wait.
 Rule 5: writes of a key that a long script has copied are held back until it ends, as if they were still on their way.
 Otherwise it would start again for each. They are not acknowledged meanwhile, so their sender keeps them, too.
+Rule 6: hints and comparisons bring records of any age. `late_repairs` gets them to the replicas that refuse old writes.
 """
 
 from __future__ import annotations

@@ -36,6 +36,7 @@ from respkv.versions.records import ACTOR_AT, VERSION_BYTES, are_well_formed, ho
 
 QUEUE_FULL: Final = "too many requests wait for the disk"
 NOT_HELD: Final = "not a replica of this partition"
+DISTRUSTED: Final = "this node was away for too long: its copies must not be merged"
 decode_keys: Final = codec.decoder(list[bytes])
 """Decode [key, ...]. Like all decoders here, it raises PeerProtocolError for anything else."""
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -209,8 +210,8 @@ class Replica:
 
     # --- Writes for other owners.
 
-    def write_as_fallback(self, peer: NodeId, sequence: int, body: bytes) -> None:
-        """Store records for owners that are away, with a hint for each."""
+    def write_as_fallback(self, peer: NodeId, sequence: int, body: bytes, *, is_repair: bool = False) -> None:
+        """Store records for owners that are away, with a hint for each. Those of a repair may be old."""
         owners, body = frames.unpack_owners(body)
         if not self.others.issuperset(owners):
             msg = "asks to stand in for a node that is no other member"
@@ -218,12 +219,16 @@ class Replica:
         pairs = decode_pairs(body, wall_ms=self._turn.wall_ms)
         if self.refusal_to_store(pairs) or not self._load_queue.has_room_for(pairs[::2]):
             self.refuse(peer, sequence, self.writes_disabled or QUEUE_FULL)
-            return
-        self._load_queue.when_loaded(pairs[::2], lambda: self._keep(peer, sequence, owners, pairs), len(body))
+        elif is_repair and peer in self.distrusted:
+            self.refuse(peer, sequence, DISTRUSTED)
+        else:
+            self._load_queue.when_loaded(
+                pairs[::2], lambda: self._keep(peer, sequence, owners, pairs, is_repair=is_repair), len(body)
+            )
 
-    def _keep(self, peer: NodeId, sequence: int, owners: list[NodeId], sent: list[bytes]) -> None:
+    def _keep(self, peer: NodeId, sequence: int, owners: list[NodeId], sent: list[bytes], *, is_repair: bool) -> None:
         store, log = self._store, self._turn.log
-        late = self.late(sent)
+        late = [] if is_repair else self.late(sent)
         left, pairs = _without(sent, late)
         kept = [self._hints.add(owner, pairs, self._turn.now) for owner in owners]
         log += [(LOG_HINTS, _encode([owner, taken])) for owner, taken in zip(owners, kept, strict=True) if taken]
@@ -250,7 +255,7 @@ class Replica:
     def refusal(self, source: NodeId, keys: Sequence[bytes]) -> str:
         """Return why this node must not take records of these keys from another replica, or "" if it may."""
         if source in self.distrusted:
-            return "this node was away for too long: its copies must not be merged"
+            return DISTRUSTED
         # A copy without a hint would stay here for ever.
         return self.writes_disabled if all(self.holds[self._store.partition(key)] for key in keys) else NOT_HELD
 
@@ -381,5 +386,5 @@ class Replica:
 
 def _without(pairs: list[bytes], late: list[int]) -> tuple[list[int], list[bytes]]:
     """Return the other records of [key, record, ...]: their indices, and the list without the late ones."""
-    left = [index for index in range(len(pairs) >> 1) if index not in late]
+    left = sorted(set(range(len(pairs) >> 1)).difference(late))
     return left, [word for index in left for word in pairs[2 * index : 2 * index + 2]] if late else pairs

@@ -19,6 +19,7 @@ from respkv.coordinator.actor import LocalActor
 from respkv.coordinator.batches import BLIND_WRITES, ReplyQueue, Share, WriteBatch, Writing
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.fallbacks import Fallbacks, TakeIn
+from respkv.coordinator.late_repairs import LateRepairs
 from respkv.coordinator.relay import Relay
 from respkv.coordinator.request_stats import RequestStats
 from respkv.coordinator.restamping import Restamping
@@ -95,6 +96,7 @@ class Writes:
         self.relay = Relay(
             store=store, turn=turn, hints=hints, deadlines=deadlines, fallbacks=self._fallbacks, finish=self.finish
         )
+        self.late_repairs = LateRepairs(store=store, load_queue=load_queue, turn=turn, lose=self.on_refused)
         self._has_regions = False
 
     def __len__(self) -> int:
@@ -410,10 +412,12 @@ class Writes:
         batch = sent.batch if isinstance(sent, Share) else sent
         if sent.open and batch.open and batch.original is None and not batch.is_entering:
             not_stored -= self._send_again(sent, batch, dict(zip(indices, stamps, strict=True)))
-        if not_stored:
-            self.on_refused(peer, sequence)
-        else:
+        if not not_stored:
             self.on_ack(peer, [sequence])
+        elif batch.is_entering and self._me in batch.route.stored_set:
+            self.late_repairs.send(sent, peer, sorted({sent.items[2 * index] for index in not_stored}))
+        else:
+            self.on_refused(peer, sequence)
 
     def _send_again(self, sent: WriteBatch | Share, batch: WriteBatch, newer: dict[int, int]) -> set[int]:
         """Send records that lost to an earlier write again. Returns the indices that need no further care."""
@@ -432,6 +436,10 @@ class Writes:
         """Return all records on their way, in lists, each with its batch."""
         shares = [(share.items, share.batch) for share in self._fallbacks.shares.values()]
         return [(batch.items, batch) for batch in self._in_flight.values()] + shares
+
+    def entering_keys(self) -> set[bytes]:
+        """Return the keys whose records of other regions are on their way. These may be old, and can become hints."""
+        return {key for items, batch in self._sent() if batch.is_entering for key in items[::2]}
 
     def _merge(self, again: WriteBatch) -> None:
         """Merge records that are sent again in the turn in which they are logged and sent.

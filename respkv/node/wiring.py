@@ -566,6 +566,9 @@ class Wiring:
         self.executor.hold, self.executor.repair = catching_up.hold, catching_up.repair
         self.entrance.on_entering, self.entrance.on_entered = self._on_entering, self._on_entered
         self.entrance.isolated = self.executor.keyspace.isolated
+        self.coordinator.writes.late_repairs.takes_fallback_repairs = partial(
+            self.upgrades.is_read_by, number=formats.FALLBACK_REPAIRS
+        )
         self.coordinator.writes.on_long_hinted = self.handoff.expect
         self.coordinator.request_stats.on_ended = self.command_stats.plain_ended
         # This is the last draw from `rng`. The keyspace keeps the generator with which the actor was built.

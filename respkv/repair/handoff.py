@@ -6,7 +6,7 @@ Rule 1: a hint goes when its owner has acknowledged the record that was hinted, 
 matter: the owner took them itself, or their coordinator has added a new hint.
 Rule 2: an owner gets one batch at a time, and a growing pause after each timeout. Otherwise links and queues would fill
 up just when a node returns (the hint storms of Scylla). No batch times out while the link has much to send. A late
-acknowledgement still counts.
+acknowledgement still counts. The pause does not grow after a refusal, and ends when the owner returns.
 Rule 3: between two batches it rests as long as all background work does after a piece of this size (see `background`).
 Rule 4: hints for another region go to the node that leads their key there at present, and enter like other writes.
 """
@@ -124,6 +124,11 @@ class Handoff:
 
     def use_members(self, *, usable: frozenset[NodeId], set_aside: frozenset[NodeId]) -> None:
         """Follow a change of the members. The hints of nodes that are `set_aside` go to the present replicas."""
+        for owner in usable - self.usable:
+            flow = self._flows.get(owner)
+            if flow is not None and flow.backoff.factor > 1 and flow.wake_at < math.inf:
+                flow.backoff.reset()
+                flow.wake_at = min(flow.wake_at, self._turn.now + WAY_BACK_S)
         self.usable = usable
         self.set_aside = set_aside
 
@@ -315,10 +320,10 @@ class Handoff:
     def on_refused(self, peer: NodeId, sequence: int) -> None:
         flow = self._flows.get(peer)
         if flow is not None and (batch := flow.sent.pop(sequence, None)) is not None and sequence == flow.awaited:
-            self._pause(flow)
-            if peer in self._far_members:
-                # One key may be the cause, because a long script uses it. The hints behind it must not wait for that.
-                self._hints.postpone(peer, batch.identities)
+            flow.awaited = None
+            flow.wake_at = self._turn.now + REST_AFTER_FAILURE_S
+            # One key may be the cause, as when a long script uses it. The hints behind it must not wait for that.
+            self._hints.postpone(peer, batch.identities)
 
     def on_peer_opened(self, peer: NodeId) -> None:
         """Begin anew with a far node, once it can answer. Hints for the absent nodes of its region wait, too."""

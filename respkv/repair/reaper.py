@@ -457,6 +457,7 @@ class Reaper:
         def answer() -> None:
             proposals = [writes_in(self._local.acceptor.proposal(database)) for database in databases]
             named = {key for proposal in proposals for write in proposal for key in write[::2]}
+            named |= self._local.coordinator.writes.entering_keys()
             is_late = self.is_relay_late()
             votes = [not is_late and self._agrees(each, named) for each in look.batch]
             agreements = bytes(votes) + self._local.coordinator.actor
@@ -465,7 +466,7 @@ class Reaper:
         self._local.load_queue.when_loaded([each.key for each in look.batch], answer)
 
     def _agrees(self, candidate: Candidate, named: set[bytes]) -> bool:
-        """`named` are the keys in this node's proposals."""
+        """`named` are the keys in this node's proposals, and in the writes that it passes on for other regions."""
         local, key = self._local, candidate.key
         record = local.store.get(key)
         if local.hints.rows and local.hints.is_held(key):

@@ -40,6 +40,7 @@ OUTDATED: Final = 20  # the sender of a request has an older ring. It retries on
 CHANGED: Final = 19  # [key, ...]: for tracking clients. []: it may be any keys. Not answered
 RELAY: Final = 21  # as WRITE, for the leader in another region. Answered by WRITE_ACK once W replicas there have it
 RELAY_HINTED: Final = 22  # as RELAY, but also accepted if older than forgotten tombstones
+FALLBACK_REPAIR: Final = 23  # as FALLBACK_WRITE, but also accepted if so old. Only for nodes that read format 7
 
 SAME: Final = b"="  # Instead of a record, in the answer to COMPARE.
 NOT_STORED: Final = 0  # Instead of a stamp in WRITE_ACK_NEWER: the record may be older than a forgotten tombstone.

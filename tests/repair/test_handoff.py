@@ -257,6 +257,27 @@ def test_the_pauses_grow_until_an_answer_comes() -> None:
     assert len(sent_within(9.0)) >= 2
 
 
+def test_refusals_neither_lengthen_the_pause_nor_hold_up_other_hints() -> None:
+    holder = Holder(is_replica=True)
+    holder.hold(B, **{f"k{number}": b"v" for number in range(2000)})
+    offered: set[bytes] = set()
+    for _ in range(10):
+        ((_, sequence, found),) = holder.tick(REST_AFTER_FAILURE_S)
+        holder.handoff.on_refused(B, sequence)
+        offered.update(found)
+    assert len(offered) == 2000
+
+
+def test_an_owner_that_returns_after_many_timeouts_gets_its_hints_at_once() -> None:
+    holder = Holder(is_replica=True)
+    holder.hold(B, k=b"v")
+    while pause(holder) < 30.0:
+        holder.tick(1.0)
+    for usable in (frozenset(), frozenset((B,))):
+        holder.handoff.use_members(usable=usable, set_aside=frozenset())
+    assert holder.tick(1.0) or holder.tick(1.0)
+
+
 def test_nothing_is_sent_to_a_node_that_is_away_or_has_a_long_queue() -> None:
     holder = Holder()
     holder.handoff.usable = frozenset()

@@ -327,6 +327,10 @@ def _call_directly(world: World) -> None:
     for sequence, (name, argument) in enumerate(rpcs.items(), 1 << 20):
         _send(world, peer, [(frames.READ, sequence, [key]), (frames.REQUEST, sequence, [name.encode(), argument])])
         run(world, 0.05)
+    assert peer.node is not None
+    repair = frames.pack_owners((world.processes[2].me,)) + encode([key, record])
+    peer.node.coordinator.turn.post(world.processes[0].me, frames.FALLBACK_REPAIR, 1 << 21, repair)
+    run(world, 0.3)
 
 
 def _refuse(world: World) -> None:

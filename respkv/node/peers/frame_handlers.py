@@ -40,8 +40,9 @@ OLD_S: Final = 1.0
 """After a silence of this length, the caller may have given up on the requests that arrive."""
 _NEEDS_MEMBER: Final = frozenset((frames.REPAIR, frames.RELAY, frames.RELAY_HINTED))
 """These are taken from a node with an older ring, unless it was removed since."""
-_NEEDS_EPOCH: Final = frozenset(
-    (frames.WRITE, frames.FALLBACK_WRITE, frames.READ, frames.FALLBACK_READ, frames.COMPARE, frames.FALLBACK_COMPARE)
+_NAMES_OWNERS: Final = frozenset((frames.FALLBACK_WRITE, frames.FALLBACK_REPAIR))
+_NEEDS_EPOCH: Final = _NAMES_OWNERS.union(
+    (frames.WRITE, frames.READ, frames.FALLBACK_READ, frames.COMPARE, frames.FALLBACK_COMPARE)
 )
 
 
@@ -78,6 +79,9 @@ class FrameHandlers:
             frames.WRITE_ACK: self._on_write_ack,
             frames.WRITE_ACK_NEWER: self._on_write_newer,
             frames.FALLBACK_WRITE: replica.write_as_fallback,
+            frames.FALLBACK_REPAIR: lambda peer, sequence, body: replica.write_as_fallback(
+                peer, sequence, body, is_repair=True
+            ),
             frames.READ: replica.read,
             frames.FALLBACK_READ: lambda peer, sequence, body: replica.read(peer, sequence, body, as_fallback=True),
             frames.COMPARE: lambda peer, sequence, body: replica.read(peer, sequence, body, compares=True),
@@ -128,7 +132,7 @@ class FrameHandlers:
             if epoch < present and kind in _NEEDS_EPOCH:
                 turn.post(peer, frames.OUTDATED, sequence, b"")
                 continue
-            if kind == frames.FALLBACK_WRITE and epoch > self._coordinator.table.ring.epoch:
+            if kind in _NAMES_OWNERS and epoch > self._coordinator.table.ring.epoch:
                 # The owners may be new nodes. Even if their ring has just arrived, the routes only follow at the end of
                 # the turn.
                 turn.post(peer, frames.REFUSED, sequence, b"an older ring")

@@ -1,0 +1,65 @@
+"""Get old records of other regions to the nodes that refuse them as writes. Pure.
+
+A node refuses a write of an absent key if it is older than a reaped tombstone (`Replica.late`). Hints and comparisons
+bring such records from other regions, however long ago they were written, and they enter as writes.
+
+Rule 1: the leader answers that refusal with a repair, which is taken at any age.
+Rule 2: it sends the copy that it holds then, not the record that has entered. A deletion may have replaced that one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from respkv.coordinator.batches import Share, WriteBatch
+from respkv.coordinator.comparisons import travels_in_pieces
+from respkv.ids import NodeId
+from respkv.storage.load_queue import LoadQueue
+from respkv.storage.store import Store
+from respkv.transport import frames
+from respkv.transport.turn import Turn
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+def _nobody(_: NodeId) -> bool:
+    return False
+
+
+class LateRepairs:
+    """The repairs that follow the entering writes of this node."""
+
+    def __init__(self, *, store: Store, load_queue: LoadQueue, turn: Turn, lose: Callable[[NodeId, int], None]) -> None:
+        """`lose` is called with a peer and the sequence of a write if no repair can be sent, so that hints are kept."""
+        self._store = store
+        self._load_queue = load_queue
+        self._turn = turn
+        self._lose = lose
+        self.takes_fallback_repairs: Callable[[NodeId], bool] = _nobody
+        """Returns whether the release of a peer knows FALLBACK_REPAIR."""
+
+    def send(self, sent: WriteBatch | Share, peer: NodeId, keys: list[bytes]) -> None:
+        """Repair the keys that a peer has not stored. Its answer then counts for all that it was `sent`."""
+        owners = (sent.owner,) if isinstance(sent, Share) else dict(sent.route.fallback_peers).get(peer, ())
+        if owners and not self.takes_fallback_repairs(peer):
+            self._lose(peer, sent.sequence)
+        else:
+            self._load_queue.when_loaded(keys, partial(self._post, peer, sent.sequence, owners, keys))
+
+    def _post(self, peer: NodeId, sequence: int, owners: tuple[NodeId, ...], keys: list[bytes]) -> None:
+        pairs: list[bytes] = []
+        for key in keys:
+            if travels_in_pieces(self._store, key):
+                self._lose(peer, sequence)
+                return
+            if record := self._store.get_whole(key):
+                pairs += (key, record)
+        body = (frames.pack_owners(owners) if owners else b"") + _encode(pairs)
+        if self._turn.fits(peer, body):
+            self._turn.post(peer, frames.FALLBACK_REPAIR if owners else frames.REPAIR, sequence, body)
+        else:
+            self._lose(peer, sequence)
