@@ -44,7 +44,7 @@ _HOT_BY_PACKAGE: Final = {
     "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
     "pubsub": "subscriptions messages tracking",
     "leader": "script_cache events limits undo key_changes keyspace jobs batching executor notifications "
-    "takeovers internal_names asking linearizable rules resets room usage entered endings",
+    "takeovers internal_names asking linearizable rules resets room sample usage entered endings",
     "engine": "spec client context forwarding catching_up",
     "engine.plans": "script_thread script",
     "commands": "hashes hash_fields lists sets",

@@ -48,6 +48,8 @@ FALLBACK_REPAIRS: Final = 7
 """Nodes that read this format take old records as fallbacks, whichever format is in use."""
 BOUNDED_SCORES: Final = 7
 """The first format in which a score tells that `ZADD GT` or `LT` has written it."""
+NO_TOUCH: Final = 7
+"""The first format in which the leader of a script or a SORT learns of CLIENT NO-TOUCH."""
 
 
 def check_readable(number: int, *, where: str, newest: int = NEWEST) -> None:

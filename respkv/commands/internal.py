@@ -45,6 +45,8 @@ from respkv.leader.internal_names import (
     MONITORED_READER,
     MONITORED_WRITER,
     MOVE,
+    NO_TOUCH_READER,
+    NO_TOUCH_WRITER,
     NOTHING,
     PATCH,
     PUT,
@@ -227,6 +229,17 @@ def monitored(db: Keyspace, words: list[bytes]) -> bytes:
     lines = [event[1] for event in db.events[start:] if event[0] == CALLED]
     db.events[start:] = [event for event in db.events[start:] if event[0] != CALLED]
     return WITH_CALLS + array(lines) + reply if lines else reply
+
+
+@internal(NO_TOUCH_WRITER, keys=KeyPositions(find=_keys_behind_name))
+@internal(NO_TOUCH_READER, keys=KeyPositions(find=_keys_behind_name), flags="readonly")
+def no_touch(db: Keyspace, words: list[bytes]) -> bytes:
+    """Run a command without counting the keys that it reads as used."""
+    db.no_touch = True
+    try:
+        return _run(db, words[1:])
+    finally:
+        db.no_touch = False
 
 
 # --- transactions

@@ -8,6 +8,7 @@
 `read_contexts`  remembers what a connection has read of keys that keep siblings.
 `users`          has the rules of users, `acl_file` reads them from files, and `acl` refuses what they may not do.
 `monitor`        and `slowlog` record commands; `latencies` tells how long they took.
+`uses`           counts commands as uses of their keys, for eviction.
 `snapshots`      is the state of SAVE and BGSAVE.
 `forwarding`     brings commands to the leaders of their keys.
 `catching_up`    lets another replica run commands while their leader gets a large collection.

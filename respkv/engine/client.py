@@ -60,6 +60,7 @@ class Client(ReplyQueue):
         "lib_version",
         "local_address",
         "name",
+        "no_touch",
         "out",
         "out_bytes",
         "prefix",
@@ -87,8 +88,7 @@ class Client(ReplyQueue):
 
     def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:
         super().__init__(NULL_2)
-        self.id = client_id
-        self.address, self.local_address = address, local_address
+        self.id, self.address, self.local_address = client_id, address, local_address
         self.created = self.last_active = now
         self.last_command = "NULL"
         self.name = self.lib_name = self.lib_version = b""
@@ -96,6 +96,8 @@ class Client(ReplyQueue):
         """What stands before the stored keys of its database (see `databases`)."""
         self.resp = 2
         self.authenticated = self.readonly = False
+        self.no_touch = False
+        """Whether its commands do not count as uses of their keys (CLIENT NO-TOUCH)."""
         self.user = DEFAULT_USER
         self.is_restricted = False
         """Whether there is anything that the user may not do. Then each command is checked."""
@@ -109,8 +111,7 @@ class Client(ReplyQueue):
         """The fields of `Quorums` that RESPKV QUORUM has chosen. The others are those of the selected database."""
         self.transaction: Queued | None = None
         """The commands that were queued since MULTI, or None."""
-        self.transaction_bytes = 0
-        self.transaction_failed = False
+        self.transaction_bytes, self.transaction_failed = 0, False
         self.has_fast_path = False
         """Whether the next command may skip the general path, which `update_fast_path` decides."""
         self.contexts = CausalContexts()
@@ -215,7 +216,7 @@ class Client(ReplyQueue):
             and not self.is_restricted
             and self.transaction is None
             and self.chosen_quorums is None
-            and not self.readonly
+            and not (self.readonly or self.no_touch)
         )
         is_usual = self.tracking is None and not self.is_only_subscriber and not is_linearizable(self.prefix)
         self.has_fast_path = is_plain and is_usual and self.reply_mode == "on" and not self.closing
@@ -303,5 +304,6 @@ def _flags_of(client: Client) -> str:
         "r": client.readonly,
         "t": client.tracking is not None,
         "B": client.tracking is not None and client.tracking.is_broadcast,
+        "T": client.no_touch,
     }
     return "".join(letter for letter, is_set in letters.items() if is_set) or "N"

@@ -11,7 +11,8 @@
 `undo`            measures what a script or a transaction has changed, and can take it back.
 `resets`          decides when a removal of numbers leaves receipts.
 `renewals`        begins new totals before a flush, and when other leaders are lost.
-`room`            knows the limits of the databases and which are full; `usage` ranks keys for eviction.
+`room`            knows the limits of the databases and which are full.
+`sample`          counts the keys that clients use; `usage` ranks keys for eviction by that.
 `blocked`         has the commands that wait until their key holds something, or is released.
 `wait_list`       keeps those that wait for a key, by age and by deadline.
 `entered`         serves them when another region has written their key.

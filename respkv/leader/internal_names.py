@@ -43,6 +43,8 @@ MONITORED_WRITER, MONITORED_READER = b"@monitored", b"@monitored-reader"
 """Run a script or a transaction, and return the calls of scripts with its reply (format 6)."""
 WITH_CALLS: Final = b"*3\r\n" + NULL_ARRAY_2
 """The beginning of such a reply, which no script can return. An array of lines for MONITOR and the reply follow."""
+NO_TOUCH_WRITER, NO_TOUCH_READER = b"@no-touch", b"@no-touch-reader"
+"""Run a command for a client that has sent CLIENT NO-TOUCH (format 7)."""
 EXECUTE: Final = b"@execute"
 EXECUTE_READS: Final = b"@execute-reads"
 EXECUTE_BLINDLY: Final = b"@execute-blindly"

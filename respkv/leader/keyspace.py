@@ -34,6 +34,7 @@ from respkv.leader.key_changes import KeyChanges
 from respkv.leader.limits import Limits
 from respkv.leader.room import Room
 from respkv.leader.rules import Rules
+from respkv.leader.sample import Sample
 from respkv.leader.script_cache import Scripts
 from respkv.resp.numbers import INTEGER_MIN, parse_integer
 from respkv.resp.writer import null
@@ -106,7 +107,11 @@ class Keyspace(KeyChanges):
         self.missing: set[bytes] | None = None
         """On copies (see `engine.plans.scratch`): the keys that a command has looked for in vain."""
         self.room: Room | None = None
-        """Set while a database has a limit."""
+        """Set while a database has a limit, or its uses are counted."""
+        self.sample: Sample | None = None
+        """Set while the uses of a database are counted."""
+        self.no_touch = False
+        """Whether the client of the present script or SORT has sent CLIENT NO-TOUCH."""
 
     @property
     def nil(self) -> bytes:
@@ -136,6 +141,11 @@ class Keyspace(KeyChanges):
     def call(self, run: Run, words: list[bytes], names: list[bytes]) -> bytes:
         """Run a command, and let the observer watch, if there is one. `names` are the command's keys."""
         return run(self, words) if self.observer is None else self.observer.watch(run, self, words, names)
+
+    def note_uses(self, name: str, group: str, keys: list[bytes]) -> None:
+        """Count a command as a use of keys that the node of its client does not know."""
+        if self.sample is not None:
+            self.sample.note_command(name, group, keys, is_blind=False, no_touch=self.no_touch)
 
     # --- keys of any type
 

@@ -1,4 +1,4 @@
-"""The limits of the databases, whether commands may add to them, and a sample of the keys that clients use. Pure.
+"""The limits of the databases, their policies, and whether commands may add to them. Pure.
 
 The leader of a key decides whether its database has room (`node.upkeep.eviction`), and tells all nodes, because any of
 them may coordinate a SET. Sets of databases are bit masks.
@@ -10,7 +10,6 @@ Rule 2: While `is_active` is false, no command calls this class.
 from __future__ import annotations
 
 import random
-from typing import Final
 
 from respkv.config.database_directives import LINEARIZABLE, Databases
 from respkv.config.eviction import NO_EVICTION
@@ -18,13 +17,22 @@ from respkv.config.settings import Settings
 from respkv.databases import DATABASES, database_of
 from respkv.errors import OutOfMemoryError
 from respkv.ids import NodeId
+from respkv.leader.sample import Sample
 from respkv.leader.usage import Usage
 from respkv.storage.store import Store
 
-SAMPLE_KEYS_MAX: Final = 2000
-SAMPLE_BYTES_MAX: Final = 1 << 20
-NO_USE: Final = frozenset(("exists", "type", "ttl", "pttl", "expiretime", "pexpiretime", "object", "memory", "watch"))
-"""As in Redis, these commands do not count as a use of their keys."""
+
+def may_evict(settings: Settings, database: int) -> bool:
+    """Return whether a database may lose keys to any limit, of its own or of a node."""
+    is_linearizable = settings.of_database(Databases.consistency, database) == LINEARIZABLE
+    return not is_linearizable and settings.of_database(Databases.maxmemory_policy, database) != NO_EVICTION
+
+
+def policy_of(settings: Settings, database: int) -> str:
+    """Return what happens to a database above a limit."""
+    if not may_evict(settings, database):
+        return NO_EVICTION
+    return settings.of_database(Databases.maxmemory_policy, database) or settings.maxmemory_policy
 
 
 class Room:
@@ -38,50 +46,49 @@ class Room:
         """The `dbN-maxmemory` of each database, or 0."""
         self.pooled = 0
         """The databases that this node's `maxmemory` limits together."""
-        self.sampled = 0
-        """The databases whose policies depend on the use of keys."""
+        self.pools: dict[str, int] = {}
+        """The same databases, by their policy."""
+        self.sample = Sample()
         self.is_active = False
-        """Whether a database has a limit, or a leader lacks room."""
+        """Whether a database has a limit or its uses are counted, or a leader lacks room."""
         self._leaders: list[NodeId] = []
         self._shortages: dict[NodeId, tuple[int, int]] = {}
         """For each leader that lacks room: the databases that are full, and those in which eviction is behind."""
-        self._sample: dict[bytes, int] = {}
-        self._sample_bytes = 0
 
     # --- Limits and policies.
 
     def follow_settings(self) -> None:
         settings = self._settings
         self.limits = [settings.of_database(Databases.maxmemory, database) or 0 for database in range(DATABASES)]
-        is_pooling = settings.maxmemory > 0 and settings.maxmemory_policy != NO_EVICTION
-        self.pooled = self.poolable() if is_pooling else 0
-        self.sampled = 0
+        poolable = self.poolable() if settings.maxmemory else 0
+        self.pools, self.pooled, self.sample.databases = {}, 0, 0
         for database in range(DATABASES):
-            is_limited = self.limits[database] > 0 or self.pooled >> database & 1 == 1
-            if is_limited and self.policy(database).endswith(("lru", "lfu")):
-                self.sampled |= 1 << database
+            policy, bit = self.policy(database), 1 << database
+            if poolable & bit and policy != NO_EVICTION:
+                self.pools[policy] = self.pools.get(policy, 0) | bit
+                self.pooled |= bit
+            # OBJECT FREQ needs no limit. Under lru, nothing but eviction is worth the cost of counting.
+            if policy.endswith("lfu") or (policy.endswith("lru") and (self.limits[database] or self.pooled & bit)):
+                self.sample.databases |= bit
         self._update()
 
-    def _own_policy(self, database: int) -> str | None:
-        return self._settings.of_database(Databases.maxmemory_policy, database)
-
-    def may_evict(self, database: int) -> bool:
-        """Return whether a database may lose keys to any limit, of its own or of a node."""
-        is_linearizable = self._settings.of_database(Databases.consistency, database) == LINEARIZABLE
-        return not is_linearizable and self._own_policy(database) != NO_EVICTION
-
     def policy(self, database: int) -> str:
-        """Return what happens to a database above its own limit."""
-        if not self.may_evict(database):
-            return NO_EVICTION
-        return self._own_policy(database) or self._settings.maxmemory_policy
+        return policy_of(self._settings, database)
 
     def poolable(self) -> int:
-        """Return the databases that may lose keys to the `maxmemory` of a node."""
-        return sum([1 << each for each in range(DATABASES) if self.may_evict(each) and not self._own_policy(each)])
+        """Return the databases that may lose keys to the `maxmemory` of a node.
+
+        One that has both a policy and a limit of its own follows only these.
+        """
+        settings, found = self._settings, 0
+        for database in range(DATABASES):
+            has_policy = settings.of_database(Databases.maxmemory_policy, database) is not None
+            if may_evict(settings, database) and not (has_policy and self.limits[database]):
+                found |= 1 << database
+        return found
 
     def _update(self) -> None:
-        self.is_active = self.pooled != 0 or any(self.limits) or self.has_shortage()
+        self.is_active = self.pooled != 0 or self.sample.databases != 0 or any(self.limits) or self.has_shortage()
 
     # --- Commands that may add data.
 
@@ -118,27 +125,3 @@ class Room:
         """Raise OutOfMemoryError if nothing may be added to these keys."""
         if any(self._shortage(key)[0] for key in keys):
             raise OutOfMemoryError
-
-    # --- The sample.
-
-    def note_use(self, key: bytes, *, is_blind: bool) -> None:
-        """Count a use of a key, unless the sample is full. `is_blind`: it is written without being read."""
-        if not self.sampled >> database_of(key) & 1:
-            return
-        count = self._sample.get(key, 0)
-        if count:
-            # A miss and the write that fills the cache are one use, as in Redis.
-            self._sample[key] = 1 if is_blind and count == 1 else count + 1
-        elif len(self._sample) < SAMPLE_KEYS_MAX and self._sample_bytes + len(key) <= SAMPLE_BYTES_MAX:
-            self._sample[key] = 1
-            self._sample_bytes += len(key)
-
-    def note_command(self, name: str, keys: list[bytes], *, is_blind: bool) -> None:
-        if self.sampled and name.partition("|")[0] not in NO_USE:
-            for key in keys:
-                self.note_use(key, is_blind=is_blind)
-
-    def take_sample(self) -> dict[bytes, int]:
-        """Return how often keys were used since the last call."""
-        sample, self._sample, self._sample_bytes = self._sample, {}, 0
-        return sample

@@ -140,6 +140,21 @@ def test_the_limit_of_a_node_is_shared_by_the_databases_without_a_policy():
     assert queue("DBSIZE") == 300
 
 
+def test_the_limit_of_a_node_counts_for_databases_with_a_policy_and_no_limit_of_their_own():
+    world = World(3, maxmemory=str(200 * KEY_BYTES))
+    plain, by_use, by_expiry, limited = (connect(world, database) for database in (0, 1, 2, 3))
+    policies = "db1-maxmemory-policy allkeys-lru db2-maxmemory-policy volatile-ttl"
+    assert plain("CONFIG", "SET", *policies.split()) == b"OK"
+    limit(limited, 3, 400, "allkeys-lru")
+    fill(by_expiry, "lasting", 20)
+    for client in (plain, limited, by_use, by_expiry):
+        fill(client, "k", 250, "EX 1000")
+    world.run(2)
+    assert all(180 * KEY_BYTES < used_bytes(node, 1, 2) <= 200 * KEY_BYTES for node in world.nodes)
+    assert all(40 < client("DBSIZE") < 160 for client in (by_use, by_expiry))
+    assert (left(by_expiry, "lasting"), plain("DBSIZE"), limited("DBSIZE")) == (20, 250, 250)
+
+
 def test_writers_wait_while_eviction_is_behind():
     world = World(4, write_quorum="1", request_timeout="5000")
     leader = leader_of(world, 1)

@@ -162,7 +162,7 @@ def reset(request: Request) -> bytes:
     client.prefix = request.context.prefix_for(0)
     client.resp = 2
     client.set_reply_mode("on")
-    client.readonly = False
+    client.readonly = client.no_touch = False
     client.chosen_quorums = None
     client.takes_redirects = True
     users = request.context.users

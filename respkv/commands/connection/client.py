@@ -135,10 +135,16 @@ def client_unpause(request: Request) -> bytes:
 
 
 @command("CLIENT|NO-EVICT <ON | OFF>", flags=_ADMIN, since="7.0.0")
-@command("CLIENT|NO-TOUCH <ON | OFF>", flags=_FLAGS, since="7.2.0")
-def client_no_touch(request: Request) -> bytes:
-    """Does nothing, because the reads of all clients count as uses, and clients are not evicted."""
+def client_no_evict(request: Request) -> bytes:
+    """Does nothing, because clients are not evicted."""
     parse_choice(request.words[2], (b"ON", b"OFF"))
+    return OK
+
+
+@command("CLIENT|NO-TOUCH <ON | OFF>", flags=_FLAGS, since="7.2.0", waits=True)
+def client_no_touch(request: Request) -> bytes:
+    """Controls whether the commands of the connection count as uses of their keys, for eviction."""
+    request.connection.no_touch = parse_choice(request.words[2], (b"ON", b"OFF")) == b"ON"
     return OK
 
 

@@ -63,7 +63,7 @@ def idletime(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("OBJECT|FREQ key", flags="readonly", since="4.0.0", access=EITHER, tips="nondeterministic_output")
 def freq(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the logarithmic use counter of a key, if its database has a limit and an lfu policy."""
+    """Returns the logarithmic use counter of a key, if its database has an lfu policy."""
     key, room = words[2], db.room
     if not db.exists(key):
         return db.nil

@@ -18,6 +18,7 @@ from respkv.engine.context import Request
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.cross_partition import run_across
 from respkv.engine.spec import READ, WRITE, Command, KeyPositions, Where
+from respkv.engine.uses import with_no_touch
 from respkv.errors import ClientError, NotReadyError
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
@@ -85,7 +86,7 @@ def _where(words: list[bytes]) -> Where:
 def _across(request: Request, command: Command) -> Steps:
     if not request.prefix:
         return (yield from run_across(request, command))
-    (reply,) = yield Lead([request.words], request.resp)
+    (reply,) = yield Lead([with_no_touch(request.context, request.client, request.words)], request.resp)
     return bytes(reply)
 
 
@@ -232,6 +233,7 @@ def _look_up(db: Keyspace, prefix: bytes, pattern: bytes, element: bytes) -> byt
     if b"*" not in pattern:
         return None
     key, field = _key_and_field(prefix, pattern, element)
-    if not field:
-        return db.string(key) if db.kind(key) == STRING else None
-    return elements_of(db, key, HASH).get(field) if db.kind(key) == HASH else None
+    if db.kind(key) != (HASH if field else STRING):
+        return None
+    db.note_uses("sort", "generic", [key])
+    return elements_of(db, key, HASH).get(field) if field else db.string(key)

@@ -14,6 +14,7 @@ from respkv.engine.spec import Command
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.rules import Rules
+from respkv.leader.sample import Sample
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
@@ -25,7 +26,7 @@ class Scratch:
     def __init__(self, request: Request, records: Mapping[bytes, bytes], *, thread_turn: Turn | None = None) -> None:
         """`records` are complete, or empty for keys that do not exist.
 
-        With `thread_turn`, it shares neither the clock nor random numbers with the node, so a thread may use it.
+        With `thread_turn`, it shares no clock, random numbers or sample with the node, so a thread may use it.
         """
         context, coordinator = request.context, request.context.coordinator
         turn, clock, rng = coordinator.turn, coordinator.clock, coordinator.local_actor.rng
@@ -43,6 +44,9 @@ class Scratch:
             limits=context.limits,
         )
         db.observer = context.executor.keyspace.observer
+        sample = context.executor.keyspace.sample
+        db.sample = sample if sample is None or thread_turn is None else Sample(sample.databases)
+        db.no_touch = request.client is not None and request.client.no_touch
         for key, record in records.items():
             if record:
                 db.load(key, record)

@@ -26,6 +26,7 @@ from respkv.engine.monitor import asking_for_calls, line_of
 from respkv.engine.plans.cross_partition import new_token, release
 from respkv.engine.spec import FIRST, Command, Where
 from respkv.engine.table import COMMANDS, INTERNAL, REDIS_VERSION, find_with_subcommand
+from respkv.engine.uses import with_no_touch
 from respkv.errors import (
     ClientError,
     CrossSlotError,
@@ -287,11 +288,10 @@ class ScriptRun(Caller):
             if key not in known:
                 self._admit(key)
         used = named if allowed.command.further_keys is None else named + self._admit_further(allowed, words)
-        if db.room is not None:
-            db.room.note_command(allowed.command.shown_name, named, is_blind=False)
-            # A script that has begun to write goes on, as in Redis. It may have taken what it is about to add.
-            if not self._written_bytes and not self.allows_oom and "denyoom" in allowed.command.flags:
-                db.room.check(named)
+        db.note_uses(allowed.command.shown_name, allowed.command.group, named)
+        # A script that has begun to write goes on, as in Redis. It may have taken what it is about to add.
+        if db.room is not None and not (self._written_bytes or self.allows_oom) and "denyoom" in allowed.command.flags:
+            db.room.check(named)
         if allowed.is_write:
             self._begin_write(used)
             if self._scripts.host.elements.is_full:
@@ -438,7 +438,8 @@ def run_without_leader(request: Request, command: Command) -> Steps:
 
 def _run_at(request: Request, key: bytes, words: list[bytes]) -> Steps:
     """Run a script that declares no keys on the leader of a key."""
-    (reply,) = yield Lead([asking_for_calls(request.context, [AT_KEY, key, *words])], request.resp)
+    sent = with_no_touch(request.context, request.client, [AT_KEY, key, *words])
+    (reply,) = yield Lead([asking_for_calls(request.context, sent)], request.resp)
     if reply.startswith(TAKES_LONG):
         # It runs again in a thread, and may use other keys then.
         release(request, key, *blobs_in(reply))

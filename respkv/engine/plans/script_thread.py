@@ -101,6 +101,9 @@ def _run_until_done(request: Request, script: _LongScript) -> Steps:
                 script.release()
         if is_done:
             request.context.notifications.publish(run.keyspace.events)
+            sample, used = request.context.executor.keyspace.sample, run.keyspace.sample
+            if sample is not None and used is not None:
+                sample.add(used.take())
             return run.reply
         needed = run.needed or NotReadyError()
         if needed.script:

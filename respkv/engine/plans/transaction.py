@@ -25,6 +25,7 @@ from respkv.engine.plans.quorum_read import heading
 from respkv.engine.plans.script import for_caller
 from respkv.engine.slowlog import note_slow_command
 from respkv.engine.spec import Queued, Where
+from respkv.engine.uses import note_uses, with_no_touch
 from respkv.errors import ClientError
 from respkv.leader.internal_names import APART, EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS
 from respkv.resp.replies import blobs_in
@@ -94,6 +95,8 @@ def execute_together(request: Request, queued: Queued, watched: Mapping[bytes, W
     payload = _encode(([(key, *version) for key, version in watched.items()], [words for _, words in queued]))
     caller = [] if name == EXECUTE_BLINDLY else for_caller(request.client, is_write=name == EXECUTE)
     sent, started = [*caller, name, b"%d" % len(keys), *keys, payload], request.context.turn.now
+    if any(command.group == "scripting" or command.further_keys for command, _ in queued):
+        sent = with_no_touch(request.context, request.client, sent)
     if request.context.monitors and any(command.group == "scripting" for command, _ in queued):
         sent = asking_for_calls(request.context, sent)
     (reply,) = yield Lead([sent], request.resp)
@@ -105,7 +108,8 @@ def execute_together(request: Request, queued: Queued, watched: Mapping[bytes, W
     replies = blobs_in(reply)
     del reply  # It can be very long.
     request.context.statistics.commands_total += len(queued)
-    for (entry, _), each in zip(queued, replies, strict=True):
+    for (entry, words), each in zip(queued, replies, strict=True):
+        note_uses(request.context, request.connection, entry, words)
         entry.statistics.calls += 1
         entry.statistics.failed += each.startswith(b"-")
     if request.context.logs_all():

@@ -17,6 +17,7 @@ from respkv.engine.plans.script_thread import run_in_thread
 from respkv.engine.plans.transaction import with_stored_names
 from respkv.engine.spec import Command, Where
 from respkv.engine.table import INTERNAL
+from respkv.engine.uses import note_uses, with_no_touch
 from respkv.errors import ClientError, ConsistencyChangedError, OverloadedError, error_from
 from respkv.leader.jobs import NO_ITEMS, is_deletion
 from respkv.leader.room import Room
@@ -70,7 +71,7 @@ class Dispatcher:
         self.redirects = False
         """The value of `cluster-redirect` at the beginning of this turn."""
         self.room: Room | None = None
-        """Set in turns that begin while a database has a limit."""
+        """Set in turns that begin while a database has a limit, or its uses are counted."""
         self._closed: Collection[int] = ()
         self._held_writers: dict[Session, None] = {}
         """Sessions whose next command waits for eviction."""
@@ -112,7 +113,7 @@ class Dispatcher:
         if not self.is_plain(key) or (room is not None and is_set and room.is_short(key)):
             return False
         if room is not None:
-            room.note_use(key, is_blind=is_set)
+            room.sample.note(key, is_blind=is_set)
         return True
 
     def admits_quick(self, command: Command, key: bytes) -> bool:
@@ -121,13 +122,13 @@ class Dispatcher:
             return False
         if self.redirects and not self.is_plain(key):
             return False
-        self._note_uses(command, [key], is_blind=False)
+        self.note_quick(command, key)
         return True
 
-    def _note_uses(self, command: Command, keys: list[bytes], *, is_blind: bool) -> None:
-        """Count a command as a use of its keys. Scripts count the commands that they call."""
-        if self.room is not None and command.group != "scripting":
-            self.room.note_command(command.shown_name, keys, is_blind=is_blind)
+    def note_quick(self, command: Command, key: bytes) -> None:
+        """Count a command that skips the general path as a use of its key."""
+        if self.room is not None:
+            self.room.sample.note_command(command.shown_name, command.group, [key], is_blind=False, no_touch=False)
 
     def must_wait_for_eviction(self, command: Command, words: list[bytes], session: Session) -> bool:
         """Let a command wait if it may add data faster than it is evicted. `words` are the client's.
@@ -181,7 +182,7 @@ class Dispatcher:
             show(self.context, session.subject, command, command.with_shown_names(request.words))
         request.may_wait = not session.is_admitted
         if self.room is not None:
-            self._note_uses(command, keys, is_blind=command.is_blind(request.words))
+            note_uses(self.context, session.subject, command, request.words)
         if self.is_led(command, request.words, keys) and not (command.blocks and request.may_wait):
             # Only MSET writes several keys blindly. A client reads keys that keep siblings one by one, so each is
             # written by itself.
@@ -368,8 +369,8 @@ class ClientJob(CommandJob):
     ) -> None:
         client = session.subject
         run, passed = with_rights(client, command, words)
-        if dispatcher.context.monitors and command.group == "scripting":
-            passed = asking_for_calls(dispatcher.context, passed)
+        if (dispatcher.context.monitors or client.no_touch) and command.group == "scripting":
+            passed = asking_for_calls(dispatcher.context, with_no_touch(dispatcher.context, client, passed))
             run = INTERNAL.get(passed[0], run)
         super().__init__(
             run, passed, keys, resp=session.resp, quorum=quorum, client=client, now=dispatcher.context.turn.now

@@ -128,7 +128,8 @@ class Session(Client):
         self.update_fast_path()
 
     def make_internal(self) -> None:
-        """Give the client all rights, and all commands under their true names."""
+        """Give the client all rights, and all commands under their true names. Its reads are no uses."""
+        self.no_touch = True
         self.set_user(INTERNAL_USER)
         self._table = TABLE
 
@@ -234,6 +235,7 @@ class Session(Client):
         if job is not None:
             if self.pending and self.pending[-1] is job.waiting.reply_slot and job.join(words):
                 self._joined_count += 1
+                self._dispatcher.note_quick(command, words[1])
                 return True
             self._joinable = None
         key, is_write = words[1], command.is_write

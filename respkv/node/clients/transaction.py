@@ -53,6 +53,7 @@ class Transaction(Session):
         self.resp = self.subject.resp
         self.chosen_quorums = self.subject.chosen_quorums
         self.readonly = self.subject.readonly
+        self.no_touch = self.subject.no_touch
 
     def run(self, commands: list[list[bytes]]) -> int:
         """Begin commands until one has to wait, and return how many have begun."""

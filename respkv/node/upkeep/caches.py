@@ -1,11 +1,11 @@
 """Keeps databases within their limits, together with the other nodes. Pure.
 
 A leader has a quota for each database with a `dbN-maxmemory`: the share of the limit that falls to the partitions that
-it leads. A node whose copies exceed its own `maxmemory` gives each of their leaders a quota, which ends once it is met.
-`eviction` works the quotas off. If it cannot, the database is *full*, and commands that may add data are refused. If it
-is slower than the writers, it is *behind*, and these commands wait.
+it leads. A node whose copies exceed its own `maxmemory` gives each of their leaders a quota for each policy, which
+ends once it is met. `eviction` works the quotas off. If it cannot, the database is *full*, and commands that may add
+data are refused. If it is slower than the writers, it is *behind*, and these commands wait.
 
-Rule 1: Nothing runs, and nothing is sent, while no database has a limit.
+Rule 1: Nothing runs, and nothing is sent, while no database has a limit or an lfu policy.
 Rule 2: Nodes of earlier formats know none of these RPCs. In such a cluster each leader follows its own `maxmemory`, and
 knows only the uses of its own clients.
 Rule 3: With several regions, the first live one evicts for all, and the others send it their uses and their requests
@@ -25,7 +25,8 @@ from respkv.databases import DATABASES
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.leader.keyspace import Keyspace
-from respkv.leader.room import SAMPLE_KEYS_MAX, Room
+from respkv.leader.room import Room
+from respkv.leader.sample import SAMPLE_KEYS_MAX
 from respkv.node.upkeep.eviction import Eviction, Quota
 from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
@@ -53,6 +54,8 @@ VALID_S: Final = 2.0
 SLACK_SHARE: Final = 8
 SLACK_BYTES_MIN: Final = 256 << 10
 """Writers wait once they have gained an eighth of the limit on eviction, and at least this much."""
+
+_Pool = tuple[NodeId, str]
 
 
 def _slack(bytes_max: int) -> int:
@@ -95,13 +98,14 @@ class Caches:
         self._table: RouteTable | None = None
         """The routes from which the quotas were made. None if the settings have changed since."""
         self._led: list[int] = []
-        self._pooled: dict[NodeId, list[int]] = {}
-        """The partitions that this node's `maxmemory` limits, by leader."""
+        self._pooled: dict[_Pool, list[int]] = {}
+        """The partitions that this node's `maxmemory` limits, by leader and policy."""
         self._far_leaders: list[NodeId] = []
         """The leader of each partition in the first live region, unless that is this one."""
-        self._pooled_far: dict[NodeId, list[int]] = {}
+        self._pooled_far: dict[_Pool, list[int]] = {}
         self._own: list[_Watched] = []
-        self._asked: dict[NodeId, _Watched] = {}
+        self._asked: dict[_Pool, _Watched] = {}
+        """The requests to shrink, by sender and policy."""
         self._shortage = (0, 0)
         self._heard_at: dict[NodeId, float] = {}
         """When each other leader that lacks room has last said so."""
@@ -123,6 +127,7 @@ class Caches:
 
     def _show_room(self) -> None:
         self._keyspace.room = self._room if self._room.is_active else None
+        self._keyspace.sample = self._room.sample if self._room.sample.databases else None
 
     def next_due(self) -> float:
         if not self._is_needed:
@@ -157,15 +162,16 @@ class Caches:
         room.use_leaders(table.first_live)
         held = [partition for partition, holds in enumerate(table.holds) if holds]
         self._led = [partition for partition in held if table.first_live[partition] == local.me]
-        room.usage.keep_only({each for each in self._led if room.sampled >> layout.database(each) & 1})
+        room.usage.keep_only({each for each in self._led if room.sample.databases >> layout.database(each) & 1})
         self._asked.clear()
         self._far_leaders = _leaders_of_first_region(table)
         self._pooled, self._pooled_far = {}, {}
         for partition in held:
             if room.pooled >> layout.database(partition) & 1:
-                self._pooled.setdefault(table.first_live[partition], []).append(partition)
+                policy = room.policy(layout.database(partition))
+                self._pooled.setdefault((table.first_live[partition], policy), []).append(partition)
                 if self._far_leaders:
-                    self._pooled_far.setdefault(self._far_leaders[partition], []).append(partition)
+                    self._pooled_far.setdefault((self._far_leaders[partition], policy), []).append(partition)
         self._own = []
         for database, limit in enumerate(room.limits):
             if limit and (led := self._led_in(1 << database)):
@@ -198,7 +204,7 @@ class Caches:
     def _send_sample(self) -> None:
         local = self._local
         by_leader: dict[NodeId, dict[bytes, int]] = {}
-        for key, count in self._room.take_sample().items():
+        for key, count in self._room.sample.take().items():
             partition = local.store.partition(key)
             by_leader.setdefault(local.table.first_live[partition], {})[key] = count
             if self._far_leaders:
@@ -223,17 +229,18 @@ class Caches:
         self._shrink(self._pooled_far, limit)
         self._shrink(self._pooled, limit + _slack(limit) if self._far_leaders else limit)
 
-    def _shrink(self, pooled: dict[NodeId, list[int]], bytes_max: int) -> None:
+    def _shrink(self, pooled: dict[_Pool, list[int]], bytes_max: int) -> None:
         """If this node's copies take too much, ask all their leaders to evict the same fraction."""
-        settings = self._local.cluster.settings
-        shares = {leader: self._eviction.used_bytes(partitions) for leader, partitions in pooled.items()}
+        shares = {pool: self._eviction.used_bytes(partitions) for pool, partitions in pooled.items()}
         used = sum(shares.values())
         if used <= bytes_max:
             return
-        for leader, share in shares.items():
+        # A leader of release 0.5.0 keeps only a node's last request, and evicts only by the node's policy.
+        own_policy = self._local.cluster.settings.maxmemory_policy
+        for (leader, policy), share in sorted(shares.items(), key=lambda item: item[0][1] == own_policy):
             if share > 0:
                 kept = share * bytes_max // used
-                self._send(SHRINK.to([leader], (self._room.pooled, settings.maxmemory_policy, kept, share - kept)))
+                self._send(SHRINK.to([leader], (self._room.pools[policy], policy, kept, share - kept)))
 
     def _serve_shrink(self, request: RpcRequest, argument: tuple[int, str, int, int]) -> None:
         databases, policy, kept_bytes, excess_bytes = argument
@@ -241,13 +248,13 @@ class Caches:
             raise PeerProtocolError("asks for an impossible eviction")
         self._follow_routes()
         databases &= self._room.poolable()
-        watched = self._asked.get(request.source)
-        if watched is None or (watched.databases, watched.quota.policy) != (databases, policy):
+        watched = self._asked.get((request.source, policy))
+        if watched is None or watched.databases != databases:
             placements = self._local.table.whole.placements
             partitions = [each for each in self._led_in(databases) if request.source in placements[each].stored]
             watched = _Watched(Quota(partitions, bytes_max=0, policy=policy), databases=databases)
             watched.quota.place = self._turn.number
-            self._asked[request.source] = watched
+            self._asked[request.source, policy] = watched
         # All replicas may ask for the same bytes, so they say how many may stay. But one that is still copying has
         # fewer than this node, so no more go than it has asked for.
         watched.quota.bytes_max = max(kept_bytes, self._eviction.used_bytes(watched.quota.partitions) - excess_bytes)
@@ -276,7 +283,7 @@ class Caches:
             elif not quota.has_failed:
                 behind |= watched.databases if watched.is_behind else 0
                 self._is_evicting = True
-        self._asked = {node: watched for node, watched in self._asked.items() if self._turn.now < watched.until}
+        self._asked = {pool: watched for pool, watched in self._asked.items() if self._turn.now < watched.until}
         return full, behind & ~full
 
     def _tell(self, shortage: tuple[int, int]) -> None:
