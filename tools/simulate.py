@@ -5,6 +5,7 @@ python tools/simulate.py --seed 81273 -v                  # one seed, with its l
 python tools/simulate.py --seeds 1:200 --with operators   # every seed with a rare feature
 python tools/simulate.py --seeds 1:200 --linearizable     # short seeds with a linearizable database
 python tools/simulate.py --seeds 1:200 --regions          # short seeds with two or three regions
+python tools/simulate.py --seeds 1:200 --mixed            # seeds that draw all features, and how often pairs met
 python tools/simulate.py --planted                        # check that planted bugs are found
 python tools/simulate.py --planted --regions              # show how soon seeds find those that concern regions
 """
@@ -15,6 +16,7 @@ import argparse
 import gc
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from functools import partial
@@ -28,7 +30,9 @@ if "--planted" not in sys.argv:
     # Planted bugs replace functions, which compiled files do not notice.
     load_compiled()
 
+from respkv.simulation.features import PAIRS, Feature, Pair
 from respkv.simulation.linearizable_scenario import draw_linearizable
+from respkv.simulation.mixed_scenario import draw_mixed
 from respkv.simulation.region_scenario import draw_regions
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE, draw
@@ -61,6 +65,8 @@ def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = Fals
         scenario = draw_linearizable(seed, nodes=options.nodes)
     elif options.regions:
         scenario = draw_regions(seed)
+    elif options.mixed:
+        scenario = draw_mixed(seed)
     else:
         scenario = draw(seed, nodes=options.nodes, forced=options.forced)
     verdict = play(scenario, keep_trace=keep_trace)
@@ -76,17 +82,31 @@ def show(verdict: Verdict, seconds: float) -> None:
         print("   ", violation[-VIOLATION_CHARACTERS_MAX:].replace("\n", "\n    "), flush=True)
 
 
+def show_pairs(pairs: Counter[Pair]) -> None:
+    """Print in how many seeds each pair of features has met."""
+    features = list(Feature)
+    print(f"{'seeds in which features met':<28}" + "".join(f"{number:6d}" for number in range(1, len(features))))
+    for place, feature in enumerate(features):
+        print(f"{place + 1:2d} {feature:<25}" + "".join(f"{pairs[other, feature]:6d}" for other in features[:place]))
+    rarest = min(PAIRS, key=lambda pair: pairs[pair])
+    print(f"{len(pairs)} of {len(PAIRS)} pairs met. The rarest is {' with '.join(rarest)}, in {pairs[rarest]} seeds")
+
+
 def run_seeds(options: argparse.Namespace) -> int:
     """Play seeds and print a summary. The exit code is 1 if any of them failed."""
     started = time.perf_counter()
     failed = reaped = reaping_seeds = 0
+    pairs: Counter[Pair] = Counter()
     with ProcessPoolExecutor(options.processes) as pool:
         for verdict, seconds in pool.map(partial(play_seed, options=options), options.seeds, chunksize=2):
             failed += not verdict.passed
+            pairs.update(verdict.pairs)
             reaped += verdict.reaped
             reaping_seeds += verdict.reaped > 0
             if options.verbose or not verdict.passed or sys.stdout.isatty():
                 show(verdict, seconds)
+    if options.mixed:
+        show_pairs(pairs)
     print(f"{reaped} copies of tombstones were reaped, in {reaping_seeds} seeds")
     print(f"{len(options.seeds)} seeds in {time.perf_counter() - started:.0f} s, {failed} failed")
     return int(failed > 0)
@@ -166,6 +186,7 @@ def main(arguments: list[str]) -> int:
     kinds = parser.add_mutually_exclusive_group()
     kinds.add_argument("--linearizable", action="store_true", help="play short seeds with a linearizable database")
     kinds.add_argument("--regions", action="store_true", help="play short seeds with two or three regions")
+    kinds.add_argument("--mixed", action="store_true", help="play seeds that draw each feature independently")
     kinds.add_argument(
         "--with", dest="forced", action="append", default=[], choices=RARE, help="add a rare feature to every seed"
     )
@@ -177,8 +198,8 @@ def main(arguments: list[str]) -> int:
         "-v", "--verbose", action="store_true", help="print every seed, and with --seed its last events"
     )
     options = parser.parse_args(arguments)
-    if options.regions and options.nodes:
-        parser.error("--nodes cannot be used with --regions: the seed decides the size of each region")
+    if (options.regions or options.mixed) and options.nodes:
+        parser.error("--nodes cannot be used with --regions or --mixed: the seed decides the size of each region")
     if options.planted:
         return run_planted(options)
     return run_seeds(options) if options.seed is None else run_one(options)

@@ -25,9 +25,22 @@ A seed decides everything, so each failure can be repeated.
 Regions:
 
 `region_scenario`  what a seed means with `--regions`
-`region_run`       its course: the loads, the operator, and the waits for equal copies and for the reapers
+`short_run`        the course of such a seed, or of a mixed one: the loads, and the waits for equal copies and reapers
 `region_promises`  when other regions must have a write, and the check that a healthy region serves alone
 `canaries`         keys that are written once, and checks of their copies, of WAIT, of the lag and of blocked clients
+
+Mixed seeds:
+
+`features`        the features that they draw, and which pairs of them have met in a run
+`mixed_scenario`  what a seed means with `--mixed`
+`programs`        clients and operators that do one thing after the other
+`ledgers`         scripts and transactions with several writes, and the check that none runs halfway
+`unique_keys`     commands of several steps and changes of kind, and the check that "nothing was done" is true
+`long_scripts`    sends commands inside short and long scripts
+`subscribers`     clients that get keyspace events
+`absences`        a node or a region is away for long, while keys die
+`operators`       directories are replaced by copies, and files are edited
+`observer`        notes the effects of features from the counters of the nodes
 
 Linearizable databases:
 

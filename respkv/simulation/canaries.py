@@ -47,6 +47,7 @@ class _Canary:
     """One key, and the request that writes it."""
 
     key: bytes
+    """The stored name."""
     writer: Reader
     write: Request
     incarnations: dict[Process, int]
@@ -71,7 +72,7 @@ class Canaries:
         self._problems = world.trace.problems
 
     def start(self, seconds: float) -> None:
-        if not self._world.scenario.flushes:
+        if not self._world.scenario.flushes and self._world.scenario.cache != 0:
             for _ in range(COUNT):
                 self._world.schedule.after(self._rng.uniform(0.0, seconds), self._write)
 
@@ -110,7 +111,7 @@ class Canaries:
         writer.send([*before, words, *after])
         incarnations = {each: each.incarnation + (each.node is None) for each in world.processes}
         write = writer.history.requests[len(before)]
-        canary = _Canary(key, writer, write, incarnations)
+        canary = _Canary(write.stored(key), writer, write, incarnations)
         writer.on_replies = partial(self._on_replies, canary)
         self._canaries.append(canary)
         far = [each for each in running if each.region != process.region and self._is_healthy(each.region)]

@@ -9,8 +9,11 @@ from collections.abc import Callable
 
 import hiredis
 
+from respkv.databases import database_of
 from respkv.resp.writer import bulks
+from respkv.simulation.features import Feature
 from respkv.simulation.history import ADDING, History, Outcome, Request
+from respkv.simulation.long_scripts import maybe_in_script
 from respkv.simulation.process import Process
 from respkv.simulation.schedule import TINY_S
 from respkv.simulation.workload import Workload
@@ -47,6 +50,8 @@ class Connection:
         """That of the database in which the next command runs."""
         self.has_databases = False
         """Whether the node has accepted a SELECT, so that the next ones cannot fail."""
+        self.uses_scripts = Feature.LONG_SCRIPTS in world.scenario.features
+        """Whether it sends some commands inside scripts."""
         self.waiting: deque[Request] = deque()
         """The requests that may still be answered."""
         self._rng = rng
@@ -66,6 +71,7 @@ class Connection:
         world, rng = self.world, self._rng
         now = world.schedule.now
         transaction: list[Request] | None = None
+        sent: list[list[bytes]] = []
         for words in commands:
             request = self.history.begin(
                 connection=self.number,
@@ -76,6 +82,11 @@ class Connection:
                 prefix=self.prefix,
             )
             request.region = self.process.region
+            if self.uses_scripts and transaction is None:
+                sent.append(maybe_in_script(words, rng, is_together=bool(self.prefix)))
+                request.is_in_script = sent[-1] is not words
+            else:
+                sent.append(words)
             if words[0] == b"SELECT" and self.has_databases:
                 self.prefix = world.scenario.prefix(int(words[1]))
             request.is_calm = words[0] in ADDING and world.is_connected()
@@ -88,7 +99,7 @@ class Connection:
                 request.is_queued = True
             if words[0] == b"MULTI":
                 transaction = []
-        data = b"".join(map(bulks, commands))
+        data = b"".join(map(bulks, sent))
         pieces = [data]
         if rng.random() < SPLIT_RATIO and len(data) > 2:
             cut = rng.randint(1, len(data) - 1)
@@ -111,6 +122,8 @@ class Connection:
             if not self._sent and isinstance(reply, hiredis.ReplyError):
                 # The node refuses the connection, and closes it.
                 return
+            if self.take_message(reply):
+                continue
             if not self.waiting:
                 self.world.trace.problems.append(
                     f"connection {self.number} got a reply that nobody asked for: {reply!r}"
@@ -119,6 +132,10 @@ class Connection:
             answered.append(self.waiting.popleft())
             self._answer(answered[-1], reply)
         self.on_replies(answered)
+
+    def take_message(self, reply: object) -> bool:
+        """Return whether this is a message for a subscriber, and no reply to a request."""
+        return False
 
     def _answer(self, request: Request, reply: object) -> None:
         now = self.world.schedule.now
@@ -131,8 +148,19 @@ class Connection:
         for queued, inner in zip(request.transaction or (), replies, strict=False):
             if queued.outcome is Outcome.OPEN:
                 queued.answer(inner, now)
+        if self.world.scenario.features and request.outcome is Outcome.DONE:
+            self._note_effects(request)
         if self.world.trace.is_kept:
             self.world.trace.note(str(request))
+
+    def _note_effects(self, request: Request) -> None:
+        effects, prefix = self.world.effects, request.prefix
+        if request.words[0] != b"SELECT" and database_of(prefix) != self.world.scenario.emptied:
+            is_decided = database_of(prefix) == self.world.scenario.linearizable
+            kind = Feature.LINEARIZABLE if is_decided else Feature.TOGETHER if prefix else Feature.SPREAD
+            effects.note(kind, request.replied)
+        if request.words[0] == b"HSETEX" or (request.words[0] == b"HPEXPIRE" and request.reply == [1]):
+            effects.note(Feature.FIELD_EXPIRY, request.replied)
 
     def hang_up(self, *, process_died: bool = False, power_lost: bool = False) -> None:
         """Close the connection from the node's side. Open requests stay unanswered."""
@@ -262,6 +290,7 @@ class Reader(Connection):
 
     def __init__(self, world: World, process: Process) -> None:
         super().__init__(world, process, History(), random.Random(0))
+        self.uses_scripts = False
 
     def ask(self, *commands: list[bytes]) -> list[object]:
         schedule = self.world.schedule

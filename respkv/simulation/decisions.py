@@ -1,6 +1,7 @@
 """Checks after every turn that the store of a linearizable database holds only decided writes.
 
-It does not ask the leader. A write counts as decided once a majority has logged a proposal of it.
+It does not ask the leader. A write counts as decided once a majority has logged a proposal of it. A replica that counts
+again after a start must still have the last decided proposal that it has logged, or a later one.
 """
 
 from __future__ import annotations
@@ -12,13 +13,18 @@ import msgspec
 
 from respkv.consensus.ballots import proposal_key, writes_in
 from respkv.databases import linearizable_prefix, shown
+from respkv.ids import NodeId
 from respkv.node.turns import Departures
 from respkv.placement.layout import Layout
+from respkv.simulation.copies import held_record
 from respkv.simulation.linearizable_workload import KEYS
 from respkv.simulation.process import Process
 from respkv.simulation.world import World
 from respkv.storage.log_format import LOG_WRITES
-from respkv.versions.records import describe, newest_stamp_of
+from respkv.versions.records import ABSENT, STAMP_BYTES, describe, newest_stamp_of
+
+SYNCED_S = 3.0
+"""A proposal that was logged this long before a power cut may be lost, on a slow disk."""
 
 
 class Decisions:
@@ -35,6 +41,10 @@ class Decisions:
         self._decided: set[tuple[bytes, int]] = set()
         """The key and the stamp of each record in a decided write."""
         self._checked: set[bytes] = set()
+        self._owed: dict[NodeId, tuple[bytes, float]] = {}
+        """The last decided proposal that each node has logged, and when it was decided."""
+        self._trusted: set[tuple[int, int]] = set()
+        """The index and the incarnation of the processes whose proposal was checked."""
         for process in world.processes:
             process.on_turn = partial(self._on_turn, process)
 
@@ -46,6 +56,9 @@ class Decisions:
                     if key == self._proposal_key:
                         self._count(record, process)
         assert process.node is not None
+        if (process.index, process.incarnation) not in self._trusted and not process.node.rebuild.lacks_data:
+            self._trusted.add((process.index, process.incarnation))
+            self._check_memory(process)
         shards = process.node.store.shards
         for partition, key in self._places:
             record = shards[partition].get(key)
@@ -57,6 +70,19 @@ class Decisions:
                         f"is not decided: {describe(record)}"
                     )
 
+    def _check_memory(self, process: Process) -> None:
+        world = self._world
+        owed, since = self._owed.get(process.me, (ABSENT, 0.0))
+        # A proposal is logged before it is synced. And a former replica gives it up.
+        is_unsynced = any(when >= since - SYNCED_S for each in world.processes for when in each.power_cuts)
+        if is_unsynced or world.scenario.moves or world.scenario.factors:
+            return
+        if held_record(process, self._proposal_key)[:STAMP_BYTES] < owed[:STAMP_BYTES]:
+            world.trace.problems.append(
+                f"n{process.index} counts at {world.schedule.now:.4f} s, but has forgotten a proposal that was decided "
+                f"with its vote at {since:.4f} s"
+            )
+
     def _count(self, proposal: bytes, process: Process) -> None:
         assert process.node is not None
         holders, ring = self._holders[proposal], process.node.cluster.ring
@@ -64,5 +90,7 @@ class Decisions:
         # A cluster with fewer members than N has fewer replicas.
         replicas_count = len(ring.placements[ring.layout.first(self._database)].present)
         if len(holders) >= min(self._majority, replicas_count // 2 + 1):
+            for node in (self._world.processes[index].me for index in holders):
+                self._owed[node] = max(self._owed.get(node, (ABSENT, 0.0)), (proposal, self._world.schedule.now))
             write = writes_in(proposal).proposed
             self._decided.update(zip(write[::2], map(newest_stamp_of, write[1::2]), strict=True))

@@ -33,7 +33,7 @@ class Faults:
         self._is_over = False
 
     def start(self) -> None:
-        if self._world.scenario.faults:
+        if self._world.scenario.random_faults:
             self._pause()
 
     def end(self) -> None:
@@ -51,9 +51,13 @@ class Faults:
 
     def _happen(self) -> None:
         if not self._is_over:
-            kind = self._rng.choice(self._world.scenario.faults)
-            getattr(self, kind.replace("-", "_"))()
+            self.cause_one()
             self._pause()
+
+    def cause_one(self) -> None:
+        if not self._is_over:
+            kind = self._rng.choice(self._world.scenario.random_faults)
+            getattr(self, kind.replace("-", "_"))()
 
     def _heal_after(self, seconds: float, healing: Callable[[], None]) -> None:
         def heal() -> None:

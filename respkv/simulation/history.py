@@ -12,6 +12,7 @@ Keys belong to families, named by their first letter, because each command promi
 `t` sets, `h` hashes, `z` sorted sets and `l` lists, whose elements are added once
 `f` hashes like these, whose fields expire
 `g` streams with a consumer group
+`v` leader boards: the member `high` is only written with ZADD GT, and `low` with LT
 `i` bitmaps, `j` HyperLogLogs and `d` counters that GETDEL collects. They are checked like sets: their elements are
     bits, what PFADD adds, and increments, each of which is another power of two
 
@@ -80,6 +81,8 @@ class Request:
     """When the previous reply arrived, if that was later than `invoked`."""
     is_queued: bool = False
     """Whether it was sent between MULTI and EXEC."""
+    is_in_script: bool = False
+    """Whether it was sent inside a script that does nothing else."""
     is_calm: bool = False
     """For INCR and APPEND: whether all nodes could reach each other when it was sent."""
     transaction: list[Request] | None = None
@@ -109,6 +112,7 @@ class Request:
         line = b" ".join(word[:40] for word in self.words).decode("utf-8", "replace")
         end = f"{self.replied:.4f}" if self.replied < NEVER else "..."
         place = f"#{self.number} n{self.node} connection {self.connection}.{self.order} db{database_of(self.prefix)}"
+        line += " (in a script)" * self.is_in_script
         return f"{place} [{self.invoked:.4f}, {end}] {line} -> {self.reply!r:.80}"
 
 

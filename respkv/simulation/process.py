@@ -20,6 +20,8 @@ from respkv.node import turns
 from respkv.node.node import Node
 from respkv.node.startup import Startup
 from respkv.simulation.disk import Disk
+from respkv.simulation.features import Feature
+from respkv.simulation.long_scripts import ticking_clock
 from respkv.simulation.network import Machine, Network
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.schedule import Schedule, Trace
@@ -30,6 +32,8 @@ MAIL_PER_TURN_MAX: Final = 512
 IDLE_TURNS_MAX: Final = 300
 SOON_S: Final = 0.01
 """Timers that are due earlier than this are on time."""
+THREAD_S: Final = (0.05, 0.15, 0.3, 0.6)
+"""How long a script runs in its thread, if the scenario has long scripts."""
 
 
 def id_of(address: MemberAddress, *, disk: int) -> NodeId:
@@ -108,6 +112,8 @@ class Process(Machine):
         self.power_cuts: list[float] = []
         self.wipes: list[float] = []
         """When it lost or gave up its data."""
+        self.threads: list[tuple[float, float]] = []
+        """When long scripts began and ended in its threads."""
         self._pauses: list[tuple[float, float]] = []
         self._mail: list[turns.Arrival] = []
         self._busy_until = 0.0
@@ -166,6 +172,8 @@ class Process(Machine):
             restoration, files=disk.files, damages=damages, listed=self._listed, rng=self._rng, now=now, wall_ms=wall_ms
         )
         node.founding.newest_format = min(self.newest_format, self._scenario.first_format)
+        if Feature.LONG_SCRIPTS in self._scenario.features:
+            node.scripts.clock = ticking_clock()
         return node
 
     def kill(
@@ -354,9 +362,18 @@ class Process(Machine):
             self._schedule.after(self._restart_after_s, self._restart, self.incarnation)
 
     def _run_threads(self, departures: turns.Departures) -> None:
-        """Do their work at once. Scripts take long only in scenes that give them a clock."""
+        """Do their work at once. It takes time only if the scenario has long scripts."""
         for work, done in departures.threads:
             work()
+            if Feature.LONG_SCRIPTS in self._scenario.features:
+                now, seconds = self._schedule.now, self._rng.choice(THREAD_S)
+                self.threads.append((now, now + seconds))
+                self._schedule.after(seconds, self._end_thread, self.incarnation, done)
+            else:
+                self._end_thread(self.incarnation, done)
+
+    def _end_thread(self, incarnation: int, done: Callable[[], object]) -> None:
+        if self.incarnation == incarnation:
             self.deliver((turns.THREAD_ENDED, done))
 
     def _send(self, peer: str, frame: bytes, *, control: bool = False) -> None:

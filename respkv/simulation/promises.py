@@ -19,7 +19,9 @@ from respkv.cluster.state import FLUSH_LEAD_MS, SAVE_S
 from respkv.cluster.upgrades import UNUSED_MARK_S
 from respkv.coordinator.restamping import SLOW_S
 from respkv.databases import prefix_of
-from respkv.simulation.copies import held_record, value_seen
+from respkv.datatypes.collection import open_record
+from respkv.datatypes.sorted_sets import SortedSet
+from respkv.simulation.copies import held_record, newest_record, value_seen
 from respkv.simulation.history import (
     ADDING,
     BEGINNING,
@@ -34,7 +36,7 @@ from respkv.simulation.history import (
     family_of,
 )
 from respkv.simulation.world import World
-from respkv.versions.records import ABSENT, siblings_in, value_of
+from respkv.versions.records import ABSENT, SORTED_SET, holds_value, siblings_in, value_of
 
 SAME_MOMENT_S = 0.003
 """Clocks show milliseconds, so writes that are closer than this may have either order."""
@@ -308,6 +310,28 @@ def check_counters(world: World) -> Iterator[str]:
             yield f"{key!r} is {final}, but {least} was added and acknowledged, and nothing can have destroyed it"
 
 
+def check_scores(world: World) -> Iterator[str]:
+    """Check that the best score of a member stays, whichever leaders have taken the others."""
+    attempts: defaultdict[tuple[bytes, bytes], list[Request]] = defaultdict(list)
+    for request in world.history.requests:
+        match request.words:
+            case [b"ZADD", key, b"GT" | b"LT", _, member] if request.outcome is not Outcome.REFUSED:
+                attempts[request.stored(key), member].append(request)
+    for (key, member), requests in sorted(attempts.items()):
+        record = newest_record(world, key)
+        board = open_record(record).parts.get(SORTED_SET) if holds_value(record) else None
+        final = board.scores().get(member) if isinstance(board, SortedSet) else None
+        if final is not None and final not in {float(request.words[3]) for request in requests}:
+            yield f"{key!r}: {member!r} has the score {final}, which was never written, or refused"
+        # A score that changes nothing is not stored. So the better one that its leader had must last, too.
+        if world.scenario.loses_data or any(is_excused(world, request) for request in requests):
+            continue
+        for request in requests:
+            sign = 1 if request.words[2] == b"GT" else -1
+            if request.outcome is Outcome.DONE and (final is None or sign * final < sign * float(request.words[3])):
+                yield f"{key!r}: {member!r} ends with the score {final}, after {request}"
+
+
 def check_transfers(world: World) -> Iterator[str]:
     """Check that a script or a transaction changes both of its accounts or none: the sum stays 0."""
     scenario = world.scenario
@@ -379,7 +403,10 @@ def patience_s(world: World) -> float:
 
 
 def check_patience(world: World) -> Iterator[str]:
-    """Check that every request was answered in time. Time in which the node was paused does not count."""
+    """Check that every request was answered in time.
+
+    Time in which the node was paused, or long scripts ran, does not count.
+    """
     for request in world.history.requests:
         if request.is_queued or request.replied == NEVER:
             continue
@@ -398,6 +425,7 @@ def check_patience(world: World) -> Iterator[str]:
             # A node that starts keeps each command for up to `request-timeout` before it begins.
             allowed_s += world.settings.request_timeout / 1000
         waited = request.replied - begun
+        allowed_s += world.scripts_between(begun, request.replied)
         if waited - process.stopped_between(begun, request.replied) > allowed_s:
             yield f"answered after {waited:.2f} s (bound {allowed_s:.2f} s): {request}"
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from respkv.config.quorums import resolve_quorum
+from respkv.simulation.features import Feature
 from respkv.simulation.history import EXPIRING, NEVER, Request
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.workload import ALONE
@@ -37,7 +38,7 @@ def written_regions(scenario: Scenario, words: str | None = None) -> int:
     """Return how many regions have a write at its reply, by the words of a connection or else by `write-regions`."""
     count = len(set(scenario.regions))
     # A region that comes or goes does not count all the time.
-    count -= bool(scenario.moves or "wipe" in scenario.faults)
+    count -= bool(scenario.moves or scenario.loses_disks)
     return min(resolve_quorum(words or scenario.directives.get("write-regions", "1"), count), count)
 
 
@@ -50,6 +51,8 @@ def mark_spreading(world: World, requests: Iterable[Request]) -> None:
     expiring = {request.words[1] for request in world.history.requests if request.words[0] in EXPIRING}
     for request in requests:
         is_delayed = scenario.faults or not expiring.isdisjoint(request.words[1:2])
+        # A region holds back the writes of others while a long script has their key.
+        is_delayed = is_delayed or Feature.LONG_SCRIPTS in scenario.features
         arrived_at = NEVER if is_delayed else request.replied + passage_s(scenario)
         if keeps_copies:
             request.spread_at = request.replied if regions_count == len(set(scenario.regions)) else arrived_at
@@ -72,9 +75,12 @@ def check_local_service(world: World) -> Iterator[str]:
     for request in world.history.requests:
         if not scenario.within(request.region).is_healthy or request.words[0] in ALONE:
             continue
+        begun = max(request.invoked, request.expected_after)
+        if world.scripts_between(begun - local_s(scenario), request.replied):
+            continue  # It may have waited for a long script, or got -BUSY from it.
         if isinstance(request.reply, Exception) and not str(request.reply).startswith(ORDINARY_ERRORS):
             yield f"an error in the healthy region {request.region}: {request}"
-        waited_s = request.replied - max(request.invoked, request.expected_after)
+        waited_s = request.replied - begun
         allowed_s = local_s(scenario) * (1 + len(request.transaction or ()))
         if allowed_s < waited_s < NEVER and not request.is_queued:
             took = f"{waited_s * 1000:.0f} ms (bound {allowed_s * 1000:.0f} ms)"

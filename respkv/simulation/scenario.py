@@ -12,6 +12,7 @@ from respkv.config.directives import BY_NAME
 from respkv.config.quorums import Quorums, configured_quorums
 from respkv.config.settings import Settings
 from respkv.databases import prefix_for
+from respkv.simulation.features import Feature
 
 TURN_S = (20e-6, 200e-6)
 BUSY_TURN_S = (0.0005, 0.004)
@@ -30,6 +31,8 @@ class Scenario:
     """Everything that is decided before the first event."""
 
     seed: int
+    features: frozenset[Feature] = frozenset()
+    """What a mixed seed has drawn. Other seeds have none."""
     nodes: int = 3
     regions: tuple[str, ...] = ()
     """The region of each node, if there are regions."""
@@ -53,6 +56,8 @@ class Scenario:
     """The database that evicts keys above its limit, if any."""
     linearizable: int | None = None
     """The linearizable database, if any. It has clients of its own."""
+    emptied: int | None = None
+    """The database that is filled and emptied in rounds, and may change its kind. It has clients of its own, too."""
     cuts_link: bool = False
     """Whether one link between replicas of that database is cut at the end, to check that it goes on."""
     directives: dict[str, str] = field(default_factory=dict)
@@ -71,7 +76,8 @@ class Scenario:
     """The shortest and longest time that a message, a sync and a read from the disk take."""
     echoes: bool = False
     faults: tuple[str, ...] = ()
-    """The kinds of fault that may happen (see `faults`). An empty tuple means a healthy cluster."""
+    """The kinds of fault that may happen: those of `faults`, and features that harm nodes. An empty tuple means a
+    healthy cluster."""
     fault_pause_s: float = 2.0
     """Mean time between two faults."""
     fault_length_ratio: float = 1.0
@@ -203,6 +209,8 @@ class Scenario:
     def expects_no_errors(self) -> bool:
         """Whether every command on the linearizable database has to succeed, even while the ring changes."""
         is_patient = self.directives.get("request-timeout", "1000") == "1000" and "maxmemory" not in self.directives
+        # A long script holds the whole database.
+        is_patient = is_patient and Feature.LONG_SCRIPTS not in self.features
         return not self.faults and not self.operates and is_patient and self.skew_ms <= 100 and self.sync_s[1] < 0.1
 
     @property
@@ -221,6 +229,21 @@ class Scenario:
         )
         return 0 < retry_s < slowest_s
 
+    @cached_property
+    def random_faults(self) -> tuple[str, ...]:
+        """The faults that happen at random times."""
+        return tuple(fault for fault in self.faults if fault not in self.features)
+
+    @property
+    def loses_disks(self) -> bool:
+        """Whether a node can lose its directory, or what it has written since a copy was made."""
+        return "wipe" in self.faults or Feature.COPIES in self.faults
+
+    @property
+    def loses_data(self) -> bool:
+        """Whether a node can lose writes that it has acknowledged."""
+        return self.loses_disks or self.loses_power
+
     @property
     def loses_power(self) -> bool:
         """Whether a power cut can lose acknowledged writes."""
@@ -233,7 +256,7 @@ class Scenario:
             (self.is_strict or (self.is_healthy and not self.may_speculate))
             and all(2 * quorum.w > quorum.n for quorum in self.all_quorums)
             and not self.loses_power
-            and ("wipe" not in self.faults or self.least_w > 1)
+            and (not self.loses_disks or self.least_w > 1)
         )
 
     @cached_property
@@ -254,8 +277,7 @@ class Scenario:
             or self.flushes
             or self.cache is not None
             or self.operates
-            or self.loses_power
-            or "wipe" in self.faults
+            or self.loses_data
         )
         overlap = all(quorum.r + quorum.w > quorum.n for quorum in self.all_quorums)
         return fixed and overlap and HINT_LIMITS.isdisjoint(self.directives)
@@ -310,6 +332,7 @@ class Scenario:
             )
             if getattr(self, name)
         ]
+        features += [f"+{name.replace(' ', '-')}" for name in sorted(self.features)]
         if self.regions:
             sizes = ",".join(f"{region}:{count}" for region, count in Counter(self.regions).items())
             features.append(f"regions={sizes} round-trip={self.round_trip_s * 1000:.0f}ms")
@@ -325,5 +348,5 @@ class Scenario:
         if self.first_format != formats.NEWEST:
             features.append(f"format={self.first_format}")
         directives = [f"{name}={text}" for name, text in self.directives.items()]
-        faults = "+".join(self.faults) or "healthy"
+        faults = "+".join(self.random_faults) or ("no other faults" if self.faults else "healthy")
         return f"{self.nodes} nodes, {faults}, skew={self.skew_ms:.0f}ms {' '.join(features + directives)}"

@@ -17,10 +17,11 @@ from respkv.placement.layout import Layout
 from respkv.simulation import caches, copies, elements, field_deadlines, groups, promises
 from respkv.simulation.clients import Client, Reader, unanswered
 from respkv.simulation.faults import Faults
+from respkv.simulation.features import Pair
 from respkv.simulation.forgetting import Forgetting
 from respkv.simulation.linearizable_load import LinearizableLoad
-from respkv.simulation.region_run import RegionRun
 from respkv.simulation.scenario import Scenario
+from respkv.simulation.short_run import ShortRun
 from respkv.simulation.workload import Workload
 from respkv.simulation.world import STEP_S, World
 
@@ -42,6 +43,7 @@ CHECKS = (
     copies.check_trees,
     promises.check_registers,
     promises.check_counters,
+    promises.check_scores,
     promises.check_transfers,
     elements.check_elements,
     field_deadlines.check_field_deadlines,
@@ -68,6 +70,8 @@ class Verdict:
     requests: int
     reaped: int
     """Copies of tombstones that nodes have deleted."""
+    pairs: frozenset[Pair]
+    """The features that have met."""
     digest: int
     trace: list[str]
 
@@ -82,8 +86,8 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
     world = World(scenario, keep_trace=keep_trace)
     load = None if scenario.linearizable is None else LinearizableLoad(world, scenario.linearizable)
     try:
-        if scenario.regions:
-            found = _play_regions(world, load)
+        if scenario.regions or scenario.features:
+            found = _play_short(world, load)
         else:
             found = _play(world, load) if scenario.clients or load is None else list(_play_alone(world, load))
         found += load.check_history() if load else ()
@@ -100,6 +104,7 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
         virtual_s=world.schedule.now,
         requests=len(world.history.requests) + (len(load.history.requests) if load else 0),
         reaped=sum(process.reaped_count for process in world.processes),
+        pairs=world.effects.pairs(),
         digest=world.trace.digest,
         trace=[f"{when:10.4f}  {text}" for when, text in world.trace.lines],
     )
@@ -113,11 +118,11 @@ def _with_database_names(text: str, scenario: Scenario) -> str:
     return text
 
 
-def _play_regions(world: World, load: LinearizableLoad | None) -> list[str]:
-    run = RegionRun(world, load)
+def _play_short(world: World, load: LinearizableLoad | None) -> list[str]:
+    run = ShortRun(world, load)
     if obstacle := run.play():
         return [obstacle]
-    return [*run.check(), *(violation for check in CHECKS for violation in check(world))]
+    return [*(violation for check in CHECKS for violation in check(world)), *run.check()]
 
 
 def _play_alone(world: World, load: LinearizableLoad) -> Iterator[str]:

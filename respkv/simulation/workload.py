@@ -129,7 +129,7 @@ class Workload:
             family for kind, family in COLLECTION_KINDS.items() if kind in (scenario.kinds or COLLECTION_KINDS)
         ]
         kinds = self._kinds()
-        chosen = scenario.kinds or [kind for kind in kinds if kind not in STRINGS_OF_ELEMENTS]
+        chosen = scenario.kinds or [kind for kind in kinds if kind not in {*STRINGS_OF_ELEMENTS, "scores", "groups"}]
         choices = {draw: weight for kind in chosen for draw, weight in kinds[kind].items()}
         if scenario.keeps_siblings:
             choices |= {self._siblings: 8, partial(self._one_of, PLAIN_ON_SIBLINGS, "u"): 4}
@@ -169,6 +169,8 @@ class Workload:
             "numbers": {self._count_element: 2},
             **{kind: {self._collection: 8} for kind in COLLECTION_KINDS},
             "transfers": {self._transfer: 2},
+            "scores": {self._score: 6},
+            "groups": {self._group: 16},
             **{kind: {partial(self._string_of_elements, *how): 8} for kind, how in STRINGS_OF_ELEMENTS.items()},
         }
 
@@ -286,6 +288,10 @@ class Workload:
         return self._rng.choice(
             ([b"HGET", key, b"n"], [b"HINCRBY", key, b"n", amount], [b"HINCRBY", key, b"n", amount])
         )
+
+    def _score(self) -> list[bytes]:
+        condition, member = self._rng.choice(((b"GT", b"high"), (b"LT", b"low")))
+        return [b"ZADD", self._key("v"), condition, b"%d" % self._rng.randrange(1000), member]
 
     def _collection(self) -> list[bytes]:
         rng = self._rng

@@ -13,6 +13,7 @@ from respkv.config.shared_config import marked_nodes
 from respkv.ids import NodeId
 from respkv.node.node import Node
 from respkv.placement.layout import Layout
+from respkv.simulation.features import Effects
 from respkv.simulation.history import History
 from respkv.simulation.network import Network
 from respkv.simulation.process import Process
@@ -41,6 +42,7 @@ class World:
         self.trace = Trace(self.schedule, is_kept=keep_trace)
         self.outcast: tuple[int, float, float] | None = None
         """A node that was removed from the ring while it was cut off: its index, and when that began and ended."""
+        self.effects = Effects()
         self.rng = random.Random(f"world {scenario.seed}")
         self.settings = scenario.settings()
         addresses = [
@@ -219,6 +221,11 @@ class World:
     def wipes(self) -> list[tuple[float, int]]:
         """Return when processes lost or gave up their data, in order."""
         return sorted((when, process.index) for process in self.processes for when in process.wipes)
+
+    def scripts_between(self, start: float, end: float) -> float:
+        """Return for how long scripts have run in threads in an interval, added up."""
+        threads = (thread for process in self.processes for thread in process.threads)
+        return sum(max(0.0, min(end, until) - max(start, since)) for since, until in threads)
 
     def primaries(self, key: bytes, *, region: str | None = None) -> list[Process]:
         """Return the processes that hold a key, in the order of its preference list: all, or those of one region."""

@@ -1,4 +1,4 @@
-"""The course of a seed with regions: load and faults, what an operator does, and the wait until all copies are equal.
+"""The course of a regional or mixed seed: load and faults, an operator, and the wait until all copies are equal.
 
 If the scenario reaps, most keys are then removed, and the clients pause until the first tombstone is reaped. A second
 load begins in that moment, so that it meets the reapers.
@@ -9,20 +9,30 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 
+from respkv.engine.plans.script import RESERVED_S
 from respkv.repair.tombstones import REAP, SETTLE, plan
 from respkv.simulation import copies
+from respkv.simulation.absences import Absence
 from respkv.simulation.canaries import Canaries
 from respkv.simulation.clients import GIVE_UP_S, Client, Connection, Reader, unanswered
 from respkv.simulation.faults import Faults
+from respkv.simulation.features import Feature
+from respkv.simulation.ledgers import Ledgers
 from respkv.simulation.linearizable_load import LinearizableLoad
 from respkv.simulation.network import Link
+from respkv.simulation.observer import Observer
+from respkv.simulation.operators import Operator
+from respkv.simulation.programs import Programs
 from respkv.simulation.region_promises import LOCAL_KINDS, check_local_service, mark_spreading
+from respkv.simulation.subscribers import Subscribers
+from respkv.simulation.unique_keys import UniqueKeys
 from respkv.simulation.workload import Workload
 from respkv.simulation.world import World
 from respkv.transport import frames
 
 START_S = 20.0
 REST_S = 120.0
+HINTS_S = 10.0
 EQUAL_S = 30.0
 """How long anti-entropy may take once the cluster is at rest."""
 EQUAL_STEP_S = 0.5
@@ -32,10 +42,12 @@ CROWD = 3
 """The second load has so many times the clients of the first, for `SECOND_LOAD_RATIO` of its time."""
 SECOND_LOAD_RATIO = 0.2
 OPERATOR_S = 0.5
+HEALED_S_MAX = 2.0
+"""The clients go on for a fifth of the load after the healing, but no longer than this."""
 
 
-class RegionRun:
-    """Plays a scenario with regions. The methods that check yield violations."""
+class ShortRun:
+    """Plays a scenario with regions, or with mixed features. The methods that check yield violations."""
 
     def __init__(self, world: World, linearizable: LinearizableLoad | None) -> None:
         self._world = world
@@ -43,13 +55,21 @@ class RegionRun:
         self._rng = random.Random(f"region run {world.scenario.seed}")
         self._workload = Workload(self._fork(), world.scenario)
         self._canaries = Canaries(world, self._fork())
+        self._beside: list[Canaries | Programs] = [self._canaries] if world.scenario.regions else []
+        """What runs beside the workload."""
+        if world.scenario.features:
+            subscribers = Subscribers(world, self._fork())
+            self._beside += [kind(world, self._fork()) for kind in (Ledgers, Absence, Operator, Observer)]
+            self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]
         world.network.on_wide_frame = self._on_wide_frame
 
     def _on_wide_frame(self, link: Link, frame: bytes) -> None:
+        features = self._world.scenario.features
         for kind, _, body in frames.messages(frame):
             if kind == frames.RELAY:
+                self._world.effects.note(Feature.REGIONS, self._world.schedule.now)
                 self._canaries.on_relayed(link.source, body)
-            elif kind in LOCAL_KINDS and self._linearizable is None:
+            elif kind in LOCAL_KINDS and self._linearizable is None and Feature.KIND_CHANGE not in features:
                 ends = f"n{link.source.index} asks n{link.target.index}"
                 self._world.trace.problems.append(f"{ends}, in another region, for a quorum: {kind} {body[:60]!r}")
 
@@ -81,9 +101,11 @@ class RegionRun:
         return obstacle
 
     def check(self) -> Iterator[str]:
-        """Check what only regions promise."""
-        yield from check_local_service(self._world)
-        yield from self._canaries.check()
+        """Check what regions promise, and what ran beside the workload. The last of these checks changes the ring."""
+        if self._world.scenario.regions:
+            yield from check_local_service(self._world)
+        for each in self._beside:
+            yield from each.check()
 
     def _why_not_started(self) -> str:
         world = self._world
@@ -97,7 +119,7 @@ class RegionRun:
         return next((f"n{process.index} has no routes" for process in starting), "")
 
     def _load(self, clients_count: int, seconds: float) -> str:
-        world, regions = self._world, list(dict.fromkeys(self._world.scenario.regions))
+        world, regions = self._world, list(dict.fromkeys(self._world.scenario.regions or [""]))
         clients = [
             Client(world, self._workload, self._fork(), number=number, region=regions[number % len(regions)])
             for number in range(clients_count)
@@ -108,11 +130,12 @@ class RegionRun:
         if self._linearizable:
             self._linearizable.start()
         faults.start()
-        self._canaries.start(seconds)
+        for each in self._beside:
+            each.start(seconds)
         world.schedule.run_until(world.schedule.now + seconds)
         world.trace.note("healing")
         faults.end()
-        world.schedule.run_until(world.schedule.now + seconds / 5)
+        world.schedule.run_until(world.schedule.now + min(seconds / 5, HEALED_S_MAX))
         for client in clients:
             client.stop()
         if self._linearizable:
@@ -120,7 +143,12 @@ class RegionRun:
             world.wait(lambda: "" if world.is_connected() else "connecting", START_S)
             world.trace.problems += self._linearizable.finish()
         world.trace.note("the load ends")
-        return world.wait(lambda: next(iter(unanswered(clients) + self._canaries.unanswered()), ""), GIVE_UP_S)
+
+        def waiting() -> str:
+            others = [text for each in self._beside for text in each.unanswered()]
+            return next(iter(unanswered(clients) + others), "")
+
+        return world.wait(waiting, GIVE_UP_S)
 
     def _remove_region(self, former: Reader | None = None) -> None:
         """Lose the region if it is to be lost, and repeat the operator's command until the ring has followed it."""
@@ -159,14 +187,26 @@ class RegionRun:
     def _rest(self) -> str:
         """Wait until the cluster is at rest, all copies are equal, and no key is about to expire."""
         world = self._world
+        if world.scenario.features and (late := self._wait_for_hints()):
+            return late
         if unrest := world.wait(self._unrest, REST_S):
             return f"not at rest {REST_S} s after everything was healed: {unrest}"
+        # The keys of a long script whose client has lost its leader stay reserved for a while.
+        world.wait(lambda: "reserved" * any(node.executor.keyspace.reserved for _, node in world.nodes()), RESERVED_S)
         world.schedule.run_until(world.schedule.now + copies.last_expiry_s(world))
         left = world.wait(self._why_not_equal, EQUAL_S, step_s=EQUAL_STEP_S)
         if left and not any(copies.check_replicas(world)):
             # With many far nodes, one of them nearly always compares its trees. Coarse steps miss the moments between.
             left = world.wait(self._why_not_equal, EQUAL_S)
         return f"{EQUAL_S} s after the cluster came to rest, {left}" if left else ""
+
+    def _wait_for_hints(self) -> str:
+        """The few hints of a run have to arrive soon after all nodes are connected and have their data."""
+        world = self._world
+        if world.wait(lambda: "" if world.is_connected() and world.is_whole() else "waiting", REST_S):
+            return f"not at rest {REST_S} s after everything was healed: {world.unrest()}"
+        held = world.wait(lambda: " ".join(f"n{it.index}" for it, node in world.nodes() if node.hints.rows), HINTS_S)
+        return held and f"{HINTS_S} s after all nodes were back, {held} still had hints"
 
     def _why_not_equal(self) -> str:
         return self._unrest() or next(copies.check_replicas(self._world), "")

@@ -1,0 +1,55 @@
+"""The features that mixed seeds draw, and which pairs of them a run has exercised.
+
+Rule: a feature counts when it has an effect, not when it is drawn. Two features meet if their effects are at most
+`MEETING_S` apart.
+"""
+
+from __future__ import annotations
+
+import enum
+import itertools
+from collections import defaultdict
+from typing import Final
+
+MEETING_S: Final = 1.0
+
+
+class Feature(enum.StrEnum):
+    """Each comment says what counts as an effect."""
+
+    REGIONS = "regions"  # A write crosses to another region.
+    SPREAD = "spread database"  # A client gets a reply from it. The same holds for the next two.
+    TOGETHER = "database together"
+    LINEARIZABLE = "linearizable database"
+    MAXMEMORY = "maxmemory"  # A record leaves memory, or large collections fill it.
+    EVICTION = "eviction"  # A key is evicted.
+    NOTIFICATIONS = "notifications"  # A subscriber gets an event.
+    LONG_SCRIPTS = "long scripts"  # A script runs in a thread.
+    LARGE_COLLECTIONS = "large collections"  # A collection with several sections changes its size.
+    FIELD_EXPIRY = "field expiry"  # A field gets a deadline.
+    ABSENCE = "long absence"  # A node or a region has been away for seconds, or has just returned.
+    KIND_CHANGE = "change of kind"  # A database becomes linearizable, or available again.
+    COPIES = "copied directories"  # A node starts with a copy of its directory.
+    EDITS = "edited file"  # A node starts with a changed directive.
+
+
+Pair = tuple[Feature, Feature]
+PAIRS: Final[tuple[Pair, ...]] = tuple(itertools.combinations(Feature, 2))
+
+
+class Effects:
+    """When the features of a run had effects."""
+
+    def __init__(self) -> None:
+        self._times: defaultdict[Feature, set[float]] = defaultdict(set)
+
+    def note(self, feature: Feature, now: float) -> None:
+        self._times[feature].add(round(now, 1))
+
+    def pairs(self) -> frozenset[Pair]:
+        """Return the pairs of features that have met."""
+        return frozenset(
+            (one, other)
+            for one, other in PAIRS
+            if any(abs(first - second) <= MEETING_S for first in self._times[one] for second in self._times[other])
+        )

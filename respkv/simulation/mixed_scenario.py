@@ -1,0 +1,132 @@
+"""What a seed means with `--mixed`: a short run that draws each of its features independently of the others."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Final
+
+from respkv.simulation.features import Feature
+from respkv.simulation.region_scenario import KINDS, NAMES, WIDE
+from respkv.simulation.scenario import BUSY_TURN_S, TURN_S, Scenario
+from respkv.simulation.seeds import QUORUMS
+
+RATIOS: Final = {
+    **dict.fromkeys(Feature, 0.35),
+    Feature.SPREAD: 0.6,
+    Feature.TOGETHER: 0.6,
+    Feature.LARGE_COLLECTIONS: 0.5,
+    Feature.LONG_SCRIPTS: 0.45,
+    Feature.ABSENCE: 0.2,
+    Feature.COPIES: 0.25,
+}
+"""How often each feature is drawn. A long absence makes a seed twice as expensive."""
+NODES: Final = (1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5)
+REGION_SIZES: Final = ((1, 1), (1, 1), (1, 2), (1, 2), (1, 3), (1, 3), (2, 2), (1, 1, 1), (1, 1, 1), (1, 1, 2), (3, 3))
+FAULTS: Final = ("kill", "kill", "term", "power", "full", "stop", "slow-disk", "clock")
+NETWORK_FAULTS: Final = ("cut", "isolate", "reset", "slow-link")
+MIXED_KINDS: Final = (*(kind for kind in KINDS if kind != "collected"), "scores", "scores", "groups", "groups")
+"""Scripts round the large numbers of the kind `collected`."""
+TOGETHER, CACHE, LINEARIZABLE, EMPTIED = 1, 2, 3, 4
+"""The numbers of the databases."""
+PACKETS: Final = 50
+"""About so many packets of the usual workload are sent, unless faults hold the clients up."""
+
+
+def draw_features(seed: int, *, forced: Collection[Feature] = ()) -> frozenset[Feature]:
+    drawn = {each for each in Feature if each in forced or random.Random(f"{each} {seed}").random() < RATIOS[each]}
+    # Database 0 is one of the two.
+    return frozenset(drawn if Feature.SPREAD in drawn else drawn | {Feature.TOGETHER})
+
+
+def draw_mixed(seed: int, *, forced: Collection[Feature] = ()) -> Scenario:
+    rng, features = random.Random(f"mixed scenario {seed}"), draw_features(seed, forced=forced)
+    is_long = Feature.ABSENCE in features
+    scenario = Scenario(
+        seed=seed,
+        features=features,
+        nodes=max(rng.choice(NODES), 3 * is_long),
+        directives=_directives(rng, features),
+        emptied=EMPTIED,
+        skew_ms=rng.choice((0.0, 0.0, 5.0, 5.0, 100.0)),
+        turn_s=rng.choice((TURN_S, BUSY_TURN_S)),
+        look_s=0.2 if is_long else rng.choice((0.05, 0.1, 0.2)),
+        sync_s=(0.0005, rng.choice((0.005, 0.005, 0.05))),
+        echoes=rng.random() < 0.3,
+        fault_pause_s=rng.choice((3.0, 6.0) if is_long else (0.5, 1.0, 2.0)),
+        fault_length_ratio=rng.choice((0.2, 0.3, 0.6)),
+        load_s=rng.uniform(15.0, 35.0) if is_long else rng.choice((2.5, 3.0, 4.0, 7.0)),
+        clients=4,
+        keys=rng.choice((1, 2, 3)),
+        kinds=tuple(sorted(set(rng.sample(MIXED_KINDS, rng.randint(1, 3))))),
+        section_cells=rng.choice((2, 4)) if Feature.LARGE_COLLECTIONS in features else 256,
+        memtable_bytes=rng.choice((1 << 26, 1 << 14, 1 << 12)),
+        fields=Feature.FIELD_EXPIRY in features,
+    )
+    scenario = _with_databases(scenario, rng)
+    if Feature.REGIONS in features:
+        scenario = _with_regions(scenario, rng)
+    return replace(_with_faults(scenario, rng), think_s=scenario.load_s * scenario.clients / PACKETS)
+
+
+def _directives(rng: random.Random, features: Collection[Feature]) -> dict[str, str]:
+    read, write = rng.choice(QUORUMS) if rng.random() < 0.4 else QUORUMS[0]
+    directives = {
+        "replication-factor": str(rng.choice((2, 3, 3, 3, 3))),
+        "read-quorum": read,
+        "write-quorum": write,
+        "sloppy-quorum": rng.choice(("yes", "no")),
+        "appendfsync": rng.choice(("everysec", "always")),
+        "anti-entropy-interval": "3",
+        "tombstone-grace": rng.choice(("1", "1", "60")),
+        "gossip-interval": rng.choice(("200", "500")),
+    }
+    if Feature.MAXMEMORY in features:
+        directives["maxmemory"] = rng.choice(("2000", "4000", "8000"))
+    if Feature.NOTIFICATIONS in features:
+        directives["notify-keyspace-events"] = rng.choice(("EA", "KEA", "Egx"))
+    if Feature.ABSENCE in features:
+        directives |= {"tombstone-grace": "1", "anti-entropy-interval": "8", "gossip-interval": "500"}
+        directives |= rng.choice(({}, {"max-downtime": "10"}))
+    return directives
+
+
+def _with_databases(scenario: Scenario, rng: random.Random) -> Scenario:
+    features, databases = scenario.features, [0]
+    if Feature.SPREAD not in features:
+        scenario = scenario.configured({"cluster-enabled": "no"})
+    elif Feature.TOGETHER in features:
+        databases.append(TOGETHER)
+    if Feature.EVICTION in features:
+        databases.append(CACHE)
+        scenario = replace(scenario, cache=rng.choice((0, CACHE, CACHE)))
+    if Feature.LINEARIZABLE in features:
+        scenario = replace(scenario, linearizable=LINEARIZABLE)
+        if rng.random() < 0.7:
+            scenario = scenario.configured({f"db{EMPTIED}-consistency": "linearizable"})
+    return replace(scenario, databases=tuple(databases))
+
+
+def _with_regions(scenario: Scenario, rng: random.Random) -> Scenario:
+    sizes = list(rng.choice(REGION_SIZES))
+    rng.shuffle(sizes)
+    regions = tuple(name for name, size in zip(NAMES, sizes, strict=False) for _ in range(size))
+    # A linearizable database needs a `request-timeout` of six round trips.
+    round_trip_s = rng.choice((0.02, 0.04, 0.08))
+    return replace(
+        scenario,
+        nodes=len(regions),
+        regions=regions,
+        round_trip_s=round_trip_s,
+        jitter_s=round_trip_s * rng.choice((0.1, 0.5)),
+        spared=rng.choice(regions) if rng.random() < 0.25 else "",
+        clients=2 * len(sizes),
+    )
+
+
+def _with_faults(scenario: Scenario, rng: random.Random) -> Scenario:
+    possible = FAULTS + NETWORK_FAULTS * (scenario.nodes > 1)
+    faults = set(rng.sample(possible, rng.randint(1, 3))) | ({rng.choice(WIDE)} if scenario.regions else set())
+    planned = {str(each) for each in (Feature.ABSENCE, Feature.COPIES, Feature.EDITS) if each in scenario.features}
+    return replace(scenario, faults=tuple(sorted(planned | (faults if rng.random() < 0.85 else set()))))
