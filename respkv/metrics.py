@@ -142,10 +142,8 @@ class NodeStatistics:
     net_input_bytes: int = 0
     net_output_bytes: int = 0
     keyspace_hits: int = 0
-    """Without plain GETs. The coordinator counts only their misses, which are rare."""
     keyspace_misses: int = 0
-    get_operations_total: int = 0
-    """GETs that took the general path."""
+    """Of quorum reads. `CoordinatorStatistics` has those of plain GETs and of commands on their leader."""
     expired_keys: int = 0
     error_replies_total: int = 0
     errors: dict[str, int] = field(default_factory=dict)

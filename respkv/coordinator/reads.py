@@ -104,6 +104,7 @@ class Reads:
                 if len(record) > LONG_VALUE_BYTES:
                     self._tell_long(record)
                 if record and record[FORM_AT] == VALUE:
+                    self._request_stats.statistics.hits_total += 1
                     return bulk(record[HEADER_BYTES:])
                 if (
                     record
@@ -111,6 +112,7 @@ class Reads:
                     and record[TYPE_AT] == STRING
                     and is_visible(record, self._turn.wall_ms)
                 ):
+                    self._request_stats.statistics.hits_total += 1
                     elements = store.packed(partition, record)
                     reply = bulk(store.open(partition, key).string() if elements is None else value_in(elements))
                     if len(reply) > LONG_VALUE_BYTES >= len(record):
@@ -142,7 +144,7 @@ class Reads:
         try:
             batch = self._open_alone(route, route.quorum)
         except NoQuorumError as error:
-            fail_reader(reply_slot, conn, error)
+            self._refuse(key, reply_slot, conn, error)
             return
         self._expect(batch, size)
         batch.add(key, self._store.get(key) if route.local_read else ABSENT, reply_slot, conn)
@@ -216,8 +218,12 @@ class Reads:
     def _check(self, route: Route, quorum: Quorums) -> None:
         up = len(route.read_peers) + route.local_read
         if up < quorum.r or route.primaries_up < quorum.pr:
-            self._request_stats.statistics.reads_refused_total += 1
             raise refusal("read", route, needed=quorum.r, up=up, primaries_needed=quorum.pr)
+
+    def _refuse(self, key: bytes, reply_slot: ReplySlot | int, conn: ReplyQueue | Reading, error: ClientError) -> None:
+        """Fail a reader that has waited, and belongs to no batch."""
+        self._request_stats.report_reads(self._turn.now, [(key, reply_slot, conn)], error.reply())
+        fail_reader(reply_slot, conn, error)
 
     def _open(self, route: Route, quorum: Quorums | None) -> ReadBatch:
         """Open a batch for this turn; without a quorum, at that of the cluster. Raises NoQuorumError."""
@@ -267,7 +273,7 @@ class Reads:
                 try:
                     parts[route] = self._open_again(withdrawn, route, quorum)
                 except NoQuorumError as error:
-                    fail_reader(reply_slot, conn, error)
+                    self._refuse(key, reply_slot, conn, error)
                     continue
             record = self._store.get(key) if route.local_read else ABSENT
             if len(record) > LONG_VALUE_BYTES:
@@ -287,7 +293,6 @@ class Reads:
 
     def send(self, batch: ReadBatch) -> None:
         route = batch.route
-        self._request_stats.statistics.reads_total += len(batch.keys)
         if batch.local:
             batch.primary_answers = int(self._me in route.primary_set)
             batch.answers.append((self._me, batch.best))
@@ -414,6 +419,7 @@ class Reads:
     def _answer(self, batch: ReadBatch) -> None:
         """Answer everybody who waits, except those whose records have to be repaired first."""
         batch.open = False
+        self._request_stats.statistics.reads_total += len(batch.keys)
         held = self._repairs.begin(batch) if batch.differs else 0
         if batch.sequence:
             count = len(batch.keys)
@@ -423,7 +429,7 @@ class Reads:
                     batch.asked_at, zip(batch.keys, batch.reply_slots, batch.conns, strict=True)
                 )
         last: ReplyQueue | None = None
-        others_count = 0
+        others_count = hits_count = 0
         for index, record in enumerate(batch.best):
             reply_slot, conn = batch.reply_slots[index], batch.conns[index]
             if isinstance(reply_slot, int):
@@ -431,6 +437,7 @@ class Reads:
                 conn.receive(reply_slot, record)
                 continue
             if record and record[FORM_AT] == VALUE:
+                hits_count += conn is not NOBODY
                 reply_slot[0] = bulk(record[HEADER_BYTES:])
             elif conn is not NOBODY:
                 # For a counter, this asks its leader. Done for nobody, that request would begin another repair, and so
@@ -442,6 +449,7 @@ class Reads:
                 last = conn
         if last is not None:
             last.drain()
+        self._request_stats.statistics.hits_total += hits_count
         if others_count and batch.sequence:
             self._request_stats.end_other_reads(batch.asked_at, others_count)
         self._let_go(batch)
@@ -525,6 +533,7 @@ class Reads:
     def _fail(self, batch: ReadBatch, error: ClientError) -> None:
         batch.open = False
         self._request_stats.end(len(batch.keys))
+        self._request_stats.statistics.reads_total += len(batch.keys)
         self._fail_readers(batch, list(range(len(batch.keys))), error)
         self._let_go(batch)
         self._forget(batch)
@@ -534,7 +543,6 @@ class Reads:
         self._fail_readers(batch, [index for index, record in enumerate(batch.best) if not record], error)
 
     def _fail_readers(self, batch: ReadBatch, indices: list[int], error: ClientError) -> None:
-        self._request_stats.statistics.read_timeouts_total += 1
         readers = [(batch.keys[index], batch.reply_slots[index], batch.conns[index]) for index in indices]
         self._request_stats.report_reads(batch.asked_at, readers, error.reply())
         for index in indices:
@@ -576,6 +584,5 @@ class Reads:
         batch.waiting.clear()
         self._in_flight.pop(batch.sequence, None)
         self._request_stats.end(len(batch.keys))
-        self._request_stats.statistics.reads_total -= len(batch.keys)
         self._request_stats.long_bytes -= batch.long_bytes
         batch.long_bytes = 0

@@ -27,13 +27,13 @@ class CoordinatorStatistics:
     reads_total: int = 0
     reads_refused_total: int = 0
     read_timeouts_total: int = 0
+    """Refusals and timeouts count the replies to clients (`node.clients.command_stats`), so upkeep has none."""
     read_repairs_total: int = 0
     blocking_repairs_total: int = 0
     blocking_repair_timeouts_total: int = 0
     speculative_reads_total: int = 0
-    plain_misses_total: int = 0
     hits_total: int = 0
-    """Reads by commands on their leader that have found a key."""
+    """Plain GETs, and reads by commands on their leader, that have found a key."""
     misses_total: int = 0
     expired_fields_total: int = 0
     """Fields of hashes that this node has removed as their leader, because they had expired."""
@@ -94,8 +94,11 @@ class RequestStats:
     def answer(self, key: bytes, record: bytes, reply_slot: ReplySlot, conn: ReplyQueue) -> None:
         """Answer a plain GET. Only the leader of a key knows the value of a string that is a collection."""
         if is_collection_of(record, STRING) and is_visible(record, self._turn.wall_ms):
+            asked_at = self._turn.now
 
             def on_reply(reply: bytes) -> None:
+                if reply.startswith(b"-"):
+                    self.report_reads(asked_at, [(key, reply_slot, conn)], reply)
                 reply_slot[0] = conn.nil if reply == NULL_2 else reply
                 conn.drain()
 
@@ -104,13 +107,15 @@ class RequestStats:
             reply_slot[0] = self.reply(record, conn)
 
     def reply(self, record: bytes, conn: ReplyQueue) -> bytes:
-        """Return the reply to a plain GET, and count it if the key does not exist."""
+        """Return the reply to a plain GET, and count a hit or a miss."""
         if is_collection(record) and is_visible(record, self._turn.wall_ms):
+            self.statistics.hits_total += conn is not NOBODY
             return WrongTypeError().reply()
         value = value_of(record, self._turn.wall_ms)
         if value is not None:
+            self.statistics.hits_total += conn is not NOBODY
             return bulk(value)
-        self.statistics.plain_misses_total += conn is not NOBODY
+        self.statistics.misses_total += conn is not NOBODY
         return conn.nil
 
     def begin(self, count: int) -> None:

@@ -280,7 +280,6 @@ class Writes:
             msg = f"this node's clock differs by {self._skew_ms} ms from the median of its peers, so it refuses writes"
             raise ClockSkewError(msg)
         if route.write_up < quorum.w or route.primaries_up < quorum.pw:
-            self._request_stats.statistics.writes_refused_total += 1
             raise refusal("write", route, needed=quorum.w, up=route.write_up, primaries_needed=quorum.pw)
         if quorum.regions > 1:
             self.relay.check(quorum.regions)
@@ -555,8 +554,6 @@ class Writes:
     def _fail(self, batch: WriteBatch) -> None:
         batch.open = False
         self._request_stats.end(batch.count)
-        if not batch.is_entering:
-            self._request_stats.statistics.write_timeouts_total += 1
         error = batch.tally.timeout(hinted=batch.hinted)
         if batch.original is None and not batch.is_entering:
             self._request_stats.report_writes(batch, error.reply())

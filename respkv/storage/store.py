@@ -72,6 +72,7 @@ class Store:
         self.has_floor = False
         """Whether any partition has one."""
         self._set_floors(floors or {})
+        self._peak_bytes = 0
         self.resident = True
         """Whether all records are in memory. If so, a key that is not in memory does not exist."""
         self.shards: list[dict[bytes, bytes]] = [{} for _ in range(count)]
@@ -159,6 +160,11 @@ class Store:
     def used_bytes(self) -> int:
         """About how much memory the records take."""
         return self._record_bytes + self.elements.bytes
+
+    def measure_peak(self) -> int:
+        """Return the highest `used_bytes` that any call of this method has found."""
+        self._peak_bytes = max(self._peak_bytes, self.used_bytes)
+        return self._peak_bytes
 
     def keys_count(self) -> int:
         live, layout = self.key_counts.live, self.layout

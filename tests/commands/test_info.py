@@ -135,25 +135,29 @@ def test_memory_of_the_process_and_of_the_records(maxmemory: str) -> None:
     world = World(1, maxmemory=maxmemory)
     client = world.connect()
     # The current value can exceed the peak, because it is read later.
-    world.processes[0].node.context.facts.update(
-        rss_bytes=60 << 20, rss_peak_bytes=59 << 20, rss_startup_bytes=40 << 20
-    )
+    world.processes[0].node.context.facts.update(rss_bytes=60 << 20, rss_peak_bytes=59 << 20)
     for number in range(50):
         client("SET", f"key:{number}", "x" * 100)
     world.run(2.0)
+    fields(client, "memory")
+    client("DEL", *(f"key:{number}" for number in range(25)))
     told = fields(client, "memory")
-    assert told["used_memory"] == told["used_memory_rss"] == told["used_memory_peak"] == str(60 << 20)
-    assert told["used_memory_peak_perc"] == "100.00%"
-    assert told["used_memory_startup"] == str(40 << 20)
-    dataset = int(told["used_memory_dataset"])
-    assert 50 * 200 < dataset < 50 * 400
-    assert told["used_memory_overhead"] == told["mem_not_counted_for_evict"] == str((60 << 20) - dataset)
+    assert told["used_memory_rss"] == told["used_memory_rss_peak"] == str(60 << 20)
+    assert told["used_memory"] == told["used_memory_dataset"]
+    assert 25 * 200 < int(told["used_memory"]) < int(told["used_memory_peak"]) < 50 * 400
+
+
+def test_the_policy_is_that_of_the_selected_database() -> None:
+    client = World(1, maxmemory_policy="allkeys-lru").connect()
+    client.ask("CONFIG SET db1-maxmemory-policy volatile-ttl db2-maxmemory-policy noeviction")
+    assert client("CONFIG", "SET", "db3-consistency", "linearizable") == b"OK"
+    for database, policy in enumerate(("allkeys-lru", "volatile-ttl", "noeviction", "noeviction", "allkeys-lru")):
+        client("SELECT", database)
+        assert fields(client)["maxmemory_policy"] == policy
 
 
 def test_commands_that_read_and_write_count_hits_and_misses() -> None:
     client = World(1).connect()
-    # The counters of plain GETs are shared by all nodes of this process.
-    client("CONFIG", "RESETSTAT")
     client("SET", "a", "1")
     for words in (("GETEX",), ("GETSET", "2"), ("SET", "3", "GET"), ("GETDEL",)):
         client(words[0], "a", *words[1:])
@@ -234,3 +238,21 @@ def test_human_readable_sizes() -> None:
         "23.00G",
         "5120.00T",
     ]
+
+
+def test_the_first_word_of_any_error_is_a_plain_name() -> None:
+    client = World(1).connect()
+    for text in (
+        b"Shop:sold#out try later",
+        b"A\x0bused_memory text",
+        b"caf\xc3\xa9\xc2\x85 x",
+        b"X" * 40 + b" y",
+        b"X",
+    ):
+        client.ask([b"EVAL", b"return {err=ARGV[1]}", b"0", text])
+    assert fields(client, "errorstats") == {
+        "errorstat_A_used_memory": "count=1",
+        "errorstat_ERR": "count=2",
+        "errorstat_Shop_sold_out": "count=1",
+        "errorstat_caf____": "count=1",
+    }

@@ -80,7 +80,7 @@ GAUGES: Final = (
     ),
     Field("respkv_hints_held", "Hints that this node keeps for others.", ("respkv_hints_held",)),
     Field("respkv_keys_with_siblings", "Keys with several concurrent values.", ("respkv_keys_with_siblings",)),
-    Field("respkv_memory_bytes", "Memory of the process.", ("used_memory",)),
+    Field("respkv_memory_bytes", "Memory of the process.", ("used_memory_rss",)),
     Field("respkv_log_bytes", "Size of the commit log.", ("respkv_disk_log_bytes_on_disk",)),
     Field("respkv_tables_bytes", "Size of the tables on disk.", ("respkv_disk_tables_bytes_on_disk",)),
     Field("respkv_disk_free_bytes", "Free space on the disk.", ("respkv_disk_free_bytes",)),

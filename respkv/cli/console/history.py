@@ -25,7 +25,7 @@ LEVELS: Final = {
     "siblings": ("respkv_keys_with_siblings",),
     "clients": ("connected_clients",),
     "blocked_clients": ("blocked_clients",),
-    "memory_bytes": ("used_memory",),
+    "memory_bytes": ("used_memory_rss",),
     "disk_bytes": ("respkv_disk_log_bytes_on_disk", "respkv_disk_tables_bytes_on_disk"),
 }
 """Figures that are shown as they are, and the fields of INFO that add up to them."""

@@ -107,7 +107,7 @@ class Console:
             "problem": sampler.problem,
             "status": sampler.status,
             "notes": [addressed(note.plain.partition("] ")[2], sampler.address) for note in notes],
-            "memory": {node: reading.total(["used_memory"]) for node, reading in latest.items()},
+            "memory": {node: reading.total(["used_memory_rss"]) for node, reading in latest.items()},
             "clients": {node: reading.total(["connected_clients"]) for node, reading in latest.items()},
             "free_disk": {node: reading.free_disk_bytes() for node, reading in latest.items()},
             "errors": sampler.history.errors(),

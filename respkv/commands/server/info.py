@@ -8,17 +8,20 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import islice
 from typing import Any
 
 from respkv.commands.server.info_respkv import OWN_SECTIONS, flatten
 from respkv.commands.server.latency import histograms
 from respkv.commands.shared.version import EARLIER_IN_INFO, redis_version
-from respkv.databases import DATABASES
+from respkv.config.quoting import printable
+from respkv.databases import DATABASES, database_of
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
 from respkv.engine.plans.script import ask_node
-from respkv.engine.table import COMMANDS, all_entries
+from respkv.engine.table import all_entries
+from respkv.leader.room import policy_of
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from respkv.pubsub.tracking import Mode
 from respkv.resp.writer import verbatim
@@ -47,14 +50,15 @@ def info(request: Request) -> bytes:
         for name in SECTIONS
         if name.encode() in words or words & ALL_WORDS or (b"default" in words and name not in ONLY_ON_REQUEST)
     ]
-    return verbatim("\r\n".join(_format(name, SECTIONS[name](request.context)) for name in wanted), request.resp)
+    sections = SECTIONS | {"memory": partial(memory_fields, database=database_of(request.prefix))}
+    return verbatim("\r\n".join(_format(name, sections[name](request.context)) for name in wanted), request.resp)
 
 
 def _format(name: str, fields: Fields) -> str:
     lines = [f"# {name.capitalize() if name != 'cpu' else 'CPU'}"]
     for field, value in fields.items():
         text = f"{value:.2f}" if isinstance(value, float) else str(value)
-        lines.append(f"{field}:{text}".replace("\r", " ").replace("\n", " "))
+        lines.append(printable(f"{field}:{text}"))
     return "".join(f"{line}\r\n" for line in lines)
 
 
@@ -135,26 +139,28 @@ def _clients(context: Context) -> Fields:
     }
 
 
-def memory_fields(context: Context) -> Fields:
-    """`used_memory` is the memory of the whole process, `used_memory_dataset` the part that `maxmemory` limits."""
+def memory_fields(context: Context, database: int = 0) -> Fields:
+    """As in Redis, `used_memory` is what `maxmemory` limits, and `used_memory_rss` the memory of the whole process.
+
+    The policy is that of the selected database, because libraries for queues check that it evicts no jobs.
+    """
     facts, limit = context.facts, context.settings.maxmemory
-    used, dataset, total = facts.get("rss_bytes", 0), context.store.used_bytes, facts.get("total_system_memory", 0)
-    peak = max(facts.get("rss_peak_bytes", 0), used)
-    overhead = max(used - dataset, 0)
+    used, peak = context.store.used_bytes, context.store.measure_peak()
+    rss, total = facts.get("rss_bytes", 0), facts.get("total_system_memory", 0)
     scripts = context.executor.keyspace.scripts
     lua, libraries = scripts.used_bytes(), scripts.loaded_libraries()
     return {
         "used_memory": used,
         "used_memory_human": human(used),
-        "used_memory_rss": used,
-        "used_memory_rss_human": human(used),
+        "used_memory_rss": rss,
+        "used_memory_rss_human": human(rss),
+        "used_memory_rss_peak": max(facts.get("rss_peak_bytes", 0), rss),
         "used_memory_peak": peak,
         "used_memory_peak_human": human(peak),
         "used_memory_peak_perc": f"{used / peak * 100 if peak else 0:.2f}%",
-        "used_memory_overhead": overhead,
-        "used_memory_startup": facts.get("rss_startup_bytes", 0),
-        "used_memory_dataset": dataset,
-        "used_memory_dataset_perc": f"{dataset / used * 100 if used else 0:.2f}%",
+        **_zeros("used_memory_overhead used_memory_startup"),
+        "used_memory_dataset": used,
+        "used_memory_dataset_perc": f"{100 if used else 0:.2f}%",
         "total_system_memory": total,
         "total_system_memory_human": human(total),
         "used_memory_lua": lua,
@@ -166,9 +172,9 @@ def memory_fields(context: Context) -> Fields:
         "number_of_libraries": len(libraries),
         "maxmemory": limit,
         "maxmemory_human": human(limit),
-        "maxmemory_policy": context.settings.maxmemory_policy,
+        "maxmemory_policy": policy_of(context.settings, database),
         "mem_fragmentation_ratio": 1.0,
-        "mem_not_counted_for_evict": overhead,
+        "mem_not_counted_for_evict": 0,
         "mem_clients_normal": sum(client.out_bytes for client in context.clients.values()),
         "mem_cluster_links": sum(facts.get("peer_queue_bytes", {}).values()),
         "mem_allocator": "malloc",
@@ -194,7 +200,6 @@ def _persistence(context: Context) -> Fields:
 
 def _stats(context: Context) -> Fields:
     facts, statistics, coordinator = context.facts, context.statistics, context.coordinator.statistics
-    plain_gets = COMMANDS["GET"].statistics.calls - statistics.get_operations_total
     return {
         "total_connections_received": statistics.connections_received_total,
         "total_commands_processed": statistics.commands_total,
@@ -210,10 +215,8 @@ def _stats(context: Context) -> Fields:
         "expired_keys": statistics.expired_keys,
         "evicted_keys": statistics.evicted_keys,
         "evicted_clients": statistics.output_limit_closes_total,
-        "keyspace_hits": statistics.keyspace_hits
-        + coordinator.hits_total
-        + max(plain_gets - coordinator.plain_misses_total, 0),
-        "keyspace_misses": statistics.keyspace_misses + coordinator.misses_total + coordinator.plain_misses_total,
+        "keyspace_hits": statistics.keyspace_hits + coordinator.hits_total,
+        "keyspace_misses": statistics.keyspace_misses + coordinator.misses_total,
         "total_error_replies": statistics.error_replies_total,
         "total_reads_processed": context.turn.number,
         "total_writes_processed": context.turn.number,

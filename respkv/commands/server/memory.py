@@ -60,7 +60,7 @@ def memory_stats(request: Request) -> bytes:
         "dataset.percentage": 100 * dataset / max(used, 1),
         "peak.percentage": 100 * used / max(fields["used_memory_peak"], 1),
         # The allocator tells nothing about itself, so all resident memory counts as allocated.
-        **dict.fromkeys(("allocator.allocated", "allocator.active", "allocator.resident"), used),
+        **dict.fromkeys(("allocator.allocated", "allocator.active", "allocator.resident"), fields["used_memory_rss"]),
         **dict.fromkeys(("allocator-fragmentation.ratio", "allocator-rss.ratio", "rss-overhead.ratio"), 1.0),
         **dict.fromkeys(_ZEROS.split(), 0),
     }

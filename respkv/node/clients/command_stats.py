@@ -11,13 +11,16 @@ from respkv.engine.context import Context
 from respkv.engine.slowlog import note_slow_command
 from respkv.engine.spec import Command
 from respkv.engine.table import COMMANDS
-from respkv.errors import ClientError
+from respkv.errors import ClientError, ClusterDownError, NoQuorumError, QuorumTimeoutError
 from respkv.metrics import NodeStatistics
 from respkv.resp.replies import split_replies
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.transport.turn import Turn
 
 ERROR_CODES_MAX: Final = 128
+CODE_BYTES_MAX: Final = 32
+_IN_NAMES: Final = bytes([byte if 32 < byte < 127 and byte not in b"#:" else ord("_") for byte in range(256)])
+REFUSALS: Final = (NoQuorumError.code, ClusterDownError.code)
 SLOW_S: Final = 0.1
 TRACEBACK_CHARACTERS_MAX: Final = 1500
 
@@ -47,7 +50,7 @@ class CommandStats:
             statistics = COMMANDS[ended.name].statistics
             statistics.failed += ended.count
             statistics.latencies.record(ended.microseconds, ended.count)
-            self._count_error(ended.error, ended.count)
+            self._count_error(COMMANDS[ended.name], ended.error, ended.count)
         if 0 < context.settings.slowlog_log_slower_than <= ended.microseconds:
             for reply_queue, words in ended.lines[:ENDED_SHOWN_MAX]:
                 note_slow_command(
@@ -69,13 +72,11 @@ class CommandStats:
         context, statistics, count = self._context, command.statistics, max(len(joined), 1)
         statistics.calls += count
         statistics.latencies.record(microseconds, count)
-        if command is self._get:
-            context.statistics.get_operations_total += 1
         if reply.startswith(b"-") or (count > 1 and b"\r\n-" in reply):
             errors = [each for each in split_replies(reply) if each[:1] == b"-"]
             statistics.failed += len(errors)
             for error in errors:
-                self._count_error(error)
+                self._count_error(command, error)
         if context.logs_all():
             self._note_each(command, [words[:2] + rest for rest in joined] or [words], client, microseconds)
         elif 0 <= context.settings.slowlog_log_slower_than <= microseconds:
@@ -133,24 +134,44 @@ class CommandStats:
         if command is not None:
             command.statistics.rejected += 1
         reply = error.reply()
-        self._count_error(reply)
+        self._count_error(command, reply)
         return reply
 
     def failed(self, command: Command, error: ClientError) -> bytes:
         command.statistics.failed += 1
         reply = error.reply()
-        self._count_error(reply)
+        self._count_error(command, reply)
         return reply
 
-    def _count_error(self, reply: bytes, count: int = 1) -> None:
+    def _count_error(self, command: Command | None, reply: bytes, count: int = 1) -> None:
         statistics = self._context.statistics
         statistics.error_replies_total += count
-        code = reply[1:].split(b" ", 1)[0][:32].decode("ascii", "replace")
+        code = _code_of(reply)
         if code in statistics.errors or len(statistics.errors) < ERROR_CODES_MAX:
             statistics.errors[code] = statistics.errors.get(code, 0) + count
+        if command is None or not command.needs_others:
+            return
+        totals, is_write = self._context.coordinator.statistics, command.is_write or command.runs_queued
+        if code in REFUSALS and is_write:
+            totals.writes_refused_total += count
+        elif code in REFUSALS:
+            totals.reads_refused_total += count
+        elif code == QuorumTimeoutError.code and is_write:
+            totals.write_timeouts_total += count
+        elif code == QuorumTimeoutError.code:
+            totals.read_timeouts_total += count
 
     def internal_error(self, error: Exception) -> bytes:
         return report_bug(self._context.statistics, self._context.turn, error)
+
+
+def _code_of(reply: bytes) -> str:
+    """Return the first word of an error as a part of a name in INFO. Scripts can return any bytes.
+
+    As in Redis, an error that does not begin with a short word and a space counts as ERR.
+    """
+    word, space, _ = reply[1 : CODE_BYTES_MAX + 1].partition(b" ")
+    return word.translate(_IN_NAMES).decode() if word and space else "ERR"
 
 
 def report_bug(statistics: NodeStatistics, turn: Turn, error: Exception) -> bytes:
