@@ -7,6 +7,10 @@ Other errors never reach a client.
 
 from __future__ import annotations
 
+from typing import Final
+
+NOTHING_DONE: Final = "; nothing was done"
+
 
 class RespkvError(Exception):
     """The base of all errors."""
@@ -81,7 +85,14 @@ class NotAFloatError(ClientError):
     text = "value is not a valid float"
 
 
-class NoQuorumError(ClientError):
+class RefusalError(ClientError):
+    """A command is right, but this node lacks the memory, the format or the means for it. It has changed nothing.
+
+    No script or transaction can foresee that. So one that is refused midway is undone, unlike after other errors.
+    """
+
+
+class NoQuorumError(RefusalError):
     """Too few replicas are up. Nothing was done."""
 
     code = "NOQUORUM"
@@ -110,13 +121,13 @@ class QuorumTimeoutError(ClientError):
     code = "TIMEOUT"
 
 
-class OverloadedError(ClientError):
+class OverloadedError(RefusalError):
     """A limit was reached. Nothing was done."""
 
     code = "BUSY"
 
 
-class OutOfMemoryError(ClientError):
+class OutOfMemoryError(RefusalError):
     """Large collections, which never leave memory, fill all that `maxmemory` allows."""
 
     code = "OOM"
@@ -197,8 +208,16 @@ class ScriptEndedError(RespkvError):
     """The script has to end, for the reason in the text. Unlike a ClientError, the script cannot catch this."""
 
 
-class ScriptNoRoomError(ScriptEndedError):
-    """The script has written to a linearizable database, and full memory refuses its next write."""
+class ScriptRefusedError(ScriptEndedError):
+    """A command is refused in the middle of a script or of its transaction."""
+
+    def __init__(self, refusal: RefusalError) -> None:
+        """An error whose code does not say that nothing was done says so in its text."""
+        super().__init__()
+        text = str(refusal)
+        if refusal.code == "ERR" and not text.endswith(NOTHING_DONE):
+            text = text.removesuffix(".") + NOTHING_DONE
+        self.text, self.code = text, refusal.code
 
 
 class NoMajorityError(RespkvError):

@@ -27,7 +27,7 @@ from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.ring_paxos import RingChangedError, RingPaxos
 from respkv.cluster.state import SAVE_S, ClusterState
 from respkv.config.founders import host_and_port
-from respkv.errors import ClientError, NotReadyError, OverloadedError
+from respkv.errors import ClientError, NotReadyError, OverloadedError, RefusalError
 from respkv.ids import NodeId
 from respkv.placement.ring import Ring
 from respkv.resp.writer import OK
@@ -169,7 +169,7 @@ class Upgrades:
         if self._is_busy:
             raise NotReadyError
         reason = self.obstacle(number) or f"the switch has not succeeded yet. Try again, or send RESPKV FORMAT {number}"
-        raise ClientError(f"{feature} needs format {number}, but {reason}")
+        raise RefusalError(f"{feature} needs format {number}, but {reason}")
 
     def learn(self, number: int) -> Generator[Any, Any, bool]:
         """Return whether any node may use a format. Raises a ClientError if this node cannot tell.

@@ -23,7 +23,14 @@ from respkv.engine.declare import internal
 from respkv.engine.plans.transaction import TOO_LONG, has_changed
 from respkv.engine.spec import KeyPositions, Where
 from respkv.engine.table import find, find_forwarded, find_with_subcommand
-from respkv.errors import ClientError, NotReadyError, OutOfMemoryError, WrongTypeError
+from respkv.errors import (
+    ClientError,
+    NotReadyError,
+    OutOfMemoryError,
+    RefusalError,
+    TransactionAbortedError,
+    WrongTypeError,
+)
 from respkv.leader.events import CALLED
 from respkv.leader.internal_names import (
     APART,
@@ -252,7 +259,10 @@ _COUNTED: Final = KeyPositions(count_at=1)
 @internal(EXECUTE_READS, keys=_COUNTED, flags="readonly")
 @internal(EXECUTE_BLINDLY, keys=_COUNTED, where=Where.HERE)
 def execute(db: Keyspace, words: list[bytes]) -> bytes:
-    """Run the commands of a transaction, unless a watched key has changed. Return each reply as a string."""
+    """Run the commands of a transaction, unless a watched key has changed. Return each reply as a string.
+
+    If a command of a transaction that writes is refused (`RefusalError`), all are undone.
+    """
     watched, lines = _decode_transaction(words[-1])
     if _has_any_changed(db, watched):
         return NULL_2
@@ -262,21 +272,23 @@ def execute(db: Keyspace, words: list[bytes]) -> bytes:
         if command is not None and command.load_script is not None:
             # If this node has to ask others for the text, it has to do so before the first command.
             command.load_script(db, line)
-        if command is not None and db.rehearsal is not None:
-            # In a linearizable database, full memory must not refuse only a part of the transaction.
-            scripts.host.check_room(command.run, command.keys.of(line))
         if command is not None and command.lists_keys:
             try:
                 scripts.names.check(db, lists_all=command.name == "KEYS")
             except NotListedError:
                 return APART
-    # Plain writes take no more memory than they did in the request.
-    undo = None if words[0] == EXECUTE_BLINDLY else db.new_undo()
+    # Plain writes take no more memory than they did in the request, and only full memory refuses them.
+    undo = None if words[0] == EXECUTE_BLINDLY and not scripts.host.elements.is_full else db.new_undo()
     asked = db.asked or []
     asked_count = len(asked)
     scripts.may_restart, scripts.transaction = False, undo
+    refusal = b""
     try:
-        reply = _execute_lines(db, lines, written_bytes_max=WRITTEN_BYTES_MAX + len(words[-1]))
+        writes = undo is not None and words[0] != EXECUTE_READS
+        reply = _execute_lines(db, lines, written_bytes_max=WRITTEN_BYTES_MAX + len(words[-1]), writes=writes)
+    except RefusalError as error:
+        # Codes other than ERR say that nothing was done.
+        reply = refusal = (TransactionAbortedError(f": {error}") if error.code == "ERR" else error).reply()
     except NotReadyError:
         # A command waits for the switch to a newer format.
         assert undo is not None
@@ -284,11 +296,17 @@ def execute(db: Keyspace, words: list[bytes]) -> bytes:
         raise
     finally:
         scripts.may_restart, scripts.transaction = True, None
-    if db.prefix and undo is not None and len(asked) > asked_count and not scripts.has_restarted:
-        # Scripts or SORT have used keys that the other replicas were not asked about.
+    starts_again = _starts_again(db, asked_count)
+    if undo is not None and (refusal or starts_again):
         undo.run()
-        raise NotReadyError(keys=asked[asked_count:])
+        if starts_again:
+            raise NotReadyError(keys=asked[asked_count:])
     return reply
+
+
+def _starts_again(db: Keyspace, asked_count: int) -> bool:
+    """Return whether scripts or SORT have used keys in a transaction that the other replicas were not asked about."""
+    return bool(db.prefix) and len(db.asked or ()) > asked_count and not db.scripts.has_restarted
 
 
 def _has_any_changed(db: Keyspace, watched: Watched) -> bool:
@@ -307,10 +325,15 @@ def settle(_: Keyspace, __: list[bytes]) -> bytes:
     return OK
 
 
-def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max: int) -> bytes:
-    """Raises ClientError after undoing all commands if they write too much."""
+def _ends_transaction(error: ClientError) -> bool:
+    """Return whether the error of a command undoes a transaction that writes. Otherwise it is one of the replies."""
+    return isinstance(error, RefusalError)
+
+
+def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max: int, writes: bool) -> bytes:
+    """Raises RefusalError if the caller has to undo all commands, and ClientError after undoing them itself."""
     scripts, resp, undo = db.scripts, db.resp, db.scripts.transaction
-    replies = []
+    replies, asked_count = [], len(db.asked or ())
     left, end = db.limits.reply_bytes_max, scripts.clock() + ABANDONED_S
     for line in lines:
         db.resp = resp
@@ -320,19 +343,20 @@ def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max:
             continue
         try:
             if command is not None and command.run is not None:
-                if db.rehearsal is None:
-                    scripts.host.check_room(command.run, named)
+                scripts.host.check_room(command.run, named)
                 if command.group == "scripting" and scripts.clock() > end:
-                    raise ClientError(
-                        f"the scripts of this transaction have run for {ABANDONED_S:.0f} s; this one did nothing"
-                    )
+                    raise RefusalError(f"the scripts of this transaction have run for {ABANDONED_S:.0f} s")
                 if undo is not None and command.is_write and command.group != "scripting":
                     for key in named:
                         undo.keep(db.partition(key), key)
             reply = _run(db, line)
         except ClientError as error:
+            # One that starts again goes on, to find all keys that it needs.
+            if writes and _ends_transaction(error) and not _starts_again(db, asked_count):
+                raise
             reply = error.reply()
-        db.end()
+        finally:
+            db.end()
         if (
             undo is not None
             and command is not None
@@ -418,10 +442,7 @@ def patch_keys(db: Keyspace, words: list[bytes]) -> bytes:
         raise ClientError("malformed patch")
     if _has_any_changed(db, watched):
         return NULL_2
-    if elements.is_full and any(
-        (patch.written or patch.increments) and not patch.deletes and elements.is_divided(patch.key)
-        for patch in patches
-    ):
+    if elements.is_full and any(patch.adds_elements() and elements.is_divided(patch.key) for patch in patches):
         raise OutOfMemoryError
     for patch in patches:
         apply(db, patch)

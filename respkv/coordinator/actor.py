@@ -13,7 +13,7 @@ import random
 
 from respkv.config.settings import Settings
 from respkv.coordinator.routes import Route
-from respkv.errors import ClientError, NoQuorumError
+from respkv.errors import NoQuorumError, RefusalError
 from respkv.ids import new_actor
 from respkv.storage.store import Store
 from respkv.transport.bounds import siblings_bytes_max
@@ -73,7 +73,7 @@ class LocalActor:
         context = held if seen is None else seen
         newest = newest_stamp_of(context)
         if newest > clock.last and milliseconds(newest) > self._turn.wall_ms + CONTEXT_AHEAD_MAX_MS:
-            raise ClientError("invalid context: its timestamp is in the future")
+            raise RefusalError("invalid context: its timestamp is in the future")
         clock.absorb(max(newest, newest_stamp_of(held)))
         record = successor(held, context, restamped(plain, clock.next(), self.actor))
         # Expired siblings count as well: they stay in the record until a writer replaces them or all have expired.
@@ -87,6 +87,6 @@ class LocalActor:
         return record
 
 
-def _too_many_siblings(limit: str) -> ClientError:
+def _too_many_siblings(limit: str) -> RefusalError:
     """Return the error for a key that has reached a limit, such as "100 siblings (max-siblings)"."""
-    return ClientError(f"the key has {limit}: read it, or RESPKV RESOLVE it; nothing was done", code="TOOMANYSIBLINGS")
+    return RefusalError(f"the key has {limit}: read it, or RESPKV RESOLVE it; nothing was done", code="TOOMANYSIBLINGS")

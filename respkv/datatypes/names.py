@@ -8,7 +8,7 @@ from typing import Final
 from xxhash import xxh64_intdigest
 
 from respkv.datatypes.sections import Cells
-from respkv.errors import ClientError
+from respkv.errors import RefusalError
 from respkv.resp.budget import Budget
 
 CURSOR_BITS: Final = 53
@@ -26,7 +26,7 @@ def sample(cells: Cells, rng: random.Random, count: int) -> list[bytes]:
     A negative count asks for names that may be repeated.
     """
     if count < -REPEATED_MAX:
-        raise ClientError(f"value is out of range: at most {REPEATED_MAX} elements may be repeated")
+        raise RefusalError(f"value is out of range: at most {REPEATED_MAX} elements may be repeated")
     if abs(count) * LISTED_PER_NAME > len(cells):
         names = list(cells)
         if count < 0:

@@ -6,7 +6,7 @@ import sys
 from typing import Final
 
 from respkv.config.settings import Settings
-from respkv.errors import ClientError
+from respkv.errors import RefusalError
 from respkv.resp.budget import Budget
 
 BULK_BYTES_MAX: Final = 512 << 20
@@ -33,9 +33,9 @@ class Limits:
         )
 
     def check_length(self, size: int) -> None:
-        """Raise ClientError if a string would become longer than clients may send, before it takes memory."""
+        """Raise RefusalError if a string would become longer than clients may send, before it takes memory."""
         if size > self.bulk_bytes_max:
-            raise ClientError("string exceeds maximum allowed size (proto-max-bulk-len)")
+            raise RefusalError("string exceeds maximum allowed size (proto-max-bulk-len)")
 
     def budget(self, error: str = TOO_MUCH) -> Budget:
         """Return the budget for one command."""

@@ -32,7 +32,7 @@ from respkv.leader.internal_names import INSIDE, PATCH
 from respkv.leader.jobs import Job
 from respkv.leader.keyspace import Keyspace
 from respkv.transport.bounds import LONG_BYTES
-from respkv.versions.records import ACTOR_AT, FOREVER, HASH, STRING, VERSION_BYTES
+from respkv.versions.records import ACTOR_AT, FOREVER, HASH, STREAM, STRING, VERSION_BYTES
 
 LONG_PATCH_S: Final = 10.0
 """A script may have changed hundreds of thousands of elements. Its leader and each replica write them in one turn."""
@@ -68,6 +68,14 @@ class Patch(msgspec.Struct, array_like=True):
 
     def changes_elements(self) -> bool:
         return bool(self.removed or self.written or self.increments)
+
+    def adds_elements(self) -> bool:
+        """Return whether the key may grow. A stream also writes its state when entries are removed."""
+        if self.deletes:
+            return False
+        if self.kind == STREAM:
+            return len(self.written) > len(self.removed)
+        return bool(self.written or self.increments)
 
 
 # --- making a patch

@@ -121,7 +121,11 @@ class Room:
         """Return whether commands that add to these keys have to wait for eviction."""
         return any(self._shortage(key)[1] for key in keys)
 
+    def is_full(self, keys: list[bytes]) -> bool:
+        """Return whether nothing may be added to these keys."""
+        return any(self._shortage(key)[0] for key in keys)
+
     def check(self, keys: list[bytes]) -> None:
         """Raise OutOfMemoryError if nothing may be added to these keys."""
-        if any(self._shortage(key)[0] for key in keys):
+        if self.is_full(keys):
             raise OutOfMemoryError

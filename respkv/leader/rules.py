@@ -35,4 +35,4 @@ class Rules:
         self.expects_other_leaders = expects_other_leaders
         """Returns whether another node may lead the same keys at present."""
         self.require_field_expiry = require_field_expiry
-        """Raises ClientError or NotReadyError unless the format in use lets fields expire."""
+        """Raises RefusalError or NotReadyError unless the format in use lets fields expire."""

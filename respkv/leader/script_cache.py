@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from respkv.config.settings import Settings
-from respkv.errors import ClientError, NoScriptError, NotReadyError, PeerProtocolError, as_text
+from respkv.errors import ClientError, NoScriptError, NotReadyError, PeerProtocolError, RefusalError, as_text
 from respkv.ids import NodeId
 from respkv.leader.key_names import KeyNames
 from respkv.leader.undo import Undo
@@ -350,6 +350,8 @@ class Scripts:
         """Whether a script may run again if it needs further keys. Within a transaction it may not."""
         self.transaction: Undo | None = None
         """Can undo the transaction that is running. Scripts in it add the keys that they have not declared."""
+        self.is_database_full = False
+        """In a thread: whether the database was above its limit when the thread began."""
         self.has_restarted = False
         """Whether the current script has started again so often that it must not do so again."""
         self.changed_elsewhere: set[str] = set()
@@ -505,6 +507,6 @@ def _no_time() -> float:
 
 
 def _refuse(words: list[bytes], _: int) -> bytes:
-    raise ClientError(
+    raise RefusalError(
         f"{as_text(words[0])} is not allowed from a script that takes longer than {SCRIPT_S_MAX * 1000:.0f} ms"
     )

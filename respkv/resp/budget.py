@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
 
-from respkv.errors import ClientError
+from respkv.errors import RefusalError
 
 Name = TypeVar("Name")
 PART_BYTES: Final = 128
@@ -24,14 +24,14 @@ class Budget:
     __slots__ = ("_error", "left_bytes")
 
     def __init__(self, bytes_max: int, error: str) -> None:
-        """`error` is the text of the ClientError that all methods raise once the budget is exceeded."""
+        """`error` is the text of the RefusalError that all methods raise once the budget is exceeded."""
         self.left_bytes = bytes_max
         self._error = error
 
     def spend(self, size: int) -> None:
         self.left_bytes -= size
         if self.left_bytes < 0:
-            raise ClientError(self._error)
+            raise RefusalError(self._error)
 
     def keep(self, part: bytes) -> bytes:
         """Count a part, and return it."""

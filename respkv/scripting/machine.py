@@ -16,11 +16,11 @@ import struct
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from lupa.lua51 import LuaError, LuaRuntime  # type: ignore[import-untyped]
 
-from respkv.errors import ClientError, as_text
+from respkv.errors import ClientError, RefusalError, as_text
 from respkv.resp.numbers import digits, end_of_number, format_double, read_integer
 from respkv.resp.writer import NULL_2, OK, bulk, bulks, integer
 from respkv.scripting.bytecode import without_tail_calls
@@ -35,7 +35,9 @@ _BYTES_PER_VALUE: Final = 64
 """What a value takes besides its own bytes."""
 _SHORT_REPLY_BYTES: Final = 64 * 1024
 """The reserve is enough for replies up to this length."""
-_OUT_OF_MEMORY: Final = b"-ERR not enough memory\r\n"
+NO_MEMORY: Final = b"-ERR not enough memory"
+"""How the reply of a script begins if Lua has run out of memory."""
+_OUT_OF_MEMORY: Final = NO_MEMORY + b"\r\n"
 _NO_ARGUMENTS: Final = b"-ERR Please specify at least one argument for this redis lib call\r\n"
 _EXACT_MAX: Final = 10**15
 """Redis writes larger numbers like 1e+17."""
@@ -62,6 +64,10 @@ class Caller:
     def allows(self, words: list[bytes]) -> bool:
         """Return whether the user of the script may run a command. Raises a ClientError if there is no such command."""
         raise NotImplementedError
+
+    def refuse(self, refusal: RefusalError) -> NoReturn:
+        """Raise what the script gets instead of the reply of a command."""
+        raise refusal
 
     def is_over(self) -> bool:
         """Return whether the script has to end.
@@ -297,7 +303,7 @@ class Machine:
             line = [word if isinstance(word, bytes) else _as_bytes(word) for word in words]
             reply = self._caller.call(line, self._resp) if line else _NO_ARGUMENTS
             if len(reply) > _SHORT_REPLY_BYTES and not self._has_room(len(reply)):
-                reply = _OUT_OF_MEMORY
+                self._caller.refuse(RefusalError("not enough memory"))
             kind = reply[0]
             if kind == _BULK and reply != NULL_2:
                 return reply[end_of_number(reply, 2, _LINE_END) + 2 : -2]

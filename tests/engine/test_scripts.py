@@ -354,13 +354,12 @@ def test_a_long_script_may_invent_a_new_key_each_time_it_runs() -> None:
     assert client.ask([b"EVAL", source, b"1", b"{k}"]) == b":1\r\n"
 
 
-def test_a_long_script_in_a_transaction_is_ended() -> None:
+def test_a_long_script_ends_its_transaction() -> None:
     client = with_slow_scripts(1).connect()
     source = b"redis.call('SET', KEYS[1], 1) while true do pcall(redis.call, 'GET', KEYS[1]) end"
     reply = client.ask("SET a 0", "MULTI", "INCR a", [b"EVAL", source, b"1", b"a"], "INCR a", "EXEC")
-    assert (
-        b"*3\r\n:1\r\n-ERR the script was ended because it took longer than 500 ms; nothing was done\r\n:2\r\n" in reply
-    )
+    assert b"-EXECABORT Transaction discarded because of: the script was ended because it took longer than 500" in reply
+    assert client("GET", "a") == b"0"
 
 
 def test_no_command_overtakes_a_long_script() -> None:

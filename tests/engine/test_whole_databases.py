@@ -128,7 +128,7 @@ def test_a_transaction_lists_keys_in_memory_and_on_disk():
     assert execute(connect(World(3)), *lines) == [b"OK", [b"new"], 1]
     client = connect(on_disk())
     assert execute(client, *lines) == [b"OK", [b"new"], 152]
-    (error,) = execute(client, ["EVAL", DELETE_LISTED, 0, "*"])
+    error = execute(client, ["EVAL", DELETE_LISTED, 0, "*"])
     assert "not in memory (maxmemory); nothing was done" in str(error)
 
 

@@ -16,7 +16,7 @@ from respkv.engine.declare import command, internal, write_command
 from respkv.engine.plans.cross_partition import run_across
 from respkv.engine.spec import BOTH, READ, WRITE, Command, KeyPositions, Where
 from respkv.engine.table import INTERNAL
-from respkv.errors import ClientError, CrossSlotError
+from respkv.errors import ClientError, CrossSlotError, RefusalError
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import parse_integer
@@ -62,8 +62,10 @@ def _copy_across(request: Request, entry: Command) -> Steps:
 
 def _check_same_database(key: bytes, word: bytes) -> None:
     number = parse_integer(word)
+    if not 0 <= number < DATABASES:
+        raise ClientError("DB index is out of range")
     if number != database_of(key):
-        raise ClientError(_OTHER_DATABASE if 0 <= number < DATABASES else "DB index is out of range")
+        raise RefusalError(_OTHER_DATABASE)
 
 
 def _with_words(request: Request, words: list[bytes]) -> Request:

@@ -19,7 +19,7 @@ from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.cross_partition import run_across
 from respkv.engine.spec import READ, WRITE, Command, KeyPositions, Where
 from respkv.engine.uses import with_no_touch
-from respkv.errors import ClientError, NotReadyError
+from respkv.errors import ClientError, NotReadyError, RefusalError
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.budget import PART_BYTES, Budget
@@ -111,7 +111,7 @@ def _require_further_keys(db: Keyspace, words: list[bytes]) -> None:
     if not db.has_loaded(further):
         assert db.usable is not None
         db.usable.difference_update(further)
-        raise ClientError("the keys that SORT reads keep changing, and are not in memory; nothing was done")
+        raise RefusalError("the keys that SORT reads keep changing, and are not in memory; nothing was done")
 
 
 @write_command(

@@ -25,7 +25,7 @@ from respkv.datatypes.bitmaps import (
 from respkv.datatypes.unions import StringView
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import BOTH, READ, WRITE
-from respkv.errors import ClientError, SyntaxProblemError
+from respkv.errors import ClientError, RefusalError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import parse_integer
@@ -44,8 +44,10 @@ _EMPTY: Final = StringView(b"")
 def _offset(db: Keyspace, word: bytes, *, size: int = 1) -> int:
     """Parse the position of a bit. `size` is how many bits one step stands for."""
     offset = parse_integer(word, _OFFSET_ERROR) * size
-    if not 0 <= offset >> 3 < db.limits.bulk_bytes_max:
+    if offset < 0:
         raise ClientError(_OFFSET_ERROR)
+    if offset >> 3 >= db.limits.bulk_bytes_max:
+        raise RefusalError(_OFFSET_ERROR)
     return offset
 
 

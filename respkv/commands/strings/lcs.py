@@ -5,7 +5,7 @@ from __future__ import annotations
 from respkv.commands.shared.options import parse_options
 from respkv.datatypes.subsequences import Match, common_length, common_matches
 from respkv.engine.declare import key_command
-from respkv.errors import ClientError, WrongTypeError
+from respkv.errors import ClientError, RefusalError, WrongTypeError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import array, bulk, integer, mapping
@@ -32,7 +32,7 @@ def lcs(db: Keyspace, words: list[bytes]) -> bytes:
     if options.keys() >= {b"IDX", b"LEN"}:
         raise ClientError("If you want both the length and indexes, please just use IDX.")
     if (len(left) + 1) * (len(right) + 1) * _CELL_BYTES > db.limits.bulk_bytes_max:
-        raise ClientError("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len")
+        raise RefusalError("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len")
     if b"LEN" in options:
         return integer(common_length(left, right))
     matches = common_matches(left, right)

@@ -23,7 +23,7 @@ from typing import Final
 import anycrc  # type: ignore[import-untyped]
 import lzf  # type: ignore[import-not-found]
 
-from respkv.errors import ClientError, MalformedDumpError
+from respkv.errors import ClientError, MalformedDumpError, RefusalError
 from respkv.resp.budget import PART_BYTES, Budget
 
 VERSION: Final = 9
@@ -131,7 +131,7 @@ class Reader:
         found = list(islice(unpack(self.string()), self._elements_left + 1))
         self._elements_left -= len(found)
         if self._elements_left < 0:
-            raise ClientError(_TOO_MUCH)
+            raise RefusalError(_TOO_MUCH)
         return found
 
     def skip_string(self) -> None:

@@ -11,7 +11,7 @@ from respkv.coordinator.actor import LocalActor
 from respkv.databases import is_linearizable
 from respkv.engine.context import Context, Request
 from respkv.engine.spec import Command
-from respkv.errors import ClientError
+from respkv.errors import RefusalError
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.rules import Rules
 from respkv.leader.sample import Sample
@@ -87,7 +87,7 @@ def rules_for_copies(context: Context, keys: Collection[bytes]) -> Rules:
 def _require_field_expiry(in_use: int) -> None:
     if in_use < formats.FIELD_EXPIRY:
         number = formats.FIELD_EXPIRY
-        raise ClientError(f"the expiry of fields needs format {number}. Send RESPKV FORMAT {number}, and try again")
+        raise RefusalError(f"the expiry of fields needs format {number}. Send RESPKV FORMAT {number}, and try again")
 
 
 def read_records(request: Request, command: Command, records: dict[bytes, bytes]) -> bytes:

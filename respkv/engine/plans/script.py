@@ -9,13 +9,15 @@ Rule 4: A script is undone, too, and runs in a thread (see `script_thread`) if i
 and still needs keys that are not in memory, or lists keys that the leader cannot list (see `leader.key_names`). If it
 cannot run there, it ends with an error and changes nothing.
 Rule 5: What a script publishes is sent once its changes have a quorum.
+Rule 6: A refusal (`RefusalError`) after the first write, or in a transaction, ends the script and undoes it. Other
+errors leave its writes, as in Redis.
 """
 
 from __future__ import annotations
 
 import sys
 from functools import partial
-from typing import Final
+from typing import Final, NoReturn
 
 from respkv import formats
 from respkv.databases import SPREAD, database_of, prefix_of, shown, stored
@@ -28,12 +30,15 @@ from respkv.engine.spec import FIRST, Command, Where
 from respkv.engine.table import COMMANDS, INTERNAL, REDIS_VERSION, find_with_subcommand
 from respkv.engine.uses import with_no_touch
 from respkv.errors import (
+    NOTHING_DONE,
     ClientError,
     CrossSlotError,
     NotReadyError,
     OutOfMemoryError,
+    RefusalError,
     ScriptEndedError,
-    ScriptNoRoomError,
+    ScriptRefusedError,
+    error_from,
 )
 from respkv.leader.events import CALLED
 from respkv.leader.internal_names import AS_READER, AS_WRITER, AT_KEY
@@ -45,7 +50,7 @@ from respkv.leader.undo import Undo
 from respkv.resp.budget import PART_BYTES
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_ARRAY_2, bulk
-from respkv.scripting.machine import Caller, Script
+from respkv.scripting.machine import NO_MEMORY, Caller, Script
 from respkv.transport.bounds import bytes_in
 from respkv.transport.steps import Lead, Pause, Steps
 
@@ -58,6 +63,8 @@ COPIED_BYTES_MAX: Final = 256 << 20
 """The large collections of a script that takes long may have this length when they are packed."""
 _TOO_LONG: Final = f"it took longer than {FIXED_S_MAX * 1000:.0f} ms"
 _UNKNOWN: Final = "Unknown Redis command called from script"
+_UNDOING: Final = (NO_MEMORY, b"-CROSSSLOT ")
+"""Errors that undo a script only if it does not catch them. Redis has the second one only as a cluster."""
 SHOWN_BYTES_MAX: Final = 1 << 20
 """MONITOR shows the calls of a script until their lines have this length. They wait in memory until the script has
 ended."""
@@ -68,7 +75,7 @@ SPELLINGS_MAX: Final = 2000
 class _Allowed:
     """A command that scripts may run, with what each call has to check."""
 
-    __slots__ = ("command", "has_one_key", "is_write", "refusal", "run", "words_max", "words_min")
+    __slots__ = ("command", "has_one_key", "is_write", "may_add", "refusal", "run", "words_max", "words_min")
 
     def __init__(self, command: Command, run: Run, *, refusal: str) -> None:
         self.command = command
@@ -79,6 +86,7 @@ class _Allowed:
         self.words_max = command.arity if command.arity >= 0 else sys.maxsize
         self.is_write = command.is_write or command.channels is not None
         """Whether the script must not be read-only."""
+        self.may_add = "denyoom" in command.flags
         self.has_one_key = command.keys == FIRST
 
 
@@ -127,7 +135,9 @@ def _allow(words: list[bytes]) -> _Allowed:
         raise ClientError("Wrong number of args calling Redis command from script")
     run = COMMANDS[command.name.partition("|")[0]].in_script or command.run
     if run is None or "noscript" in command.flags:
-        raise ClientError("This Redis command is not allowed from script")
+        # Redis has the first kind only.
+        kind = ClientError if "noscript" in command.flags else RefusalError
+        raise kind("This Redis command is not allowed from script")
     refusal = ""
     if command.lists_keys:
         refusal = (
@@ -169,6 +179,8 @@ class ScriptRun(Caller):
         """Knows what was written, and the events. Set before the first of them."""
         self._written_bytes = 0
         """The length of the commands that write or publish."""
+        self._is_midway = scripts.transaction is not None
+        """Whether a command has written, or the script is a part of a transaction."""
         self._admitted_bytes = bytes_in(asked) if asked and scripts.may_restart else 0
         """What the names of undeclared keys take, with those that it has found before it started again."""
         self._needed: list[bytes] = []
@@ -197,6 +209,9 @@ class ScriptRun(Caller):
         resp = self._db.resp
         try:
             reply = self._scripts.machine.run(script, [shown(key) for key in declared], arguments, self, resp=resp)
+            if self._is_midway and reply.startswith(_UNDOING):
+                error = error_from(reply)
+                self.refuse(RefusalError(str(error), code=error.code))
             if not self._needed:
                 return reply
         except NotReadyError:
@@ -213,12 +228,12 @@ class ScriptRun(Caller):
     def _end(self, ended: ScriptEndedError) -> bytes:
         """Undo what the script has written, and let it run in a thread, or raise an error."""
         self._take_back()
-        if isinstance(ended, ScriptNoRoomError):
-            raise OutOfMemoryError
+        if isinstance(ended, ScriptRefusedError):
+            raise RefusalError(ended.text, code=ended.code)
         obstacle = self._obstacle_to_copies() if self._scripts.may_restart else ""
         if self._scripts.may_restart and not obstacle:
             return self._take_long()
-        raise ClientError(f"the script was ended because {ended}{obstacle}; nothing was done")
+        raise RefusalError(f"the script was ended because {ended}{obstacle}{NOTHING_DONE}")
 
     def _obstacle_to_copies(self) -> str:
         """Return why the keys cannot be copied for a thread, as the end of a sentence, or nothing."""
@@ -255,17 +270,26 @@ class ScriptRun(Caller):
             if translated is None:
                 raise ClientError(_UNKNOWN)
             words = translated
-        allowed = _ALLOWED.get(words[0]) or _allow(words)
-        if not allowed.words_min <= len(words) <= allowed.words_max:
-            raise ClientError("Wrong number of args calling Redis command from script")
-        if allowed.refusal and not self._prefix:
-            raise ClientError(allowed.refusal)
-        if self._scripts.caller:
-            self._scripts.host.check_caller(self._scripts.caller, allowed.command, words)
         try:
+            allowed = _ALLOWED.get(words[0]) or _allow(words)
+            if not allowed.words_min <= len(words) <= allowed.words_max:
+                raise ClientError("Wrong number of args calling Redis command from script")
+            if allowed.refusal and not self._prefix:
+                raise RefusalError(allowed.refusal)
+            if self._scripts.caller:
+                self._scripts.host.check_caller(self._scripts.caller, allowed.command, words)
             return self._call(allowed, words, resp)
         except NotListedError as error:
             raise ScriptEndedError(str(error)) from None
+        except RefusalError as refusal:
+            self.refuse(refusal)
+
+    def refuse(self, refusal: RefusalError) -> NoReturn:
+        """Raise a refusal, which the script can catch only before it has written (rule 6)."""
+        if self._is_midway:
+            raise ScriptRefusedError(refusal) from None
+        # A new error, because the traceback of the given one would refer to itself through this frame.
+        raise RefusalError(str(refusal), code=refusal.code) from None
 
     def allows(self, words: list[bytes]) -> bool:
         true_words, caller = self._scripts.host.true_words, self._scripts.caller
@@ -289,12 +313,9 @@ class ScriptRun(Caller):
                 self._admit(key)
         used = named if allowed.command.further_keys is None else named + self._admit_further(allowed, words)
         db.note_uses(allowed.command.shown_name, allowed.command.group, named)
-        # A script that has begun to write goes on, as in Redis. It may have taken what it is about to add.
-        if db.room is not None and not (self._written_bytes or self.allows_oom) and "denyoom" in allowed.command.flags:
-            db.room.check(named)
         if allowed.is_write:
             self._begin_write(used)
-            if self._scripts.host.elements.is_full:
+            if allowed.may_add:
                 self._check_room(allowed, named)
             self._written_bytes += sum(len(word) for word in words)
             _check_written(self._written_bytes)
@@ -308,6 +329,7 @@ class ScriptRun(Caller):
         finally:
             db.end()
         if allowed.is_write and self._undo is not None:
+            self._is_midway = True
             # A short command such as COPY or SETRANGE can write much more than its own length.
             _check_written(self._undo.written_bytes(used))
             if self._scripts.transaction is not None:
@@ -315,12 +337,16 @@ class ScriptRun(Caller):
         return reply
 
     def _check_room(self, allowed: _Allowed, named: list[bytes]) -> None:
-        try:
-            self._scripts.host.check_room(allowed.run, named)
-        except OutOfMemoryError:
-            if self._written_bytes and self._db.rehearsal is not None:
-                raise ScriptNoRoomError from None
-            raise
+        """Raise OutOfMemoryError if a command may not add to its keys."""
+        scripts, room = self._scripts, self._db.room
+        # Above the limit of its database, a script that has begun to write goes on, as in Redis.
+        if not self._written_bytes and not self.allows_oom:
+            if room is not None:
+                room.check(named)
+            elif scripts.is_database_full:
+                raise OutOfMemoryError
+        if scripts.host.elements.is_full:
+            scripts.host.check_room(allowed.run, named)
 
     def _show(self, words: list[bytes]) -> None:
         """Add a line for MONITOR. The last one says that there are further calls."""

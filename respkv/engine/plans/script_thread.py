@@ -310,6 +310,8 @@ class _Run(ScriptThread):
         self.makes_patches = bool(sections) or scripts_of(request).host.want_patches()
         self.patches = b""
         self.keyspace.scripts = scripts_of(request).in_thread(self.turn, self.clock)
+        room = request.context.executor.keyspace.room
+        self.keyspace.scripts.is_database_full = room is not None and room.is_full(list(records))
         self.names = self.keyspace.scripts.names = ListedNames(request.context.store.layout, listing)
         self.used = list(records)
         """The keys that the script has used so far."""
