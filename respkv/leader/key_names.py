@@ -67,7 +67,7 @@ class HeldNames:
         return [key for key, record in records.items() if record and record >= floor and is_visible(record, now_ms)]
 
     def count(self, _: Keyspace, partition: int) -> int:
-        return self._store.key_counts.live[partition]
+        return self._store.key_counts.size(partition)
 
     def kind(self, db: Keyspace, key: bytes) -> int:
         return db.kind(key)

@@ -5,11 +5,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from itertools import filterfalse
 from typing import Final
 
 from respkv.databases import is_linearizable
+from respkv.storage.overdue import Overdue
 from respkv.storage.timetables import TICK_MS, ColdTimetable, Slot, Timetable
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
@@ -75,6 +76,7 @@ class KeyCounts:
         "live",
         "live_bytes",
         "only_deadlines",
+        "overdue",
         "reapable",
         "reapable_dropped",
         "reapable_total",
@@ -99,6 +101,7 @@ class KeyCounts:
         """Those of them whose fields expire, and those of these that have no expiry of their own."""
         self.timetable = Timetable()
         self.cold_timetable = ColdTimetable()
+        self.overdue = Overdue(partitions_count=partitions_count)
         self.reapable: list[dict[bytes, int]] = [{} for _ in range(partitions_count)]
         """Keys in memory that can be deleted or shortened once all replicas have them, and since when at the earliest
         (unix ms)."""
@@ -123,6 +126,8 @@ class KeyCounts:
             before = traits(old)
             if before & HOLDS_VALUE:
                 self.live_bytes[partition] -= entry_bytes(key, old)
+            if before & WILL_EXPIRE and self.overdue.counts[partition]:
+                self.overdue.remove(partition, key)
             if before == now:
                 return
         self.live[partition] += bool(now & HOLDS_VALUE) - bool(before & HOLDS_VALUE)
@@ -159,6 +164,14 @@ class KeyCounts:
     def expiring_count(self, partition: int) -> int:
         return max(len(self.volatile[partition]) - len(self.only_deadlines[partition]), 0)
 
+    def size(self, partition: int) -> int:
+        """Return the number of keys as DBSIZE counts them."""
+        return max(self.live[partition] - self.overdue.counts[partition], 0)
+
+    def size_of(self, partitions: range) -> int:
+        first, end = partitions.start, partitions.stop
+        return max(sum(self.live[first:end]) - sum(self.overdue.counts[first:end]), 0)
+
     def _expect(self, partition: int, key: bytes, record: bytes) -> None:
         """Let a key come up in the timetable when it expires, unless it does so before."""
         slot, at_ms = self.volatile[partition].get(key), first_due_ms(record)
@@ -185,6 +198,8 @@ class KeyCounts:
         if now & IS_TIMED:
             self._expect(partition, key, record)
             self._note_deadlines(partition, key, now)
+            if self.overdue.covers(key, record):
+                self.overdue.load(partition, key, entry_bytes(key, record))
         if is_for_reaper(key, now):
             self.reapable[partition][key] = _reapable_since_ms(record)
             self.reapable_dropped[partition] = max(self.reapable_dropped[partition] - 1, 0)
@@ -193,7 +208,8 @@ class KeyCounts:
         """Note that only the tables have a record now."""
         slot = self._drop_volatile(partition, key)
         if slot is not None:
-            self.cold_timetable.add(key, max(slot.at_ms, first_due_ms(record)))
+            was_overdue = self.overdue.remove(partition, key)
+            self._expect_dropped(partition, key, record, not_before_ms=0 if was_overdue else slot.at_ms)
             self._note_deadlines(partition, key, 0)
         if self.reapable[partition].pop(key, None) is not None:
             self._count_dropped(partition)
@@ -205,9 +221,17 @@ class KeyCounts:
         self.resize(partition, record, entry_bytes(key, record))
         self.conflicted[partition] += bool(now & HOLDS_SIBLINGS)
         if now & IS_TIMED:
-            self.cold_timetable.add(key, first_due_ms(record))
+            self._expect_dropped(partition, key, record, not_before_ms=0)
         if is_for_reaper(key, now):
             self._count_dropped(partition)
+
+    def _expect_dropped(self, partition: int, key: bytes, record: bytes, *, not_before_ms: int) -> None:
+        """Let a timed record that is only in the tables come up, unless it waits for a replica."""
+        if self.overdue.covers(key, record):
+            self.overdue.add_dropped(partition, entry_bytes(key, record))
+            if partition in self.overdue.waiting:
+                return
+        self.cold_timetable.add(key, max(not_before_ms, first_due_ms(record)))
 
     def _count_dropped(self, partition: int) -> None:
         self.reapable_dropped[partition] += 1
@@ -223,8 +247,9 @@ class KeyCounts:
         elif partition not in self.unscanned:
             self.reapable_dropped[partition] = 0
 
-    def forget_values(self, partitions: Iterable[int]) -> None:
+    def forget_values(self, partitions: Collection[int]) -> None:
         """Begin to count the values of some partitions anew after a flush."""
+        self.overdue.forget(partitions)
         for partition in partitions:
             self.live[partition] = self.live_bytes[partition] = self.conflicted[partition] = 0
 

@@ -175,6 +175,10 @@ class ColdTimetable:
                 self.used_bytes -= COLD_SLOT_BYTES
         return found
 
+    def leave_out(self, at_ms: int) -> None:
+        """Note that the tables have keys which are not here, and whose time comes at `at_ms` or later."""
+        self.complete_before_ms = min(self.complete_before_ms, tick_of(at_ms))
+
     def begin_refill(self) -> int:
         """Take keys of all times again.
 

@@ -82,11 +82,11 @@ class Scans:
             yield Pause(turn.now)
             is_current = store.update_trees(CHANGES_PER_CHECK) or store.changes.are_up_to_date(look)
         self._check_role(wanted.role, wanted.partitions)
-        live, trees = store.key_counts.live, store.trees
+        size, trees = store.key_counts.size, store.trees
         roots = [
             trees.roots[number] if is_current and number not in trees.spoilt else None for number in wanted.partitions
         ]
-        return COUNT.encode_answer(PartitionCount([live[number] for number in wanted.partitions], roots))
+        return COUNT.encode_answer(PartitionCount([size(number) for number in wanted.partitions], roots))
 
     def _list(self, request: RpcRequest, wanted: ListRequest) -> None:
         """Return the keys of some partitions with their identities, for `commands.keys.partition_walk`."""
@@ -125,8 +125,7 @@ class Scans:
     def _count(self, request: RpcRequest, partitions: list[int]) -> None:
         """Return the number of live keys in some partitions."""
         self._check_held(partitions)
-        live = self._local.store.key_counts.live
-        request.answer(SUM.encode_answer(sum(live[partition] for partition in partitions)))
+        request.answer(SUM.encode_answer(sum(map(self._local.store.key_counts.size, partitions))))
 
     def _scan(self, request: RpcRequest, wanted: ScanRequest) -> None:
         """Return the keys of some partitions that exist here."""

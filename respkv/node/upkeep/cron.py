@@ -31,6 +31,10 @@ KEYS_PER_SAMPLE = 200
 SAMPLED_KEYS_MAX = 20_000
 
 
+def _keys_count(store: Store) -> int:
+    return max(store.keys_count() - sum(store.key_counts.overdue.counts), 0)
+
+
 class Cron:
     """Does what is due once a second."""
 
@@ -80,7 +84,7 @@ class Cron:
 
     def _publish(self) -> None:
         publish, hints = self._membership.publish, self._hints
-        publish(published.KEYS, self._store.keys_count())
+        publish(published.KEYS, _keys_count(self._store))
         publish(published.BYTES, self._size.update())
         publish(published.HINTS, published.encode_hints({owner: len(rows) for owner, rows in hints.rows.items()}))
         if self._coordinator.table.has_regions:
@@ -92,7 +96,7 @@ class Cron:
         store = self._store
         for database, name in enumerate(published.SIZES):
             ranges = store.layout.ranges_of(database)
-            keys = sum(sum(store.key_counts.live[each.start : each.stop]) for each in ranges)
+            keys = sum(map(store.key_counts.size_of, ranges))
             if keys or self._membership.application_value(self._me, name) is not None:
                 self._membership.publish(name, f"{keys},{sum(map(store.live_bytes, ranges))}")
 
@@ -165,4 +169,4 @@ class SizeEstimate:
         while self._keys > SAMPLED_KEYS_MAX:
             self._keys //= 2
             self._bytes //= 2
-        return store.keys_count() * self._bytes // self._keys if self._keys else 0
+        return _keys_count(store) * self._bytes // self._keys if self._keys else 0

@@ -1,0 +1,89 @@
+"""Counts the collections that have expired and cannot be deleted yet, because a replica is away. Pure.
+
+Clients do not see such *overdue* keys, so DBSIZE leaves them out. They may wait for days, and in the tables.
+
+Rule 1: `Expiry` adds the keys that are in memory. A key leaves when its record changes.
+Rule 2: of the keys that are only in the tables, exactly those are counted that expired before `before_ms`. So `Expiry`
+raises that time only as far as it has loaded the keys that came up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from respkv.databases import is_linearizable
+from respkv.versions.records import expiry_of, is_collection, will_expire
+
+_NO_KEYS: Final[dict[bytes, int]] = {}
+
+
+class Overdue:
+    """The overdue keys of a store. Sizes are `entry_bytes`."""
+
+    __slots__ = ("_dropped", "_keys", "before_ms", "counts", "dropped_bytes", "memory_bytes", "waiting")
+
+    def __init__(self, *, partitions_count: int) -> None:
+        self.counts: list[int] = [0] * partitions_count
+        """How many each partition has, in memory or in the tables."""
+        self._keys: dict[int, dict[bytes, int]] = {}
+        """Those in memory by partition, with their sizes."""
+        self._dropped: list[int] = [0] * partitions_count
+        self.memory_bytes = 0
+        self.dropped_bytes = 0
+        """About what those take that are only in the tables."""
+        self.before_ms = 0
+        self.waiting: set[int] = set()
+        """The partitions whose overdue keys wait for a replica. Those in the tables are in no timetable meanwhile."""
+
+    def in_memory(self, partition: int) -> dict[bytes, int]:
+        return self._keys.get(partition, _NO_KEYS)
+
+    def dropped_count(self, partition: int) -> int:
+        return self._dropped[partition]
+
+    def covers(self, key: bytes, record: bytes) -> bool:
+        """Return whether a record counts as overdue while it is only in the tables."""
+        if not self.before_ms or not is_collection(record) or not will_expire(record):
+            return False
+        return (expiry_of(record) or 0) < self.before_ms and not is_linearizable(key)
+
+    def add(self, partition: int, key: bytes, size: int) -> None:
+        keys = self._keys.setdefault(partition, {})
+        if key not in keys:
+            keys[key] = size
+            self.counts[partition] += 1
+            self.memory_bytes += size
+
+    def remove(self, partition: int, key: bytes) -> bool:
+        """Stop counting a key that is in memory. Returns whether it was counted."""
+        keys = self._keys.get(partition)
+        if keys is None or key not in keys:
+            return False
+        self.memory_bytes -= keys.pop(key)
+        self.counts[partition] -= 1
+        if not keys:
+            del self._keys[partition]
+        return True
+
+    def add_dropped(self, partition: int, size: int) -> None:
+        """Count a record that is only in the tables, and that this `covers`."""
+        self._dropped[partition] += 1
+        self.counts[partition] += 1
+        self.dropped_bytes += size
+
+    def load(self, partition: int, key: bytes, size: int) -> None:
+        """Note that a record which this `covers` came into memory."""
+        if self._dropped[partition]:
+            self._dropped[partition] -= 1
+            self.counts[partition] -= 1
+            self.dropped_bytes = max(self.dropped_bytes - size, 0)
+            self.add(partition, key, size)
+
+    def forget(self, partitions: Iterable[int]) -> None:
+        """Note that some partitions were flushed."""
+        before = sum(self._dropped)
+        for partition in partitions:
+            self.memory_bytes -= sum(self._keys.pop(partition, _NO_KEYS).values())
+            self.counts[partition] = self._dropped[partition] = 0
+        self.dropped_bytes = self.dropped_bytes * sum(self._dropped) // max(before, 1)
