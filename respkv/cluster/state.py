@@ -13,8 +13,8 @@ Rule 6: a node uses no ring of a newer format before its directory is marked. Th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from collections.abc import Callable, Generator, Mapping, Sequence
+from typing import Any, Final
 
 import msgspec
 
@@ -32,7 +32,7 @@ from respkv.resp.writer import OK
 from respkv.storage.small_files import FORMAT_NAME, encode_format
 from respkv.transport import frames
 from respkv.transport.rpc_methods import RAW, Codec, RpcHandler, RpcMethod
-from respkv.transport.steps import Result, RpcRequest, Steps, Until
+from respkv.transport.steps import Result, RpcRequest, Step, Steps, Until
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock, highest_credible
 
@@ -41,6 +41,11 @@ RING_FILE = "ring"
 """Empty if this node has left its cluster. Then the next start sets its data aside."""
 NODE_FILE = "node-id"
 VOTES_FILE = "votes"
+LISTEN_S = 0.5
+LISTEN_FAR_S = 2.0
+"""How long a node runs before it founds a cluster, on a loopback address and elsewhere. Members of an older one need
+this time to notice that it is back: a dial to a machine without power takes 0.9 s, and the next one follows 0.3 s
+later."""
 SAVE_S = 5.0
 """If saving a small file takes longer than this, CONFIG SET reports it."""
 RING_PEERS_MAX = 32
@@ -91,7 +96,7 @@ class ClusterState:
         self._save = save
         self.config = config
         # This node's next timestamps are later, even if its wall clock was set back.
-        clock.absorb(max(config.stamp, shared_config.highest_floor(config) - 1))
+        clock.absorb(shared_config.newest_stamp(config))
         self.config_hash = shared_config.fingerprint(config)
         self.live_peers = live_peers
         self._on_change, self._on_removed, self._start_again = on_change, on_removed, start_again
@@ -106,6 +111,7 @@ class ClusterState:
         """Whether this node may hold copies from before it was removed from the ring."""
         self._far_members: tuple[Ring | None, frozenset[NodeId]] = None, frozenset()
         self._has_shown_consistency = False
+        self._founded_by = turn.now + LISTEN_FAR_S
         self.is_leaving = False
         """Whether this node is about to start again without a cluster."""
         self.first_ring: Ring | None = None
@@ -178,8 +184,9 @@ class ClusterState:
         self.config = merged
         self.config_hash = shared_config.fingerprint(merged)
         # The floor of FLUSHALL is ahead of the clock. Writes after it must not lie below it.
-        self.clock.absorb(max(merged.stamp, shared_config.highest_floor(merged) - 1))
-        self.settings.update(shared_config.shared_settings(merged))
+        self.clock.absorb(shared_config.newest_stamp(merged))
+        if merged.settings:
+            self.settings.update(shared_config.shared_settings(merged))
         self._config_file.write(shared_config.encode(merged))
         self._on_change()
         return True
@@ -201,12 +208,12 @@ class ClusterState:
             self.turn.post(peer, frames.SHARED_CONFIG, 0, shared_config.encode(self.config))
 
     def on_config(self, peer: NodeId, sequence: int, body: bytes) -> None:
-        before = self.config
-        if self.adopt(self._checked(shared_config.decode(body))) and before.settings:
-            for name, _, text in shared_config.differences(before, self.config):
-                self.turn.events.append(
-                    ("notice", f"{name} is now {text or 'unset'}, as set by the cluster (learnt from {peer[:8]})")
-                )
+        before = self.settings.copy()
+        if self.adopt(self._checked(shared_config.decode(body))):
+            for name, text in shared_config.shared_settings(self.config).items():
+                if text != before.show(name):
+                    said = f"{name} is now {text or 'unset'}, as set by the cluster (learnt from {peer[:8]})"
+                    self.turn.events.append(("notice", said))
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [SPREAD_CONFIG.served_by(self._serve_config)]
@@ -217,11 +224,19 @@ class ClusterState:
         self._config_file.when_saved(lambda: request.answer(OK))
 
     def _checked(self, config: SharedConfig) -> SharedConfig:
-        stamps = [stamp for marks in config.rebuilds.values() for stamp in marks]
-        stamps += [stamp for versions in (config.libraries, config.users) for stamp, _ in versions.values()]
-        if max(config.stamp, shared_config.highest_floor(config), *stamps) > highest_credible(self.turn.wall_ms):
+        if shared_config.newest_stamp(config) > highest_credible(self.turn.wall_ms):
             raise PeerProtocolError("cluster value of the far future")
         return config
+
+    def wait_for_cluster(self) -> Generator[Step, Any, None]:
+        """Wait until this node has the ring and the shared config of a cluster, or raise ClientError."""
+
+        def has_both() -> bool:
+            return self.is_founded and bool(self.config.settings)
+
+        deadline = max(self.turn.now, self._founded_by) + self.settings.request_timeout / 1000
+        if not has_both() and not (yield Until(has_both, deadline)):
+            raise ClientError("this node belongs to no cluster yet; nothing was done")
 
     def spread(self, change: Callable[[SharedConfig], SharedConfig], *, needs_cluster: bool = True) -> Steps:
         """Change the shared config and send it to all live nodes.
@@ -229,10 +244,8 @@ class ClusterState:
         Return OK, or an error that names the nodes that did not confirm it. A node without a cluster waits until it has
         one: the config of the cluster would replace what it changes.
         """
-        if needs_cluster and not self.is_founded:
-            deadline = self.turn.now + self.settings.request_timeout / 1000
-            if not (yield Until(lambda: self.is_founded, deadline)):
-                raise ClientError("this node belongs to no cluster yet; nothing was done")
+        if needs_cluster:
+            yield from self.wait_for_cluster()
         self.adopt(change(self.config))
         saved: Result[None] = Result(timeout_s=SAVE_S)
         self._config_file.when_saved(lambda: saved.set(None))
@@ -268,10 +281,13 @@ class ClusterState:
         return OK
 
     def settle(self) -> Steps:
-        """End a change of quorums, because all live nodes have the new config."""
+        """End a change of quorums, because all live nodes have the new config.
+
+        The new config is only just greater. It must not replace a change that this node has missed.
+        """
         return (
             yield from self.spread(
-                lambda config: shared_config.settled(config, stamp=self.clock.next(), actor=self.actor)
+                lambda config: shared_config.settled(config, stamp=config.stamp + 1, actor=self.actor)
             )
         )
 

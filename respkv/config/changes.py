@@ -17,6 +17,13 @@ from respkv.config.settings import Settings
 from respkv.errors import ClientError
 
 
+class RefusalError(ClientError):
+    """A directive cannot have a value."""
+
+    reason = ""
+    """The part of the text that does not speak of CONFIG SET."""
+
+
 @dataclass(frozen=True, slots=True)
 class Staged:
     """Changes that have passed the checks: current names of directives (no aliases), and what CONFIG GET will print."""
@@ -54,8 +61,10 @@ def stage(settings: Settings, pairs: Sequence[tuple[bytes, bytes]], *, members: 
     return staged
 
 
-def refusal(name: str, reason: str) -> ClientError:
-    return ClientError(f"CONFIG SET failed (possibly related to argument '{name}') - {reason}")
+def refusal(name: str, reason: str) -> RefusalError:
+    error = RefusalError(f"CONFIG SET failed (possibly related to argument '{name}') - {reason}")
+    error.reason = reason
+    return error
 
 
 def _choose(pairs: Sequence[tuple[bytes, bytes]]) -> list[tuple[AnyDirective, str, str]]:

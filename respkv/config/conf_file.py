@@ -121,6 +121,8 @@ class Start:
     """The lines `user NAME RULES`."""
     given: dict[str, Line] = field(default_factory=dict)
     """The last line that set each directive, by the directive's name."""
+    values: dict[str, str] = field(default_factory=dict)
+    """What these lines mean, as CONFIG GET prints it. Unlike `settings`, it does not change while the node runs."""
     characters_count: int = 0
     """The length of all files so far. One that is included twice counts twice."""
     faults: list[str] = field(default_factory=list)
@@ -173,6 +175,8 @@ def configure(
             start.note(line.fault(problem, sensitive=True))
     if start.faults:
         raise start.refusal()
+    names = [legacy.SUCCESSORS.get(name, name) for name in start.given]
+    start.values = {name: start.settings.show(name) for name in names}
     return start
 
 

@@ -1,7 +1,7 @@
 """The config that all nodes share: directives, the stamps of the last flushes, users, and changes in progress.
 
-Rule 1: Configs are totally ordered, and merging takes the greater one. Nodes that have seen the same configs hold
-the same one.
+Rule 1: Configs are totally ordered, and merging takes the greater one. But a directive that the other one has set later
+is carried over, into a config that is greater than both. Releases before 0.6.0 only compare, and so take that one too.
 Rule 2: The flush floors, the marks for rebuilding, the libraries and the users are merged, whichever config wins.
 Rule 3: Until all nodes have confirmed a new quorum, the stricter of the old and the new one is in force.
 Rule 4: Earlier releases refuse a config with a directive that they lack. So those of databases are left out while they
@@ -19,7 +19,7 @@ import xxhash
 from respkv import formats
 from respkv.config.checks import combination_problems
 from respkv.config.database_directives import OF_DATABASES, Databases
-from respkv.config.directive import InvalidArgumentError
+from respkv.config.directive import InvalidArgumentError, is_decimal
 from respkv.config.directives import BY_NAME, REPLICAS_MAX, SHARED
 from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.config.settings import Settings
@@ -38,6 +38,8 @@ RULE = (*QUORUMS, "sloppy-quorum", *(each.name for each in (*Databases.read_quor
 with the ring."""
 
 _STAMP_MAX = 2**64 - 1
+_SET_AT = "@"
+"""Before the name of a directive, it names the stamp of its last change. All releases keep unknown names."""
 _DEFAULTS = {directive.name: Settings().show(directive.name) for directive in SHARED}
 _LATER = {**dict.fromkeys(OF_DATABASES, (formats.DATABASES, ("",))), "write-regions": (formats.REGIONS, ("1", "one"))}
 """The directives of rule 4, each with its format and with the texts for which it is left out."""
@@ -47,7 +49,7 @@ class SharedConfig(msgspec.Struct, frozen=True, array_like=True):
     """One version of the shared config."""
 
     stamp: int
-    """The hybrid clock of the node that made it; 0 for the one from the configuration file."""
+    """Orders the configs: 0 for that of the founder, and from the hybrid clock after CONFIG SET or a flush."""
     actor: bytes
     settings: dict[str, str]
     """By name, as CONFIG GET shows them. Names that this release does not know are kept for nodes that know them."""
@@ -142,8 +144,9 @@ def fingerprint(config: SharedConfig) -> int:
 
 
 def merge(left: SharedConfig, right: SharedConfig) -> SharedConfig:
-    """Return the greater config, with the higher flush floors and the later version of each mark, library and user."""
-    greater = max(left, right, key=_rank)
+    """Return the greater config with the higher floors, and the later version of each directive, mark and so on."""
+    lesser, greater = sorted((left, right), key=_rank)
+    greater = _with_later_directives(greater, lesser=lesser)
     floor = max(left.flush_floor, right.flush_floor)
     rebuilds = dict(left.rebuilds)
     for node, stamps in right.rebuilds.items():
@@ -155,6 +158,49 @@ def merge(left: SharedConfig, right: SharedConfig) -> SharedConfig:
         greater, flush_floor=floor, rebuilds=rebuilds, libraries=libraries, users=users, floors=floors
     )
     return greater if merged == greater else merged
+
+
+def _with_later_directives(config: SharedConfig, *, lesser: SharedConfig) -> SharedConfig:
+    """Carry over the directives that a lesser config has set later, unless the combination is impossible."""
+    own = _stamps_of_directives(config)
+    later = {name: stamp for name, stamp in _stamps_of_directives(lesser).items() if stamp > own.get(name, 0)}
+    if not later:
+        return config
+    settings = _carried_over(config.settings, source=lesser.settings, stamps=later)
+    if _settings_problem(settings):
+        settings = config.settings
+        for stamp in sorted(set(later.values())):
+            together = [name for name in later if later[name] == stamp]
+            trial = _carried_over(settings, source=lesser.settings, stamps=dict.fromkeys(together, stamp))
+            # A value that stays gets the later stamp, so that the other nodes take it over.
+            kept = {_SET_AT + name: str(stamp + 1) for name in together}
+            settings = settings | kept if _settings_problem(trial) else trial
+    transition = config.transition
+    if _rule(settings) != _rule(config.settings):
+        rules = [*transition, *lesser.transition, _rule(config.settings)]
+        transition = tuple(rule for at, rule in enumerate(rules) if rule not in rules[:at])[-RULES_MAX:]
+    return msgspec.structs.replace(config, stamp=config.stamp + 1, settings=settings, transition=transition)
+
+
+def _carried_over(
+    settings: Mapping[str, str], *, source: Mapping[str, str], stamps: Mapping[str, int]
+) -> dict[str, str]:
+    """Return settings in which some directives are as in `source`, which leaves out those that are unset."""
+    result = {name: text for name, text in settings.items() if name not in stamps}
+    result |= {name: source[name] for name in stamps if name in source}
+    return result | {_SET_AT + name: str(stamp) for name, stamp in stamps.items()}
+
+
+def _stamps_of_directives(config: SharedConfig) -> dict[str, int]:
+    """Return when directives were last set. One that release 0.5.0 has set keeps its former stamp, or has none."""
+    return {name[1:]: int(text) for name, text in config.settings.items() if name.startswith(_SET_AT)}
+
+
+def newest_stamp(config: SharedConfig) -> int:
+    """Return the stamp that the next change has to exceed."""
+    stamps = [stamp for marks in config.rebuilds.values() for stamp in marks]
+    stamps += [stamp for versions in (config.libraries, config.users) for stamp, _ in versions.values()]
+    return max(config.stamp, highest_floor(config) - 1, *stamps, *_stamps_of_directives(config).values())
 
 
 def _latest(left: _Versions, right: _Versions) -> _Versions:
@@ -223,14 +269,24 @@ def successor(config: SharedConfig, changed: Mapping[str, str], *, stamp: int, a
     A change of the quorum begins a transition, which `settled` ends.
     """
     assert stamp > config.stamp
-    settings = _without_unset({**config.settings, **changed})
+    return msgspec.structs.replace(edited(config, changed, stamp=stamp), stamp=stamp, actor=actor)
+
+
+def edited(config: SharedConfig, changed: Mapping[str, str], *, stamp: int) -> SharedConfig:
+    """Like `successor`, for a node that starts and may have missed changes.
+
+    The config itself is only just greater, so that it does not replace a CONFIG SET on release 0.5.0.
+    """
+    held = _stamps_of_directives(config)
+    stamps = {_SET_AT + name: str(max(stamp, held.get(name, 0) + 1)) for name in changed}
+    settings = _without_unset({**config.settings, **changed, **stamps})
     transition = config.transition
     rule_before = _rule(config.settings)
     if _rule(settings) != rule_before and rule_before not in transition:
         if len(transition) >= RULES_MAX:
             raise OverloadedError(f"{RULES_MAX} earlier changes of the quorum are not yet confirmed by all live nodes")
         transition = (*transition, rule_before)
-    return msgspec.structs.replace(config, stamp=stamp, actor=actor, settings=settings, transition=transition)
+    return msgspec.structs.replace(config, stamp=config.stamp + 1, settings=settings, transition=transition)
 
 
 def settled(config: SharedConfig, *, stamp: int, actor: bytes) -> SharedConfig:
@@ -263,12 +319,6 @@ def highest_floor(config: SharedConfig) -> int:
 def shared_settings(config: SharedConfig) -> dict[str, str]:
     """Return all shared directives that this release knows, for `Settings.update`."""
     return {name: config.settings.get(name, default) for name, default in _DEFAULTS.items()}
-
-
-def differences(before: SharedConfig, after: SharedConfig) -> list[tuple[str, str, str]]:
-    """Return the directives that differ between two configs: name, text before, text after."""
-    old, new = shared_settings(before), shared_settings(after)
-    return [(name, old[name], text) for name, text in new.items() if old[name] != text]
 
 
 def quorums_among(config: SharedConfig, n: int, database: int | None = None) -> Quorums:
@@ -337,6 +387,8 @@ def _problem(config: SharedConfig) -> str:
 def _settings_problem(settings: Mapping[str, str]) -> str:
     trial = Settings()
     for name, text in settings.items():
+        if name.startswith(_SET_AT) and not (is_decimal(text) and len(text) <= 20 and int(text) < _STAMP_MAX):
+            return "invalid stamp of a directive"
         directive = BY_NAME.get(name)
         if directive is None:
             continue

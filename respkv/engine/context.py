@@ -13,6 +13,7 @@ from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
+from respkv.config.last_start import LastStart
 from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
@@ -114,6 +115,8 @@ class Context:
     `commands.server.basic`."""
     changed_directives: set[str] = field(default_factory=set)
     """The directives that CONFIG SET has changed since the start. CONFIG REWRITE writes them to the file."""
+    last_start: LastStart = field(default_factory=LastStart)
+    """What the next start compares its configuration with."""
     cache: dict[str, tuple[object, Any]] = field(default_factory=dict)
     """For `cached`: inputs and result."""
     ignored: dict[NodeId, float] = field(default_factory=dict)

@@ -3,6 +3,7 @@
 `node`        runs a turn; `turns` defines what goes in and what comes out.
 `wiring`      builds and connects everything.
 `startup`     decides how a node starts, from what its directory holds; `restore` rebuilds its memory.
+`edits`       gives the cluster the lines of the configuration that were edited since the last start.
 `stopping`    decides when it stops, and what it finishes before.
 `clients`     serves clients, and `peers` serves other nodes.
 `membership`  finds the cluster, and follows which nodes can be reached.

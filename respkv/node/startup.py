@@ -2,7 +2,7 @@
 
 1. `Startup(...)` takes the small files. If `set_aside_reason` is not empty, the caller moves log and tables away, and
 deletes
-   `obsolete_files`. Then it writes `new_files`.
+   `obsolete_files`. Then it writes `new_files`, in their order.
 2. `restore` takes the log and the tables. After a DamageError the caller may repair the tables and call it again.
 3. `build_node` takes the result, and what was found damaged.
 """
@@ -10,7 +10,7 @@ deletes
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -19,11 +19,13 @@ from respkv.cluster.published import DISK
 from respkv.cluster.state import NODE_FILE, RING_FILE, SHARED_CONFIG_FILE, VOTES_FILE
 from respkv.config import shared_config
 from respkv.config.founders import MemberAddress
+from respkv.config.last_start import LAST_START_FILE, LastStart, watched_in
 from respkv.config.settings import Settings
 from respkv.engine.acl import follow_users
 from respkv.errors import DamageError
 from respkv.ids import NodeId, new_actor
 from respkv.leader.script_cache import SCRIPTS_FILE
+from respkv.node.edits import FACTOR, Edits
 from respkv.node.membership.addresses import ADDRESSES_FILE
 from respkv.node.node import Node
 from respkv.node.restore import LogRecord, Restoration, Row
@@ -39,6 +41,7 @@ from respkv.storage.small_files import (
     decode_format,
     encode_format,
 )
+from respkv.versions.clock import LOGIC_BITS
 
 FILES_ABOUT_DATA = (COMPLETE_NAME, COPIED_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE)
 """Small files that are wrong without the data beside them."""
@@ -59,14 +62,16 @@ class Startup:
         *,
         settings: Settings,
         files: Mapping[str, bytes],
-        given: Collection[str] = (),
+        given: Mapping[str, str] | None = None,
         users: Mapping[str, bytes] | None = None,
+        wall_ms: int = 0,
         newest_format: int = formats.NEWEST,
     ) -> None:
         """The id in `address` is for a new directory.
 
-        `given` names the configured directives. `users` has the rules of each. With a lower `newest_format`, the node
-        acts like an earlier release. Raises ConfigurationError if the directory is newer.
+        `given` has the value of each directive that the configuration names; by default, of those in `settings` that
+        are not at their default. `users` has the rules of each. Edits of both count as made at `wall_ms`. With a lower
+        `newest_format`, the node acts like an earlier release. Raises ConfigurationError if the directory is newer.
         """
         self.new_files: dict[str, bytes] = {}
         self.obsolete_files: tuple[str, ...] = FILES_ABOUT_DATA
@@ -88,7 +93,12 @@ class Startup:
             self.new_files |= {NODE_FILE: self.me.encode(), COMPLETE_NAME: b"1"}
         self._users = users or {}
         self._ring = self._find_ring(files, unfounded_ring(Member(self.me, address.zone), ring_size=settings.ring_size))
-        self._config = self._founding_config = self._find_config(files, given)
+        if given is None:
+            given = dict(watched_in(settings).items() - watched_in(Settings()).items())
+        self._last_start = LastStart.of(self.me, directives=given, users=self._users)
+        self._config = self._find_config(files)
+        self._apply_edits(files, given, wall_ms=wall_ms)
+        self._founding_config = self._config
         if not self._ring.epoch:
             self._config = shared_config.config_before_joining()
         self._mark = shared_config.mark_of(self._config, self.me)
@@ -130,37 +140,59 @@ class Startup:
             self._events.append(("notice", f"cluster-enabled stays {founded_with}, with which the cluster was founded"))
         return ring
 
-    def _find_config(self, files: Mapping[str, bytes], given: Collection[str]) -> shared_config.SharedConfig:
-        """Cluster-wide settings and users on the disk take precedence over the configuration."""
-        settings = self._settings
-        founding = config = shared_config.founding_config(settings, {} if SHARED_CONFIG_FILE in files else self._users)
-        if self._ring.epoch:
-            founding, warning = shared_config.for_format(founding, self._ring.format)
-            config = founding
-            if warning:
-                self._events.append(("warning", warning))
+    def _find_config(self, files: Mapping[str, bytes]) -> shared_config.SharedConfig:
+        """A member goes on with the shared config that it has saved. Its configuration only counts without one."""
+        saved = shared_config.config_before_joining()
         if SHARED_CONFIG_FILE in files:
-            config = shared_config.merge(founding, shared_config.decode(files[SHARED_CONFIG_FILE]))
-            for name, in_file, in_force in shared_config.differences(founding, config):
-                if name in given:
-                    self._events.append(
-                        (
-                            "notice",
-                            f"{name} is {in_force or 'unset'}, as CONFIG SET made it, not {in_file} as the file says",
-                        )
-                    )
-            if settings.restore_users:
-                config = shared_config.with_other_users(config, self._users)
-                self.new_files[SHARED_CONFIG_FILE] = shared_config.encode(config)
-            elif self._users and self._users != shared_config.users_in(config):
-                self._events.append(
-                    (
-                        "notice",
-                        "the users are those of the cluster, not those of the configuration; ACL LOAD replaces them",
-                    )
-                )
-        settings.update(shared_config.shared_settings(config))
-        return config
+            saved = shared_config.decode(files[SHARED_CONFIG_FILE])
+        ring = self._ring
+        config = shared_config.founding_config(self._settings, {} if saved.settings else self._users)
+        if not ring.epoch:
+            return shared_config.merge(config, saved)
+        if saved.settings and not self._has_followed_file(saved, files):
+            return saved
+        if not saved.settings and len(ring.members) > 1 and self._has_joined():
+            # It has joined, and was stopped before it had saved the config. The others send it again.
+            return saved
+        config, warning = shared_config.for_format(config, ring.format)
+        if warning:
+            self._events.append(("warning", warning))
+        return shared_config.merge(config, saved)
+
+    def _has_joined(self) -> bool:
+        return any(member.node == self.me and member.since for member in self._ring.members)
+
+    def _has_followed_file(self, saved: shared_config.SharedConfig, files: Mapping[str, bytes]) -> bool:
+        """Return whether release 0.5.0 has raised N as the file says, which it could do without saving the config."""
+        factor, saved_factor = self._settings.replication_factor, shared_config.shared_settings(saved)[FACTOR]
+        is_raised = int(saved_factor) < self._ring.replica_count <= factor
+        return is_raised and not saved.stamp and LAST_START_FILE not in files
+
+    def _apply_edits(self, files: Mapping[str, bytes], given: Mapping[str, str], *, wall_ms: int) -> None:
+        settings = self._settings
+        if settings.restore_users and self._config.settings and SHARED_CONFIG_FILE in files:
+            self._config = shared_config.with_other_users(self._config, self._users)
+        last = LastStart.decode(files.get(LAST_START_FILE, b""))
+        if self._ring.epoch and self._config.settings:
+            edits = Edits(
+                self._config,
+                ring=self._ring,
+                settings=settings,
+                given=given,
+                users=self._users,
+                remembered=self._last_start,
+                stamp=wall_ms << LOGIC_BITS,
+            )
+            edits.apply(last)
+            self._config = edits.config
+            self._events += edits.events
+            if (encoded := shared_config.encode(self._config)) != files.get(SHARED_CONFIG_FILE):
+                self.new_files[SHARED_CONFIG_FILE] = encoded
+        # It comes after the config. If the process dies in between, the next start applies the edits again.
+        if self._last_start != last:
+            self.new_files[LAST_START_FILE] = self._last_start.encode()
+        if self._config.settings:
+            settings.update(shared_config.shared_settings(self._config))
 
     def restore(self, log: Iterable[LogRecord], rows: Iterable[Row], *, now: float) -> Restoration:
         """Rebuild the node's memory. Raises DamageError if the log or the tables cannot be understood."""
@@ -220,6 +252,7 @@ class Startup:
             newest_format=self._newest_format,
         )
         node.context.users.configured = self._users
+        node.context.last_start = self._last_start
         follow_users(node.context)
         node.persistence.count_replayed(restoration.log_bytes)
         node.context.turn.log += owed

@@ -58,8 +58,9 @@ def build(
             replace(me, node=new_node_id(rng)),
             settings=settings,
             files=directory.small_files,
-            given=start.given,
+            given=start.values,
             users=users,
+            wall_ms=time.time_ns() // 1_000_000,
         )
     except (PeerProtocolError, msgspec.DecodeError) as error:
         # The files have the right checksums.

@@ -47,7 +47,7 @@ def test_impossible_quorums_are_refused(text, name, value, problem):
         stage(started(text), [(name, value)])
 
 
-def test_a_change_has_a_transition_and_unset_ones_leave_no_bytes():
+def test_a_change_has_a_transition_and_unset_ones_are_left_out():
     config = shared_config.founding_config(Settings(), {})
     for text, afterwards in (("1", 1), ("", 2)):
         config = shared_config.successor(config, {"db1-write-quorum": text}, stamp=config.stamp + 1, actor=bytes(8))
@@ -55,4 +55,4 @@ def test_a_change_has_a_transition_and_unset_ones_leave_no_bytes():
         assert shared_config.quorums_among(config, 3, 1).w == 2
         config = shared_config.settled(config, stamp=config.stamp + 1, actor=bytes(8))
         assert shared_config.quorums_among(config, 3, 1) == Quorums(3, 2, afterwards, 0, 0)
-    assert b"db1" not in shared_config.encode(config)
+    assert "db1-write-quorum" not in config.settings

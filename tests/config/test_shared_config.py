@@ -17,7 +17,7 @@ from respkv.config.shared_config import (
     RULES_MAX,
     SharedConfig,
     decode,
-    differences,
+    edited,
     effective_sloppy,
     encode,
     fingerprint,
@@ -41,6 +41,17 @@ RULES = st.fixed_dictionaries(
         "write-quorum": st.sampled_from(["one", "quorum", "all", "2"]),
         "sloppy-quorum": st.sampled_from(["yes", "no"]),
     },
+)
+CHANGES = st.sampled_from(
+    [
+        {"request-timeout": "500"},
+        {"request-timeout": "700"},
+        {"read-quorum": "one"},
+        {"read-quorum": "all", "primary-read-quorum": "all"},
+        {"primary-read-quorum": "2"},
+        {"db1-read-quorum": "one"},
+        {"db1-read-quorum": ""},
+    ]
 )
 
 
@@ -111,6 +122,7 @@ def test_any_bytes_are_read_or_refused(data: bytes) -> None:
         ({"actor": b"short"}, "actor of the wrong length"),
         ({"stamp": -1}, "stamp out of range"),
         ({"flush_floor": -1}, "stamp out of range"),
+        ({"settings": {"@read-quorum": "soon"}}, "invalid stamp of a directive"),
         ({"settings": {"timeout": "1"}}, "timeout does not belong to the cluster"),
         ({"settings": {"n-val": "3"}}, "n-val does not belong to the cluster"),
         ({"settings": {"read-quorum": "some"}}, "read-quorum: argument must be"),
@@ -140,7 +152,36 @@ def test_config_set_beats_the_configuration_files() -> None:
     other_file.update({"write-quorum": "all"})
     set_once = changed(FOUNDING, read_quorum="one", request_timeout="500")
     assert merge(founding_config(other_file, {}), set_once) == set_once
-    assert differences(FOUNDING, set_once) == [("read-quorum", "quorum", "one"), ("request-timeout", "1000", "500")]
+
+
+@given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 2), st.sampled_from(["set", "edit", "flush"]), CHANGES)))
+def test_nodes_that_change_directives_concurrently_end_with_one_valid_config(steps) -> None:
+    configs, latest = [FOUNDING] * 3, "1000"
+    for number, (node, source, kind, change) in enumerate(steps, start=1):
+        config, stamp = merge(configs[node], configs[source]), number << 16
+        trial = Settings()
+        trial.update(shared_settings(config) | change)
+        if kind == "flush":
+            config = flushed(config, [0], stamp, stamp=stamp, actor=ACTORS[0])
+        elif not any(combination_problems(trial)) and len(config.transition) < RULES_MAX:
+            config = edited(config, change, stamp=stamp)
+            config = config if kind == "edit" else successor(config, change, stamp=stamp + 1, actor=ACTORS[1])
+            latest = change.get("request-timeout", latest)
+        configs[node] = config
+    for node, source in [(0, 1), (1, 2), (2, 0)] * 4:
+        assert merge(configs[node], configs[source]) == merge(configs[source], configs[node])
+        configs[node] = decode(encode(merge(configs[node], configs[source])))
+    assert configs[0] == configs[1] == configs[2]
+    assert configs[0].settings["request-timeout"] == latest
+
+
+def test_an_edit_and_a_missed_change_of_an_earlier_release_both_stay() -> None:
+    """Release 0.5.0 stamps no directive, and takes the greater of two configs."""
+    missed = msgspec.structs.replace(FOUNDING, stamp=500, settings=FOUNDING.settings | {"read-repair": "off"})
+    merged = merge(edited(FOUNDING, {"write-quorum": "all"}, stamp=900), missed)
+    assert (merged.settings["read-repair"], merged.settings["write-quorum"]) == ("off", "all")
+    assert merged.stamp > missed.stamp
+    assert merged.transition
 
 
 def test_no_quorum_is_larger_than_n() -> None:

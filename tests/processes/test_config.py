@@ -53,18 +53,16 @@ def test_settings_survive_restarts_and_reach_nodes_that_were_down(tmp_path: Path
         )
         cluster.kill_all()
         for each in cluster.nodes:
-            each.start("--write-quorum", "2")
+            each.start("--max-siblings", "7")
         cluster.wait_ready()
         for each in cluster.nodes:
             # A node may have died before it had saved them. Then the others tell it.
             wait_until(
                 f"{each.name} has the settings",
-                lambda each=each: (
-                    values_of(each, "read-quorum", "write-quorum", "request-timeout") == ["one", "all", "750"]
-                ),
+                lambda each=each: values_of(each, "read-quorum", "write-quorum", "max-siblings") == ["one", "all", "7"],
             )
         assert values_of(node, "timeout") == ["77"]
-        assert "write-quorum is all, as CONFIG SET made it, not 2 as the file says" in node.log()
+        assert "max-siblings is now 7 in the whole cluster (was 100)" in node.log()
 
 
 def test_a_read_does_not_overtake_the_write_before_it(cluster: Cluster) -> None:

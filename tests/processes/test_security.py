@@ -275,7 +275,7 @@ def test_clients_that_give_no_password_in_time_are_closed(guarded: NodeProcess) 
         assert known.ask("CONFIG", "SET", "unauthenticated-timeout", 60) == b"OK"
 
 
-def test_users_come_from_a_file_until_the_cluster_has_its_own(tmp_path: Path) -> None:
+def test_users_come_from_a_file_when_it_is_loaded_or_edited(tmp_path: Path) -> None:
     users = tmp_path / "users.acl"
     password = "sesame"
     users.write_text(f"user default off\n\nuser admin on >{password} ~* &* +@all\n")
@@ -306,9 +306,19 @@ def test_users_come_from_a_file_until_the_cluster_has_its_own(tmp_path: Path) ->
             users.write_text("user admin on nosuch")
             assert is_error(wire.ask("ACL", "LOAD"), "ERR users.acl:1: ")
         node.kill()
-        users.write_text(f"user admin on >{password} +@all\nuser carol\n")
+        users.write_text(f"user admin on >{password} +@all\nuser carol\nuser default off\n")
         node.start()
-        assert wait_until("it has started again", users_now) == [b"admin", b"bob", b"default"]
+        assert wait_until("it has started again", users_now) == [b"admin", b"bob", b"carol", b"default"]
+        with node.connect() as wire:
+            # What ACL SAVE has written is no edit, so it brings back no user.
+            commands = [admin, ("ACL", "SETUSER", "dave"), ("ACL", "SAVE"), ("ACL", "DELUSER", "dave")]
+            assert wire.ask_all(commands) == [b"OK", b"OK", b"OK", 1]
+        node.kill()
+        node.start()
+        assert wait_until("it has started again", users_now) == [b"admin", b"bob", b"carol", b"default"]
+        users.write_text(f"user admin on >{password} +@all\nuser carol\n")
+        with node.connect() as wire:
+            assert wire.ask_all([admin, ("ACL", "SETUSER", "erin")]) == [b"OK", b"OK"]
         node.kill()
         node.start("--restore-users", "yes")
         assert wait_until("it has started once more", users_now) == [b"admin", b"carol", b"default"]

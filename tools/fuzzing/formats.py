@@ -246,7 +246,7 @@ def _read_in_folder(path: str) -> Iterable[tuple[str, str]]:
 def _found_cluster(start: Start) -> dict[str, bytes]:
     """Return the users. The next start and other nodes must be able to read what a node makes of its configuration."""
     users = read_users(start)
-    Startup(_ADDRESS, settings=start.settings, files={}, given=start.given, users=users)
+    Startup(_ADDRESS, settings=start.settings, files={}, given=start.values, users=users)
     with no_refusal():
         shared_config.decode(shared_config.encode(shared_config.founding_config(start.settings, users)))
     return users

@@ -7,9 +7,10 @@ own log.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from respkv.config.last_start import LAST_START_FILE
 from respkv.config.shared_config import users_in
 from respkv.engine.acl import (
     _explained,
@@ -209,7 +210,15 @@ def acl_load(request: Request) -> Steps:
         text = "WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
         raise ClientError(" ".join([*str(error).split("\n"), text])) from None
     former: dict[str, User | None] = dict.fromkeys(users_in(context.cluster.config))
-    return (yield from _change(request, {**former, DEFAULT.decode(): DEFAULT_USER, **users}))
+    reply = yield from _change(request, {**former, DEFAULT.decode(): DEFAULT_USER, **users})
+    _note_file(context, users.values())
+    return reply
+
+
+def _note_file(context: Context, users: Iterable[User]) -> None:
+    """Keep the next start from taking these users in the ACL file for edits."""
+    context.last_start.note_saved_users({user.name.decode(): user.rules() for user in users})
+    context.save_file(LAST_START_FILE, context.last_start.encode())
 
 
 @command("ACL|SAVE", flags=_ADMIN, since="6.0.0")
@@ -223,4 +232,5 @@ def acl_save(request: Request) -> bytes:
         raise ClientError(
             "There was an error trying to save the ACLs. Please check the server logs for more information"
         ) from None
+    _note_file(context, context.users.all())
     return OK

@@ -10,8 +10,9 @@ from respkv.commands.legacy.fields import note_ignored
 from respkv.config import changes
 from respkv.config.changes import Staged
 from respkv.config.conf_file import rewrite
-from respkv.config.database_directives import LINEARIZABLE, Databases
+from respkv.config.database_directives import LINEARIZABLE, OF_DATABASES, Databases
 from respkv.config.directives import BY_NAME, lookup
+from respkv.config.last_start import LAST_START_FILE
 from respkv.config.redis_directives import WITHOUT_EFFECT, WITHOUT_MEANING
 from respkv.config.shared_config import formats_needed
 from respkv.coordinator.request_stats import CoordinatorStatistics
@@ -63,6 +64,9 @@ def config_set(request: Request) -> Steps:
     if len(words) % 2:
         raise SyntaxProblemError
     pairs = list(zip(words[::2], words[1::2], strict=True))
+    if any(map(_belongs_to_cluster, words[::2])):
+        # A new node answers before it has a cluster, whose size and format decide what is possible.
+        yield from context.cluster.wait_for_cluster()
     staged = changes.stage(context.settings, pairs, members=len(context.cluster.ring.members))
     needed = formats_needed(staged.cluster)
     if context.upgrades.in_use < max(needed.values(), default=0):
@@ -94,6 +98,11 @@ def config_set(request: Request) -> Steps:
         if contexts is not None:
             context.facts["certificates"].contexts = contexts
     return reply
+
+
+def _belongs_to_cluster(name: bytes) -> bool:
+    directive = lookup(as_text(name))
+    return directive is not None and (directive.is_shared or directive.name in OF_DATABASES)
 
 
 def note_without_meaning(context: Context, given: Iterable[str]) -> None:
@@ -135,6 +144,8 @@ def config_rewrite(request: Request) -> bytes:
         file.replace(rewrite(file.read(), context.settings, overridden=frozenset(context.changed_directives)))
     except OSError as error:
         raise ClientError(f"Rewriting config file: {error.strerror}") from None
+    context.last_start.note_rewrite(context.settings)
+    context.save_file(LAST_START_FILE, context.last_start.encode())
     context.turn.events.append(("notice", "CONFIG REWRITE executed with success"))
     return OK
 

@@ -22,7 +22,7 @@ from msgspec import Meta
 
 from respkv import formats
 from respkv.cluster.messages import Host, Port, Zone
-from respkv.cluster.state import ClusterState
+from respkv.cluster.state import LISTEN_FAR_S, LISTEN_S, ClusterState
 from respkv.config.founders import REGION_LEN_MAX, MemberAddress, host_and_port, is_loopback, is_wildcard
 from respkv.config.shared_config import SharedConfig, for_format
 from respkv.errors import ClientError, RespkvError
@@ -30,11 +30,6 @@ from respkv.ids import NodeId
 from respkv.placement.planning import copies_problem
 from respkv.placement.ring import DEFAULT_REGION, Member, first_ring
 
-LISTEN_S = 0.5
-LISTEN_FAR_S = 2.0
-"""How long a node runs before it founds a cluster, on a loopback address and elsewhere. Members of an older one need
-this time to notice that it is back: a dial to a machine without power takes 0.9 s, and the next one follows 0.3 s
-later."""
 HEARD_S = 10.0
 """How long a node founds no cluster after it has heard of one."""
 

@@ -1,0 +1,85 @@
+"""Nodes start again with edited files, while others change the shared config."""
+
+from __future__ import annotations
+
+from tests.simulation.scene import Scene, both_ways
+
+
+def restart(scene: Scene, index: int, directives: dict[str, str]) -> None:
+    process = scene.process(index)
+    if process.node is not None:
+        process.kill()
+    process._scenario = process._scenario.configured(directives)
+    process.start()
+
+
+def assert_everywhere(scene: Scene, expected: dict[str, str]) -> None:
+    scene.wait_for_rest()
+    scene.wait_until(lambda: not any(node.cluster.config.transition for _, node in scene.world.nodes()))
+    for _, node in scene.world.nodes():
+        assert {name: node.settings.show(name) for name in expected} == expected
+    assert len({node.cluster.config_hash for _, node in scene.world.nodes()}) == 1
+
+
+def test_a_rolling_restart_gives_the_cluster_a_stricter_quorum() -> None:
+    scene = Scene(nodes=3)
+    for index in range(3):
+        restart(scene, index, {"write-quorum": "all", "sloppy-quorum": "no"})
+        assert_everywhere(scene, {"write-quorum": "all", "sloppy-quorum": "no"})
+    scene.process(2).kill()
+    scene.run(5.0)
+    assert str(scene.ask(0, "SET k v")[0]).startswith("NOQUORUM")
+
+
+def test_edits_of_two_nodes_and_a_change_that_both_have_missed_all_stay() -> None:
+    scene = Scene(nodes=3)
+    scene.process(1).kill()
+    scene.process(2).kill()
+    scene.run(5.0)
+    assert scene.ask(0, "CONFIG SET read-repair async") == [b"OK"]
+    restart(scene, 1, {"max-siblings": "7"})
+    restart(scene, 2, {"read-quorum": "one"})
+    assert_everywhere(scene, {"read-repair": "async", "max-siblings": "7", "read-quorum": "one"})
+
+
+def test_an_edit_of_a_node_that_is_cut_off_counts_at_once_and_outlasts_what_the_others_do() -> None:
+    scene = Scene(nodes=3)
+    scene.cut(*both_ways(2, 0, 1))
+    restart(scene, 2, {"write-quorum": "one"})
+    scene.run(10.0)
+    assert scene.ask(0, "CONFIG SET read-repair async", "FLUSHALL") == [b"OK", b"OK"]
+    assert scene.ask(2, "SET k v", "FLUSHALL") == [b"OK", b"OK"]
+    scene.mend(*both_ways(2, 0, 1))
+    assert_everywhere(scene, {"read-repair": "async", "write-quorum": "one"})
+
+
+def test_an_edit_that_a_missed_change_has_made_impossible_gives_way() -> None:
+    scene = Scene(nodes=3)
+    scene.process(2).kill()
+    scene.run(5.0)
+    assert scene.ask(0, "CONFIG SET primary-read-quorum 2") == [b"OK"]
+    restart(scene, 2, {"read-quorum": "one"})
+    assert_everywhere(scene, {"primary-read-quorum": "2", "read-quorum": "quorum"})
+    assert any("read-quorum is now quorum" in line for _, line in scene.world.trace.lines)
+
+
+def test_the_file_of_a_node_that_joins_changes_nothing() -> None:
+    scene = Scene(nodes=3)
+    scene.process(2).kill(wiped=True)
+    for _ in range(2):
+        restart(scene, 2, {"write-quorum": "3", "tombstone-grace": "99"})
+        scene.wait_until(lambda: scene.node(2).cluster.is_founded)
+        scene.run(2.0)
+        assert {node.settings.tombstone_grace for _, node in scene.world.nodes()} == {
+            scene.world.settings.tombstone_grace
+        }
+
+
+def test_config_set_can_be_the_first_command_of_a_new_cluster() -> None:
+    scene = Scene(nodes=3)
+    for process in scene.world.processes:
+        process.kill(wiped=True)
+    for process in scene.world.processes:
+        process.start()
+    assert scene.ask(0, "CONFIG SET db1-maxmemory 1gb write-quorum 3") == [b"OK"]
+    assert_everywhere(scene, {"db1-maxmemory": str(1 << 30), "write-quorum": "3"})
