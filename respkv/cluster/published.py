@@ -40,6 +40,9 @@ WORKS = "works"
 REFUSES = "refuses"
 """Why it leads only partitions that no other replica can lead: STOPPING, or why it stores no writes. Usually empty."""
 STOPPING = "it is stopping"
+ABSTAINS = "abstains"
+"""A bit for each linearizable database that it leads only if no other replica can. Release 0.5.0 neither publishes nor
+reads this."""
 RING_EPOCH = "ring_epoch"
 """The epoch of the ring that it uses."""
 RING_HASH = "ring_hash"
@@ -118,6 +121,17 @@ def decode_size(text: object) -> tuple[int, int]:
     """Return the keys and bytes of a database, or zeros if nothing valid was published."""
     keys, _, size = text.partition(",") if isinstance(text, str) and text.isascii() else ("", "", "")
     return (int(keys), int(size)) if keys.isdigit() and size.isdigit() else (0, 0)
+
+
+def encode_databases(databases: Iterable[int]) -> int:
+    return sum(1 << number for number in databases)
+
+
+def decode_databases(bits: object) -> frozenset[int]:
+    """Return the numbers of some databases, or none if nothing valid was published."""
+    if not bits or not isinstance(bits, int):
+        return frozenset()
+    return frozenset(number for number in range(DATABASES) if bits >> number & 1)
 
 
 def encode_away(nodes: Iterable[NodeId]) -> str:

@@ -146,13 +146,23 @@ class RouteTable:
         self.placed_routes = list(dict.fromkeys([each.route for each in found]))
         """The different routes of the partitions that have a replica set."""
         self.routes: list[Route] = ring.by_partition([each.route for each in found], missing=nowhere.route)
-        self.first_live: list[NodeId] = ring.by_partition([each.leader for each in found], missing=nowhere.leader)
+        self.first_live: list[NodeId] = self._leaders(found, nowhere)
         """The first live primary of each partition. It leads commands that read before they write, and clients see it
         as the master."""
         self.places = self.places_of(view.me)
         """For each partition the range of the stream IDs that this node makes (see `datatypes.entry_ids`)."""
         self.holds: list[bool] = ring.by_partition([each.holds for each in found], missing=False)
         """For each partition whether this node is one of its primaries."""
+
+    def _leaders(self, found: list[PartitionRoute], nowhere: PartitionRoute) -> list[NodeId]:
+        ring, view = self.ring, self._view
+        leaders = ring.by_partition([each.leader for each in found], missing=nowhere.leader)
+        for database in {number for _, number in view.abstaining}.intersection(ring.linearizable):
+            partitions = ring.layout.together(database)
+            able = _able_to_lead(self._placements[partitions.start].present, view)
+            if willing := [node for node in able if (node, database) not in view.abstaining]:
+                leaders[partitions.start : partitions.stop] = [willing[0]] * len(partitions)
+        return leaders
 
     def places_of(self, node: NodeId) -> list[int]:
         """Return `places` for any node of this region."""

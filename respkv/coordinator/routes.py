@@ -34,6 +34,8 @@ class View:
     refusing: frozenset[NodeId] = frozenset()
     """Nodes that store no writes, because their disks are full or stalled. They lead a key only if no other replica
     can."""
+    abstaining: frozenset[tuple[NodeId, int]] = frozenset()
+    """Nodes, each with a linearizable database that it leads only if no other replica can."""
     forgotten: frozenset[NodeId] = frozenset()
     """Nodes that have been away for longer than `max-hint-window`. They get no hints any more."""
     hint_holders: Mapping[NodeId, frozenset[NodeId]] = field(default_factory=dict)

@@ -1,22 +1,19 @@
 """Brings what a majority of the replicas holds of some keys into the store of a linearizable database's leader. Pure.
 
-It is the version check of other databases, but nothing runs until large collections are complete, too.
+It is the version check of other databases, and likewise leaves out large collections (see `lagging`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
+from respkv.coordinator.comparisons import Inequality
 from respkv.errors import ClientError, NoMajorityError
-from respkv.repair.collection_sync import CollectionSyncs
 from respkv.repair.local_node import LocalNode
 from respkv.transport.steps import Result, Step
 from respkv.versions.records import is_identity
-
-SYNCS_MAX: Final = 3
-"""No leader writes meanwhile, so one sync is enough unless other replicas answer the next time."""
 
 
 class _Answers:
@@ -41,31 +38,17 @@ class _Answers:
             self.result.set(None)
 
 
-def ask_majority(local: LocalNode, syncs: CollectionSyncs, keys: list[bytes]) -> Generator[Step, Any, set[bytes]]:
-    """Return the keys of large collections that could not be completed in time. Raises NoMajorityError."""
-    unequal, until = local.coordinator.reads.unequal, local.turn.now + local.coordinator.request_timeout_s / 2
-    lacking: set[bytes] = set()
-    for _ in range(SYNCS_MAX):
-        answers = _Answers(keys)
-        local.load_queue.when_loaded(keys, partial(_compare, local, keys, answers))
-        yield answers.result
-        found = answers.result.value
-        if found is None:
-            raise NoMajorityError(was_stored=False)
-        differing = {key: unequal.pop(key) for key in keys if key in unequal}
-        yield from local.when_loaded(found[::2], partial(_take, local, found))
-        keys = []
-        for key, inequality in differing.items():
-            for peer in sorted(inequality.ahead):
-                if not (yield from syncs.sync_collection(peer, key, gives=False, until=until)):
-                    syncs.repair(peer, key)
-                    lacking.add(key)
-            for peer in sorted(inequality.behind):
-                syncs.repair(peer, key)
-            keys += [key] if inequality.ahead and key not in lacking else []
-        if not keys:
-            break
-    return lacking.union(keys)
+def ask_majority(local: LocalNode, keys: list[bytes]) -> Generator[Step, Any, dict[bytes, Inequality]]:
+    """Return how the copies of large collections differ. Raises NoMajorityError."""
+    answers, unequal = _Answers(keys), local.coordinator.reads.unequal
+    local.load_queue.when_loaded(keys, partial(_compare, local, keys, answers))
+    yield answers.result
+    found = answers.result.value
+    if found is None:
+        raise NoMajorityError(was_stored=False)
+    differing = {key: unequal.pop(key) for key in keys if key in unequal}
+    yield from local.when_loaded(found[::2], partial(_take, local, found))
+    return differing
 
 
 def _compare(local: LocalNode, keys: list[bytes], answers: _Answers) -> None:

@@ -1,7 +1,7 @@
 """Runs the batches of a linearizable database on its leader, one at a time. Pure.
 
     take over   unless this node has a ballot (see `consensus.proposer`)
-    ask         a majority about the keys that were not used under this ballot
+    ask         a majority about the keys that were not used under this ballot (see also `lagging`)
     rehearse    run the commands, take what they have changed, and undo it in the same turn
     decide      have a majority hold that write, and merge it. Without a write, have the ballot confirmed
     reply
@@ -24,7 +24,7 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, Final
 
-from respkv.cluster.published import REFUSES, STOPPING
+from respkv.cluster.published import ABSTAINS, REFUSES, STOPPING
 from respkv.consensus.ballots import Request, Write, ballot_of, node_of
 from respkv.consensus.leaders import leader_with_majority
 from respkv.consensus.proposer import Learning, Proposer
@@ -37,6 +37,7 @@ from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import ELSEWHERE, SETTLE, WAIT
 from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, is_deletion
+from respkv.leader.lagging import Lagging
 from respkv.leader.patches import extra_time_s
 from respkv.repair.collection_sync import CollectionSyncs
 from respkv.repair.local_node import LocalNode
@@ -59,6 +60,8 @@ PAUSE_MIN_S, PAUSE_MAX_S = 0.02, 0.25
 OUTVOTED_S: Final = 0.3
 """Replicas that follow another leader for so long do not just lag behind this node's view."""
 WRITES_PER_PROPOSAL: Final = 2
+SYNCS_MAX: Final = 3
+"""No leader writes meanwhile, so one sync is enough unless other replicas answer the next time."""
 
 NO_MAJORITY: Final = NoQuorumError("no majority of the replicas of this database follows its leader; nothing was done")
 UNDECIDED: Final = QuorumTimeoutError(
@@ -94,6 +97,7 @@ class _Leadership:
         self._home = local.store.layout.first(database)
         self.proposer = Proposer(local.me, local.coordinator.clock, lambda: local.coordinator.actor)
         self._rounds = Rounds(database, local.operations, local.acceptor)
+        self._lagging = Lagging(database, local, owner.collection_syncs, announce=owner.announce)
         self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
         self._is_busy = False
         self._idle_since = local.turn.now
@@ -181,7 +185,8 @@ class _Leadership:
             if not self.proposer.ballot:
                 yield from self._take_over()
             yield from self._ask(batch)
-            yield from self._decide(batch)
+            if self.proposer.ballot:
+                yield from self._decide(batch)
         except NoMajorityError as failure:
             follower = failure.follower
         else:
@@ -233,14 +238,46 @@ class _Leadership:
             self._local.store.merge_pairs(write)
 
     def _ask(self, batch: CommandBatch) -> Generator[Step, Any, None]:
-        if unknown := self.proposer.unknown(batch.keys):
-            lacking = yield from ask_majority(self._local, self._owner.collection_syncs, unknown)
-            self.proposer.note_asked([key for key in unknown if key not in lacking])
-            if lacking:
-                failed = [job for job in batch.jobs if not lacking.isdisjoint(job.keys)]
-                batch.keep_only([job for job in batch.jobs if lacking.isdisjoint(job.keys)])
-                for job in failed:
-                    job.fail(_NOT_SENT)
+        """Get the keys that were not used under this ballot. The batch keeps the commands that can run then."""
+        lacking = yield from self._ask_about(self.proposer.unknown(batch.keys))
+        for _ in range(SYNCS_MAX):
+            is_complete = bool(lacking) and (yield from self._lagging.complete(lacking))
+            # Even without a sync, the last proposals of the former leader may have arrived by now.
+            lacking = yield from self._ask_about(list(lacking))
+            if not is_complete:
+                break
+        if lacking and self._lagging.has_deputy(lacking):
+            yield Pause(self._turn.now)
+            self._lagging.abstain(lacking)
+        if lacking and self._local.table.first_live[self._home] != self._local.me:
+            self._pass_all(batch)
+        elif lacking:
+            failed = [job for job in batch.jobs if not lacking.keys().isdisjoint(job.keys)]
+            batch.keep_only([job for job in batch.jobs if lacking.keys().isdisjoint(job.keys)])
+            for job in failed:
+                job.fail(_NOT_SENT)
+
+    def _ask_about(self, keys: list[bytes]) -> Generator[Step, Any, dict[bytes, set[NodeId]]]:
+        """Return the large collections of which this node lacks something, with the replicas that have it."""
+        if not keys:
+            return {}
+        differing = yield from ask_majority(self._local, keys)
+        for key, inequality in differing.items():
+            for peer in sorted(inequality.behind):
+                self._owner.collection_syncs.repair(peer, key)
+        lacking = {key: inequality.ahead for key, inequality in differing.items() if inequality.ahead}
+        self.proposer.note_asked([key for key in keys if key not in lacking])
+        return lacking
+
+    def _pass_all(self, batch: CommandBatch) -> None:
+        """Send all commands to the next leader, also those that have been passed on as often as they may."""
+        self._give_up()
+        queue = batch.queues[0]
+        jobs, batch.jobs, queue.waiting = batch.jobs + queue.waiting, [], []
+        for job in jobs:
+            if not isinstance(job, _Upkeep):
+                job.hops_count = HOPS_MAX - 1
+                self._owner.pass_on(job, self._local.table.first_live[self._home])
 
     def _decide(self, batch: CommandBatch) -> Generator[Step, Any, None]:
         proposer = self.proposer
@@ -355,21 +392,25 @@ class Linearizable:
         collection_syncs: CollectionSyncs,
         *,
         pass_on: Callable[[Job, NodeId], None],
+        announce: Callable[[], None],
         detours: dict[int, NodeId],
         rng: random.Random,
     ) -> None:
         """`pass_on` sends a command to another node, which brings it to the leader that it sees.
 
-        `detours` is kept up to date: for each database to which rule 6 applies, where its commands go.
+        `announce` is for `Lagging`. `detours` is kept up to date: for each database to which rule 6 applies, where its
+        commands go.
         """
         self.local = local
         self.executor = executor
         self.collection_syncs = collection_syncs
         self.pass_on = pass_on
+        self.announce = announce
         self.rng = rng
         self._detours = detours
         self._leaderships: dict[int, _Leadership] = {}
         self._look_at = 0.0
+        local.membership.publish(ABSTAINS, 0)
         self.takeovers_total = self.proposals_total = self.failed_rounds_total = 0
 
     def _of(self, database: int) -> _Leadership:

@@ -487,6 +487,7 @@ class Wiring:
             self.executor,
             self.collection_syncs,
             pass_on=self.forwarding.pass_through,
+            announce=self.topology.recompute,
             detours=self.forwarding.detours,
             rng=random.Random(self.coordinator.actor),
         )

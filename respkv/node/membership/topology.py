@@ -2,9 +2,9 @@
 
 Rule 1: A node is asked for data only while the link to it is open and it is not DOWN.
 Rule 2: When this changes, the routes are updated before the next request is coordinated.
-Rule 3: A node that learns that another one stops tells all others before it sends commands to the new leaders.
-Otherwise a new leader could pass the first commands of a pipeline back to the former one, and run later ones before
-them.
+Rule 3: A node that learns that another one stops, or begins or ends to abstain from leading, tells all others before it
+sends commands to the new leaders. Otherwise a new leader could pass the first commands of a pipeline back to the former
+one, and run later ones before them.
 """
 
 from __future__ import annotations
@@ -87,6 +87,7 @@ class Topology:
         self._quorums: QuorumRule
         self._stopping: frozenset[NodeId] = frozenset()
         """The live nodes that have published that they stop."""
+        self._abstaining: frozenset[tuple[NodeId, int]] = frozenset()
         self._transition_hash = 0
         self._transition_since = 0.0
 
@@ -131,7 +132,8 @@ class Topology:
     def on_gossip(self, peer: NodeId, sequence: int, body: bytes) -> None:
         """Handle a message of gossip. If a node stops or is back, that applies to the next command."""
         self._post_gossip(self._membership.receive(peer, body, self._turn.now))
-        if self._stopping != self._stopping_among(self._live.usable()):
+        usable = self._live.usable()
+        if self._stopping != self._stopping_among(usable) or self._abstaining != self._abstaining_among(usable):
             self.recompute()
 
     def stop_leading(self) -> None:
@@ -151,6 +153,13 @@ class Topology:
                 if self._membership.application_value(node, published.REFUSES) == published.STOPPING
             ]
         )
+
+    def _abstaining_among(self, nodes: frozenset[NodeId]) -> frozenset[tuple[NodeId, int]]:
+        found: list[tuple[NodeId, int]] = []
+        for node in nodes if self._cluster.ring.linearizable else ():
+            if bits := self._membership.application_value(node, published.ABSTAINS):
+                found += [(node, database) for database in published.decode_databases(bits)]
+        return frozenset(found)
 
     def _post_gossip(self, messages: list[tuple[NodeId, bytes]]) -> None:
         for target, payload in messages:
@@ -222,6 +231,7 @@ class Topology:
             hint_holders={owner: holders - outdated for owner, holders in self.survey.holders.items()},
             suspects=suspects,
             refusing=frozenset(node for node in usable if membership.application_value(node, published.REFUSES)),
+            abstaining=self._abstaining,
             stale=suspects.union(self._live.hints_outstanding()),
             sloppy=effective_sloppy(self._cluster.config),
             region=self._cluster.region if self._cluster.ring.has_regions else "",
@@ -262,7 +272,9 @@ class Topology:
         cluster, coordinator = self._cluster, self._coordinator
         usable = self._live.usable()
         stopping = self._stopping_among(usable)
-        news, self._stopping = stopping - self._stopping, stopping
+        abstaining = self._abstaining_among(usable)
+        news = (stopping - self._stopping) | usable.intersection([node for node, _ in abstaining ^ self._abstaining])
+        self._stopping, self._abstaining = stopping, abstaining
         self.survey.see(cluster.ring.members_in(cluster.region), self._live.near())
         view, set_aside = self._view(usable), self._set_aside(usable)
         distrusted = self._distrusted()
