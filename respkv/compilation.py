@@ -1,9 +1,12 @@
 """Compile the files that every request passes through with mypyc, and let `respkv server` load the result.
 
-Rule 1: the files are compiled together, into a folder that is named after their text and the version of librt. After an
-edit or an upgrade that folder does not match any more, and all of them run from source until they are compiled again.
+Rule 1: the files are compiled together, into a folder that is named after the text of the whole package and the version
+of librt. mypyc builds in what it reads elsewhere: constants, members of enums, places of fields, signatures. After any
+edit or upgrade the folder does not match any more, and all files run from source until they are compiled again.
 Rule 2: only `respkv server` and `tools/simulate.py` load compiled files. Tests inside one process and planted bugs run
 the sources, because they replace functions and constants, which compiled files do not notice.
+Rule 3: the version of mypyc is no part of the name, because a wheel is installed without mypyc. What an earlier one has
+compiled stays right, and is used until `respkv compile` replaces it.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from importlib.abc import MetaPathFinder
 from importlib.machinery import ExtensionFileLoader, ModuleSpec
 from pathlib import Path
@@ -74,6 +77,8 @@ Their constants are marked `Final`, which lets mypyc avoid dictionary look-ups."
 SWITCH: Final = "RESPKV_COMPILED"
 """With the value `no`, this environment variable makes a node run from source: for profiling and debugging."""
 LINES_SHOWN = 5
+TOOLS_FILE = "built-with.txt"
+"""In the compiled folder: the version of mypyc, and the settings of the C compiler."""
 GCC_FLAGS = ["-flto=auto", "-fno-plt"]
 """Inline small functions of other files, and call those of Python directly. Other compilers would need a special
 linker."""
@@ -113,21 +118,50 @@ def source_path(name: str) -> Path:
     return PACKAGE.joinpath(*name.split(".")[1:]).with_suffix(".py")
 
 
-def compiled_folder() -> Path:
-    """Return where the present sources are compiled to: a folder of the environment whose Python runs."""
+def _compiled_root() -> Path:
+    return Path(sys.prefix, "respkv-compiled")
+
+
+def compiled_folder(package: Path = PACKAGE) -> Path:
+    """Return where some sources are compiled to: a folder of the environment whose Python runs.
+
+    This file is one of the sources, so the list of hot files and the flags count too.
+    """
     digest = hashlib.sha256(sysconfig.get_config_var("EXT_SUFFIX").encode())
-    for name in HOT:
-        digest.update(b"\0" + name.encode() + b"\0" + source_path(name).read_bytes())
-    return Path(sys.prefix, "respkv-compiled", f"{digest.hexdigest()[:32]}-librt-{_librt_version()}")
+    for name, text in _sources(package):
+        digest.update(b"\0%b\0%b" % (name.encode(), text))
+    # Compiled files call librt through its C API, and fail to load with a version whose ABI differs.
+    return _compiled_root() / f"{digest.hexdigest()[:32]}-librt-{_version('librt')}"
 
 
-def _librt_version() -> str:
-    """Compiled files call librt through its C API, and fail to load with a version whose ABI differs."""
+def _sources(folder: Path, prefix: str = "") -> Iterator[tuple[str, bytes]]:
+    """Yield the name and the text of each module, in a fixed order. What an editor leaves beside them is no module."""
+    for name in sorted(os.listdir(folder)):  # noqa: PTH208
+        if name.removesuffix(".py").isidentifier() and name != "__pycache__":
+            if name.endswith(".py"):
+                yield prefix + name, (folder / name).read_bytes()
+            elif (folder / name).is_dir():
+                yield from _sources(folder / name, f"{prefix}{name}/")
+
+
+def _version(distribution: str) -> str:
     try:
-        return importlib.metadata.version("librt")
+        return importlib.metadata.version(distribution)
     except importlib.metadata.PackageNotFoundError:
-        # An isolated build of the wheel has no librt, and nothing compiled either.
         return "none"
+
+
+def _tools() -> str:
+    settings = [f"{name}={os.environ.get(name, '')}" for name in ("CC", "CFLAGS", "LDFLAGS")]
+    return "\n".join([f"mypyc {_version('mypy')}", *settings, ""])
+
+
+def is_compiled_with_present_tools() -> bool:
+    """Return whether compiling again would give the same result."""
+    try:
+        return (compiled_folder() / TOOLS_FILE).read_text() == _tools()
+    except OSError:
+        return False
 
 
 class _CompiledFinder(MetaPathFinder):
@@ -154,7 +188,7 @@ def load_compiled() -> None:
     """Load hot modules in their compiled form from now on, if there is one of exactly the present sources."""
     # Without source files, as in a zip archive, there is nothing to compare with.
     with contextlib.suppress(OSError):
-        if os.environ.get(SWITCH) != "no" and (folder := compiled_folder()).is_dir():
+        if os.environ.get(SWITCH) != "no" and _compiled_root().is_dir() and (folder := compiled_folder()).is_dir():
             sys.meta_path.insert(0, _CompiledFinder(folder))
 
 
@@ -165,24 +199,28 @@ def describe() -> str:
 
 def compile_sources() -> None:
     """Compile the present sources. Delete what was compiled from others. Raises CompileError."""
-    target = compiled_folder()
+    root = _compiled_root()
     try:
-        target.parent.mkdir(exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
-            _build(Path(scratch), output=Path(scratch, "output"))
-            # Another process may have been faster.
-            with contextlib.suppress(FileExistsError):
-                Path(scratch, "output").rename(target)
-        for other in target.parent.iterdir():
+        root.mkdir(exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=root) as scratch:
+            copy, output = Path(scratch, PACKAGE.name), Path(scratch, "output")
+            shutil.copytree(PACKAGE, copy, ignore=shutil.ignore_patterns("__pycache__", ".*"))
+            # The name comes from the copy, because the sources may be edited at any moment.
+            target = compiled_folder(copy)
+            _build(Path(scratch), output=output)
+            (output / TOOLS_FILE).write_text(_tools())
+            with contextlib.suppress(FileNotFoundError):
+                target.rename(Path(scratch, "replaced"))
+            output.rename(target)
+        for other in root.iterdir():
             if other != target:
                 shutil.rmtree(other, ignore_errors=True)
     except OSError as error:
-        raise CompileError(f"{error.filename or target}: {error.strerror}") from error
+        raise CompileError(f"{error.filename or root}: {error.strerror}") from error
 
 
 def _build(scratch: Path, *, output: Path) -> None:
-    """Let mypyc and the C compiler work on a copy of the package."""
-    shutil.copytree(PACKAGE, scratch / PACKAGE.name, ignore=shutil.ignore_patterns("__pycache__"))
+    """Let mypyc and the C compiler work on the copy of the package in `scratch`."""
     files = [str(source_path(name).relative_to(PACKAGE.parent)) for name in HOT]
     flags = GCC_FLAGS if "gcc" in os.environ.get("CC", sysconfig.get_config_var("CC")) else []
     (scratch / "setup.py").write_text(_SETUP.format(files=files, flags=flags))

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from respkv.cli import extras, processes
 from respkv.cli.output import EXIT_OK, RefusedError, complain
-from respkv.compilation import SWITCH, CompileError, compile_sources, compiled_folder
+from respkv.compilation import SWITCH, CompileError, compile_sources, compiled_folder, is_compiled_with_present_tools
 
 
 def run_compile() -> int:
@@ -24,10 +24,11 @@ def run_compile() -> int:
 
     Exit code 0: compiled; 1: not compiled, and the reason was shown.
     """
-    if compiled_folder().is_dir():
+    lack = what_compiling_lacks()
+    if is_compiled_with_present_tools() or (lack and compiled_folder().is_dir()):
         complain("already compiled")
         return EXIT_OK
-    if lack := what_compiling_lacks():
+    if lack:
         raise _not_compiled(lack)
     complain("compiling the files that every request passes through; this takes a few minutes")
     started = time.monotonic()

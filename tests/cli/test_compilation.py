@@ -3,6 +3,7 @@ from __future__ import annotations
 import ast
 import builtins
 import importlib
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -25,9 +26,7 @@ def environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-def test_a_compiled_module_is_loaded_until_its_source_changes(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_a_compiled_module_is_loaded(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     assert respkv("compile") == 0
     assert "compiled in" in capsys.readouterr().err
     assert respkv("compile") == 0
@@ -45,17 +44,46 @@ print(compilation.describe(), key_slot(b"foo"))
     )
     assert run.stdout == "compiled 12182\n"
 
-    edited = tmp_path / "slots.py"
-    edited.write_bytes(compilation.source_path(SLOTS).read_bytes() + b"\n")
-    monkeypatch.setattr(compilation, "source_path", lambda name: edited)
-    assert not compilation.compiled_folder().exists()
+
+def test_an_edit_of_any_module_makes_compiled_files_stale(tmp_path: Path) -> None:
+    """Mypyc copies the constants of files that it does not compile, so an upgraded node ran old values."""
+    copy = shutil.copytree(compilation.PACKAGE, tmp_path / "respkv", ignore=shutil.ignore_patterns("__pycache__"))
+    (copy / ".#formats.py").symlink_to("the lock of an editor")
+    folders = [compilation.compiled_folder(copy)]
+    assert folders == [compilation.compiled_folder()]
+    for name in ("placement/slots.py", "commands/shared/scan_options.py", "formats.py", "compilation.py", "new.py"):
+        with (copy / name).open("a") as file:
+            file.write("LIMIT: Final = 1\n")
+        folders.append(compilation.compiled_folder(copy))
+    assert len(set(folders)) == len(folders)
+
+
+def install_version(name: str, monkeypatch: pytest.MonkeyPatch, folder: Path) -> None:
+    (folder / f"{name}-9.9.9.dist-info").mkdir(parents=True)
+    (folder / f"{name}-9.9.9.dist-info" / "METADATA").write_text(f"Name: {name}\nVersion: 9.9.9\n")
+    monkeypatch.syspath_prepend(folder)
+
+
+def test_other_tools_compile_again_and_nodes_use_the_old_result_until_then(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    builds = []
+    monkeypatch.setattr(compilation, "_build", lambda scratch, *, output: builds.append(output.mkdir()))
+    monkeypatch.setenv("CC", sys.executable)
+    assert (respkv("compile"), respkv("compile"), len(builds)) == (0, 0, 1)
+    install_version("mypy", monkeypatch, tmp_path / "libraries")
+    assert compilation.compiled_folder().is_dir()
+    assert (respkv("compile"), respkv("compile"), len(builds)) == (0, 0, 2)
+    monkeypatch.setenv("CFLAGS", "-march=native -O1")
+    assert (respkv("compile"), len(builds)) == (0, 3)
+    # As where a wheel was installed.
+    monkeypatch.setenv("CC", "no-such-compiler")
+    assert (respkv("compile"), len(builds)) == (0, 3)
 
 
 def test_files_compiled_for_another_librt_are_not_loaded(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     before = compilation.compiled_folder()
-    (tmp_path / "librt-9.9.9.dist-info").mkdir()
-    (tmp_path / "librt-9.9.9.dist-info" / "METADATA").write_text("Name: librt\nVersion: 9.9.9\n")
-    monkeypatch.syspath_prepend(tmp_path)
+    install_version("librt", monkeypatch, tmp_path)
     assert compilation.compiled_folder() != before
     assert compilation.compiled_folder().name.endswith("-librt-9.9.9")
 

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from respkv.compilation import compiled_folder
 from tests.support.supervisor import ask, free_run, supervised
 from tools.cluster.harness import ROOT, wait_until
 
@@ -110,4 +111,7 @@ def test_a_wheel_from_the_sdist_has_all_files_and_serves(clone: Path, tmp_path: 
     (wheel,) = tmp_path.glob("*-py3-none-any.whl")
     with zipfile.ZipFile(wheel) as archive:
         assert files - set(archive.namelist()) == set()
+        archive.extractall(tmp_path / "unpacked")
+    # Otherwise nodes would not find the compiled files of a wheel.
+    assert compiled_folder(tmp_path / "unpacked/respkv") == compiled_folder()
     serve(install(wheel, tmp_path), tmp_path)
