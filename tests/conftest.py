@@ -12,12 +12,14 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from respkv.compilation import SWITCH, compiled_folder
 from tests.support.stock import stock_server
+from tools.cluster.forks import wants_compiled
 from tools.cluster.harness import Cluster, running_cluster, wait_until
 from tools.programs import advice, find
 
-# Nodes run their sources here, so tracebacks are complete. `RESPKV_COMPILED=yes ./tools/test` tests compiled nodes.
-os.environ.setdefault("RESPKV_COMPILED", "no")
+# Nodes run their sources, so an edit takes effect at once. With `RESPKV_COMPILED=yes`, as in CI, they must be compiled.
+os.environ.setdefault(SWITCH, "no")
 
 # The duration of an example depends on the machine. Every run plays the same examples, so that a failure comes from the
 # last change. `--hypothesis-profile explore` looks for new ones, and remembers those that fail in `.hypothesis`.
@@ -41,6 +43,11 @@ SHARED_CLUSTER = pytest.StashKey[Cluster]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--require-programs", action="store_true", help="fail the tests that need a missing program")
+
+
+def pytest_sessionstart() -> None:
+    if wants_compiled() and not compiled_folder().is_dir():
+        raise pytest.UsageError(f"{SWITCH} asks for compiled nodes, but these sources are not: run `respkv compile`")
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -26,6 +26,7 @@ PACKAGES = {
     "unshare": "util-linux",
     "openssl": "openssl",
     "git": "git",
+    "gcc": "build-essential",
     "chromium": "chromium",
     "node": "nodejs",
     "npm": "npm",

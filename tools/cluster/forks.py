@@ -10,22 +10,37 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
+from importlib.machinery import ExtensionFileLoader
 from pathlib import Path
 
 from respkv.cli.entry import main
 from respkv.cli.processes import dying_with
+from respkv.compilation import HOT, SWITCH
 
 _CONTEXT = multiprocessing.get_context("forkserver")
-_CONTEXT.set_forkserver_preload(["respkv.server.main", __name__])
+_CONTEXT.set_forkserver_preload(["tools.cluster.preloaded", __name__])
 
 
-def _run(arguments: Sequence[str], log_path: Path) -> None:
+def wants_compiled() -> bool:
+    """Return whether nodes must run compiled code."""
+    return os.environ.get(SWITCH, "no") != "no"
+
+
+def _check_compiled() -> None:
+    loaded = [sys.modules[name] for name in HOT if name in sys.modules]
+    interpreted = [module.__name__ for module in loaded if not isinstance(module.__loader__, ExtensionFileLoader)]
+    assert not interpreted, f"{SWITCH} asks for compiled nodes, but {interpreted[0]} is not: run `respkv compile`"
+
+
+def _run(arguments: Sequence[str], log_path: Path, *, must_be_compiled: bool) -> None:
     """Do what `respkv` does with these arguments, in a new process."""
     dying_with(os.getppid())()
     os.setpgid(0, 0)
     with log_path.open("ab") as log:
         os.dup2(log.fileno(), sys.stdout.fileno())
         os.dup2(log.fileno(), sys.stderr.fileno())
+    if must_be_compiled:
+        _check_compiled()
     sys.argv[1:] = arguments
     sys.exit(main())
 
@@ -34,7 +49,9 @@ class Fork:
     """A forked process, with the methods of `subprocess.Popen` that the tests need."""
 
     def __init__(self, arguments: Sequence[str], *, log_path: Path) -> None:
-        self._process = _CONTEXT.Process(target=_run, args=(arguments, log_path), daemon=True)
+        self._process = _CONTEXT.Process(
+            target=_run, args=(arguments, log_path), kwargs={"must_be_compiled": wants_compiled()}, daemon=True
+        )
         self._process.start()
         assert self._process.pid is not None
         self.pid = self._process.pid

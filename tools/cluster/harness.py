@@ -106,9 +106,9 @@ class NodeProcess:
         self.address = f"{host}:{port}@{cluster_port}"
         own = ["--bind", host, "--port", str(port), "--cluster-port", str(cluster_port), "--dir", str(folder)]
         self.arguments = [*own, *directives]
-        self.entry: Sequence[str] = () if os.environ.get(SWITCH) == "no" else PROGRAM
-        """How to start it as a program. If this is empty, it is forked, which is faster but cannot load compiled
-        files."""
+        self.entry: Sequence[str] = () if SWITCH in os.environ else PROGRAM
+        """How to start it as a program. If this is empty, it is forked, which is faster. Tests set the variable;
+        benchmarks do not, because they measure starts and memory."""
         self.process: subprocess.Popen[bytes] | Fork | None = None
 
     def _saved(self, name: str) -> bytes:

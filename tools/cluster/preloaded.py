@@ -1,0 +1,10 @@
+"""What the fork server imports, in the order of `respkv server`. No other process may import this file."""
+
+from __future__ import annotations
+
+import importlib
+
+from respkv.compilation import load_compiled
+
+load_compiled()
+importlib.import_module("respkv.server.main")
