@@ -126,5 +126,5 @@ def report_of(client: Any, form: type[T], *words: str | bytes) -> T:
 
 
 def pairs_of(reply: bytes) -> dict[str, str]:
-    """Return the fields of an INFO reply."""
-    return dict(line.split(":", 1) for line in reply.decode("utf-8", "replace").splitlines() if ":" in line)
+    """Return the fields of an INFO reply. Only CR LF ends a line: clients can get other line breaks into some."""
+    return dict(line.split(":", 1) for line in reply.decode("utf-8", "replace").split("\r\n") if ":" in line)

@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
+from respkv.cli.connection import pairs_of
 from respkv.cli.console.events import EVENTS_MAX, Events
 from respkv.cli.console.exposition import exposition
 from respkv.cli.console.history import Errors, History, Reading, separated
@@ -157,6 +158,24 @@ def test_nodes_that_do_not_hear_each_other_are_found() -> None:
     assert separated({"x": x, "y": y, "z": z}) == [("x", "y")]
 
 
+def test_no_error_word_of_an_earlier_release_spoils_a_reading():
+    words = (b"A\x0bused_memory_rss", b"B\x1crespkv_region_x", b"C\xc2\x85errorstat_", b"Shop:sold#out", b"D:id=,")
+    reply = b"used_memory_rss:7\r\n" + b"".join(b"errorstat_%b:count=1\r\n" % word for word in words)
+    odd, history = Reading(pairs_of(reply) | {"respkv_writes": "nan", "respkv_region_us": "?"}, {}), History()
+    for now in (0, 2):
+        history.add(now, {"x": odd}, hints=0)
+    assert (history.series()["memory_bytes"], odd.errors().total()) == ([7], len(words))
+    assert 'respkv_memory_bytes{node="h:1"} 7.0' in exposition([X], {"x": odd}).decode()
+
+
+def test_of_two_nodes_at_one_address_only_the_one_that_answers_has_metrics():
+    lines = exposition([X, Y, Z], {"y": reading()}).decode().splitlines()
+    assert [line for line in lines if line.startswith(("respkv_up{", "respkv_node_info"))] == [
+        'respkv_up{node="h:1"} 1.0',
+        'respkv_node_info{name="Y",node="h:1"} 1.0',
+    ]
+
+
 def test_names_of_hosts_stay_text_in_labels() -> None:
     node = Node(id="x", name="x", host='"} 1\n\x1b[2J', port=1, cluster_port=0, state="up")
     families = text_string_to_metric_families(exposition([node], {"x": reading()}).decode())
@@ -181,7 +200,8 @@ def test_metrics_name_the_release_and_the_formats_of_each_node() -> None:
 
 def test_metrics_follow_the_conventions_and_the_dashboard_uses_them() -> None:
     nodes = [
-        Node(id=name, name=name, host="h", port=port, cluster_port=0, state="up") for name, port in (("x", 1), ("y", 2))
+        Node(id=name, name=name, host="h", port=port, cluster_port=0, state="up", hints_held_for=0)
+        for name, port in (("x", 1), ("y", 2))
     ]
     fields = {"respkv_loop_lag_ms": "50", "respkv_region_us": "nodes=3,up=2,lag_ms=1500,hints=7"}
     text = exposition(nodes, {"x": reading(writes=5, latencies=((300, 2), (3_000_000, 1)), **fields)}).decode()

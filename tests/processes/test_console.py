@@ -106,7 +106,9 @@ def check_first_screen(page, port, names):
     """The nodes have the names of `respkv up` and their own colours, and ordinary errors and slow commands show."""
     expect(page.locator("#nodes td.name")).to_have_text(names)
     expect(page.locator("#ring .name")).to_have_text(names)
-    for part in ("#nodes", "#ring", ".chart >> nth=1"):
+    assert ask(port, "SET", "<b>", "text") == b"OK"
+    expect(page.locator("#headline")).to_have_text("All 3 nodes are up. Every database in use can be read and written.")
+    for part in ("#verdict", "#databases", "#nodes", "#ring", ".chart >> nth=1"):
         expect(page.locator(part)).to_be_in_viewport(ratio=1)
     colours = "[...document.querySelectorAll('#ring .share')].map((arc) => getComputedStyle(arc).stroke)"
     wait_until("each node has a colour", lambda: len(set(page.evaluate(colours))) == len(names))
@@ -178,10 +180,10 @@ def test_a_node_is_killed_and_started_and_the_network_cut_from_the_page(tmp_path
         expect(page.locator("#chosen")).to_have_text("With R=1 and W=3")
         page.get_by_role("button", name="for 30 seconds").click()
         answer(page, f"Cut the network between {names[0]} ", "Cut")
-        expect(page.locator("#summary")).to_contain_text("do not hear each other")
+        expect(page.locator("#headline")).to_contain_text("do not hear each other")
         for port, other in ((first, first + 1), (first + 1, first)):
             assert ask(port, "DEBUG", "IGNORE", f"{HOST}:{other}", "0") == b"OK"
-        expect(page.locator("#summary")).not_to_contain_text("do not hear each other")
+        expect(page.locator("#headline")).not_to_contain_text("do not hear each other")
         page.set_viewport_size({"width": 400, "height": 800})
         assert page.evaluate("document.documentElement.scrollWidth") == 400
         assert errors == []
@@ -214,8 +216,11 @@ def test_the_page_shows_regions_and_their_lag_and_cuts_and_heals_their_link(tmp_
         up.read_until("Cut off from all other regions: us.")
         assert request(place, "/link", ["mars"], X_Console_Token=token) == (409, "there is no such region")
         assert ask(us, "SET", "k", "v") == b"OK"
-        expect(page.locator("#notes")).to_contain_text(re.compile(r"recover -p \d+ --without us"))
-        expect(page.locator("#summary")).to_contain_text("eu and us do not hear each other")
+        expect(page.locator("#headline")).to_contain_text("eu and us do not hear each other")
+        away = f'respkv_region_nodes_up{{node="{HOST}:{eu}",to_region="us"}} 0.0'
+        wait_until("eu misses us", lambda: away in request(place, "/metrics")[1])
+        expect(page.locator("#notes")).to_contain_text("check the network")
+        expect(page.locator("#verdict")).not_to_contain_text("recover")
         expect(page.locator("#regions tr.down")).to_contain_text(re.compile(r"cut off.*\d s"))
         expect(page.locator("#nodes tr.up")).to_have_count(2)
         assert f'respkv_region_nodes_up{{node="{HOST}:{us}",to_region="eu"}} 0.0' in request(place, "/metrics")[1]

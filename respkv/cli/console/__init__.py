@@ -3,6 +3,8 @@
 `web`            answers requests, and checks where they come from
 `metrics`        serves the figures alone, for `respkv metrics`
 `sampler`        asks all nodes how they are, again and again
+`views`          joins what the regions, and the sides of a cut, report
+`verdict`        says in one line what is wrong, and whether clients are served
 `history`        turns what they count into figures of the last minutes
 `events`         finds what has changed between two samples
 `slow_commands`  collects the SLOWLOG of all nodes

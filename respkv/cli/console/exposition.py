@@ -5,7 +5,7 @@ Pure.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from prometheus_client import CollectorRegistry, generate_latest
@@ -34,14 +34,10 @@ COUNTERS: Final = (
     Field("respkv_commands", "Commands of clients.", ("total_commands_processed",)),
     Field("respkv_keys_read", "Keys that clients have read.", ("keyspace_hits", "keyspace_misses")),
     Field("respkv_keys_written", "Keys that were sent to replicas.", ("respkv_writes",)),
-    Field("respkv_reads_refused", "Reads refused with NOQUORUM.", ("respkv_reads_refused",)),
-    Field("respkv_writes_refused", "Writes refused with NOQUORUM.", ("respkv_writes_refused",)),
-    Field("respkv_read_timeouts", "Batches of reads that got too few answers in time.", ("respkv_read_timeouts",)),
-    Field(
-        "respkv_write_timeouts",
-        "Batches of writes that got too few acknowledgements in time.",
-        ("respkv_write_timeouts",),
-    ),
+    Field("respkv_reads_refused", "Reads of clients refused with NOQUORUM.", ("respkv_reads_refused",)),
+    Field("respkv_writes_refused", "Writes of clients refused with NOQUORUM.", ("respkv_writes_refused",)),
+    Field("respkv_read_timeouts", "Reads of clients answered with TIMEOUT.", ("respkv_read_timeouts",)),
+    Field("respkv_write_timeouts", "Writes of clients answered with TIMEOUT.", ("respkv_write_timeouts",)),
     Field("respkv_error_replies", "Errors returned to clients.", ("total_error_replies",)),
     Field("respkv_read_repairs", "Keys that reads found to differ, and repaired.", ("respkv_read_repairs",)),
     Field("respkv_keys_repaired", "Keys repaired after comparing hash trees.", ("respkv_keys_repaired",)),
@@ -121,9 +117,20 @@ def _label(node: Node) -> str:
 
 
 class _Readings(Collector):
-    def __init__(self, nodes: Iterable[Node], readings: Mapping[str, Reading], databases: Iterable[Database]) -> None:
-        self._databases = list(databases)
-        self._nodes = list(nodes)
+    def __init__(
+        self,
+        nodes: Iterable[Node],
+        readings: Mapping[str, Reading],
+        databases: Iterable[Database],
+        refusing: Container[int],
+    ) -> None:
+        self._databases, self._refusing = list(databases), refusing
+        by_label: dict[str, Node] = {}
+        for node in nodes:
+            # A node that has lost its disk has two ids at one address, and a series must not occur twice.
+            if node.id in readings or _label(node) not in by_label:
+                by_label[_label(node)] = node
+        self._nodes = list(by_label.values())
         self._readings = {_label(node): readings[node.id] for node in self._nodes if node.id in readings}
 
     def collect(self) -> Iterator[Metric]:
@@ -145,7 +152,8 @@ class _Readings(Collector):
                 release.add_metric([name, printable(node.release)], 1)
                 newest.add_metric([name], node.newest_format)
             up.add_metric([name], name in self._readings)
-            waiting.add_metric([name], node.hints_held_for or 0)
+            if node.hints_held_for is not None:
+                waiting.add_metric([name], node.hints_held_for)
         in_use = GaugeMetricFamily("respkv_format", "The format that the node uses.", labels=["node"])
         for name, reading in self._readings.items():
             # Release 0.1.0 lacks the field.
@@ -160,7 +168,7 @@ class _Readings(Collector):
         for key, (title, text) in HISTOGRAMS.items():
             histogram = HistogramMetricFamily(title, text, labels=["node"])
             for name, reading in self._readings.items():
-                pairs = list(reading.latency[key])
+                pairs = list(reading.latency.get(key, ()))
                 # A node counts in finer steps. Their upper bounds are taken for the durations.
                 total_s = sum(bound_us * count for bound_us, count in pairs) * MICROSECONDS
                 histogram.add_metric([name], buckets=_cumulative(pairs), sum_value=total_s)
@@ -179,14 +187,16 @@ class _Readings(Collector):
             metric = GaugeMetricFamily(field.name, field.help, labels=["node", "to_region"])
             for name, reading in self._readings.items():
                 for region, parts in reading.far_regions().items():
-                    metric.add_metric([name, printable(region)], float(parts[field.fields[0]]) * field.unit)
+                    metric.add_metric([name, printable(region)], parts.get(field.fields[0], 0) * field.unit)
             yield metric
 
     def _of_databases(self) -> Iterator[Metric]:
         keys = GaugeMetricFamily("respkv_database_keys", "Keys in a database.", labels=["database"])
         size = GaugeMetricFamily("respkv_database_bytes", "Size of one copy of a database.", labels=["database"])
         quorum = GaugeMetricFamily(
-            "respkv_database_has_quorum", "Whether all its keys can be read and written.", labels=["database"]
+            "respkv_database_has_quorum",
+            "Whether all its keys can be read and written, in each region and on each side of a cut.",
+            labels=["database"],
         )
         leader = GaugeMetricFamily(
             "respkv_database_leader", "1, with the leader of a database as a label.", labels=["database", "node"]
@@ -196,10 +206,10 @@ class _Readings(Collector):
             "1 if a database is linearizable, 0 if it is available.",
             labels=["database"],
         )
-        names = {node.id: _label(node) for node in self._nodes}
+        names = {node.id: _label(node) for node in self._nodes if node.state != "down"}
         for database in self._databases:
             number = str(database.number)
-            quorum.add_metric([number], database.has_quorum)
+            quorum.add_metric([number], database.has_quorum and database.number not in self._refusing)
             linearizable.add_metric([number], database.is_linearizable)
             if database.keys is not None and database.bytes is not None:
                 keys.add_metric([number], database.keys)
@@ -219,8 +229,16 @@ def _cumulative(pairs: Iterable[tuple[int, int]]) -> list[tuple[str, float]]:
     return [*steps, ("+Inf", sum(count for _, count in pairs))]
 
 
-def exposition(nodes: Iterable[Node], readings: Mapping[str, Reading], databases: Iterable[Database] = ()) -> bytes:
-    """Return the text for Prometheus. `readings` are those of the nodes that answer, by their ids."""
+def exposition(
+    nodes: Iterable[Node],
+    readings: Mapping[str, Reading],
+    databases: Iterable[Database] = (),
+    refusing: Container[int] = (),
+) -> bytes:
+    """Return the text for Prometheus.
+
+    `readings` are those of the nodes that answer, by their ids. The databases in `refusing` lack a quorum somewhere.
+    """
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Readings(nodes, readings, databases))
+    registry.register(_Readings(nodes, readings, databases, refusing))
     return generate_latest(registry)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
@@ -35,6 +36,20 @@ ERROR_FIELD: Final = "errorstat_"
 ERROR_CODES_MAX: Final = 10
 
 
+def _number(text: str | None) -> float:
+    """Return the value of a field, or 0 if it is missing or no number. Nodes of other releases answer, too."""
+    try:
+        number = float(text or 0)
+    except ValueError:
+        return 0
+    return number if math.isfinite(number) else 0
+
+
+def _parts(value: str) -> dict[str, str]:
+    """Return the parts of a field like `nodes=3,up=2`."""
+    return dict(part.split("=", 1) for part in value.split(",") if "=" in part)
+
+
 class Reading(NamedTuple):
     """What a node said at one time."""
 
@@ -43,25 +58,25 @@ class Reading(NamedTuple):
     """The histograms of RESPKV LATENCY."""
 
     def total(self, fields: Iterable[str]) -> float:
-        return sum(float(self.info.get(field) or 0) for field in fields)
+        return sum(_number(self.info.get(field)) for field in fields)
 
     def errors(self) -> Counter[str]:
         """Return how many error replies began with each word."""
         return Counter(
             {
-                name.removeprefix(ERROR_FIELD): int(value.rpartition("=")[2])
+                name.removeprefix(ERROR_FIELD): int(_number(value.rpartition("=")[2]))
                 for name, value in self.info.items()
                 if name.startswith(ERROR_FIELD)
             }
         )
 
     def free_disk_bytes(self) -> float | None:
-        return float(text) if (text := self.info.get("respkv_disk_free_bytes")) else None
+        return _number(text) if (text := self.info.get("respkv_disk_free_bytes")) else None
 
-    def far_regions(self) -> dict[str, dict[str, str]]:
-        """Return what the node knows of each other region, by the names of the regions."""
+    def far_regions(self) -> dict[str, dict[str, float]]:
+        """Return the node's figures about each other region, by the names of the regions."""
         return {
-            name.removeprefix(REGION_FIELD): dict(part.split("=", 1) for part in value.split(","))
+            name.removeprefix(REGION_FIELD): {part: _number(text) for part, text in _parts(value).items()}
             for name, value in self.info.items()
             if name.startswith(REGION_FIELD)
         }
@@ -134,7 +149,7 @@ def figures(before: Readings, now: Readings, *, elapsed_s: float) -> dict[str, f
         found[name] = sum(_growth(before.get(node), reading, fields) for node, reading in now.items()) / elapsed_s
     for name, fields in LEVELS.items():
         found[name] = sum(reading.total(fields) for reading in now.values())
-    lags_ms = [float(region["lag_ms"]) for reading in now.values() for region in reading.far_regions().values()]
+    lags_ms = [region.get("lag_ms", 0) for reading in now.values() for region in reading.far_regions().values()]
     found["lag_ms"] = max(lags_ms, default=None)
     free_bytes = [reading.free_disk_bytes() for reading in now.values()]
     found["free_disk_bytes"] = min((each for each in free_bytes if each is not None), default=None)
@@ -164,8 +179,8 @@ def separated(readings: Readings) -> list[tuple[str, str]]:
     for node, reading in readings.items():
         for name, value in reading.info.items():
             if name.startswith("respkv_node") and value.startswith("id="):
-                other = dict(part.split("=", 1) for part in value.split(","))
-                if other["state"] != "up" and other["id"] in readings:
+                other = _parts(value)
+                if other.get("state") != "up" and other["id"] in readings:
                     found.add((min(node, other["id"]), max(node, other["id"])))
     return sorted(found)
 
@@ -197,6 +212,8 @@ def _counted(name: str, before: Readings, now: Readings) -> list[tuple[int, int]
         earlier = before.get(node)
         if earlier is not None:
             # The difference of two Counters leaves out what is not positive.
-            counted = Counter(dict(reading.latency[name]))
-            total += counted if _has_restarted(earlier, reading) else counted - Counter(dict(earlier.latency[name]))
+            counted = Counter(dict(reading.latency.get(name, ())))
+            total += (
+                counted if _has_restarted(earlier, reading) else counted - Counter(dict(earlier.latency.get(name, ())))
+            )
     return sorted(total.items())

@@ -1,6 +1,7 @@
 """Asks all nodes how they are, every other second, and keeps the answers of the last minutes.
 
-Each region is shown as one of its own nodes sees it, if one answers. Otherwise a cut link would look like dead nodes.
+Rule 1: No reply of a node ends the sampling.
+Rule 2: A figure is never older than the last sample. What no node has confirmed in it is unknown.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import random
 import time
+import traceback
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -16,7 +18,6 @@ from typing import Any, Final
 import msgspec
 import redis
 import trio
-from msgspec.structs import replace as changed
 
 from respkv.cli.connection import Address, connect, pairs_of, report_of
 from respkv.cli.console.events import Events
@@ -24,6 +25,7 @@ from respkv.cli.console.history import History, Reading
 from respkv.cli.console.slow_commands import SlowCommands
 from respkv.cli.console.staleness import Cost, Delays, predict
 from respkv.cli.console.traffic import Traffic
+from respkv.cli.console.views import Picture, is_covered, joined, unanswered
 from respkv.commands.cluster.reports import Database, Node, Status
 
 INTERVAL_S: Final = 2.0
@@ -50,23 +52,8 @@ Holders = list[tuple[int, int, list[str]]]
 """The first slot, the last slot, and the nodes of each part of the ring."""
 
 
-def with_own_view(status: Status, far: Status) -> Status:
-    """Return a status in which the nodes and figures of a region are those that `far`, a node of it, reports."""
-    name = far.cluster.region
-    theirs = {node.id: node for node in far.nodes}
-    figures = {region.name: region for region in far.regions if region.name == name}
-
-    def seen(node: Node) -> Node:
-        other = theirs.get(node.id, node)
-        # Behind a cut, a region does not know how many hints wait for it.
-        hints = max(node.hints_held_for or 0, other.hints_held_for or 0)
-        return changed(other if node.region == name else node, hints_held_for=hints)
-
-    return changed(
-        status,
-        nodes=[seen(node) for node in status.nodes],
-        regions=[changed(figures.get(each.name, each), is_away=each.is_away) for each in status.regions],
-    )
+def _status_of(ask: Callable[..., Any]) -> Status:
+    return msgspec.json.decode(ask("RESPKV", "STATUS"), type=Status)
 
 
 class Sampler:
@@ -79,9 +66,8 @@ class Sampler:
         self.slow_commands = SlowCommands()
         self._reads_slowlog = reads_slowlog
         self.traffic = Traffic(self.client_of)
-        self.status: Status | None = None
-        self.seen: Status | None = None
-        """As the one node sees it that was asked first."""
+        self.picture: Picture | None = None
+        """None until a node has answered."""
         self.problem = ""
         """Why no node answers, or empty."""
         self.can_cut = False
@@ -105,7 +91,8 @@ class Sampler:
 
     def ask(self, *words: str | bytes, database: int = 0) -> Any:
         """Run a command on the first node that answers. Raises one of `FAILURES` if none does."""
-        known = [(node.host, node.port) for node in self.nodes if node.state != "down" and not node.has_left]
+        present = sorted((node for node in self.nodes if not node.has_left), key=lambda node: node.state == "down")
+        known = [(node.host, node.port) for node in present]
         problems: list[Exception] = []
         for place in dict.fromkeys([(self.address.host, self.address.port), *known]):
             try:
@@ -115,17 +102,32 @@ class Sampler:
         raise problems[0]
 
     async def run(self) -> None:
+        """Take samples for ever. One that fails unexpectedly is reported once, and counts as no answer."""
+        reported = ""
         while True:
-            await self.refresh()
+            try:
+                await self.refresh()
+            except Exception as error:
+                self._show_failure(f"a sample has failed: {error!r}")
+                self.history.add(time.time_ns() / 1e9, {}, hints=0)
+                if self.problem != reported:
+                    reported = self.problem
+                    traceback.print_exception(error)
             await trio.sleep(INTERVAL_S)
 
     async def refresh(self) -> None:
-        await self.refresh_status()
+        first: Status | None = None
+        try:
+            first = await trio.to_thread.run_sync(self._read_view, self.ask)
+        except FAILURES as error:
+            self._show_failure(str(error))
         readings: dict[str, Reading] = {}
         async with trio.open_nursery() as nursery:
-            for node in self.nodes:
-                if node.state != "down" or (self.status and node.region != self.status.cluster.region):
-                    nursery.start_soon(self._read_node, node, readings)
+            # Nodes that the first one considers down are asked, too. They may only be cut off from it.
+            for node in first.nodes if first else self.nodes:
+                nursery.start_soon(self._read_node, node, readings)
+        if first is not None:
+            self._show(await trio.to_thread.run_sync(self._with_other_views, first, readings))
         now = time.time_ns() / 1e9
         self.history.add(now, readings, hints=sum(node.hints_held_for or 0 for node in self.nodes))
         self.events.compare(now, None if self.problem else self.status, readings)
@@ -136,13 +138,21 @@ class Sampler:
             self.costs = await trio.to_thread.run_sync(partial(self._predict, self.status))
 
     async def refresh_status(self) -> None:
-        """Ask one node for the state of the cluster."""
-        try:
-            self.status = await trio.to_thread.run_sync(self._read_status)
-        except FAILURES as error:
-            self.problem = str(error)
-        else:
-            self.problem = ""
+        """Ask for the state of the cluster only, after a change of it. Raises one of `FAILURES`."""
+        first = await trio.to_thread.run_sync(self._read_view, self.ask)
+        self._show(await trio.to_thread.run_sync(self._with_other_views, first, self.history.latest))
+
+    def _show(self, picture: Picture) -> None:
+        self.picture, self.problem = picture, ""
+        regions = {node.region for node in self.nodes}
+        self._holders = {region: known for region, known in self._holders.items() if region in regions}
+
+    def _show_failure(self, problem: str) -> None:
+        self.picture, self.problem = unanswered(self.status) if self.status else None, problem or "no reason is given"
+
+    @property
+    def status(self) -> Status | None:
+        return self.picture.status if self.picture else None
 
     @property
     def nodes(self) -> Sequence[Node]:
@@ -183,29 +193,29 @@ class Sampler:
             self._quorums, self._quorums_since = quorums, now
             self.traffic.forget()
 
-    def _read_status(self) -> Status:
-        status = self.seen = self._read_region(self.ask)
-        answering = {node.region: node for node in status.nodes if node.id in self.history.latest and not node.has_left}
-        for region, node in answering.items():
-            if region != status.cluster.region:
+    def _with_other_views(self, first: Status, readings: Mapping[str, Reading]) -> Picture:
+        """Ask one of the answering nodes in each further region, and on each further side of a cut."""
+        views = [first]
+        for node in first.nodes:
+            if node.id in readings and not node.has_left and not is_covered(node, views):
                 with contextlib.suppress(*FAILURES):
-                    status = with_own_view(
-                        status, self._read_region(self.client_of(node.host, node.port).execute_command)
-                    )
-        regions = {node.region for node in status.nodes}
-        self._holders = {region: known for region, known in self._holders.items() if region in regions}
-        return status
+                    ask = self.client_of(node.host, node.port).execute_command
+                    is_new_region = all(view.cluster.region != node.region for view in views)
+                    views.append(self._read_view(ask) if is_new_region else _status_of(ask))
+        return joined(views)
 
-    def _read_region(self, ask: Callable[..., Any]) -> Status:
+    def _read_view(self, ask: Callable[..., Any]) -> Status:
         """Return the status of a node, and note who holds what in its region."""
-        status = msgspec.json.decode(ask("RESPKV", "STATUS"), type=Status)
+        status = _status_of(ask)
         seen = (status.cluster.epoch, status.cluster.n, [node.state for node in status.nodes])
         if seen != self._holders.get(status.cluster.region, (None,))[0]:
             is_served = all(each.copies for each in status.regions if each.name == status.cluster.region)
-            ranges = ask("CLUSTER", "SLOTS") if status.cluster.is_spread and is_served else []
-            holders = [(first, last, [entry[2].decode() for entry in nodes]) for first, last, *nodes in ranges]
-            _, allowed = ask("CONFIG", "GET", "enable-debug-command")
-            self.can_cut = allowed != b"no"
+            holders: Holders = []
+            # Only the page needs these two, and the user of `respkv metrics` may lack the rights.
+            with contextlib.suppress(redis.ResponseError):
+                ranges = ask("CLUSTER", "SLOTS") if status.cluster.is_spread and is_served else []
+                holders = [(first, last, [entry[2].decode() for entry in nodes]) for first, last, *nodes in ranges]
+                self.can_cut = ask("CONFIG", "GET", "enable-debug-command")[1] != b"no"
             self._holders[status.cluster.region] = (seen, holders)
         return status
 
@@ -218,6 +228,9 @@ class Sampler:
             return Reading(info, report_of(client, dict[str, list[tuple[int, int]]], "LATENCY"))
 
         try:
-            readings[node.id] = await trio.to_thread.run_sync(read)
+            reading = await trio.to_thread.run_sync(read)
         except FAILURES:
             return
+        # After a disk was lost, another node has this address.
+        if reading.info.get("respkv_node_id", node.id) == node.id:
+            readings[node.id] = reading

@@ -20,6 +20,7 @@ import msgspec
 import trio
 from hypercorn.config import Config
 from hypercorn.trio import serve
+from msgspec.structs import replace
 from prometheus_client import CONTENT_TYPE_LATEST
 from starlette.applications import Starlette
 from starlette.middleware import Middleware
@@ -33,9 +34,9 @@ from respkv.cli.console.controls import Controls
 from respkv.cli.console.exposition import exposition
 from respkv.cli.console.history import separated
 from respkv.cli.console.sampler import FAILURES, Sampler
+from respkv.cli.console.verdict import judge
 from respkv.cli.local_cluster import is_taken
 from respkv.cli.output import EXIT_OK, RefusedError, addressed
-from respkv.cli.status import release_notes, warnings
 from respkv.commands.cluster.reports import Node, Status
 
 PAGE: Final = Path(__file__).parent / "page"
@@ -102,11 +103,15 @@ class Console:
         sampler, traffic = self._sampler, self._sampler.traffic
         latest = sampler.history.latest
         self._controls.learn(latest)
-        notes = warnings(sampler.seen) + release_notes(sampler.seen) if sampler.seen and not sampler.problem else []
+        picture, pairs = sampler.picture, separated(latest)
+        verdict = judge(picture, pairs, problem=sampler.problem) if picture else None
+        if verdict is not None:
+            verdict = replace(verdict, notes=[addressed(note, sampler.address) for note in verdict.notes])
         return {
             "problem": sampler.problem,
             "status": sampler.status,
-            "notes": [addressed(note.plain.partition("] ")[2], sampler.address) for note in notes],
+            "verdict": verdict,
+            "refusals": picture.refusals if picture else {},
             "memory": {node: reading.total(["used_memory_rss"]) for node, reading in latest.items()},
             "clients": {node: reading.total(["connected_clients"]) for node, reading in latest.items()},
             "free_disk": {node: reading.free_disk_bytes() for node, reading in latest.items()},
@@ -115,7 +120,7 @@ class Console:
             "slow_commands": sampler.slow_commands.newest(),
             "slowlog_refusal": sampler.slow_commands.refusal(),
             "controllable": [node.id for node in sampler.nodes if self._controls.find(node)],
-            "separated": separated(latest),
+            "separated": pairs,
             "can_cut": sampler.can_cut,
             "ring_parts": len(sampler.holders),
             "link": self._controls.link(),
@@ -194,8 +199,9 @@ class Console:
 
 def metrics_of(sampler: Sampler) -> Response:
     """Return the last readings of all nodes for Prometheus."""
+    refusing = sampler.picture.refusals if sampler.picture else {}
     return Response(
-        exposition(sampler.nodes, sampler.history.latest, sampler.databases),
+        exposition(sampler.nodes, sampler.history.latest, sampler.databases, refusing),
         headers=HEADERS | {"Content-Type": CONTENT_TYPE_LATEST},
     )
 

@@ -60,15 +60,16 @@ async function cut(first, second) {
 function showDatabases() {
   const { databases } = data.status, names = (ids) => ids.map((id) => nameOf(nodeOf(id))).join("  ");
   const isLinearizable = (each) => each.consistency === "linearizable";
-  const leaderOf = (each) => isLinearizable(each) && !each.has_quorum ? "none" : names([each.leader, ...each.far_leaders]);
-  const quorumsOf = (each) => isLinearizable(each) ? "majority" : `R=${each.r} W=${each.w}`;
+  const leaderOf = (each) => data.problem || (isLinearizable(each) && !each.has_quorum) ? "none" : names([each.leader, ...each.far_leaders]);
+  const quorumsOf = (each) => isLinearizable(each) ? "majority" : `R=${each.r}\u00a0W=${each.w}`;
   find("databases-card").hidden = !databases.length;
-  find("databases").tBodies[0].replaceChildren(...databases.map((each) => make("tr", {},
+  find("databases").tBodies[0].replaceChildren(...databases.map((each) => make("tr", { class: each.number in data.refusals ? "down" : "up" },
     make("td", {}, String(each.number)),
+    make("td", { class: "state" }, each.number in data.refusals ? `no\u00a0quorum ${data.refusals[each.number]}` : "serving"),
     make("td", {}, each.consistency),
-    make("td", {}, each.leader ? leaderOf(each) : "spread over the ring"),
+    make("td", { class: "extra" }, each.leader ? leaderOf(each) : "spread"),
     make("td", { class: "extra" }, names(each.replicas) || "–"),
-    make("td", {}, `${quorumsOf(each)}${each.has_quorum ? "" : ", not reached"}`),
+    make("td", { class: "extra" }, quorumsOf(each)),
     make("td", { class: "extra" }, Object.entries(each.settings).map((pair) => pair.join(" ")).join(", ") || "–"),
     make("td", { class: "number" }, count(each.keys)),
     make("td", { class: "number extra" }, bytes(each.bytes)),
@@ -144,31 +145,27 @@ async function lookUp() {
 
 const showRegions = buildRegions((regions) => change("link", regions));
 
-// Whether no node of one region hears a node of the other one.
-function areApart(first, second) {
-  const running = (region) => nodes().filter((node) => node.region === region && node.id in data.memory);
-  return running(first).every((a) => running(second).every((b) => data.separated.some((pair) => pair.includes(a.id) && pair.includes(b.id))));
-}
-
 function showSummary() {
   const { n, r, w, epoch, agreed } = data.status.cluster;
   const states = new Map();
   for (const node of nodes()) states.set(stateOf(node), (states.get(stateOf(node)) ?? 0) + 1);
   const parts = [[...states].map(([state, number]) => `${number} ${state}`).join(", "), `N=${n} R=${r} W=${w}`, `ring ${epoch} known to ${agreed} nodes`];
-  const pairs = data.separated.map((pair) => pair.map(nodeOf)).map(([a, b]) =>
-    a && b && a.region !== b.region && areApart(a.region, b.region) ? [a.region, b.region].sort() : [nameOf(a), nameOf(b)].sort());
-  for (const names of new Set(pairs.map((pair) => pair.join(" and ")))) parts.push(`${names} do not hear each other`);
-  setText(find("summary"), parts.join("  ·  "));
-  setText(find("notes"), data.notes.join("\n"));
+  setText(find("summary"), data.problem ? "" : parts.join("  ·  "));
+}
+
+function showVerdict({ level, headline, notes }) {
+  find("verdict").className = `card ${level}`;
+  setText(find("headline"), headline);
+  setText(find("notes"), notes.join("\n"));
 }
 
 async function refresh() {
   data = await ask("data");
-  complain(data.problem ? `No node answers: ${data.problem}` : refused);
+  complain(data.problem && !data.status ? `No node answers: ${data.problem}` : refused);
   if (!data.status) return;
   find("page").hidden = false;
-  if (data.problem) for (const node of nodes()) Object.assign(node, { state: "down", keys: null });
   setNodes(nodes());
+  showVerdict(data.verdict);
   const seen = JSON.stringify([data.status.cluster, nodes().map((node) => node.state), data.ring_parts]);
   if (seen !== holdersOf) [holders, holdersOf] = [await ask("ring"), seen];
   showDatabases();

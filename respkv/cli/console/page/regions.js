@@ -7,8 +7,7 @@ const CUT_EFFECT = "Each side goes on by itself, and does not see the writes of 
 
 function stateOf(region, link) {
   if (!region.up) return ["down", "down"];
-  if (link?.cut_regions.includes(region.name)) return ["down", "cut off"];
-  if (region.is_away) return ["down", "away"];
+  if (region.is_away || link?.cut_regions.includes(region.name)) return ["down", "cut off"];
   if (!region.copies) return ["joining", "no copy yet"];
   return region.up < region.nodes ? ["suspect", "partly up"] : ["up", "up"];
 }

@@ -1,0 +1,101 @@
+"""Says in one line what is wrong with the cluster, and whether clients are served. Pure.
+
+Rule 1: Nodes that run are never called lost. `respkv recover` on one side of a cut would split the cluster in two.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import product
+from typing import Final, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from respkv.cli.console.views import Picture
+from respkv.cli.status import release_notes, warnings
+from respkv.cli.units import show_count, show_databases, show_nodes
+from respkv.commands.cluster.reports import Node, Status
+
+CUTS_SHOWN_MAX: Final = 3
+
+
+class Verdict(msgspec.Struct, frozen=True):
+    """The line at the top of the page, and the details below it."""
+
+    level: Literal["ok", "warning", "critical"]
+    """Critical means that clients get errors."""
+    headline: str
+    notes: list[str]
+
+
+def judge(picture: Picture, separated: Sequence[tuple[str, str]], *, problem: str = "") -> Verdict:
+    """`separated` are the pairs of running nodes that do not hear each other. `problem`: why no node answers."""
+    if problem:
+        return Verdict("critical", "No node answers.", [problem])
+    status = _without_losses(picture.status)
+    lines = [line.plain.partition("] ") for line in warnings(status) + release_notes(status)]
+    notes = [text for _, _, text in lines]
+    if not status.cluster.epoch:
+        return Verdict("critical", "This node belongs to no cluster yet.", notes)
+    present = [node for node in status.nodes if not node.has_left]
+    cuts = _cuts(present, separated)
+    if cuts:
+        hints = show_count(sum(node.hints_held_for or 0 for node in present if node.state != "down"))
+        advice = "both sides are running, so check the network. Each keeps the writes that the other one misses"
+        notes.insert(0, f"{advice} ({hints} hints)")
+    causes = [*cuts, *_absences(status, present)]
+    is_troubled = causes or any(kind == "[WARN" for kind, _, _ in lines)
+    cause = "; ".join(causes) or ("The node is up" if len(present) == 1 else f"All {len(present)} nodes are up")
+    level: Literal["ok", "warning", "critical"] = "critical" if picture.refusals else "warning" if is_troubled else "ok"
+    return Verdict(level, f"{cause}. {_effect(picture)}.", notes)
+
+
+def _without_losses(status: Status) -> Status:
+    """Remove what one side of a cut concludes from not hearing the other one (rule 1)."""
+    running = [node for node in status.nodes if node.state != "down" and not node.has_left]
+    regions = [
+        replace(region, is_away=region.is_away and all(node.region != region.name for node in running))
+        for region in status.regions
+    ]
+    given_up = status.cluster.problem.partition("recover --without ")[2].split()
+    is_wrong = any(node.name in given_up for node in running)
+    return replace(status, regions=regions, cluster=replace(status.cluster, problem="") if is_wrong else status.cluster)
+
+
+def _cuts(present: Sequence[Node], separated: Sequence[tuple[str, str]]) -> list[str]:
+    """Name the sides of each cut: two regions if none of their nodes hear each other, and otherwise two nodes."""
+    nodes, apart = {node.id: node for node in present}, {frozenset(pair) for pair in separated}
+
+    def running_in(region: str) -> list[str]:
+        return [node.id for node in present if node.region == region and node.state != "down"]
+
+    def sides(one: Node, other: Node) -> str:
+        pairs = product(running_in(one.region), running_in(other.region))
+        are_regions = one.region != other.region and all(frozenset(pair) in apart for pair in pairs)
+        return " and ".join(sorted((one.region, other.region) if are_regions else (one.name, other.name)))
+
+    found = sorted({sides(nodes[one], nodes[other]) for one, other in separated if one in nodes and other in nodes})
+    if len(found) > CUTS_SHOWN_MAX:
+        return [f"The network is cut: {len(found)} pairs of nodes do not hear each other"]
+    return [f"{each} do not hear each other" for each in found]
+
+
+def _absences(status: Status, present: Sequence[Node]) -> list[str]:
+    away = [region.name for region in status.regions if region.is_away]
+    states = Counter(node.state for node in present if node.state != "up" and node.region not in away)
+    nodes = [f"{show_nodes(count)} {'is' if count == 1 else 'are'} {state}" for state, count in sorted(states.items())]
+    return [f"Region {name} is down" for name in away] + nodes
+
+
+def _effect(picture: Picture) -> str:
+    by_place: dict[str, list[int]] = {}
+    for number, place in picture.refusals.items():
+        by_place.setdefault(place, []).append(number)
+    if by_place:
+        parts = [f"{show_databases(numbers)} {place}".rstrip() for place, numbers in by_place.items()]
+        return f"Commands are refused for {'; '.join(parts)}"
+    if any(node.refuses_writes for node in picture.status.nodes):
+        return "Not all nodes store writes"
+    return "Every database in use can be read and written" if picture.status.databases else "No database has keys"

@@ -1,0 +1,104 @@
+"""What the console and the metrics conclude from the views of simulated nodes."""
+
+from itertools import product
+
+import msgspec
+import pytest
+import trio
+import trio.testing
+
+from respkv.cli.connection import Address
+from respkv.cli.console.exposition import exposition
+from respkv.cli.console.sampler import Sampler
+from respkv.cli.console.verdict import judge
+from respkv.cli.console.views import is_covered, joined, unanswered
+from respkv.commands.cluster.reports import Status
+from tests.simulation.scene import Scene, both_ways
+
+
+def with_keys(**scenario):
+    """Return a cluster with a key in database 0, and a linearizable database 2."""
+    scene = Scene(**scenario)
+    assert scene.ask(0, "CONFIG SET db2-consistency linearizable") == [b"OK"]
+    scene.wait_for_rest()
+    assert scene.ask(0, "SET k v") == [b"OK"]
+    scene.run(3)
+    return scene
+
+
+def picture_of(scene, *indexes):
+    return joined([msgspec.json.decode(scene.ask(index, "RESPKV STATUS")[0], type=Status) for index in indexes])
+
+
+def pairs(scene, some, others):
+    return [(scene.node(one).context.me, scene.node(other).context.me) for one, other in product(some, others)]
+
+
+def metrics(picture, *names):
+    text = exposition(picture.status.nodes, {}, picture.status.databases, picture.refusals).decode()
+    return [
+        line.removeprefix("respkv_") for line in text.splitlines() if line.removeprefix("respkv_").startswith(names)
+    ]
+
+
+@pytest.mark.slow
+def test_a_region_is_only_given_up_if_it_does_not_answer():
+    scene = with_keys(regions="eu us us")
+    verdict = judge(picture_of(scene, 0, 2), [])
+    assert (verdict.level, verdict.notes) == ("ok", [])
+    scene.cut(*scene.around("us"))
+    scene.run(20)
+    alone = judge(picture_of(scene, 0), [])
+    assert alone.headline.startswith("Region us is down. ")
+    assert "respkv recover --without us" in alone.notes[0]
+    for first, second in ((0, 2), (2, 0)):
+        picture = picture_of(scene, first, second)
+        verdict = judge(picture, pairs(scene, [0], (1, 2)))
+        assert verdict.level == "critical"
+        assert verdict.headline == "eu and us do not hear each other. Commands are refused for database 2 in eu."
+        assert not [note for note in verdict.notes if "recover" in note or "leave" in note]
+        assert metrics(picture, "database_has") == [
+            'database_has_quorum{database="0"} 1.0',
+            'database_has_quorum{database="2"} 0.0',
+        ]
+
+
+def test_the_minority_of_a_cut_does_not_give_up_the_others():
+    scene = with_keys(nodes=3)
+    scene.cut(*both_ways(0, 1, 2))
+    scene.run(20)
+    alone = picture_of(scene, 0)
+    assert any("recover --without" in note for note in judge(alone, []).notes)
+    assert judge(alone, []).headline == "2 nodes are down. Commands are refused for databases 0, 2."
+    assert sum(is_covered(node, [alone.status]) for node in alone.status.nodes) == 1
+    verdict = judge(picture_of(scene, 0, 1), pairs(scene, [0], (1, 2)))
+    assert verdict.headline.endswith(f"Commands are refused for databases 0, 2 on {scene.node(0).context.me[:8]}.")
+    assert not [note for note in verdict.notes if "recover" in note or "leave" in note]
+
+
+def test_no_figure_stays_when_no_node_answers():
+    picture = picture_of(with_keys(nodes=3), 0)
+    figures = ("database_has", "database_leader", "database_keys", "database_bytes", "hints_waiting")
+    assert len(metrics(picture, *figures)) == 10
+    assert metrics(unanswered(picture.status), *figures) == [
+        'database_has_quorum{database="0"} 0.0',
+        'database_has_quorum{database="2"} 0.0',
+    ]
+
+
+def test_a_sample_that_fails_is_reported_once_and_the_next_one_is_taken(capsys):
+    class Failing(Sampler):
+        count = 0
+
+        async def refresh(self):
+            self.count += 1
+            raise KeyError("unexpected")
+
+    async def sample_for(seconds):
+        with trio.move_on_after(seconds):
+            await sampler.run()
+
+    sampler = Failing(Address("127.0.0.1", 1))
+    trio.run(sample_for, 5, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert (sampler.count, sampler.problem) == (3, "a sample has failed: KeyError('unexpected')")
+    assert capsys.readouterr().err.count("Traceback") == 1
