@@ -19,5 +19,6 @@
 `replica`        is the other side: it carries out what other coordinators ask, and takes records of other replicas.
 `old_copies`     judges the copies of a node that was removed from the ring.
 `operations`     run commands of several rounds: generators that yield reads and writes.
+`refusals`       keep such a command from saying that nothing was done once something was.
 `rpc`            sends RPCs: what nodes ask of each other apart from reads and writes.
 """

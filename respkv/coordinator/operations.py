@@ -2,6 +2,9 @@
 
 `transport.steps` has the steps. A generator returns its encoded reply. A ClientError that it raises is its reply, too.
 A step that fails raises its ClientError at the yield.
+
+Rule: Once a `Write` or a `Lead` may have changed a key, no error that is raised says that nothing was done (see
+`refusals`). One that is returned stays as it is, because it may be the result of a script. So raise those of steps.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from typing import Any
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.coordinator import Coordinator
+from respkv.coordinator.refusals import after_effect
 from respkv.coordinator.rpc import RpcClient
 from respkv.errors import ClientError
 from respkv.resp.writer import INTERNAL_ERROR
@@ -83,7 +87,7 @@ class _Gathering:
 class Operation:
     """A generator that is running."""
 
-    __slots__ = ("_gathering", "_runner", "_running", "client", "on_done", "quorum", "steps")
+    __slots__ = ("_gathering", "_has_effect", "_runner", "_running", "client", "on_done", "quorum", "steps")
 
     def __init__(
         self, runner: Operations, steps: Steps, *, on_done: Callable[[bytes], None], quorum: Quorums | None, client: Any
@@ -96,6 +100,10 @@ class Operation:
         self.client = client
         self._gathering = _Gathering(self, left=0)
         self._running = False
+        self._has_effect = False
+
+    def _note_effect(self) -> None:
+        self._has_effect = True
 
     def advance(self) -> None:
         """Run until a step has to wait, or to the end."""
@@ -112,7 +120,7 @@ class Operation:
         except StopIteration as stop:
             self._done(stop.value)
         except ClientError as error:
-            self._done(error.reply())
+            self._done(after_effect(error.reply()) if self._has_effect else error.reply())
         except Exception as error:
             self._runner.internal_error(error)
             self._done(INTERNAL_ERROR)
@@ -138,7 +146,8 @@ class Operation:
             case Lead(commands, resp, keep):
                 gathering.value, gathering.left, gathering.keep = [b""] * len(commands), len(commands), keep
                 for index, words in enumerate(commands):
-                    runner.lead(words, self.quorum, partial(gathering.receive, index), resp, client=self.client)
+                    receive = partial(gathering.receive, index)
+                    runner.lead(words, self.quorum, receive, resp, client=self.client, on_effect=self._note_effect)
             case Until(condition, deadline):
                 runner.wait_until(gathering, condition, deadline)
             case Pause(until):
@@ -175,6 +184,7 @@ class Operation:
         else:
             if batches and self.client is not None:
                 self.client.last = batches
+            self._note_effect()
             gathering.left += sum(not batch.instant for batch in batches)
             gathering.written()
 

@@ -14,7 +14,7 @@ import msgspec
 
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.request_stats import RequestStats
-from respkv.errors import OverloadedError, PeerProtocolError, RpcFailedError
+from respkv.errors import OverloadedError, PeerProtocolError, QuorumTimeoutError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.transport import codec, frames
 from respkv.transport.steps import Rpc, RpcRequest
@@ -27,7 +27,7 @@ TOO_LATE: Final = b"-TIMEOUT the command was on its way for too long; the key's 
 _TOO_LONG = OverloadedError(
     "the command is too long to be sent to another node (peer-queue-limit); nothing was done"
 ).reply()
-_TOO_LONG_RESULT = OverloadedError(
+_TOO_LONG_RESULT = QuorumTimeoutError(
     "the command was carried out, but its reply is too long to be sent (peer-queue-limit)"
 ).reply()
 _decode_request = codec.decoder(tuple[bytes, bytes])

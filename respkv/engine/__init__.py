@@ -11,6 +11,7 @@
 `uses`           counts commands as uses of their keys, for eviction.
 `snapshots`      is the state of SAVE and BGSAVE.
 `forwarding`     brings commands to the leaders of their keys.
+`effects`        tells which of these commands may have changed keys.
 `catching_up`    lets another replica run commands while their leader gets a large collection.
 `plans`          are the ways to run a command that needs more than one step on one leader.
 """

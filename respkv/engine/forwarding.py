@@ -23,6 +23,7 @@ from respkv.coordinator.operations import Operations
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.rpc import TIMED_OUT, is_error
 from respkv.engine.client import Client
+from respkv.engine.effects import has_effect
 from respkv.engine.spec import Command
 from respkv.engine.table import find_forwarded
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
@@ -257,14 +258,18 @@ class Forwarding:
         resp: int,
         *,
         client: Client | None = None,
+        on_effect: Callable[[], None] | None = None,
     ) -> None:
-        """Run a command for an operation (see `transport.steps.Lead`), perhaps on behalf of a client."""
+        """Run a command for an operation (see `transport.steps.Lead`), perhaps on behalf of a client.
+
+        `on_effect` is called before `on_reply` if the command may have changed a key.
+        """
         command = find_forwarded(words)
         assert command is not None
         job = _StepJob(
             command, words, command.keys.of(words), resp=resp, quorum=quorum, client=client, now=self._turn.now
         )
-        job.on_reply = on_reply
+        job.on_reply, job.on_effect = on_reply, on_effect
         self.run(job)
 
     # --- leaders that do not answer
@@ -406,12 +411,15 @@ class _PassedJob(CommandJob):
 class _StepJob(CommandJob):
     """A command that is one step of another one."""
 
-    __slots__ = ("on_reply",)
+    __slots__ = ("on_effect", "on_reply")
 
     on_reply: Callable[[bytes], None]
+    on_effect: Callable[[], None] | None
 
     def finish(self) -> None:
         self.tell_client()
+        if self.on_effect is not None and has_effect(self.words, self.reply):
+            self.on_effect()
         self.on_reply(self.reply)
 
 

@@ -62,7 +62,10 @@ def test_del_of_several_keys_reports_a_partial_deletion() -> None:
     scene.world.network.reset(scene.process(1), scene.process(2))
     scene.run(0.01)
     (reply,) = scene.ask(0, f"DEL {mine} {theirs}")
-    assert str(reply).startswith("TIMEOUT done for some of the keys and refused for others: NOQUORUM")
+    assert str(reply).startswith(
+        "TIMEOUT a part of the command may have taken effect, and the rest has failed: NOQUORUM"
+    )
+    assert "nothing" not in str(reply)
     assert scene.ask(0, f"GET {mine}") == [None]
 
 

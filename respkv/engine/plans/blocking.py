@@ -16,9 +16,11 @@ from typing import Any, Final
 
 import msgspec
 
+from respkv.coordinator.refusals import after_effect
 from respkv.coordinator.rpc import TIMED_OUT, TOO_LATE
 from respkv.databases import is_linearizable, prefix_of, stored
 from respkv.engine.context import Request
+from respkv.engine.effects import may_write
 from respkv.engine.plans.cross_partition import finish_move, new_token, release, reserving
 from respkv.engine.plans.scratch import check_words
 from respkv.engine.spec import Command
@@ -129,7 +131,7 @@ class Blocked:
         self._waits = waits
         client.unblock, client.blocked_words = self._end, self._shown_words
         client.waits, client.blocked_until = waits, self._deadline
-        reply, late_count, is_renewed = b"", 0, False
+        reply, late_count, is_renewed, may_have_taken = b"", 0, False, False
         is_exact = is_linearizable(next(iter(waits[0].commands)))
         try:
             while True:
@@ -159,9 +161,17 @@ class Blocked:
                 # A silent leader may have taken an element. Taking another one would run the command twice.
                 is_unknown = is_exact and reply == TIMED_OUT and (first.kind != STREAM or first.needs_keys)
                 if is_unknown or (reply != AGAIN and reply not in LOST):
-                    return first, reply
+                    return first, after_effect(reply) if may_have_taken else reply
+                may_have_taken = may_have_taken or (reply == TIMED_OUT and self._admits_loss(first))
         finally:
             client.unblock = None
+
+    def _admits_loss(self, wait: Wait) -> bool:
+        """Return whether a later refusal has to say that the silent leader of a wait may have taken an element.
+
+        Cluster clients leave a node that is cut off only after -CLUSTERDOWN.
+        """
+        return not self._request.context.settings.cluster_redirect and any(map(may_write, wait.commands.values()))
 
     def _receive(self, answer: Result[tuple[Wait, bytes]], wait: Wait, reply: bytes) -> None:
         if not answer.is_set:

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
+from respkv.coordinator.refusals import in_part, may_have_effect
 from respkv.coordinator.rpc import TIMED_OUT
 from respkv.databases import prefix_of
 from respkv.engine.plans.scratch import Scratch, check_words
@@ -219,7 +220,7 @@ def raise_error(reply: bytes) -> None:
 def joined(replies: list[bytes]) -> bytes:
     """Join the replies to the parts of a command to +OK, a sum or an error.
 
-    Errors other than TIMEOUT say that nothing was done. So the reply is such an error only if all parts were refused.
+    Most errors say that nothing was done. So the reply is such an error only if all parts were refused.
     """
     failures = [reply for reply in replies if reply.startswith(b"-")]
     if not failures:
@@ -228,9 +229,9 @@ def joined(replies: list[bytes]) -> bytes:
         if not all(reply[1:-2].isdigit() and len(reply) < 24 for reply in replies):
             return b"-TIMEOUT a leader gave an unknown answer; the command may have taken effect\r\n"
         return b":%d\r\n" % sum(int(reply[1:-2]) for reply in replies)
-    refusals = [reply for reply in failures if not reply.startswith(b"-TIMEOUT")]
+    refusals = [reply for reply in failures if not may_have_effect(reply)]
     if len(refusals) == len(replies):
         return refusals[0]
     if refusals:
-        return b"-TIMEOUT done for some of the keys and refused for others: %b" % refusals[0][1:]
+        return in_part(refusals[0])
     return failures[0]

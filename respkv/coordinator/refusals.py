@@ -1,0 +1,36 @@
+"""Which errors say that nothing was done, and what takes their place once something was. Pure.
+
+A step knows only that it has done nothing itself. Clients repeat a refused command, so that must not be passed on as
+the reply to a command whose earlier steps have taken effect.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_CODES: Final = tuple(
+    b"-%b " % code for code in b"NOQUORUM BUSY OOM CLOCKSKEW TOOMANYSIBLINGS MOVED CLUSTERDOWN EXECABORT".split()
+)
+_WORDS: Final = re.compile(rb"[;,] (?:nothing was (?:done|changed)|(?:and|the key's primary) did nothing)")
+
+
+def denies_effect(reply: bytes) -> bool:
+    """Return whether a reply is an error that says, by its code or in words, that nothing was done."""
+    return reply.startswith(_CODES) or (reply.startswith(b"-") and _WORDS.search(reply) is not None)
+
+
+def may_have_effect(error: bytes) -> bool:
+    """Return whether a single command that has failed may take effect nevertheless."""
+    return error.startswith(b"-TIMEOUT") and not denies_effect(error)
+
+
+def in_part(error: bytes) -> bytes:
+    """Return the reply to a command that has failed after some of its steps may have taken effect."""
+    reason = _WORDS.sub(b"", error[1:].removeprefix(b"TIMEOUT "))
+    return b"-TIMEOUT a part of the command may have taken effect, and the rest has failed: " + reason
+
+
+def after_effect(reply: bytes) -> bytes:
+    """Return the reply of a step, unless it would deny the effect of an earlier one."""
+    return in_part(reply) if denies_effect(reply) else reply

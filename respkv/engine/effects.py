@@ -1,0 +1,35 @@
+"""Tells whether a step on a leader may have changed keys (see `coordinator.refusals`). Pure.
+
+Rule: A command that is not declared `readonly` counts as a change, unless it is listed here.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.coordinator.refusals import may_have_effect
+from respkv.engine.table import find_forwarded
+from respkv.leader import internal_names as names
+
+_LOOKING: Final = frozenset(
+    (names.FETCH, names.ISOLATE, names.LAST, names.LIST_END, names.MEMBER, names.SECTIONS, names.UNREAD)
+)
+"""They need the leader's quorum for writes, because a write follows, but change no key."""
+_INNER_AT: Final = {names.INSIDE: 2, names.RELEASE: 3, names.RESERVE: 4, names.MOVE: 4}
+"""Where the command begins that each of these runs, if there is one."""
+_UNCHANGED: Final = (*names.NOTHING, names.APART)
+"""The replies of pops that have found nothing, and of transactions that have not run."""
+
+
+def has_effect(words: list[bytes], reply: bytes) -> bool:
+    """Return whether a command that has ended with this reply may have changed a key."""
+    if reply in _UNCHANGED or (reply.startswith(b"-") and not may_have_effect(reply)):
+        return False
+    return may_write(words)
+
+
+def may_write(words: list[bytes]) -> bool:
+    while words and words[0] in _INNER_AT:
+        words = words[_INNER_AT[words[0]] :]
+    command = find_forwarded(words) if words and words[0] not in _LOOKING else None
+    return command is not None and command.is_write

@@ -1,0 +1,97 @@
+"""A command of several steps says that nothing was done only if that is true."""
+
+from __future__ import annotations
+
+import pytest
+
+from respkv.commands.keys import scan
+from respkv.errors import OverloadedError
+from respkv.leader import internal_names as names
+from respkv.leader.executor import Executor
+from tests.simulation.scene import Scene
+
+IN_PART = "TIMEOUT a part of the command may have taken effect, and the rest has failed: "
+
+
+def refuse(monkeypatch: pytest.MonkeyPatch, word: bytes | str, *, after: int = 0) -> None:
+    """Let leaders be overloaded for the steps with this word, once so many of them have run."""
+    submit, seen = Executor.submit, []
+
+    def submit_or_refuse(executor, job):
+        if (word.encode() if isinstance(word, str) else word) in job.words:
+            seen.append(job)
+            if len(seen) > after:
+                raise OverloadedError("too many commands wait for this key; nothing was done")
+        submit(executor, job)
+
+    monkeypatch.setattr(Executor, "submit", submit_or_refuse)
+
+
+def check(reply: object, *, has_changed: bool) -> None:
+    overload = "BUSY too many commands wait for this key"
+    assert str(reply) == (IN_PART + overload if has_changed else f"{overload}; nothing was done")
+
+
+@pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL"])
+@pytest.mark.parametrize("pieces_count", [0, 1])
+def test_a_flush_of_a_linearizable_database(command, pieces_count, monkeypatch):
+    monkeypatch.setattr(scan, "FLUSHED_PER_WRITE", 4)
+    scene = Scene(nodes=1, directives={"db2-consistency": "linearizable", "replication-factor": "1"})
+    scene.ask(0, "SELECT 2", "MSET " + " ".join(f"k{number} 1" for number in range(200)))
+    refuse(monkeypatch, "DEL", after=pieces_count)
+    _, reply, size = scene.ask(0, "SELECT 2", command, "DBSIZE")
+    assert size > 0
+    assert (size < 200) == (pieces_count > 0)
+    check(reply, has_changed=size < 200)
+
+
+@pytest.mark.parametrize(
+    ("setup", "command", "first", "last"),
+    [
+        ("SET {a} v", "RENAME {a} {b}", names.PUT, names.REMOVE),
+        ("SET {a} v", "MOVE {a} 1", names.PUT, names.REMOVE),
+        ("RPUSH {a} v", "LMOVE {a} {b} LEFT RIGHT", "RPUSH", names.TAKE),
+        ("RPUSH {a} v", "BLMOVE {a} {b} LEFT RIGHT 1", "RPUSH", names.TAKE),
+        ("SADD {a} v", "SMOVE {a} {b} v", "SADD", names.TAKE),
+    ],
+)
+@pytest.mark.parametrize("is_last", [False, True])
+def test_a_move_between_leaders(setup, command, first, last, is_last, monkeypatch):
+    scene = Scene(nodes=3)
+    a, b = scene.key_of(primary=0), scene.key_of(primary=1)
+    scene.ask(0, setup.format(a=a))
+    refuse(monkeypatch, last if is_last else first)
+    (reply,) = scene.ask(2, command.format(a=a, b=b))
+    monkeypatch.undo()
+    found = scene.ask(2, f"EXISTS {a} {b}", "SELECT 1", f"EXISTS {a}")
+    assert found[0] + found[2] == 1 + is_last
+    check(reply, has_changed=is_last)
+
+
+@pytest.mark.parametrize(
+    ("command", "step"),
+    [
+        ("DEL {a} {b}", "DEL"),
+        ("MSETEX 2 {a} 1 {b} 1 EX 100", "SET"),
+        ("XREADGROUP GROUP g c STREAMS {a} {b} > >", "XREADGROUP"),
+    ],
+)
+@pytest.mark.parametrize("parts_count", [0, 1])
+def test_a_command_with_a_part_for_each_leader(command, step, parts_count, monkeypatch):
+    scene = Scene(nodes=3)
+    a, b = scene.key_of(primary=0), scene.key_of(primary=1)
+    scene.ask(0, *(line for key in (a, b) for line in (f"XADD {key} 1 f v", f"XGROUP CREATE {key} g 0")))
+    refuse(monkeypatch, step, after=parts_count)
+    check(scene.ask(2, command.format(a=a, b=b))[0], has_changed=parts_count > 0)
+
+
+def test_a_blocked_move_whose_leader_falls_silent():
+    """The leader moved the element, and the client's node, which was cut off by then, said that nothing was done."""
+    scene = Scene(nodes=3, directives={"read-quorum": "quorum", "write-quorum": "quorum", "sloppy-quorum": "no"})
+    key = scene.key_of(primary=0)
+    waiting = scene.send(2, f"BLMOVE {key} {{{key}}}taken LEFT RIGHT 0")
+    scene.run(0.2)
+    scene.cut((0, 2), (2, 0), (1, 2), (2, 1))
+    assert scene.ask(0, f"RPUSH {key} job", f"LLEN {{{key}}}taken") == [1, 1]
+    scene.wait_until(lambda: not waiting.waiting)
+    assert str(waiting.replies[0]).startswith(IN_PART + "NOQUORUM")
