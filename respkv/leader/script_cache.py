@@ -134,7 +134,7 @@ class Host:
     """Raises a ClientError if this caller may not run a command."""
     true_words: Callable[[list[bytes]], list[bytes] | None] | None
     """See `Renames.true_words`. None if no command is renamed."""
-    ask_node: Callable[[list[bytes], int], bytes]
+    ask_node: Callable[[list[bytes], int, bytes], bytes]
     """Runs a command about the node, such as INFO, with this version of the protocol."""
     want_patches: Callable[[], bool]
     """Returns whether all nodes know `patches`, and can copy large collections in sections."""
@@ -506,7 +506,7 @@ def _no_time() -> float:
     return 0.0
 
 
-def _refuse(words: list[bytes], _: int) -> bytes:
+def _refuse(words: list[bytes], _resp: int, _prefix: bytes) -> bytes:
     raise RefusalError(
         f"{as_text(words[0])} is not allowed from a script that takes longer than {SCRIPT_S_MAX * 1000:.0f} ms"
     )

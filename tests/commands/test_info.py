@@ -139,7 +139,6 @@ def test_memory_of_the_process_and_of_the_records(maxmemory: str) -> None:
     for number in range(50):
         client("SET", f"key:{number}", "x" * 100)
     world.run(2.0)
-    fields(client, "memory")
     client("DEL", *(f"key:{number}" for number in range(25)))
     told = fields(client, "memory")
     assert told["used_memory_rss"] == told["used_memory_rss_peak"] == str(60 << 20)
@@ -154,6 +153,7 @@ def test_the_policy_is_that_of_the_selected_database() -> None:
     for database, policy in enumerate(("allkeys-lru", "volatile-ttl", "noeviction", "noeviction", "allkeys-lru")):
         client("SELECT", database)
         assert fields(client)["maxmemory_policy"] == policy
+        assert f"maxmemory_policy:{policy}" in client("EVAL", "return redis.call('INFO', 'memory')", 0).decode()
 
 
 def test_commands_that_read_and_write_count_hits_and_misses() -> None:

@@ -110,14 +110,16 @@ def host_of(context: Context) -> Host:
 
 def ask_node(db: Keyspace, words: list[bytes]) -> bytes:
     """Run the handler of a command that only asks about the node, such as INFO, for a script."""
-    return db.scripts.host.ask_node(words, db.resp)
+    return db.scripts.host.ask_node(words, db.resp, db.prefix)
 
 
-def _answer(context: Context, words: list[bytes], resp: int) -> bytes:
+def _answer(context: Context, words: list[bytes], resp: int, prefix: bytes) -> bytes:
     """Run a command that a script may ask about its node."""
     command = find_with_subcommand(words)
     assert command is not None
-    reply = command.handler(Request(context, words, client=None, resp=resp, quorum=None))
+    request = Request(context, words, client=None, resp=resp, quorum=None)
+    request.prefix = prefix
+    reply = command.handler(request)
     assert isinstance(reply, bytes)
     return reply
 

@@ -75,6 +75,7 @@ class Cron:
         self._publish()
         if self._coordinator.table.ring.format >= formats.DATABASES:
             self._publish_sizes()
+        self._store.measure_peak()
         self._check_lag()
         self._check_distance()
         self._divide_time()
