@@ -32,8 +32,8 @@ class Databases:
     """How much one copy of this database may take, in memory and on disk together, without tombstones. Above it, keys
     are evicted by its policy. If there are none to evict, commands that may add data return -OOM. 0 is no limit."""
     maxmemory_policy = PerDatabase(Choice("", choices=EVICTION_POLICIES))
-    """Which keys of this database are evicted above its own limit, instead of maxmemory-policy. A database with a
-    policy of its own loses no keys to the maxmemory of a node, so noeviction protects a queue."""
+    """Which keys of this database are evicted, instead of maxmemory-policy. The limit is its own dbN-maxmemory, or
+    without one the maxmemory of each node. With noeviction it loses no keys to any limit, which protects a queue."""
 
 
 PER_DATABASE: tuple[PerDatabase[Any], ...] = tuple(

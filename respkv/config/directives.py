@@ -459,10 +459,11 @@ class MemoryUse:
     of keys on disk that expire take up to an eighth more (at least 8mb). 0 is no limit. Raise it to answer more reads
     from memory."""
     maxmemory_policy = Choice(NO_EVICTION, choices=EVICTION_POLICIES)
-    """With noeviction, no key is ever deleted for lack of room. With any other policy, maxmemory also limits this
-    node's copies of all databases that have no policy of their own, in memory and on disk together. Above it keys are
-    deleted from the whole cluster: any (allkeys) or those with an expiry (volatile), and first the least recently used
-    (lru), least frequently used (lfu), least recently modified (lrm), those that expire next (ttl), or random ones."""
+    """The policy of the databases that have none of their own. With noeviction, none of their keys is deleted for lack
+    of room. Otherwise maxmemory also limits this node's copies of them, in memory and on disk together. Above it keys
+    are deleted from the whole cluster: any (allkeys) or those with an expiry (volatile), and first the least recently
+    used (lru), least frequently used (lfu), least recently modified (lrm), those that expire next (ttl), or random
+    ones."""
     maxmemory_samples = Integer("5", minimum=1, maximum=64, unit="keys")
     """How many keys are compared for each one that is evicted. Raise it to follow the policy more closely; lower it to
     evict faster."""
