@@ -46,8 +46,8 @@ MONITORED: Final = 6
 """The first format in which a leader returns the calls of a script, for MONITOR on the node of its client."""
 FALLBACK_REPAIRS: Final = 7
 """Nodes that read this format take old records as fallbacks, whichever format is in use."""
-BOUNDED_SCORES: Final = 7
-"""The first format in which a score tells that `ZADD GT` or `LT` has written it."""
+BOUNDS: Final = 7
+"""The first format in which a score or the deadline of a field tells that it was written with GT or LT."""
 NO_TOUCH: Final = 7
 """The first format in which the leader of a script or a SORT learns of CLIENT NO-TOUCH."""
 

@@ -5,9 +5,10 @@ Their events depend on what they find, so they publish them themselves.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import Final
 
-from respkv.commands.shared.elements import elements_of, remove
+from respkv.commands.shared.elements import bound_for, elements_of, remove
 from respkv.commands.shared.expiry import (
     EXPIRY_SYNTAX,
     MILLISECONDS,
@@ -196,7 +197,9 @@ def _existing(fields: Part, names: list[bytes]) -> list[bytes]:
     return [name for name in dict.fromkeys(names) if name in fields.cells]
 
 
-def _expire(db: Keyspace, key: bytes, fields: Part, names: list[bytes], *, at_ms: int) -> None:
+def _expire(
+    db: Keyspace, key: bytes, fields: Part, names: list[bytes], *, at_ms: int, conditions: Container[bytes] = ()
+) -> None:
     """Let fields expire that exist, or delete them if their time has passed."""
     if not names:
         return
@@ -204,9 +207,9 @@ def _expire(db: Keyspace, key: bytes, fields: Part, names: list[bytes], *, at_ms
         _delete(db, key, fields, names)
         return
     db.rules.require_field_expiry()
-    written = db.write_fields(key)
+    written, bound = db.write_fields(key), bound_for(db, conditions)
     for name in names:
-        written.set_expiry(name, at_ms)
+        written.set_expiry(name, at_ms, bound)
     _publish(db, key, ["hexpire"])
 
 
@@ -290,7 +293,7 @@ def hexpire(db: Keyspace, words: list[bytes]) -> bytes:
             codes.append(DELETED if is_past else CHANGED)
         else:
             codes.append(NOT_MET)
-    _expire(db, words[1], fields, list(changed), at_ms=at_ms)
+    _expire(db, words[1], fields, list(changed), at_ms=at_ms, conditions=conditions)
     return array([integer(code) for code in codes])
 
 

@@ -2,7 +2,8 @@
 
 After concurrent writes, and for numbers that were incremented, a cell has several entries: [values, totals].
 
-    value   version (16 bytes), then what was written. Of several values, clients see the latest
+    value   version (16 bytes), then what was written. Of several values, clients see the latest. Bounds have
+            rules of their own (see `sorted_sets` and `deadlines`)
     total   version (16 bytes), the stamp at which it began (8 bytes), the version of the value that it was added to
             (16 bytes, zeros for none), then two numbers with a blank between them: the sum of all increments that one
             leader has made, and the result. NO_RESULT in place of that version says that the result includes other
@@ -61,6 +62,9 @@ SCORE_TOTAL: Final = struct.Struct(">dd")
 """These are the sum of the increments, and the score after the last one."""
 NO_VERSION: Final = bytes(VERSION_BYTES)
 NO_RESULT: Final = b"\xff" * VERSION_BYTES
+AT_LEAST: Final = b">"
+AT_MOST: Final = b"<"
+"""The last byte of a *bound*: a score or a deadline that was written with GT, or with LT (format 7)."""
 _EXACT: Final = Context(prec=10_000)
 
 
@@ -221,19 +225,19 @@ def with_increment(cell: Cell, version: bytes, amount: bytes, result: bytes) -> 
             # The usual case: one leader goes on counting.
             amount = sum_of([total[TOTAL_HEADER_BYTES : total.index(b" ", TOTAL_HEADER_BYTES)], amount])
             return [cell[0], [b"%b%b%b %b" % (version, total[TOTAL_BEGAN_AT:TOTAL_HEADER_BYTES], amount, result)]]
-    values, others, header, before = next_total(cell, version)
+    latest, totals = counting(cell)
+    others, header, before = next_total(latest, totals, version)
     if before:
         amount = sum_of([before[: before.index(b" ")], amount])
-    return joined(values, [*others, b"%b%b %b" % (header, amount, result)])
+    return joined([] if latest is None else [latest], [*others, b"%b%b %b" % (header, amount, result)])
 
 
-def next_total(cell: Cell, version: bytes) -> tuple[list[bytes], list[bytes], bytes, bytes]:
-    """Prepare an increment by the actor of `version`.
+def next_total(latest: bytes | None, totals: list[bytes], version: bytes) -> tuple[list[bytes], bytes, bytes]:
+    """Prepare an increment by the actor of `version`, given what `counting` returns.
 
-    Returns the values that stay, the totals of other actors that stay, the header of the new total, and the numbers in
-    the total that it replaces (empty if there is none).
+    Returns the totals of other actors that stay, the header of the new total, and the numbers in the total that it
+    replaces (empty if there is none).
     """
-    latest, totals = counting(cell)
     others: list[bytes] = []
     began, before = version[:STAMP_BYTES], b""
     for total in totals:
@@ -242,4 +246,4 @@ def next_total(cell: Cell, version: bytes) -> tuple[list[bytes], list[bytes], by
         else:
             others.append(total)
     base = NO_RESULT if others else NO_VERSION if latest is None else latest[:VERSION_BYTES]
-    return [] if latest is None else [latest], others, version + began + base, before
+    return others, version + began + base, before

@@ -4,13 +4,15 @@ Deadlines are the cells of a hidden type, `DEADLINES`. They are merged, repaired
 
     name    the field
     value   the stamp at which it was set, its time in unix ms (8 bytes each; FOREVER after HPERSIST), and the version
-            of the field's value at that moment (zeros if it had only increments)
+            of the field's value at that moment (zeros if it had only increments). A bound, which HEXPIRE has written
+            with GT or LT, ends with a further byte (format 7)
 
 Rule 1: A deadline belongs to the value that its leader has seen. So it spares what another leader writes with HSET, and
 covers the increments that others add to this value.
 Rule 2: A deadline is void if a leader that did not know of it has incremented the field after its time. A leader that
 knows of it, and whose stamps are ahead of its clock, writes it again with the increment.
-Rule 3: Of the deadlines that are left, the one that was set last is in force. The others are stale.
+Rule 3: The deadlines that are left count in the order in which they were set. Each replaces the one before, but a bound
+only if its condition holds. The one that stays is in force, and the others are stale.
 Rule 4: The identity of the key tells when its first deadline is due, and when its last field expires (see
 `versions.records`). Both follow from the cells alone, so equal copies have equal identities at any time.
 """
@@ -20,7 +22,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from respkv.datatypes.cells import Cell, counting, entries_of, is_sum
+from respkv.datatypes.cells import AT_LEAST, AT_MOST, Cell, counting, entries_of, is_sum
 from respkv.datatypes.parts import Part
 from respkv.datatypes.ranking import Ranking, ranked, scored
 from respkv.datatypes.sections import Cells
@@ -36,7 +38,7 @@ SET_AT: Final = 16
 TIME_AT: Final = 24
 BASE_AT: Final = 32
 ENTRY_BYTES: Final = 48
-"""Where the parts of a deadline begin in its entry, behind the version, and where it ends."""
+"""Where the parts of a deadline begin in its entry, behind the version, and where it ends unless it is a bound."""
 
 
 def in_force(field: Cell | None, cell: Cell | None) -> bytes:
@@ -44,15 +46,27 @@ def in_force(field: Cell | None, cell: Cell | None) -> bytes:
     if field is None or cell is None:
         return b""
     if isinstance(field, bytes) and isinstance(cell, bytes):
-        return cell if field.startswith(cell[BASE_AT:]) else b""
+        return cell if field.startswith(cell[BASE_AT:ENTRY_BYTES]) else b""
     latest, totals = counting(field)
     incremented = max([stamp_at(total, 0) for total in totals if not is_sum(total)], default=0)
     found = b""
-    for entry in entries_of(cell)[0]:
+    for entry in sorted(entries_of(cell)[0], key=_without_version):
         is_void = milliseconds(incremented) >= stamp_at(entry, TIME_AT) and incremented > stamp_at(entry, 0)
-        if not is_void and (latest is None or latest.startswith(entry[BASE_AT:])) and entry[SET_AT:] > found[SET_AT:]:
+        applies = not is_void and (latest is None or latest.startswith(entry[BASE_AT:ENTRY_BYTES]))
+        if applies and _replaces(entry, found):
             found = entry
     return found
+
+
+def _without_version(entry: bytes) -> bytes:
+    return entry[SET_AT:]
+
+
+def _replaces(entry: bytes, earlier: bytes) -> bool:
+    if not earlier or len(entry) == ENTRY_BYTES:
+        return True
+    at_ms, earlier_ms = stamp_at(entry, TIME_AT), stamp_at(earlier, TIME_AT)
+    return at_ms > earlier_ms if entry.endswith(AT_LEAST) else at_ms < earlier_ms
 
 
 def due_ms(cell: Cell) -> int:
@@ -66,7 +80,8 @@ def due_ms(cell: Cell) -> int:
 
 def is_deadline(entry: bytes) -> bool:
     """Return whether an entry is well formed."""
-    return len(entry) == ENTRY_BYTES and is_time(stamp_at(entry, TIME_AT))
+    is_whole = len(entry) >= ENTRY_BYTES and entry[ENTRY_BYTES:] in {b"", AT_LEAST, AT_MOST}
+    return is_whole and is_time(stamp_at(entry, TIME_AT))
 
 
 def is_time(at_ms: int) -> bool:

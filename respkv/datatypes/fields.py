@@ -160,10 +160,10 @@ class Fields(Part):
 
     # --- deadlines
 
-    def set_expiry(self, name: bytes, at_ms: int) -> None:
-        """Let a field expire, which exists."""
+    def set_expiry(self, name: bytes, at_ms: int, bound: bytes = b"") -> None:
+        """Let a field expire, which exists. With AT_LEAST or AT_MOST, a concurrent deadline beyond this one stays."""
         base, deadlines = self._keep_latest_value(name), self._collection.deadlines()
-        deadlines.put(name, deadlines.version[:STAMP_BYTES] + pack_stamp(at_ms) + base)
+        deadlines.put(name, deadlines.version[:STAMP_BYTES] + pack_stamp(at_ms) + base + bound)
 
     def persist(self, name: bytes, *, has_one_order: bool) -> None:
         """Remove the expiry of a field. Unless there is one leader, that has to win over earlier, unseen deadlines."""

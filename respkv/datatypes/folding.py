@@ -49,7 +49,7 @@ from respkv.datatypes.collection import Collection
 from respkv.datatypes.deadlines import DEADLINES, TIME_AT
 from respkv.datatypes.kinds import new_part
 from respkv.datatypes.receipts import COUNTING, RECEIPTS, is_in_use, name_of
-from respkv.datatypes.sorted_sets import score_of
+from respkv.datatypes.sorted_sets import score_of, scoring
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
     ACTOR_AT,
@@ -256,7 +256,7 @@ def totals_count(collection: Collection, place: Place) -> int:
 
 def _foldable(kind: int, cell: Cell, survey: Survey) -> list[bytes]:
     """Return the anchor and then the totals to replace, or nothing if a fold is not safe or would gain nothing."""
-    totals = counting(cell)[1]
+    totals = scoring(cell)[1] if kind == SORTED_SET else counting(cell)[1]
     if not totals or len(totals) != len(cell[1]):
         # The next increment removes the totals that do not count.
         return []

@@ -5,7 +5,7 @@ string       empty                                             the string
              other names, see `unions`                         a HyperLogLog, or a piece of a bitmap
 hash         field                                             the value
 set          member                                            nothing
-sorted set   member                                            the score, 8 bytes
+sorted set   member                                            the score, 8 bytes; 9 after ZADD GT or LT
 list         the place, which is the order of the elements     the element
 stream       the ID of an entry                                its fields and values, as clients receive them
              `STATE`                                           what is known of removed entries

@@ -1,4 +1,15 @@
-"""The members of a sorted set, and their scores, which several leaders may increment. Pure."""
+"""The members of a sorted set, and their scores, which several leaders may write and increment. Pure.
+
+A value is a double. One that `ZADD GT` or `LT` has written is a *bound*, and ends with a byte that says which (format
+7). Bounds merge like all entries of a cell. Only reading differs:
+
+Rule 1: Concurrent values count as if they had been written in the order of their versions. So a plain value replaces
+all earlier ones, and a bound only one that it exceeds.
+Rule 2: Only a plain value overrides totals. The leader of a bound has removed the increments that it had seen, and the
+others add to it.
+Rule 3: An increment keeps all values from the latest plain one on. Which of them wins depends on what a leader has
+seen, so two leaders could remove each other's winner.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +19,13 @@ from math import isinf
 from typing import Final
 
 from respkv.datatypes.cells import (
+    AT_LEAST,
     NO_RESULT,
     SCORE_TOTAL,
     TOTAL_HEADER_BYTES,
     Cell,
     counting,
+    entries_of,
     is_result_current,
     joined,
     next_total,
@@ -24,6 +37,8 @@ from respkv.datatypes.sections import Cells
 from respkv.versions.records import STAMP_BYTES, VERSION_BYTES
 
 _SCORE: Final = struct.Struct(">d")
+SCORE_END: Final = VERSION_BYTES + 8
+"""Where the score ends in a value."""
 RANKED_BYTES: Final = 75
 """The memory that the order of a sorted set takes for each member."""
 
@@ -61,7 +76,7 @@ class SortedSet(Part):
 
     def _score_to_rank(self, name: bytes, cell: Cell) -> bytes:
         if isinstance(cell, bytes):
-            return cell[VERSION_BYTES:]
+            return cell[VERSION_BYTES:SCORE_END]
         counted = self.counted(name, cell)
         score = _packed_score_of(counted)
         if counted is not cell:
@@ -103,6 +118,10 @@ class SortedSet(Part):
         """Write a member. Returns whether it is new."""
         return self.put(name, pack_score(score))
 
+    def put_bound(self, name: bytes, score: float, bound: bytes) -> None:
+        """Write a member. With AT_LEAST or AT_MOST as `bound`, a concurrent score beyond this one stays."""
+        self.put(name, pack_score(score) + bound)
+
     def increase(self, name: bytes, amount: float, result: float | None = None) -> float:
         """Add to a score, and return the new one. The caller has checked that it is a number.
 
@@ -111,14 +130,15 @@ class SortedSet(Part):
         old = self.cells.get(name)
         counted = old if old is None or self.receipts is None else self.counted(name, old)
         score = amount + (0.0 if counted is None else score_of(counted)) if result is None else result
-        if isinstance(old, list) and old[0]:
-            self._note_overridden(name, old[0], old[1])
-        values, others, header, before = next_total(old, self.version)
+        values, totals = scoring(old)
+        if isinstance(old, list) and values and len(values[0]) == SCORE_END:
+            self._note_overridden(name, values[:1], old[1])
+        others, header, before = next_total(winner_of(values), totals, self.version)
         if before:
             total: float = SCORE_TOTAL.unpack(before)[0]
             if counted is not old and amount and (isinf(total) or total + amount == total):
                 # What was removed is so large that it would swallow this increment. So a new total takes the rest.
-                total = SCORE_TOTAL.unpack(next_total(counted, self.version)[3])[0]
+                total = SCORE_TOTAL.unpack(next_total(None, scoring(counted)[1], self.version)[2])[0]
                 header = self.version + self.version[:STAMP_BYTES] + NO_RESULT
             amount += total
         self.change(name, joined(values, [*others, header + SCORE_TOTAL.pack(amount, score)]))
@@ -161,16 +181,40 @@ def pack_score(score: float) -> bytes:
 
 
 def _packed_score_of(cell: Cell) -> bytes:
-    return cell[VERSION_BYTES:] if isinstance(cell, bytes) else pack_score(score_of(cell))
+    return cell[VERSION_BYTES:SCORE_END] if isinstance(cell, bytes) else pack_score(score_of(cell))
+
+
+def scoring(cell: Cell) -> tuple[list[bytes], list[bytes]]:
+    """Return the values from the latest plain one on, in their order, and the totals that add to them."""
+    values, totals = entries_of(cell)
+    first = len(values) - 1
+    while first >= 0 and len(values[first]) > SCORE_END:
+        first -= 1
+    if first < 0:
+        return values, counting([[], totals])[1]
+    return values[first:], counting([[values[first]], totals])[1]
+
+
+def winner_of(values: list[bytes]) -> bytes | None:
+    """Return the value that stays of those that `scoring` has returned."""
+    if not values:
+        return None
+    winner = values[0]
+    for value in values[1:]:
+        score, held = score_of(value), score_of(winner)
+        if score > held if value.endswith(AT_LEAST) else score < held:
+            winner = value
+    return winner
 
 
 def score_of(cell: Cell) -> float:
     if isinstance(cell, bytes):
         return float(_SCORE.unpack_from(cell, VERSION_BYTES)[0])
-    latest, totals = counting(cell)
+    values, totals = scoring(cell)
+    winner = winner_of(values)
     sums = [SCORE_TOTAL.unpack_from(total, TOTAL_HEADER_BYTES) for total in totals]
-    if is_result_current(latest, totals):
+    if is_result_current(winner, totals):
         return float(sums[0][1])
-    score = _SCORE.unpack_from(latest, VERSION_BYTES)[0] if latest is not None else 0.0
+    score = _SCORE.unpack_from(winner, VERSION_BYTES)[0] if winner is not None else 0.0
     total = float(score + sum(amount for amount, _ in sums))
     return total if total == total else 0.0  # noqa: PLR0124 - infinities of two leaders may give NaN

@@ -11,6 +11,8 @@ import msgspec
 
 from respkv.datatypes.causal_context import ONE_INTERVAL, CausalContext, unpack_context
 from respkv.datatypes.cells import (
+    AT_LEAST,
+    AT_MOST,
     NO_VERSION,
     SCORE_TOTAL_BYTES,
     TOTAL_HEADER_BYTES,
@@ -92,7 +94,7 @@ def are_values(kind: int, values: dict[bytes, bytes]) -> bool:
     if kind == STREAM:
         return all(_is_of_stream(name, value) for name, value in values.items())
     if kind == SORTED_SET:
-        return all(_are_scores(value, count=1) for value in values.values())
+        return all(map(_is_score, values.values()))
     return kind != SET or not any(values.values())
 
 
@@ -195,7 +197,7 @@ def _are_new_values(kind: int, cells: dict[bytes, Cell], record: bytes) -> bool:
             return False
         if not have_same(cell, ACTOR_AT, record, INTERVALS_AT) or not after < stamp_at(cell, 0) <= last:
             return False
-        if kind == SORTED_SET and not _are_scores(cell[VERSION_BYTES:], count=1):
+        if kind == SORTED_SET and not _is_score(cell[VERSION_BYTES:]):
             return False
     return True
 
@@ -244,7 +246,7 @@ def _is_value(kind: int, entry: bytes, context: CausalContext) -> bool:
     if len(entry) < VERSION_BYTES or not context.has_seen(entry[:VERSION_BYTES]):
         return False
     if kind == SORTED_SET:
-        return _are_scores(entry[VERSION_BYTES:], count=1)
+        return _is_score(entry[VERSION_BYTES:])
     return kind != SET or len(entry) == VERSION_BYTES
 
 
@@ -272,6 +274,13 @@ def _names_older_totals(kind: int, total: bytes) -> bool:
         len(version) == VERSION_BYTES and version[:STAMP_BYTES] < total[:STAMP_BYTES] and not is_sum(version)
         for version in named
     )
+
+
+def _is_score(value: bytes) -> bool:
+    """Return whether a member of a sorted set can have this value."""
+    if len(value) == _DOUBLE.size + 1:
+        return value[-1:] in {AT_LEAST, AT_MOST} and _are_scores(value[:-1], count=1)
+    return _are_scores(value, count=1)
 
 
 def _are_scores(packed: bytes, *, count: int) -> bool:

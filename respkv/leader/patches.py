@@ -18,13 +18,22 @@ from typing import Annotated, Final
 import msgspec
 
 from respkv.datatypes.causal_context import CausalContext
-from respkv.datatypes.cells import SCORE_TOTAL, TOTAL_BASE_AT, Cell, difference, entries_of, versions_in
+from respkv.datatypes.cells import (
+    AT_LEAST,
+    AT_MOST,
+    SCORE_TOTAL,
+    TOTAL_BASE_AT,
+    Cell,
+    difference,
+    entries_of,
+    versions_in,
+)
 from respkv.datatypes.collection import Collection
-from respkv.datatypes.deadlines import DEADLINES, is_time
+from respkv.datatypes.deadlines import DEADLINES, ENTRY_BYTES, is_time
 from respkv.datatypes.fields import deadlines_of
 from respkv.datatypes.kinds import ORDER, new_part
 from respkv.datatypes.parts import Part
-from respkv.datatypes.sorted_sets import SortedSet
+from respkv.datatypes.sorted_sets import SCORE_END, SortedSet
 from respkv.datatypes.streams import Stream
 from respkv.datatypes.unions import BASE
 from respkv.datatypes.validity import are_increments, are_values
@@ -58,11 +67,15 @@ class Patch(msgspec.Struct, array_like=True):
     """None if the expiry stays."""
     field_expiries: dict[bytes, int] = {}
     """When fields of a hash expire after these changes, or FOREVER for those that have lost their expiry."""
+    field_bounds: dict[bytes, bytes] = {}
+    """AT_LEAST or AT_MOST for those of these expiries that GT or LT has set (format 7)."""
 
     def is_well_formed(self) -> bool:
         if not self.kind:
             return self == Patch(self.key, 0, deletes=self.deletes, overwrites=self.overwrites)
         if self.field_expiries and (self.kind != HASH or not all(map(is_time, self.field_expiries.values()))):
+            return False
+        if not {AT_LEAST, AT_MOST}.issuperset(self.field_bounds.values()):
             return False
         return self.kind in ORDER and are_values(self.kind, self.written) and are_increments(self.kind, self.increments)
 
@@ -167,6 +180,8 @@ def _compare_deadlines(patch: Patch, old: Collection, new: Collection) -> None:
         at_ms = FOREVER if after is None else after.time_of(name)
         if name in new.parts[HASH].cells and (at_ms != FOREVER or (before is not None and name in before.cells)):
             patch.field_expiries[name] = at_ms
+            if after is not None and (bound := after.entry_of(name)[ENTRY_BYTES:]):
+                patch.field_bounds[name] = bound
 
 
 def _add_number(patch: Patch, name: bytes, *, old: Part, new: Part) -> None:
@@ -175,8 +190,10 @@ def _add_number(patch: Patch, name: bytes, *, old: Part, new: Part) -> None:
     known = [] if before is None else versions_in(before)
     is_continued = _continues(before, cell)
     numbers = _increment(name, old if is_continued else new_part(patch.kind), new)
-    if numbers is None or any(value[:VERSION_BYTES] not in known for value in cell[0]):
-        patch.written[name] = new.get(name) or b""
+    written = [value for value in cell[0] if value[:VERSION_BYTES] not in known]
+    if numbers is None or written:
+        bound = written[0][SCORE_END:] if written and isinstance(new, SortedSet) else b""
+        patch.written[name] = (new.get(name) or b"") + bound
         return
     if before is not None and not is_continued:
         patch.removed.append(name)
@@ -247,7 +264,7 @@ def _change_hash(db: Keyspace, patch: Patch) -> None:
         if at_ms == FOREVER:
             fields.persist(name, has_one_order=db.has_one_order)
         else:
-            fields.set_expiry(name, at_ms)
+            fields.set_expiry(name, at_ms, patch.field_bounds.get(name, b""))
     db.end()
 
 

@@ -20,6 +20,7 @@ class Rules:
         place_in: Callable[[int], int],
         want_unions: Callable[[], bool],
         want_receipts: Callable[[], bool],
+        want_bounds: Callable[[], bool],
         expects_other_leaders: Callable[[], bool],
         require_field_expiry: Callable[[], None],
     ) -> None:
@@ -32,6 +33,8 @@ class Rules:
         """Returns whether the format in use has the cells of `datatypes.unions`."""
         self.want_receipts = want_receipts
         """Returns whether removals may leave receipts (see `resets`)."""
+        self.want_bounds = want_bounds
+        """Returns whether the format in use has bounds (see `datatypes.cells`)."""
         self.expects_other_leaders = expects_other_leaders
         """Returns whether another node may lead the same keys at present."""
         self.require_field_expiry = require_field_expiry

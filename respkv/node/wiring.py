@@ -311,6 +311,7 @@ class Wiring:
             place_in=lambda partition: coordinator.table.places[partition],
             want_unions=lambda: self.upgrades.want(formats.REGIONS),
             want_receipts=lambda: self.upgrades.want(formats.REGIONS),
+            want_bounds=lambda: self.upgrades.want(formats.BOUNDS),
             expects_other_leaders=lambda: (
                 cluster.ring.has_regions or not self.live.usable().issuperset(cluster.ring.places)
             ),

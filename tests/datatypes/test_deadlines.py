@@ -68,7 +68,7 @@ def test_malformed_deadlines_are_refused() -> None:
     peer.do("HSETEX k PX 100 FIELDS 1 f v")
     collection = open_record(peer.whole()[1])
     head, entry = collection.identity(), collection.parts[DEADLINES].cells[b"f"]
-    for damaged in (entry[:-1], entry[:24] + b"\x7f" + entry[25:]):
+    for damaged in (entry[:-1], entry + b"=", entry[:24] + b"\x7f" + entry[25:]):
         collection.parts[DEADLINES].cells.put(b"f", damaged)
         assert not is_well_formed(head + collection.pack_elements())
     collection.parts[DEADLINES].cells.put(b"f", entry)
@@ -81,6 +81,8 @@ def test_malformed_deadlines_are_refused() -> None:
 
 LINES = (
     *["HSETEX k PX {ms} FIELDS 1 {f} 5", "HINCRBY k {f} 1", "HPEXPIRE k {ms} FIELDS 2 {f} {g}"] * 3,
+    "HPEXPIRE k {ms} GT FIELDS 2 {f} {g}",
+    "HPEXPIRE k {ms} LT FIELDS 2 {f} {g}",
     "HSET k {f} 7",
     "HSETEX k KEEPTTL FIELDS 1 {f} 9",
     "HPERSIST k FIELDS 1 {f}",

@@ -9,6 +9,7 @@ from itertools import combinations, permutations
 import pytest
 
 from respkv.datatypes.causal_context import CausalContext, context_of
+from respkv.datatypes.cells import AT_LEAST, AT_MOST
 from respkv.datatypes.collection import Collection, merge, open_record, without_flushed
 from respkv.datatypes.comparison import Comparison, Snapshot
 from respkv.datatypes.folding import Survey, floor_for, fold
@@ -131,6 +132,8 @@ class Twins:
 
     def put(self, node: int) -> None:
         name, value = self.rng.choice(self.names), bytes(8) if self.kind == SORTED_SET else b"1000"
+        if self.kind == SORTED_SET:
+            value += self.rng.choice((b"", AT_LEAST, AT_MOST))
         self.change(node, lambda copy, version: copy.part(self.kind, version).put(name, value))
 
     def clear(self, node: int) -> None:

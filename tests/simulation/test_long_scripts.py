@@ -41,7 +41,7 @@ WRITES = [
     *("SETBIT @b {n} 0", "INCRBYFLOAT @n 0.5", "HSET @h {m} {n}", "HINCRBYFLOAT @h {m} 0.1", "ZADD @z {n} {m}"),
     *("ZPOPMIN @z 3", "RPUSH @l {m} {n}", "LPUSH @l {m}", "LSET @l 0 {m}", "LINSERT @l AFTER {m} {n}", "LTRIM @l 1 -2"),
     *("XADD @x 1-* f {m}", "XTRIM @x MAXLEN {n}", "XGROUP CREATE @x g 0", "XREADGROUP GROUP g c COUNT 2 STREAMS @x >"),
-    "XACK @x g 1-{n}",
+    *("XACK @x g 1-{n}", "ZADD @z GT {n} {m}", "ZADD @z LT {n} {m}"),
     *(
         "HPEXPIREAT @h 400000000000{n} FIELDS 3 a b {m}",
         "HPERSIST @h FIELDS 1 {m}",
@@ -133,6 +133,17 @@ def test_a_long_script_undoes_nothing_that_another_region_writes(monkeypatch: py
     check_equal(scene)
     for short, long in pairs:
         assert ask(there, short, READS) == ask(there, long, READS), played[short, long]
+
+
+def test_a_long_script_does_not_lower_the_score_of_another_region() -> None:
+    scene = with_slow_scripts(regions="eu us")
+    scene.cut(*scene.around("us"), breaks=True)
+    scene.ask(0, "ZADD {s}z GT 50 ada")
+    scene.run(0.5)
+    assert run_as_script(Reader(scene.world, scene.process(1)), "{s}", ["ZADD @z GT 20 ada"], is_long=True) == ["1"]
+    scene.mend(*scene.around("us"), breaks=True)
+    scene.wait_for_rest()
+    assert scene.ask(0, "ZSCORE {s}z ada") == scene.ask(1, "ZSCORE {s}z ada") == [b"50"]
 
 
 MOVE_ALL = b"""

@@ -6,6 +6,7 @@ import random
 from functools import reduce
 from itertools import combinations
 
+from respkv.datatypes.cells import AT_LEAST, AT_MOST
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.consumer_groups import Consumer, Group
 from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, new_id
@@ -24,7 +25,8 @@ def contents(record: bytes) -> object:
     """Return what a record says. The order of its elements does not matter."""
     collection = open_record(record)
     cells = {kind: dict(part.cells.items()) for kind, part in collection.parts.items()}
-    return records.is_plain(record), records.identity(record), cells, collection.gone
+    gone = {place: sorted(versions) for place, versions in collection.gone.items()}
+    return records.is_plain(record), records.identity(record), cells, gone
 
 
 def add(part: Part, name: bytes, amount: int) -> None:
@@ -114,7 +116,7 @@ class History:
             if rng.random() < 0.5:
                 part.increase(name, rng.randint(1, 9) / 4)
             else:
-                part.put_score(name, rng.randint(1, 9))
+                part.put_bound(name, rng.randint(1, 9), rng.choice((b"", AT_LEAST, AT_MOST)))
             assert part.ranking().slice(0, len(part.cells)) == sorted(
                 (part.score(member), member) for member in part.cells
             )

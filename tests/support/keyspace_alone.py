@@ -29,6 +29,7 @@ def rules_alone() -> Rules:
         place_in=lambda _: 0,
         want_unions=lambda: True,
         want_receipts=lambda: False,
+        want_bounds=lambda: True,
         expects_other_leaders=lambda: False,
         require_field_expiry=lambda: None,
     )

@@ -5,9 +5,11 @@ They read a key that does not exist as an empty collection.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import Final, cast
 
 from respkv.commands.shared.options import parse_mode
+from respkv.datatypes.cells import AT_LEAST, AT_MOST
 from respkv.datatypes.kinds import new_part
 from respkv.datatypes.lists import List
 from respkv.datatypes.names import sample
@@ -35,6 +37,15 @@ def list_of(db: Keyspace, key: bytes) -> List:
 
 def sorted_set_of(db: Keyspace, key: bytes) -> SortedSet:
     return cast("SortedSet", elements_of(db, key, SORTED_SET))
+
+
+def bound_for(db: Keyspace, options: Container[bytes]) -> bytes:
+    """Return what lets GT or LT hold against the writes of other leaders, too, or nothing for a plain write.
+
+    It may begin the switch of the format, so call it only for a write that is made.
+    """
+    bound = AT_LEAST if b"GT" in options else AT_MOST if b"LT" in options else b""
+    return bound if bound and not db.has_one_order and db.rules.want_bounds() else b""
 
 
 def index_range(first: int, last: int, size: int) -> tuple[int, int]:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import takewhile
 from typing import Final
 
-from respkv.commands.shared.elements import random_name, random_names, remove_named, sorted_set_of
+from respkv.commands.shared.elements import bound_for, random_name, random_names, remove_named, sorted_set_of
 from respkv.commands.shared.options import leading_flags, parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.databases import shown
@@ -95,15 +95,15 @@ def _add(db: Keyspace, words: list[bytes]) -> bytes:
         return _increase(db, words[1], words[start + 1], parse_double(words[start]), options)
     scores = [parse_double(word) for word in words[start::2]]
     members = sorted_set_of(db, words[1])
-    is_open = False
+    is_open, bound = False, b""
     added = changed = 0
     for score, name in zip(scores, words[start + 1 :: 2], strict=True):
         before = members.score(name)
         if not _may_change(options, before=before, score=score):
             continue
         if not is_open:
-            members, is_open = db.write_sorted_set(words[1]), True
-        members.put_score(name, score)
+            members, is_open, bound = db.write_sorted_set(words[1]), True, bound_for(db, options)
+        members.put_bound(name, score, bound)
         added += before is None
         changed += before != score
     return integer(changed if b"CH" in options else added)

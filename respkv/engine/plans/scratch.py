@@ -79,6 +79,7 @@ def rules_for_copies(context: Context, keys: Collection[bytes]) -> Rules:
         want_unions=lambda: in_use >= formats.REGIONS,
         # The leader leaves the receipts when it repeats the removals.
         want_receipts=lambda: False,
+        want_bounds=lambda: in_use >= formats.BOUNDS,
         expects_other_leaders=lambda: False,
         require_field_expiry=partial(_require_field_expiry, in_use),
     )
