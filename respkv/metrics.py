@@ -1,4 +1,4 @@
-"""Latency histograms and slow events. Pure."""
+"""Latency histograms, slow events, internal errors and counters. Pure."""
 
 from __future__ import annotations
 
@@ -12,6 +12,10 @@ SUBDIVISIONS_BITS: Final = 3
 BUCKETS_COUNT: Final = 40 << SUBDIVISIONS_BITS
 EVENT_SAMPLES_MAX: Final = 160
 """LATENCY keeps the last 160 slow seconds, as in Redis."""
+INTERNAL_ERROR_KEPT_MS: Final = 3_600_000
+INTERNAL_ERROR_LOG_PAUSE_MS: Final = 60_000
+INTERNAL_ERROR_KINDS_MAX: Final = 32
+FURTHER_KINDS: Final = "further kinds of errors"
 
 
 class LatencyHistogram:
@@ -133,6 +137,54 @@ class SlowEvents:
 
 
 @dataclass(slots=True)
+class Occurrences:
+    """How often an internal error has happened, with less than an hour in between."""
+
+    count: int
+    last_ms: int
+    logged_ms: int
+
+
+class InternalErrors:
+    """The exceptions that no code expected, by their kind: the class, and the line that raised it."""
+
+    def __init__(self) -> None:
+        self._kinds: dict[str, Occurrences] = {}
+
+    def note(self, kind: str, wall_ms: int) -> int:
+        """Count an error. Return how often it has happened if the log should say so now, and otherwise 0."""
+        self._kinds = self._recent(wall_ms)
+        if kind not in self._kinds and len(self._kinds) >= INTERNAL_ERROR_KINDS_MAX:
+            kind = FURTHER_KINDS
+        seen = self._kinds.setdefault(kind, Occurrences(0, wall_ms, wall_ms))
+        seen.count += 1
+        seen.last_ms = wall_ms
+        if seen.count > 1 and abs(wall_ms - seen.logged_ms) < INTERNAL_ERROR_LOG_PAUSE_MS:
+            return 0
+        seen.logged_ms = wall_ms
+        return seen.count
+
+    def repeating(self, wall_ms: int) -> list[str]:
+        """Return the kinds that have happened more than once, and last within an hour. The most frequent is first."""
+        counts = [(-seen.count, kind) for kind, seen in self._recent(wall_ms).items() if seen.count > 1]
+        return [kind for _, kind in sorted(counts)]
+
+    def _recent(self, wall_ms: int) -> dict[str, Occurrences]:
+        return {kind: seen for kind, seen in self._kinds.items() if wall_ms - seen.last_ms < INTERNAL_ERROR_KEPT_MS}
+
+
+def kind_of(error: BaseException) -> str:
+    """Return the class of an exception, and the last line of respkv in its traceback. Neither has data of users."""
+    place, entry = "", error.__traceback__
+    while entry is not None:
+        package, _, module = str(entry.tb_frame.f_globals.get("__name__")).partition(".")
+        if package == "respkv":
+            place = f" at {module.replace('.', '/')}.py:{entry.tb_lineno}"
+        entry = entry.tb_next
+    return type(error).__name__ + place
+
+
+@dataclass(slots=True)
 class NodeStatistics:
     """Counters since the start of the node or the last CONFIG RESETSTAT."""
 
@@ -154,6 +206,7 @@ class NodeStatistics:
     strangers_total: int = 0
     """Connections to the cluster port that did not know `cluster-secret`."""
     internal_errors_total: int = 0
+    internal_errors: InternalErrors = field(default_factory=InternalErrors)
     evicted_keys: int = 0
     """Keys that this node has evicted as their leader."""
     unloaded_records_total: int = 0

@@ -34,7 +34,7 @@ def show_status(address: Address, *, as_json: JsonOption = False) -> int:
     A second table has the databases in use: consistency, leader, replicas, quorums, keys, and the size of one copy.
     With several regions, another one has their copies, keys, and the lag of their writes on the way to each other one.
 
-    Exit code 0: all nodes are up; 1: some are not; 2: the node did not answer.
+    Exit code 0: all nodes are up; 1: some are not, or an internal error repeats on one; 2: the node did not answer.
     """
     with explained(address), connect(address) as client:
         status = report_of(client, Status, "STATUS")
@@ -47,9 +47,12 @@ def show_status(address: Address, *, as_json: JsonOption = False) -> int:
 
 
 def exit_code(status: Status) -> int:
-    """Return 0 if every node is up, apart from those that have left. A node without a cluster is a problem, too."""
-    are_up = all(node.state == "up" or node.has_left for node in status.nodes)
-    return EXIT_OK if are_up and status.cluster.epoch else EXIT_PROBLEM
+    """Return 0 if every node is up and repeats no internal error, apart from those that have left.
+
+    A node without a cluster is a problem, too.
+    """
+    are_well = all((node.state == "up" and not node.internal_error) or node.has_left for node in status.nodes)
+    return EXIT_OK if are_well and status.cluster.epoch else EXIT_PROBLEM
 
 
 def headline(status: Status) -> RenderableType:
@@ -219,6 +222,15 @@ def refusal_warnings(status: Status) -> list[Text]:
     return lines
 
 
+def internal_error_warnings(status: Status) -> list[Text]:
+    lines = []
+    for kind in sorted({node.internal_error for node in status.nodes if node.internal_error}):
+        names = ", ".join(node.name for node in status.nodes if node.internal_error == kind)
+        advice = "This is a bug of respkv: report the traceback in the log"
+        lines.append(warning(f"an internal error repeats on {names}: {kind}. {advice}"))
+    return lines
+
+
 def warnings(status: Status) -> list[Text]:
     down = [node for node in status.nodes if node.state == "down" and not node.has_left]
     is_region_away = any(region.is_away for region in status.regions)
@@ -240,7 +252,7 @@ def warnings(status: Status) -> list[Text]:
     marked = [node.name for node in status.nodes if node.must_rebuild and not node.rebuilding]
     if marked:
         lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))
-    lines += refusal_warnings(status)
+    lines += refusal_warnings(status) + internal_error_warnings(status)
     if status.cluster.problem:
         lines.append(warning(status.cluster.problem))
     if status.cluster.change is not None:

@@ -73,6 +73,8 @@ UNHINTED = "unhinted"
 """REGION:COUNT,...: how many writes it could neither deliver to each other region nor keep a hint for."""
 GAVE_WAY = "gave_way"
 """How often an expired copy or delta has given way there to the later writes of another region."""
+INTERNAL_ERROR = "internal_error"
+"""The most frequent internal error that repeats there. Missing as long as it never had one."""
 ID_DIGITS = 8
 
 

@@ -554,6 +554,7 @@ class Wiring:
             replica=self.replica,
             settings=self.settings,
             slow_events=self.context.slow_events,
+            statistics=self.statistics,
             background=self.background,
         )
 

@@ -3,6 +3,7 @@
 `main`          runs a node as a process.
 `supervision`   goes into the background, writes the pid file, and reports to systemd.
 `start`         reads the directory of a node and writes what `node.startup` decides.
+`crashes`       remembers the bugs that have stopped the node.
 `reactor`       runs the turns of the node.
 `sockets`       watches all sockets, from one epoll object.
 `clients`       has the connections of clients, with their limits.

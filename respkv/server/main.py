@@ -31,6 +31,7 @@ from respkv.node import turns
 from respkv.server.clients import Clients
 from respkv.server.collector import take_over_collector
 from respkv.server.config_file import read_files
+from respkv.server.crashes import first_of, remembering_crashes
 from respkv.server.disk import Disk
 from respkv.server.housekeeping import keep_house, process_facts
 from respkv.server.links import Origin, keep_links
@@ -204,7 +205,11 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         where = f"{_describe_ports(settings, port=port, cluster_port=me.cluster_port)}; data in {directory.path}"
         logfile.write("notice", f"node {node.me[:8]} ({facts['code']} code) serves {where}")
         origin = Origin(source_host=_peer_bind(settings)[0].removeprefix("-"), announced_host=me.host)
-        _serve(reactor, origin, on_ready=supervision.report_ready)
+        with remembering_crashes(directory, node.context.statistics.internal_errors):
+            _serve(reactor, origin, on_ready=supervision.report_ready)
+        # Copies that were taken while the node ran are now noticed even if they are written over its files.
+        with contextlib.suppress(StorageError):
+            directory.remember_place()
         logfile.write("notice", "stopped")
         return reactor.exit_code or EXIT_STOPPED
 
@@ -249,7 +254,7 @@ def _serve(reactor: Reactor, origin: Origin, *, on_ready: Callable[[], None]) ->
     try:
         trio.run(_shells, reactor, origin, on_ready)
     except* StorageError as group:
-        failures.append(_first_of(group))
+        failures.append(first_of(group))
     finally:
         reactor.sockets.close()
         try:
@@ -259,13 +264,6 @@ def _serve(reactor: Reactor, origin: Origin, *, on_ready: Callable[[], None]) ->
     if failures:
         # A DamageError would mean that the node cannot start.
         raise StorageError(str(failures[0])) from None
-
-
-def _first_of(error: BaseException) -> BaseException:
-    """Return the first error in nested exception groups."""
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error
 
 
 async def _shells(reactor: Reactor, origin: Origin, on_ready: Callable[[], None]) -> None:

@@ -39,6 +39,7 @@ COUNTERS: Final = (
     Field("respkv_read_timeouts", "Reads of clients answered with TIMEOUT.", ("respkv_read_timeouts",)),
     Field("respkv_write_timeouts", "Writes of clients answered with TIMEOUT.", ("respkv_write_timeouts",)),
     Field("respkv_error_replies", "Errors returned to clients.", ("total_error_replies",)),
+    Field("respkv_internal_errors", "Exceptions that no code expected.", ("respkv_internal_errors",)),
     Field("respkv_read_repairs", "Keys that reads found to differ, and repaired.", ("respkv_read_repairs",)),
     Field("respkv_keys_repaired", "Keys repaired after comparing hash trees.", ("respkv_keys_repaired",)),
     Field("respkv_collection_merges", "Collections merged with another copy.", ("respkv_collection_merges",)),
@@ -81,6 +82,11 @@ GAUGES: Final = (
     Field("respkv_tables_bytes", "Size of the tables on disk.", ("respkv_disk_tables_bytes_on_disk",)),
     Field("respkv_disk_free_bytes", "Free space on the disk.", ("respkv_disk_free_bytes",)),
     Field("respkv_loop_lag_seconds", "The longest recent delay of the event loop.", ("respkv_loop_lag_ms",), 1e-3),
+    Field(
+        "respkv_internal_errors_repeating",
+        "Kinds of internal errors that have happened more than once, and last within an hour.",
+        ("respkv_internal_errors_repeating",),
+    ),
     Field("respkv_ring_epoch", "The epoch of the ring that this node uses.", ("respkv_ring_epoch",)),
 )
 OF_FAR_REGIONS: Final = (

@@ -99,6 +99,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     rebuilding: bool = False
     refuses_writes: str = ""
     """Why it stores no writes. Empty if it does."""
+    internal_error: str = ""
+    """The most frequent internal error that repeats on it. Empty if there is none."""
     must_rebuild: bool = False
     """Whether it must set its data aside when it returns."""
     behind: bool = False

@@ -12,7 +12,17 @@ from typing import Any
 import msgspec
 
 from respkv.cluster.members import MemberState, MemberView
-from respkv.cluster.published import BYTES, KEYS, LAGS, REBUILDING, REFUSES, RING_EPOCH, STOPPING, decode_lags
+from respkv.cluster.published import (
+    BYTES,
+    INTERNAL_ERROR,
+    KEYS,
+    LAGS,
+    REBUILDING,
+    REFUSES,
+    RING_EPOCH,
+    STOPPING,
+    decode_lags,
+)
 from respkv.cluster.upgrades import release_of
 from respkv.commands.cluster.databases import count_with_quorum, databases_in_use, shares_in, size_of_region
 from respkv.commands.cluster.members import (
@@ -68,6 +78,7 @@ def respkv_status(request: Request) -> bytes:
                 zone=zones[node],
                 rebuilding=bool(published.get(REBUILDING)),
                 refuses_writes=str(published.get(REFUSES) or "").removeprefix(STOPPING),
+                internal_error=str(published.get(INTERNAL_ERROR) or ""),
                 must_rebuild=bool(mark_of(context.cluster.config, node)),
                 behind=node in behind,
                 standing=standing[node],

@@ -56,6 +56,7 @@ def _respkv(context: Context) -> Fields:
         "batches_in_flight": coordinator.in_flight_count(),
         "protocol_errors": statistics.protocol_errors_total,
         "internal_errors": statistics.internal_errors_total,
+        "internal_errors_repeating": len(statistics.internal_errors.repeating(context.turn.wall_ms)),
         "strangers_turned_away": statistics.strangers_total,
         "clients_closed_for_unread_replies": statistics.output_limit_closes_total,
         "peer_input_bytes": statistics.peer_input_bytes,

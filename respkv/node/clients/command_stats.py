@@ -12,7 +12,7 @@ from respkv.engine.slowlog import note_slow_command
 from respkv.engine.spec import Command
 from respkv.engine.table import COMMANDS
 from respkv.errors import ClientError, ClusterDownError, NoQuorumError, QuorumTimeoutError
-from respkv.metrics import NodeStatistics
+from respkv.metrics import NodeStatistics, kind_of
 from respkv.resp.replies import split_replies
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.transport.turn import Turn
@@ -175,12 +175,23 @@ def _code_of(reply: bytes) -> str:
 
 
 def report_bug(statistics: NodeStatistics, turn: Turn, error: Exception) -> bytes:
-    """Count and log an exception that no code expects, and return the reply for the client."""
+    """Count and log an exception that no code expects, and return the reply for the client.
+
+    The log gets the traceback of each kind once, and then at most one short line a minute.
+    """
     statistics.internal_errors_total += 1
-    if turn.hides_user_data:
+    kind = kind_of(error)
+    count = statistics.internal_errors.note(kind, turn.wall_ms)
+    if count == 1:
+        turn.events.append(("warning", f"internal error: {_traceback(error, hides_message=turn.hides_user_data)}"))
+    elif count:
+        turn.events.append(("warning", f"internal error again, {count} times so far: {kind}"))
+    return INTERNAL_ERROR
+
+
+def _traceback(error: Exception, *, hides_message: bool) -> str:
+    if hides_message:
         lines = [*traceback.format_tb(error.__traceback__), type(error).__name__]
     else:
         lines = traceback.format_exception(error)
-    text = "".join(lines)[-TRACEBACK_CHARACTERS_MAX:]
-    turn.events.append(("warning", f"internal error: {text}"))
-    return INTERNAL_ERROR
+    return "".join(lines)[-TRACEBACK_CHARACTERS_MAX:]

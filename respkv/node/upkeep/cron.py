@@ -11,12 +11,13 @@ from typing import Any
 from respkv import formats
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
+from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
 from respkv.engine.latencies import estimate_untimed
 from respkv.engine.table import all_entries
-from respkv.metrics import SlowEvents
+from respkv.metrics import NodeStatistics, SlowEvents
 from respkv.repair.background import Background
 from respkv.storage.hints import HintBook
 from respkv.storage.store import Store
@@ -48,12 +49,14 @@ class Cron:
         replica: Replica,
         settings: Settings,
         slow_events: SlowEvents,
+        statistics: NodeStatistics,
         background: Background,
     ) -> None:
         self._me = coordinator.me
         self._deadlines = coordinator.deadlines
         self._facts = facts
         self._slow_events = slow_events
+        self._statistics = statistics
         self._hints = hints
         self._membership = membership
         self._replica = replica
@@ -76,6 +79,7 @@ class Cron:
         if self._coordinator.table.ring.format >= formats.DATABASES:
             self._publish_sizes()
         self._store.measure_peak()
+        self._publish_internal_error()
         self._check_lag()
         self._check_distance()
         self._divide_time()
@@ -100,6 +104,11 @@ class Cron:
             keys = sum(map(store.key_counts.size_of, ranges))
             if keys or self._membership.application_value(self._me, name) is not None:
                 self._membership.publish(name, f"{keys},{sum(map(store.live_bytes, ranges))}")
+
+    def _publish_internal_error(self) -> None:
+        kinds = self._statistics.internal_errors.repeating(self._turn.wall_ms)
+        if kinds or self._membership.application_value(self._me, published.INTERNAL_ERROR):
+            self._membership.publish(published.INTERNAL_ERROR, kinds[0][:APPLICATION_TEXT_LEN_MAX] if kinds else "")
 
     def _check_lag(self) -> None:
         """While this node's own turns are late, it must not conclude that other nodes are slow."""
