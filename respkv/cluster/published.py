@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
 from respkv.databases import DATABASES
@@ -75,7 +75,36 @@ GAVE_WAY = "gave_way"
 """How often an expired copy or delta has given way there to the later writes of another region."""
 INTERNAL_ERROR = "internal_error"
 """The most frequent internal error that repeats there. Missing as long as it never had one."""
+LOWEST_W = "lowest_w"
+"""NOW,SEEN: the lowest W that is in force on it, and the lowest that it has seen (see `repair.lowest_quorums`)."""
+DEAD_KEYS = "dead_keys"
+"""While it cannot reap: the dead keys that it keeps (see `DeadKeys`). Otherwise empty."""
 ID_DIGITS = 8
+
+
+class DeadKeys(NamedTuple):
+    """The tombstones and the expired collections that a node keeps."""
+
+    keys: int
+    bytes: int
+    """What they would take in memory."""
+    disk_left_s: int | None
+    """When they will have filled its disk. None if they do not grow, or that is not known yet."""
+
+
+def encode_dead_keys(dead: DeadKeys) -> str:
+    return f"{dead.keys},{dead.bytes},{0 if dead.disk_left_s is None else dead.disk_left_s + 1}"
+
+
+def decode_dead_keys(text: object) -> DeadKeys | None:
+    numbers = decode_numbers(text, count=3)
+    return None if numbers is None else DeadKeys(numbers[0], numbers[1], numbers[2] - 1 if numbers[2] else None)
+
+
+def decode_numbers(text: object, *, count: int) -> list[int] | None:
+    """Return the first numbers of NUMBER,NUMBER,..., or None if nothing valid was published."""
+    parts = text.split(",")[:count] if isinstance(text, str) and text.isascii() else []
+    return [int(part) for part in parts] if len(parts) == count and all(map(str.isdigit, parts)) else None
 
 
 def encode_hints(counts: Mapping[NodeId, int]) -> str:
@@ -121,8 +150,8 @@ def decode_lags(text: object) -> dict[str, float]:
 
 def decode_size(text: object) -> tuple[int, int]:
     """Return the keys and bytes of a database, or zeros if nothing valid was published."""
-    keys, _, size = text.partition(",") if isinstance(text, str) and text.isascii() else ("", "", "")
-    return (int(keys), int(size)) if keys.isdigit() and size.isdigit() else (0, 0)
+    keys, size = decode_numbers(text, count=2) or (0, 0)
+    return keys, size
 
 
 def encode_databases(databases: Iterable[int]) -> int:

@@ -75,6 +75,11 @@ class Restoration:
         self._sections: dict[tuple[int, bytes], dict[int, bytes]] = {}
         """(partition, key) -> the sections of a large collection by number."""
 
+    def leave_dead_keys(self, *, before_ms: int) -> None:
+        """Keep no tombstones of the tables in memory, nor collections that expired before some time."""
+        self.store.begin_unloading_dead()
+        self.store.key_counts.overdue.before_ms = before_ms
+
     def replay(self, log: Iterable[LogRecord]) -> None:
         """Read the log, oldest record first. Raises DamageError for a record that no release writes."""
         for kind, body, position in log:

@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 import random
 from collections import deque
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Container, Generator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -101,6 +101,10 @@ class _Pair:
     """Whether the other node has missed writes without hints since the last exchange."""
     compared_returns: int = -1
     """`returns` at the end of the last exchange, whichever node started it."""
+    compared_from: float = -math.inf
+    """When the last complete exchange began that this node has started, and in which both sides stored."""
+    wanted_from: float = -math.inf
+    """An exchange is due while `compared_from` is before this."""
 
 
 class AntiEntropy:
@@ -286,6 +290,11 @@ class AntiEntropy:
                     pair.not_before = now + RETURN_S
                     self._start(peer, None, is_requested=False)
                     return
+        for peer, pair in self._pairs.items():
+            if pair.compared_from < pair.wanted_from and pair.not_before <= now and not self._obstacle(peer):
+                pair.not_before = now + RETRY_S
+                self._start(peer, None, is_requested=False)
+                return
         if not self._local.cluster.settings.anti_entropy_interval:
             return
         for peer, pair in sorted(self._pairs.items(), key=lambda item: item[1].due):
@@ -306,7 +315,7 @@ class AntiEntropy:
         pair = self._pairs[peer]
         exchange = self._exchange = Exchange(self._local, peer, backoff=pair.backoff, only=partition)
         self._is_requested = is_requested
-        returns = pair.returns
+        returns, began = pair.returns, self._local.turn.now
 
         def ended(_: bytes) -> None:
             self._exchange = None
@@ -316,6 +325,8 @@ class AntiEntropy:
                     self._requests.append((peer, partition))
                 return
             if not exchange.failure:
+                if partition is None and exchange.gives:
+                    pair.compared_from = began
                 # What was missed during the exchange remains to be repaired.
                 pair.is_urgent = not exchange.gives or (
                     pair.is_urgent and (partition is not None or pair.returns != returns)
@@ -352,6 +363,16 @@ class AntiEntropy:
         self._compared[peer] = epoch
         if pair := self._pairs.get(peer):
             pair.is_behind, pair.compared_returns = False, self._returns.get(peer, 0)
+
+    def has_compared(self, nodes: Container[NodeId], *, since: float) -> bool:
+        """Return whether exchanges that began after some time are complete, with all pairs among some nodes.
+
+        If not, schedule them.
+        """
+        left = [pair for peer, pair in self._pairs.items() if peer in nodes and pair.compared_from < since]
+        for pair in left:
+            pair.wanted_from = max(pair.wanted_from, since)
+        return not left and self._table is not None and self._table.ring is self._local.table.ring
 
     def compared_in(self, epoch: int) -> set[NodeId]:
         """Return the nodes with which this one was compared completely since the ring of this epoch is in force."""

@@ -114,6 +114,10 @@ class HintBook:
             self.statistics.dropped[reason] += len(dropped)
         return dropped
 
+    def give_up(self, owner: NodeId, keys: Iterable[bytes]) -> None:
+        """Drop hints to save memory. The owner is compared with the other replicas, as if they had been refused."""
+        self._refuse(owner, len(self.drop(owner, keys, reason="space")))
+
     def _put(self, owner: NodeId, key: bytes, cost: int, now: float) -> None:
         if owner not in self.rows:
             self.rows[owner], self._oldest[owner] = {}, now

@@ -38,6 +38,7 @@ from respkv.versions.records import (
     context_end,
     floor_of,
     flushed_floor,
+    holds_value,
     identity,
     is_collection,
     is_identity,
@@ -75,6 +76,10 @@ class Store:
         self._peak_bytes = 0
         self.resident = True
         """Whether all records are in memory. If so, a key that is not in memory does not exist."""
+        self.has_all_values = True
+        """Whether all keys that clients can see are in memory. Dead keys need not be."""
+        self.unloads_dead = False
+        """Whether dead keys may leave memory without a limit on the others (see `node.upkeep.dead_keys`)."""
         self.shards: list[dict[bytes, bytes]] = [{} for _ in range(count)]
         self.garbage = Garbage()
         self.elements = OpenCollections(self.garbage, partitions_count=count)
@@ -404,8 +409,11 @@ class Store:
             return
         self.trees.replace(partition, key, ABSENT, identity(record))
         self._came_unchanged(record)
-        if memory_bytes_max and self.used_bytes > memory_bytes_max and not self.layout.is_hidden(partition):
-            self.resident = False
+        is_dead = self.unloads_dead and self._is_dead(key, record)
+        if (is_dead or 0 < memory_bytes_max < self.used_bytes) and not self.layout.is_hidden(partition):
+            self.resident, self.has_all_values = False, self.has_all_values and is_dead
+            if is_dead and holds_value(record):
+                self.key_counts.overdue.waiting.add(partition)
             self.key_counts.count_row(partition, key, record)
             return
         shard[key] = record
@@ -430,7 +438,7 @@ class Store:
         """Follow a change of `maxmemory`. Unloaded records come back only when they are needed."""
         if not self.bounded:
             self._checked_count = 0
-        self.bounded = bool(memory_bytes_max) or not self.resident
+        self.bounded = bool(memory_bytes_max) or not self.resident or self.unloads_dead
         self.key_counts.cold_timetable.limit(memory_bytes_max)
 
     def unload(self, memory_bytes_max: int, *, keep: Container[bytes], partitions_max: int = 8) -> int:
@@ -439,13 +447,7 @@ class Store:
         Returns how many.
         """
         unloaded = 0
-        while self.resident and self._checked_count < self.layout.count and partitions_max:
-            partition, self._checked_count = self._checked_count, self._checked_count + 1
-            keys = [*self.dirty[partition], *(self.frozen.keys[partition] if self.frozen is not None else ())]
-            for key in keys:
-                self.loaded(partition, key, None)
-            partitions_max -= bool(keys)
-        for _ in range(partitions_max):
+        for _ in range(partitions_max if self.prepare_unloading(partitions_max) else 0):
             if self.used_bytes <= memory_bytes_max or unloaded >= FREED_PER_TURN:
                 break
             partition = self._victim = self.next_filled(self._victim)
@@ -453,6 +455,49 @@ class Store:
                 partition, self.shards[partition], keep=keep, count_max=FREED_PER_TURN - unloaded
             )
         return unloaded
+
+    def prepare_unloading(self, partitions_max: int = 8) -> bool:
+        """Let memory say of some partitions which keys were deleted. Returns whether records may leave it now."""
+        while self.resident and self._checked_count < self.layout.count and partitions_max:
+            partition, self._checked_count = self._checked_count, self._checked_count + 1
+            keys = [*self.dirty[partition], *(self.frozen.keys[partition] if self.frozen is not None else ())]
+            for key in keys:
+                self.loaded(partition, key, None)
+            partitions_max -= bool(keys)
+        return not self.resident or self._checked_count == self.layout.count
+
+    def begin_unloading_dead(self) -> None:
+        """Allow `unload_dead` once `prepare_unloading` is done. A store that starts leaves dead keys in the tables."""
+        self._checked_count = self._checked_count if self.bounded else 0
+        self.unloads_dead = self.bounded = True
+
+    def end_unloading_dead(self, memory_bytes_max: int) -> None:
+        self.unloads_dead = False
+        self.bound(memory_bytes_max)
+
+    def unload_dead(self, partition: int, keys: list[bytes], *, keep: Container[bytes]) -> int:
+        """Remove those of these keys that are dead, as far as the tables have them. Returns how many."""
+        if not self.unloads_dead or not self.prepare_unloading(0):
+            return 0
+        shard, had_all = self.shards[partition], self.has_all_values
+        dead = [key for key in dict.fromkeys(keys) if self._is_dead(key, shard.get(key, ABSENT))]
+        count = self.unload_keys(partition, dead, keep=keep)
+        self.has_all_values = had_all
+        return count
+
+    def _is_dead(self, key: bytes, record: bytes) -> bool:
+        return len(record) > 0 and (not holds_value(record) or self.key_counts.overdue.covers(key, record))
+
+    def note_resident(self) -> None:
+        """Note that all records have been loaded."""
+        self.resident = self.has_all_values = True
+
+    def forget_absent(self, partition: int) -> bool:
+        """Remove the entries of keys that do not exist, unless records may leave memory. Returns whether it had any."""
+        absent = [] if self.bounded else [key for key, record in self.shards[partition].items() if not record]
+        for key in absent:
+            self._remove(partition, key)
+        return len(absent) > 0
 
     def next_filled(self, partition: int) -> int:
         """Return the next partition with records in memory, if there is one. Most databases are unused."""
@@ -480,7 +525,7 @@ class Store:
         unloaded = list(islice(found, 0 if partition == self.counting else count_max))
         for key in unloaded:
             self._remove(partition, key)
-            self.resident = False
+            self.resident = self.has_all_values = False
         return len(unloaded)
 
     def drop_absent(self, *, keep: Container[bytes]) -> None:
@@ -596,7 +641,7 @@ class Store:
         self.changes.clear()
         self.trees.clear()
         self.elements.clear()
-        self.resident = True
+        self.note_resident()
         return Flushed(risen, is_empty=True)
 
     def is_unused(self, partition: int) -> bool:

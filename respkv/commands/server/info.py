@@ -301,8 +301,8 @@ def _keyspace(context: Context) -> Fields:
     fields: Fields = {}
     for database in range(DATABASES):
         partitions = context.store.layout.partitions_behind(context.prefix_for(database))
-        if keys := sum(counts.live[partitions.start : partitions.stop]):
-            expires = sum(map(counts.expiring_count, partitions))
+        if keys := counts.size_of(partitions):
+            expires = sum(counts.expiring_count(each) - len(counts.overdue.in_memory(each)) for each in partitions)
             ttl_ms = _mean_ttl_ms(context, map(counts.expiring, partitions))
             hashes = sum(map(len, counts.with_deadlines[partitions.start : partitions.stop]))
             fields[f"db{database}"] = f"keys={keys},expires={expires},avg_ttl={ttl_ms},subexpiry={hashes}"
