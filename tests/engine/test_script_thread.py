@@ -263,11 +263,13 @@ def test_the_scripts_of_a_transaction_have_a_minute_together() -> None:
     world = World(1)
     ticks = iter(range(10**9))
     world.nodes[0].scripts.clock = lambda: next(ticks) / 10
-    replies = decoded(world.connect().ask("MULTI", *[EVAL] * 200, "INCR a", "EXEC"))[-1]
-    assert "it took longer than 500 ms" in str(replies[0])
-    assert "the scripts of this transaction have run for 60 s" in str(replies[-2])
-    assert replies[-1] == 1
+    client, short = world.connect(), [b"EVAL", b"return 1", b"1", b"a"]
+    reply = decoded(client.ask("MULTI", "INCR a", EVAL, "EXEC"))[-1]
+    assert "it took longer than 500 ms" in str(reply)
     assert "stopped this node for" in lines_about(world, NAME)[0]
+    reply = decoded(client.ask("MULTI", "INCR a", *[short] * 400, "EXEC"))[-1]
+    assert "the scripts of this transaction have run for 60 s" in str(reply)
+    assert client("GET", "a") is None
 
 
 def test_what_a_script_logs_has_a_limit() -> None:
