@@ -95,15 +95,28 @@ def directives_without_meaning_table() -> str:
 
 def refused_directives_table() -> str:
     """Return the directives of Redis that are refused, with the values that are accepted all the same."""
-    by_check: dict[redis_directives.Only, list[str]] = {}
-    for directive in redis_directives.declared_in(redis_directives.Restricted):
-        assert isinstance(directive.check, redis_directives.Only)
-        by_check.setdefault(directive.check, []).append(directive.name)
     rows = [f"`{name}` | never | {reason}" for name, reason in redis_directives.REFUSED.items()]
-    for only, names in by_check.items():
+    rows += _rows_of_values(redis_directives.Restricted)
+    return _table("directives | accepted | why, and what to use instead", rows)
+
+
+def unsupported_directives_table() -> str:
+    """Return the directives of Redis whose other values cause a warning."""
+    return _table(
+        "directives | no warning | why, and what to use instead", _rows_of_values(redis_directives.Unsupported)
+    )
+
+
+def _rows_of_values(group: type) -> list[str]:
+    by_values: dict[redis_directives.Only, list[str]] = {}
+    for directive in redis_directives.declared_in(group):
+        (only,) = [each for each in (directive.check, directive.caveat) if isinstance(each, redis_directives.Only)]
+        by_values.setdefault(only, []).append(directive.name)
+    rows = []
+    for only, names in by_values.items():
         values = ", ".join(value or '""' for value in only.values)
         rows.append(f"{_names(names)} | {values} | {only.reason}")
-    return _table("directives | accepted | why, and what to use instead", rows)
+    return rows
 
 
 def _names(names: Iterable[str]) -> str:
@@ -146,6 +159,7 @@ TABLES: dict[str, Callable[[], str]] = {
     "directives of earlier releases": earlier_directives_table,
     "working directives of Redis": working_directives_of_redis,
     "directives without meaning": directives_without_meaning_table,
+    "unsupported directives": unsupported_directives_table,
     "refused directives": refused_directives_table,
     "metrics": metrics_table,
 }

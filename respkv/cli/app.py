@@ -110,6 +110,9 @@ def run_with_address(
         str | None,
         typer.Option("--pass", "-a", envvar="REDISCLI_AUTH", show_default=False, help="The password (requirepass)."),
     ] = None,
+    socket: Annotated[
+        str | None, typer.Option("--socket", "-s", envvar="RESPKV_SOCKET", help="Its Unix socket, instead of the port.")
+    ] = None,
     tls: Annotated[bool, typer.Option("--tls", envvar="RESPKV_TLS", help="Connect with TLS.")] = False,
     ca_file: Annotated[
         str | None, typer.Option("--cacert", envvar="RESPKV_CACERT", help="The CA that signed the node's certificate.")
@@ -125,6 +128,10 @@ def run_with_address(
     }
     # Like redis-cli, check who signed the certificate, but not the name in it.
     options = {"connection_class": redis.SSLConnection, "ssl_check_hostname": False, **files} if tls else {}
+    if socket:
+        if tls:
+            raise RefusedError("a Unix socket has no TLS: give either -s or --tls")
+        port, options = 0, {"connection_class": redis.UnixDomainSocketConnection, "path": socket}
     return command(address=Address(host, port, password, options, tls_files=files))
 
 
@@ -135,7 +142,8 @@ def server(
 
     CONF_FILE contains directives like those of redis.conf (- reads standard input). Each directive can also be given as
     an option, which takes precedence over the file: `respkv server my.conf --port 7001 --maxmemory 1gb`.
-    conf/respkv.conf explains all directives.
+    conf/respkv.conf explains all directives. As with redis-server, -v or --version, --test-memory MEGABYTES and
+    --check-system start no node.
 
     After SIGTERM or SIGINT the node hands over what it leads, and stops. A second signal stops it at once.
 

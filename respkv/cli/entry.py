@@ -12,6 +12,8 @@ import sys
 from typing import Final
 
 HELP_WORDS = frozenset({"--help", "-h"})
+INSTEAD_OF_SERVER = frozenset({"--version", "-v", "--test-memory", "--check-system"})
+"""Options of redis-server that start no server."""
 EXIT_REFUSED = 1
 
 _BEFORE_PASSWORDS: Final = r"(?<=\0)(?:-a|--pass|--requirepass|--cluster-secret|--tls-(?:client-)?key-file-pass)[\0= ]?"
@@ -30,6 +32,10 @@ def main() -> int:
         return EXIT_REFUSED
     hide_passwords()
     arguments = sys.argv[1:]
+    if arguments[:1] == ["server"] and not INSTEAD_OF_SERVER.isdisjoint(arguments[1:2]):
+        from respkv.cli.server_options import run_option
+
+        return run_option(arguments[1], arguments[2:])
     if wants_server(arguments):
         from respkv.compilation import load_compiled
 

@@ -58,6 +58,8 @@ def addressed(text: str, address: Address) -> str:
     """
     is_usual_host = address.host == LOOPBACK and "RESPKV_HOST" not in os.environ
     words = [*([] if is_usual_host else ["-h", address.host]), "-p", str(address.port)]
+    if "path" in address.options:
+        words = ["-s", address.options["path"]]
     if "ssl_check_hostname" in address.options:
         words += ["--tls", *(word for name, path in address.tls_files.items() for word in (_TLS_FLAGS[name], path))]
     return _SUGGESTED.sub(lambda found: f"{own_command()} {found[1]} {shlex.join(words)}", text)

@@ -10,10 +10,12 @@ import time
 from pathlib import Path
 from typing import Annotated
 
+import redis
 import typer
 
 from respkv.cli import extras, processes
 from respkv.cli.compilation import compile_in_background
+from respkv.cli.connection import connect
 from respkv.cli.legacy import Restart
 from respkv.cli.local_cluster import (
     NODES_MAX,
@@ -28,6 +30,11 @@ from respkv.cli.local_cluster import (
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, own_command, say
 from respkv.cli.readiness import problem_among
 from respkv.cli.units import show_nodes
+from respkv.config.conf_file import settings_in
+from respkv.config.database_directives import OF_DATABASES
+from respkv.config.directives import ACCEPTED
+from respkv.errors import ConfigurationError
+from respkv.server.config_file import read_files
 
 TICK_S = 0.1
 PATIENCE_S = 10.0
@@ -90,7 +97,7 @@ def run_cluster(
 
     Each node has its own folder and respkv.conf under DIR. A cluster that is started again with the same DIR has its
     old data. Directives (--directive value ...) are written into each node's respkv.conf and stay there: `respkv up
-    --write-quorum all --maxmemory 100mb`. CONFIG SET changes a running cluster, and takes precedence over the files.
+    --write-quorum all --maxmemory 100mb`. A value that differs from the files changes the cluster, as CONFIG SET would.
 
     Without --restart, a node that dies stays down, so that you can watch the others continue. The output shows the
     command that starts it again. Ctrl-C does not stop nodes that you started yourself, but shows how to stop them.
@@ -216,6 +223,8 @@ class Supervisor:
         else:
             self._is_announced = True
             say(self._banner(took_s=time.monotonic() - self._started_at))
+            for line in unmet_directives(self._cluster, next(iter(self._running))):
+                say(line)
             self._compiler = compile_in_background(self._cluster.folder / "compile.log")
             if self._compiler is not None:
                 say("Compiling for more speed in the background. Nodes use it from their next start on.")
@@ -269,6 +278,26 @@ class Supervisor:
         others = [node for node in self._nodes if node.is_running()]
         if others:
             say(f"Still running, as this `respkv up` did not start them:\n{how_to_stop(others)}")
+
+
+def unmet_directives(cluster: LocalCluster, node: LocalNode) -> list[str]:
+    """Return a line for each option that has not changed the cluster, which the folder held already."""
+    names = [name for name in cluster.directives if ACCEPTED[name].is_shared or name in OF_DATABASES]
+    if not names:
+        return []
+    try:
+        wanted = settings_in(str(node.conf_path), read=read_files)
+        with connect(cluster.address_of(node)) as client:
+            in_force = {name: client.execute_command("CONFIG", "GET", name)[1].decode() for name in names}
+    except (ConfigurationError, redis.RedisError, OSError):
+        # The log of each node says it too.
+        return []
+    return [
+        f"{name} stays {text or 'unset'}, as the cluster had it. To change it: "
+        + shlex.join(["redis-cli", "-p", str(node.port), "CONFIG", "SET", name, wanted.show(name)])
+        for name, text in in_force.items()
+        if text != wanted.show(name)
+    ]
 
 
 def tail_of(log_path: Path) -> str:

@@ -21,6 +21,7 @@ import msgspec
 from respkv.cluster.saved_file import SavedFile
 from respkv.config import shared_config
 from respkv.config.changes import Staged
+from respkv.config.checks import replicas_problem
 from respkv.config.database_directives import AVAILABLE, LINEARIZABLE, Databases
 from respkv.config.settings import Settings
 from respkv.config.shared_config import SharedConfig
@@ -116,6 +117,8 @@ class ClusterState:
         """Whether this node is about to start again without a cluster."""
         self.first_ring: Ring | None = None
         """The ring with which this node is about to found or join a cluster, while it is being saved."""
+        self._replicas_problem = ""
+        self._check_replicas()
 
     @property
     def is_founded(self) -> bool:
@@ -174,6 +177,13 @@ class ClusterState:
                     self.turn.events.append(("warning", said))
         self._has_shown_consistency = True
 
+    def _check_replicas(self) -> None:
+        """Warn when the quorums cease to cover the `min-replicas-to-write` of this node."""
+        problem = replicas_problem(self.settings, members=self.members_count) if self.is_founded else ""
+        if problem and problem != self._replicas_problem:
+            self.turn.events.append(("warning", problem))
+        self._replicas_problem = problem
+
     # --- the shared config
 
     def adopt(self, config: SharedConfig) -> bool:
@@ -188,6 +198,7 @@ class ClusterState:
         if merged.settings:
             self.settings.update(shared_config.shared_settings(merged))
         self._config_file.write(shared_config.encode(merged))
+        self._check_replicas()
         self._on_change()
         return True
 
@@ -471,6 +482,7 @@ class ClusterState:
             self._ring_file.when_saved(self._start_again)
         else:
             self.ring = ring
+            self._check_replicas()
             self._on_change()
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from respkv.config.checks import combination_problems, culprit
+from respkv.config.checks import combination_problems, culprit, replicas_problem
 from respkv.config.directive import AnyDirective, InvalidArgumentError
 from respkv.config.directives import ACCEPTED, lookup
 from respkv.config.legacy import SUCCESSORS
@@ -32,6 +32,8 @@ class Staged:
     """Changes for all nodes."""
     node: dict[str, str]
     """Changes for this node."""
+    warnings: tuple[str, ...] = ()
+    """For the log: the arguments that do not have the effect that they have in Redis."""
 
 
 def stage(settings: Settings, pairs: Sequence[tuple[bytes, bytes]], *, members: int | None = None) -> Staged:
@@ -50,15 +52,23 @@ def stage(settings: Settings, pairs: Sequence[tuple[bytes, bytes]], *, members: 
         except InvalidArgumentError as error:
             raise refusal(name, str(error)) from None
     given = [directive.name for directive, _, _ in chosen]
+    if trial.fit_peer_queue(given=given):
+        given.append("peer-queue-limit")
     # A ring that has shrunk can make quorums impossible. Unrelated changes stay possible then.
-    earlier = set(combination_problems(settings, members=members))
-    for problem in combination_problems(trial, members=members):
+    earlier = _problems(settings, members=members)
+    for problem in _problems(trial, members=members):
         if problem not in earlier or culprit(problem, given):
             raise refusal(culprit(problem, given) or given[0], problem)
-    staged = Staged(cluster={}, node={})
+    warnings = [directive.warning(text) for directive, _, text in chosen]
+    staged = Staged(cluster={}, node={}, warnings=tuple(filter(None, warnings)))
     for name in (SUCCESSORS.get(each, each) for each in given):
         (staged.cluster if ACCEPTED[name].is_shared else staged.node)[name] = trial.show(name)
     return staged
+
+
+def _problems(settings: Settings, *, members: int | None) -> list[str]:
+    problems = [*combination_problems(settings, members=members), replicas_problem(settings, members=members)]
+    return [problem for problem in problems if problem]
 
 
 def refusal(name: str, reason: str) -> RefusalError:

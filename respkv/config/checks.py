@@ -46,6 +46,22 @@ def combination_problems(settings: Settings, *, members: int | None = None) -> I
     yield from _tls_problems(settings)
 
 
+def replicas_problem(settings: Settings, *, members: int | None) -> str:
+    """Return why `min-replicas-to-write` asks for more copies than a write waits for, or an empty string."""
+    wanted = settings.min_replicas_to_write + 1
+    if wanted == 1:
+        return ""
+    common = configured_quorums(settings, members=members)
+    w, database = min(
+        (configured_quorums(settings, members=members, database=each).w, each) for each in range(DATABASES)
+    )
+    if w >= wanted:
+        return ""
+    name = "write-quorum" if w == common.w else f"db{database}-write-quorum"
+    advice = "raise it" if common.n >= wanted else f"that takes replication-factor {wanted} and as many cluster-nodes"
+    return f"min-replicas-to-write {wanted - 1} asks for {wanted} copies, but {name} waits for {w}: {advice}"
+
+
 def _tls_problems(settings: Settings) -> Iterator[str]:
     if settings.tls_protocols and {"tlsv1.2", "tlsv1.3"}.isdisjoint(map(str.lower, settings.tls_protocols)):
         yield "tls-protocols must name TLSv1.2 or TLSv1.3, because older versions are never used"

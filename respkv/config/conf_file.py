@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from respkv.config import legacy, redis_directives
 from respkv.config.checks import culprit, start_problems
 from respkv.config.directive import AnyDirective, InvalidArgumentError, RenamedCommands
-from respkv.config.directives import STORED, lookup
+from respkv.config.directives import ACCEPTED, STORED, lookup
 from respkv.config.quoting import in_quotes, split_words
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
@@ -133,6 +133,11 @@ class Start:
         """The words of each line `user`."""
         return [[line.name, *line.arguments] for line in self.user_lines]
 
+    def warnings(self) -> list[str]:
+        """Return a line for the log for each argument that does not have the effect that it has in Redis."""
+        texts = [ACCEPTED[name].warning(" ".join(line.arguments)) for name, line in self.given.items()]
+        return [text for text in texts if text]
+
     def note(self, fault: ConfigurationError) -> None:
         """Remember a bad line, so that one start can name all. Raises `ConfigurationError` if there are too many."""
         self.faults.append(str(fault))
@@ -166,6 +171,7 @@ def configure(
     for line in options:
         _load_line(start, line, read=read, depth=0)
     _apply_superseded(start)
+    start.settings.fit_peer_queue(given=start.given)
     # With a bad line missing, combinations may seem impossible that are not.
     for problem in () if start.faults else start_problems(start.settings):
         blamed = start.given.get(culprit(problem, start.given))
@@ -233,7 +239,8 @@ def _load_files(start: Start, path: str, *, read: Reader, depth: int, include: L
     if depth > INCLUDE_DEPTH_MAX:
         raise start.refusal(f"{path} is included by {INCLUDE_DEPTH_MAX} files that include each other")
     try:
-        for source, text in read(path):
+        folder = start.settings.dir if include and "dir" in start.given else ""
+        for source, text in _find(path, read=read, folder=folder):
             start.characters_count += len(text) + len(source)
             if start.characters_count > TEXT_BYTES_MAX:
                 raise start.refusal(
@@ -245,6 +252,26 @@ def _load_files(start: Start, path: str, *, read: Reader, depth: int, include: L
         if include is None:
             raise start.refusal(reason) from None
         start.note(include.fault(reason))
+
+
+def _find(path: str, *, read: Reader, folder: str) -> Iterator[tuple[str, str]]:
+    """Read the files of a path or pattern. If there are none, look inside a folder, as Redis does inside `dir`."""
+    has_fallback = bool(folder) and not path.startswith("/")
+    is_found, missing = False, None
+    try:
+        for file in read(path):
+            is_found = True
+            yield file
+    except FileNotFoundError as error:
+        missing = error
+    if has_fallback and not is_found:
+        with suppress(FileNotFoundError):
+            # The name of the folder is no pattern.
+            for file in read(re.sub(r"[*?[]", r"[\g<0>]", folder) + "/" + path):
+                missing = None
+                yield file
+    if missing:
+        raise missing
 
 
 def _load_text(start: Start, text: str, *, source: str, read: Reader, depth: int) -> None:

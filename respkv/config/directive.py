@@ -22,6 +22,8 @@ RENAMES_MAX = 1000
 QUORUM_WORDS = ("one", "quorum", "all")
 USUAL_EVENTS = "g$lshzxetd"
 """The classes of keyspace events for which A stands."""
+FURTHER_EVENTS = "ocaSTIV"
+"""Classes that later releases of Redis have added. They are accepted and left out."""
 
 _MEMORY_UNITS = {"": 1, "b": 1, "k": 1000, "kb": 1024, "m": 1000**2, "mb": 1024**2, "g": 1000**3, "gb": 1024**3}
 
@@ -53,6 +55,8 @@ class Directive(Generic[T]):
     """CONFIG GET does not show its value."""
     check: Callable[[str], str] = lambda _text: ""
     """Returns what is wrong with an argument, or an empty string."""
+    caveat: Callable[[str], str] = lambda _text: ""
+    """Returns why an argument is accepted without its effect, or an empty string."""
     name: str = field(init=False, default="")
 
     def __set_name__(self, owner: type, name: str) -> None:
@@ -88,6 +92,11 @@ class Directive(Generic[T]):
     def parse_word(self, text: str) -> T:
         raise NotImplementedError
 
+    def warning(self, text: str) -> str:
+        """Return a line for the log if an accepted argument does not do what it does in Redis."""
+        reason = self.caveat(text)
+        return reason and f"{self.name} {text} has no effect: {reason}"
+
     def show(self, value: T) -> str:
         """Return what CONFIG GET prints."""
         return str(value)
@@ -116,8 +125,19 @@ class Integer(Directive[int]):
     _: KW_ONLY
     minimum: int = 0
     maximum: int = INT_MAX
+    is_capped: bool = False
+    """Redis takes higher numbers, so they mean the maximum instead of being refused."""
 
     def parse_word(self, text: str) -> int:
+        number = self._number(text)
+        return within(min(number, self.maximum) if self.is_capped else number, self.minimum, self.maximum)
+
+    def warning(self, text: str) -> str:
+        if self.is_capped and self._number(text) > self.maximum:
+            return f"{self.name} is {self.words(self.maximum)[0]}, not {text}, because that is the most that respkv has"
+        return super().warning(text)
+
+    def _number(self, text: str) -> int:
         """Read it as Redis's string2ll does: no plus sign, no leading zeros, at most 64 bits."""
         digits = text.removeprefix("-")
         if (
@@ -127,7 +147,7 @@ class Integer(Directive[int]):
             or not -INT64_MAX - 1 <= int(text) <= INT64_MAX
         ):
             raise InvalidArgumentError("argument couldn't be parsed into an integer")
-        return within(int(text), self.minimum, self.maximum)
+        return int(text)
 
 
 @dataclass(eq=False)
@@ -138,11 +158,32 @@ class Memory(Integer):
     unit: str = "bytes"
     maximum: int = INT64_MAX
 
-    def parse_word(self, text: str) -> int:
-        return within(parse_memory(text), self.minimum, self.maximum)
+    def _number(self, text: str) -> int:
+        return parse_memory(text)
 
     def words(self, value: int) -> list[str]:
         return [show_memory(value)]
+
+
+class MemoryOrPercent(Memory):
+    """A number of bytes, or a percentage such as `5%`. As in Redis, the value of a percentage is negative."""
+
+    def parse_word(self, text: str) -> int:
+        digits = text.removesuffix("%")
+        if digits != text and is_decimal(digits) and len(digits) <= 20:
+            if int(digits) > 100:
+                raise InvalidArgumentError("percentage argument must be less or equal to 100")
+            return -int(digits)
+        try:
+            return super().parse_word(text)
+        except InvalidArgumentError:
+            raise InvalidArgumentError("argument must be a memory or percent value") from None
+
+    def show(self, value: int) -> str:
+        return f"{-value}%" if value < 0 else str(value)
+
+    def words(self, value: int) -> list[str]:
+        return [self.show(value)] if value < 0 else super().words(value)
 
 
 class Permissions(Directive[int]):
@@ -194,10 +235,14 @@ class EventClasses(Directive[str]):
     """Letters for classes of keyspace events, in Redis's order. A stands for all that do not have to be named."""
 
     def parse_word(self, text: str) -> str:
-        if not set(text) <= set(f"A{USUAL_EVENTS}nKEm"):
+        if not set(text) <= set(f"A{USUAL_EVENTS}nKEm{FURTHER_EVENTS}"):
             raise InvalidArgumentError("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
         usual = "A" if "A" in text or set(USUAL_EVENTS) <= set(text) else USUAL_EVENTS
         return "".join(letter for letter in f"{usual}nKEm" if letter in text or letter == "A")
+
+    def warning(self, text: str) -> str:
+        missing = ", ".join(letter for letter in FURTHER_EVENTS if letter in text)
+        return missing and f"{self.name} leaves out {missing}, because respkv has no such events"
 
 
 class Text(Directive[str]):

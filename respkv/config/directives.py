@@ -17,6 +17,7 @@ from respkv.config.directive import (
     EventClasses,
     Integer,
     Memory,
+    MemoryOrPercent,
     OutputBufferLimits,
     Permissions,
     Quorum,
@@ -117,7 +118,7 @@ class Network:
     """The permissions of that socket, in octal, such as 770. Clients need the right to write. 0: the umask decides."""
     unixsocketgroup = Text("", at_start=True)
     """The group that owns that socket. Empty: the group of the process."""
-    tcp_backlog = Integer("511", minimum=1, unit="connections", at_start=True)
+    tcp_backlog = Integer("511", unit="connections", at_start=True)
     """How many connections may wait to be accepted. Raise it, together with net.core.somaxconn, if many clients connect
     at once."""
     tcp_keepalive = Integer("300", unit="seconds")
@@ -187,10 +188,10 @@ class Tls:
 class ClientLimits:
     """Limits for clients."""
 
-    proto_max_bulk_len = Memory("64mb", minimum=1024**2, maximum=512 * 1024**2, is_shared=True)
+    proto_max_bulk_len = Memory("64mb", minimum=1024**2, maximum=512 * 1024**2, is_capped=True, is_shared=True)
     """The longest argument of a command, and the longest value that APPEND and SETRANGE may build. Redis allows 512mb.
-    The default is lower here because each value travels to all its replicas. Raise it only together with
-    peer-queue-limit and client-query-buffer-limit."""
+    The default is lower here because each value travels to all its replicas. Raise it together with
+    client-query-buffer-limit. If peer-queue-limit is lower and is not set with it, that is raised as well."""
     proto_max_multibulk_len = Integer("1048576", minimum=16, unit="arguments")
     """The largest number of arguments of a command; 1024 are always allowed. Raise it for a very long MSET or DEL;
     several shorter commands are better."""
@@ -214,9 +215,10 @@ class ClientLimits:
     `pubsub` applies to clients that have subscribed to channels. The class `slave` (or `replica`) is accepted for
     compatibility; there are no such clients.
     """
-    maxmemory_clients = Memory("1gb")
+    maxmemory_clients = MemoryOrPercent("1gb")
     """How much memory the input and the unread replies of all clients may take together. Above this the client that
-    takes the most is closed. 0 is no limit. Raise it if many clients send long pipelines."""
+    takes the most is closed. `5%` is that share of maxmemory, and at least 128kb. 0, or a share without maxmemory, is
+    no limit. Raise it if many clients send long pipelines."""
     tracking_table_max_keys = Integer("1000000", maximum=INT64_MAX, unit="keys")
     """How many keys a node remembers for CLIENT TRACKING. Above this, clients are told to forget those that were read
     first. 0 is no limit. Raise it if clients cache more keys."""
@@ -235,12 +237,12 @@ class Security:
     """The password that clients give with AUTH or HELLO. Empty: none. Each node has its own, so set it on all of
     them."""
     aclfile = Text("", at_start=True)
-    """A file with a line `user NAME RULES` for each user, instead of such lines in this file. Later, only ACL LOAD
-    reads it."""
+    """A file with a line `user NAME RULES` for each user, instead of such lines in this file. ACL LOAD reads it again,
+    and a start gives the cluster the users whose lines were edited."""
     restore_users = YesNo("no", at_start=True)
     """Give the cluster the users in the configuration of this node. Say yes for one start of one node if nobody can log
     in any more."""
-    acllog_max_len = Integer("128", maximum=1_000_000, unit="entries")
+    acllog_max_len = Integer("128", maximum=1_000_000, is_capped=True, unit="entries")
     """How many entries ACL LOG keeps. Raise it if entries disappear before anybody reads them."""
     acl_pubsub_default = Choice("resetchannels", choices=("allchannels", "resetchannels"))
     """The channels with which a user or a selector begins if its rules are given to this node: none, or all as in Redis
@@ -302,7 +304,7 @@ class Cluster:
     earlier heartbeats: at 8 the detector is wrong once in 10^8 times. If another node suspects it too, three quarters
     of this are enough. Raise it if nodes pause (swap, busy CPUs) and are wrongly considered down; lower it to notice
     failures sooner."""
-    cluster_node_timeout = Integer("15000", unit="milliseconds")
+    cluster_node_timeout = Integer("15000", is_capped=True, unit="milliseconds")
     """No effect. It exists for `redis-cli --cluster set-timeout`; gossip-interval and phi-threshold decide when a node
     is down."""
     max_clock_skew = Integer("5000", minimum=1, unit="milliseconds")
@@ -330,8 +332,8 @@ class Cluster:
 class QuorumRules:
     """Quorum.
 
-    These directives belong to the cluster: CONFIG SET on any node changes them on all nodes. The cluster keeps what was
-    set that way, and ignores this file from then on.
+    These directives belong to the cluster: CONFIG SET on any node changes them on all nodes, and so does a node that
+    starts after its line was edited. Unchanged lines never override the cluster. Only CONFIG SET changes N.
     """
 
     replication_factor = Integer("3", alias="n-val", minimum=1, maximum=REPLICAS_MAX, unit="nodes", is_shared=True)
@@ -422,7 +424,7 @@ class ConcurrentWrites:
 class Scripts:
     """Lua scripts."""
 
-    lua_time_limit = Integer("500", alias="busy-reply-threshold", unit="milliseconds")
+    lua_time_limit = Integer("500", alias="busy-reply-threshold", is_capped=True, unit="milliseconds")
     """How long commands wait for a script or a function that uses their keys. Then they get -BUSY until it ends, or
     until SCRIPT KILL or FUNCTION KILL ends it. Commands on other keys run meanwhile. Raise it if clients should rather
     wait. After twice request-timeout, they get -TIMEOUT in any case. A script that runs for longer than this is logged.
@@ -543,7 +545,9 @@ class Reports:
     """Commands that take longer than this are kept in SLOWLOG. Unlike in Redis, this includes the time spent waiting
     for other nodes. If many plain GETs and SETs are slow together, only the first few are kept. Raise it if quorums
     fill the log. 0 to 10 keep every command, which makes the node slower; -1 keeps none."""
-    slowlog_max_len = Integer("128", alias="commandlog-slow-execution-max-len", maximum=1_000_000, unit="entries")
+    slowlog_max_len = Integer(
+        "128", alias="commandlog-slow-execution-max-len", maximum=1_000_000, is_capped=True, unit="entries"
+    )
     """How many entries SLOWLOG keeps. Raise it if entries disappear before anybody reads them."""
     latency_monitor_threshold = Integer("0", maximum=INT64_MAX, unit="milliseconds")
     """Events that take at least this long are kept for LATENCY. 0 keeps none. Raise it to keep only the worst."""
@@ -554,8 +558,8 @@ class Reports:
     notify_keyspace_events = EventClasses("", is_shared=True)
     """The events of keys that are published to subscribers: K (as __keyspace@0__:KEY) or E (as __keyevent@0__:EVENT) or
     both, and the classes of events: g (del, expire, rename and the like), $ (strings), l (lists), s (sets), h (hashes),
-    z (sorted sets), t (streams), x (expired), e (evicted) and n (new keys). A stands for all classes but n. The classes
-    d and m are accepted, and have no events. Empty: none. While it is set, writes are slower."""
+    z (sorted sets), t (streams), x (expired), e (evicted) and n (new keys). A stands for all classes but n. Other
+    classes of Redis are accepted, and have no events. Empty: none. While it is set, writes are slower."""
     shutdown_timeout = Integer("10", unit="seconds")
     """How long SHUTDOWN, SIGTERM and SIGINT may take to hand over partitions, answer clients and deliver hints.
 
@@ -566,11 +570,16 @@ class Reports:
 class Compatibility:
     """Compatibility.
 
-    Directives of Redis that have only one value here. They exist for tools that read or set them.
+    Directives of Redis that matter little here. They exist for files and tools that read or set them.
     """
 
-    databases = Integer("16", minimum=1, maximum=16, unit="databases", at_start=True)
-    """How many databases the clients of this node may select. Lower it to keep them out of the last ones."""
+    databases = Integer("16", minimum=1, maximum=16, is_capped=True, unit="databases", at_start=True)
+    """How many databases the clients of this node may select. Lower it to keep them out of the last ones. A higher
+    number than 16 means 16."""
+    min_replicas_to_write = Integer("0", alias="min-slaves-to-write", unit="copies")
+    """How many copies beyond the first a write must have. It is only compared with the write quorums, which decide: if
+    they wait for fewer, a new node does not start, a member logs a warning, and CONFIG SET is refused. Raise it to
+    guard write-quorum against a careless change."""
 
 
 class AllGroups(

@@ -30,6 +30,12 @@ def watched_in(settings: Settings) -> dict[str, str]:
     return {name: settings.show(name) for name in WATCHED}
 
 
+def changed_in(settings: Settings) -> dict[str, str]:
+    """Return those of them that are not at their default."""
+    defaults = watched_in(Settings())
+    return {name: text for name, text in watched_in(settings).items() if text != defaults[name]}
+
+
 class LastStart(msgspec.Struct):
     """The content of the file."""
 

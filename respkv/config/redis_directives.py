@@ -1,7 +1,8 @@
 """What a node does with each directive of Redis 7, Redis 8 and Valkey 9: it works, has no meaning, or is refused.
 
-Rule 1: A directive that concerns safety, or changes the replies on which programs rely, is never ignored. It works, or
-every value that asks for something else than a node does is refused, with what to use instead.
+Rule 1: A directive that concerns safety is never ignored. It works, or every value that asks for something else than a
+node does is refused, with what to use instead. No other value stops a start. If programs may miss its effect, the log
+warns.
 Rule 2: A directive without meaning keeps its value for CONFIG GET and CONFIG REWRITE, on this node only. Its default is
 that of Redis, or of Valkey if Redis lacks it.
 Rule 3: Each name is in one place. To make a directive work, declare it in `directives`, and move its name to `WORKING`.
@@ -23,7 +24,8 @@ WORKING = (
     "cluster-announce-port", "cluster-enabled", "cluster-port", "daemonize", "databases", "dbfilename", "dir",
     "enable-debug-command", "hide-user-data-from-log", "latency-monitor-threshold", "latency-tracking",
     "latency-tracking-info-percentiles", "lfu-decay-time", "lfu-log-factor", "logfile", "loglevel", "lua-time-limit",
-    "maxclients", "maxmemory", "maxmemory-clients", "maxmemory-policy", "maxmemory-samples", "notify-keyspace-events",
+    "maxclients", "maxmemory", "maxmemory-clients", "maxmemory-policy", "maxmemory-samples", "min-replicas-to-write",
+    "notify-keyspace-events",
     "pidfile", "port", "protected-mode", "proto-max-bulk-len", "rename-command", "requirepass", "shutdown-timeout",
     "slowlog-log-slower-than", "slowlog-max-len", "supervised", "syslog-enabled", "syslog-facility", "syslog-ident",
     "tcp-backlog", "tcp-keepalive", "timeout", "tls-auth-clients", "tls-auto-reload-interval", "tls-ca-cert-dir",
@@ -99,6 +101,7 @@ class Replication:
     repl_diskless_sync_max_replicas = Integer("0")
     repl_mptcp = YesNo("no", at_start=True)
     repl_ping_replica_period = Integer("10", minimum=1, alias="repl-ping-slave-period")
+    repl_rdb_channel = YesNo("yes")
     repl_timeout = Integer("60", minimum=1)
     replica_announce_ip = Text("", alias="slave-announce-ip")
     replica_announce_port = Integer("0", maximum=65535, alias="slave-announce-port")
@@ -125,6 +128,7 @@ class RedisCluster:
     cluster_databases = Integer("1", minimum=1, at_start=True)
     cluster_link_sendbuf_limit = Memory("0")
     cluster_manual_failover_timeout = Integer("5000", minimum=1)
+    cluster_message_gossip_perc = Integer("10", minimum=1, maximum=100)
     cluster_migration_barrier = Integer("1")
     cluster_replica_no_failover = YesNo("no", alias="cluster-slave-no-failover")
     cluster_replica_validity_factor = Integer("10", alias="cluster-slave-validity-factor")
@@ -170,6 +174,7 @@ class Allocator:
     activerehashing = YesNo("yes")
     disable_thp = YesNo("yes", at_start=True)
     jemalloc_bg_thread = YesNo("yes")
+    lazyexpire_nested_arbitrary_keys = YesNo("yes")
     lazyfree_lazy_eviction = YesNo("no")
     lazyfree_lazy_expire = YesNo("no")
     lazyfree_lazy_server_del = YesNo("no")
@@ -207,6 +212,8 @@ class Process:
     ignore_warnings = Text("")
     proc_title_template = Text("{title} {listen-addr} {server-mode}")
     set_proc_title = YesNo("yes", at_start=True)
+    use_exit_on_panic = YesNo("no")
+    watchdog_period = Integer("0")
 
 
 class TlsSessions:
@@ -248,7 +255,7 @@ class MissingFeatures:
 
 @dataclass(frozen=True, slots=True)
 class Only:
-    """The check of a directive that accepts only the values which say what a node does anyway."""
+    """The check or the caveat of a directive: only these values say what a node does anyway."""
 
     values: tuple[str, ...]
     reason: str
@@ -278,11 +285,6 @@ class Restricted:
             "or copy a Redis with `respkv import`",
         ),
     )
-    min_replicas_to_write = Integer(
-        "0",
-        alias="min-slaves-to-write",
-        check=Only(("0",), "quorums decide how many copies a write needs: set write-quorum to this number plus one"),
-    )
     aof_load_truncated = YesNo(
         "yes",
         check=Only(
@@ -292,41 +294,52 @@ class Restricted:
         ),
     )
     import_mode = YesNo("no", check=Only(("no",), "keys always expire: copy data with `respkv import`"))
-    locale_collate = Text(
-        "", check=Only(("", "C", "POSIX", "C.UTF-8"), "SORT and scripts compare strings by their bytes: use C")
-    )
-    lua_enable_insecure_api = YesNo(
-        "no",
-        alias="lua-enable-deprecated-api",
-        check=Only(("no",), "scripts cannot be given getfenv, setfenv or newproxy: write them without"),
-    )
-    bind_source_addr = Text(
-        "", check=Only(("",), "a node connects to others from the first address of bind: put the address there")
-    )
     socket_mark_id = Integer(
         "0", at_start=True, check=Only(("0",), "sockets are not marked: let the firewall match the ports or the user")
     )
-    rdma_port = Integer("0", maximum=65535, check=Only(("0",), "there is no RDMA: use port or tls-port"))
-    cluster_announce_hostname = Text("", check=Only(("",), _ONE_ADDRESS))
-    cluster_announce_client_ipv4 = Text("", check=Only(("",), _ONE_ADDRESS))
-    cluster_announce_client_ipv6 = Text("", check=Only(("",), _ONE_ADDRESS))
-    cluster_preferred_endpoint_type = Text("ip", check=Only(("ip",), _ONE_ADDRESS))
-    cluster_announce_tls_port = Integer("0", maximum=65535, check=Only(("0",), _ONE_PORT))
-    cluster_announce_client_port = Integer("0", maximum=65535, check=Only(("0",), _ONE_PORT))
-    cluster_announce_client_tls_port = Integer("0", maximum=65535, check=Only(("0",), _ONE_PORT))
     tls_auth_clients_user = Text(
         "off", check=Only(("off",), "a certificate does not log a client in: let it send AUTH with a user and password")
     )
     tls_session_caching = YesNo(
         "yes", check=Only(("yes",), "OpenSSL lets clients resume TLS sessions: turn that off in the clients")
     )
-    oom_score_adj = Text(
-        "no", check=Only(("no",), "a node does not change its OOM score: use OOMScoreAdjust of systemd, or choom")
+
+
+class Unsupported:
+    """Other values than those in their caveats have no effect, and the log warns."""
+
+    locale_collate = Text(
+        "", caveat=Only(("", "C", "POSIX", "C.UTF-8"), "SORT and scripts compare strings by their bytes")
     )
-    log_format = Text("legacy", check=Only(("legacy",), _LOG_FORMAT))
-    log_timestamp_format = Text("legacy", check=Only(("legacy",), _LOG_FORMAT))
-    slowlog_entry_max_argc = Integer("32", check=Only(("32",), _SLOWLOG))
-    slowlog_entry_max_string_len = Integer("128", check=Only(("128",), _SLOWLOG))
+    lua_enable_insecure_api = YesNo(
+        "no",
+        alias="lua-enable-deprecated-api",
+        caveat=Only(("no",), "scripts cannot be given getfenv, setfenv or newproxy: write them without"),
+    )
+    bind_source_addr = Text(
+        "", caveat=Only(("",), "a node connects to others from the first address of bind: put the address there")
+    )
+    rdma_port = Integer("0", maximum=65535, caveat=Only(("0",), "there is no RDMA: use port or tls-port"))
+    cluster_announce_hostname = Text("", caveat=Only(("",), _ONE_ADDRESS))
+    cluster_announce_client_ipv4 = Text("", caveat=Only(("",), _ONE_ADDRESS))
+    cluster_announce_client_ipv6 = Text("", caveat=Only(("",), _ONE_ADDRESS))
+    cluster_preferred_endpoint_type = Choice(
+        "ip", choices=("ip", "hostname", "unknown-endpoint"), caveat=Only(("ip",), _ONE_ADDRESS)
+    )
+    cluster_announce_tls_port = Integer("0", maximum=65535, caveat=Only(("0",), _ONE_PORT))
+    cluster_announce_client_port = Integer("0", maximum=65535, caveat=Only(("0",), _ONE_PORT))
+    cluster_announce_client_tls_port = Integer("0", maximum=65535, caveat=Only(("0",), _ONE_PORT))
+    oom_score_adj = Choice(
+        "no",
+        choices=("no", "yes", "relative", "absolute"),
+        caveat=Only(("no",), "a node does not change its OOM score: use OOMScoreAdjust of systemd, or choom"),
+    )
+    log_format = Choice("legacy", choices=("legacy", "logfmt", "json"), caveat=Only(("legacy",), _LOG_FORMAT))
+    log_timestamp_format = Choice(
+        "legacy", choices=("legacy", "iso8601", "milliseconds"), caveat=Only(("legacy",), _LOG_FORMAT)
+    )
+    slowlog_entry_max_argc = Integer("32", minimum=2, caveat=Only(("32",), _SLOWLOG))
+    slowlog_entry_max_string_len = Integer("128", minimum=1, maximum=INT64_MAX, caveat=Only(("128",), _SLOWLOG))
 
 
 REFUSED = {
@@ -353,6 +366,6 @@ GROUPS_WITHOUT_MEANING = (
     MissingFeatures,
 )
 WITHOUT_MEANING = {each.name: each for group in GROUPS_WITHOUT_MEANING for each in declared_in(group)}
-DECLARED = (*WITHOUT_MEANING.values(), *declared_in(Restricted))
+DECLARED = (*WITHOUT_MEANING.values(), *declared_in(Restricted), *declared_in(Unsupported))
 BY_NAME = {name: each for each in DECLARED for name in (each.name, each.alias) if name}
 """Each directive that is declared here, under its name and under its alias."""

@@ -7,7 +7,7 @@ Numbers are in the directive's unit. Quorums stay words ('quorum', '3'), because
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from typing import Any, TypeVar
 
 from respkv.config.database_directives import LINEARIZABLE, OF_DATABASES, Databases
@@ -19,6 +19,8 @@ from respkv.errors import ConfigurationError
 
 T = TypeVar("T")
 
+CLIENTS_BYTES_MIN = 128 << 10
+"""The least that a percentage in `maxmemory-clients` means, as in Redis."""
 _GLOB_CHARACTERS = frozenset(b"*?[")
 _DEFAULTS = {each.attribute: each.parse([each.default], current=None) for each in STORED}
 
@@ -96,6 +98,20 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
 
     def founders(self) -> list[MemberAddress]:
         return [parse_founder(item) for item in self.cluster_nodes]
+
+    @property
+    def clients_bytes_max(self) -> int:
+        """`maxmemory-clients` in bytes. 0 is no limit."""
+        if self.maxmemory_clients >= 0:
+            return self.maxmemory_clients
+        return self.maxmemory and max(self.maxmemory * -self.maxmemory_clients // 100, CLIENTS_BYTES_MIN)
+
+    def fit_peer_queue(self, *, given: Container[str]) -> bool:
+        """Raise `peer-queue-limit`, which Redis lacks, to a given `proto-max-bulk-len`. Return whether it was lower."""
+        if "peer-queue-limit" in given or self.peer_queue_limit >= self.proto_max_bulk_len:
+            return False
+        self.peer_queue_limit = self.proto_max_bulk_len
+        return True
 
     @property
     def client_port(self) -> int:

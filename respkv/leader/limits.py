@@ -29,7 +29,7 @@ class Limits:
     def apply_settings(self, settings: Settings) -> None:
         self.bulk_bytes_max = settings.proto_max_bulk_len
         self.reply_bytes_max = (
-            settings.client_output_buffer_limit.normal.hard_bytes or settings.maxmemory_clients or sys.maxsize
+            settings.client_output_buffer_limit.normal.hard_bytes or settings.clients_bytes_max or sys.maxsize
         )
 
     def check_length(self, size: int) -> None:

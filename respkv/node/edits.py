@@ -12,7 +12,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from respkv.config import changes, shared_config
-from respkv.config.last_start import PASSWORD, LastStart, watched_in
+from respkv.config.directives import BY_NAME
+from respkv.config.last_start import PASSWORD, LastStart
 from respkv.config.settings import Settings
 from respkv.config.shared_config import SharedConfig
 from respkv.engine.users import DEFAULT, Users, read_user
@@ -23,7 +24,6 @@ NAMED_MAX: Final = 10
 """How many users a line of the log names."""
 FACTOR: Final = "replication-factor"
 _DEFAULT: Final = DEFAULT.decode()
-_DEFAULTS: Final = watched_in(Settings())
 _EDITED: Final = "the configuration was edited"
 
 
@@ -67,7 +67,7 @@ class Edits:
 
     def _apply_directives(self, names: list[str], last: LastStart) -> None:
         before = shared_config.shared_settings(self.config)
-        wanted = {name: self._given.get(name, _DEFAULTS[name]) for name in names}
+        wanted = {name: self._given.get(name, self._settings.show(name)) for name in names}
         for name in names:
             if name not in self._given and before[name] != last.directives[name]:
                 # Tidying up a line that was not in force must not weaken a quorum.
@@ -117,7 +117,10 @@ class Edits:
         return ""
 
     def _report_factor(self, *, is_edited: bool) -> None:
-        held, text = shared_config.shared_settings(self.config)[FACTOR], self._given.get(FACTOR, _DEFAULTS[FACTOR])
+        held, text = (
+            shared_config.shared_settings(self.config)[FACTOR],
+            self._given.get(FACTOR, BY_NAME[FACTOR].default),
+        )
         if held != text and (is_edited or FACTOR in self._given):
             advice = f"Changing it moves data, so that takes a command: CONFIG SET {FACTOR} {text}"
             self.events.append(("warning", f"{FACTOR} is {held}, not {text} as the file says. {advice}"))

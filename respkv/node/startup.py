@@ -18,11 +18,12 @@ from respkv import formats
 from respkv.cluster.published import DISK
 from respkv.cluster.state import NODE_FILE, RING_FILE, SHARED_CONFIG_FILE, VOTES_FILE
 from respkv.config import shared_config
+from respkv.config.checks import replicas_problem
 from respkv.config.founders import MemberAddress
-from respkv.config.last_start import LAST_START_FILE, LastStart, watched_in
+from respkv.config.last_start import LAST_START_FILE, LastStart, changed_in
 from respkv.config.settings import Settings
 from respkv.engine.acl import follow_users
-from respkv.errors import DamageError
+from respkv.errors import ConfigurationError, DamageError
 from respkv.ids import NodeId, new_actor
 from respkv.leader.script_cache import SCRIPTS_FILE
 from respkv.node.edits import FACTOR, Edits
@@ -93,11 +94,11 @@ class Startup:
             self.new_files |= {NODE_FILE: self.me.encode(), COMPLETE_NAME: b"1"}
         self._users = users or {}
         self._ring = self._find_ring(files, unfounded_ring(Member(self.me, address.zone), ring_size=settings.ring_size))
-        if given is None:
-            given = dict(watched_in(settings).items() - watched_in(Settings()).items())
+        given = changed_in(settings) if given is None else given
         self._last_start = LastStart.of(self.me, directives=given, users=self._users)
         self._config = self._find_config(files)
         self._apply_edits(files, given, wall_ms=wall_ms)
+        self._check_replicas()
         self._founding_config = self._config
         if not self._ring.epoch:
             self._config = shared_config.config_before_joining()
@@ -194,6 +195,19 @@ class Startup:
         if self._config.settings:
             settings.update(shared_config.shared_settings(self._config))
 
+    def _check_replicas(self) -> None:
+        """Refuse a `min-replicas-to-write` that the quorums do not cover.
+
+        A node with other members only warns (see `ClusterState`), because it has to be there for their quorums.
+        """
+        ring, listed = self._ring, self._settings.founders()
+        if len(ring.members) > 1:
+            return
+        is_joining = not ring.epoch and listed and self._address.place not in [each.place for each in listed]
+        members = None if is_joining else 1 if ring.epoch else len(listed) or 1
+        if problem := replicas_problem(self._settings, members=members):
+            raise ConfigurationError(problem)
+
     def restore(self, log: Iterable[LogRecord], rows: Iterable[Row], *, now: float) -> Restoration:
         """Rebuild the node's memory. Raises DamageError if the log or the tables cannot be understood."""
         restoration = Restoration(
@@ -251,6 +265,8 @@ class Startup:
             directory_format=self._format,
             newest_format=self._newest_format,
         )
+        if not ring.epoch and not listed:
+            node.schedule.founded_by = node.founding.not_before
         node.context.users.configured = self._users
         node.context.last_start = self._last_start
         follow_users(node.context)

@@ -329,13 +329,13 @@ class Clients:
         One long message to many subscribers can fill the memory within a turn.
         """
         self._unread_bytes += size
-        if self._unread_bytes > max(self.sockets.settings.maxmemory_clients // HOARDING_CHECKS, UNREAD_BYTES_MAX):
+        if self._unread_bytes > max(self.sockets.settings.clients_bytes_max // HOARDING_CHECKS, UNREAD_BYTES_MAX):
             self.close_hoarders()
 
     def close_hoarders(self) -> None:
         """Close the clients with the largest buffers while all buffers together exceed `maxmemory-clients`."""
         self._unread_bytes = 0
-        limit = self.sockets.settings.maxmemory_clients
+        limit = self.sockets.settings.clients_bytes_max
         if not limit:
             return
         sessions = self.sockets.node.clients

@@ -5,12 +5,14 @@ from __future__ import annotations
 import codecs
 import errno
 import glob
+import os
 import sys
 from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO
 
 from respkv.config.conf_file import STANDARD_INPUT, TEXT_BYTES_MAX
+from respkv.config.settings import Settings
 from respkv.storage.files import replace_file
 
 
@@ -23,6 +25,13 @@ def read_files(path: str) -> Iterable[tuple[str, str]]:
     except RecursionError:
         raise OSError(errno.ENAMETOOLONG, "The pattern has too many folders") from None
     return ((name, ConfigFile(name).read()) for name in names)
+
+
+def located(path: str, settings: Settings) -> str:
+    """Return where a configured file is. Redis looks inside `dir`, so a node does that if it is nowhere else."""
+    if path and not os.path.lexists(path) and os.path.lexists(inside := Path(settings.dir, path)):
+        return str(inside)
+    return path
 
 
 def _text_in(file: BinaryIO) -> str:

@@ -17,6 +17,7 @@ import socket
 import sys
 import traceback
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -75,6 +76,8 @@ def run_server(arguments: list[str]) -> int:
     # Like redis-server, outlive the terminal.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     supervision = Supervision(settings, logfile.write, parent_pipe=parent_pipe)
+    for warning in start.warnings():
+        logfile.write("warning", warning)
     try:
         while (code := _run(start, logfile, supervision)) == turns.START_AGAIN:
             # Free the memory of the last node before the next one needs it.
@@ -172,8 +175,7 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         settings.maxclients = clients_max
         logfile.write("warning", f"the limit on open files is low: maxclients is now {clients_max}")
     certificates = Certificates(settings)
-    has_plain_port = settings.port or not (settings.tls_port or settings.unixsocket)
-    client_listeners = _listen(settings, settings.bind, settings.port) if has_plain_port else []
+    client_listeners = _listen(settings, settings.bind, settings.port) if _has_plain_port(settings) else []
     tls_listeners = _listen(settings, settings.bind, settings.tls_port) if settings.tls_port else []
     peer_listeners = _listen(settings, _peer_bind(settings), settings.peer_port) if settings.has_tcp_ports else []
     port = _port_of(client_listeners or tls_listeners)
@@ -206,12 +208,24 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         logfile.write("notice", f"node {node.me[:8]} ({facts['code']} code) serves {where}")
         origin = Origin(source_host=_peer_bind(settings)[0].removeprefix("-"), announced_host=me.host)
         with remembering_crashes(directory, node.context.statistics.internal_errors):
-            _serve(reactor, origin, on_ready=supervision.report_ready)
+            _serve(reactor, origin, on_ready=partial(_report_ready, settings, logfile, supervision))
         # Copies that were taken while the node ran are now noticed even if they are written over its files.
         with contextlib.suppress(StorageError):
             directory.remember_place()
         logfile.write("notice", "stopped")
         return reactor.exit_code or EXIT_STOPPED
+
+
+def _report_ready(settings: Settings, logfile: LogFile, supervision: Supervision) -> None:
+    """Test fixtures and start scripts wait for these words of Redis, one line for each kind of listener."""
+    kinds = {"tcp": _has_plain_port(settings), "unix": settings.unixsocket, "tls": settings.tls_port}
+    for kind in filter(kinds.get, kinds):
+        logfile.write("notice", f"Ready to accept connections {kind}")
+    supervision.report_ready()
+
+
+def _has_plain_port(settings: Settings) -> bool:
+    return bool(settings.port) or not (settings.tls_port or settings.unixsocket)
 
 
 def _port_of(listeners: list[socket.socket]) -> int:

@@ -16,10 +16,14 @@ import trio
 
 import respkv
 from respkv.engine.snapshots import BEGIN
+from respkv.errors import StorageError
 from respkv.node import turns
 from respkv.server.clients import Clients
-from respkv.storage.files import temporary_path
+from respkv.storage.directory import state_path
+from respkv.storage.files import temporary_path, write_atomic
 
+SNAPSHOT_FILE: Final = "snapshot"
+"""A small file with the fingerprint of the last snapshot."""
 ERROR_CHARACTERS_MAX: Final = 2000
 _PROGRAM: Final = """
 import sys
@@ -29,6 +33,12 @@ from respkv.cli.snapshot import main
 main()
 """
 """The first argument says where respkv is, in case this process has found it in its working directory."""
+
+
+def fingerprint_of(path: Path) -> bytes:
+    """Return what changes when a file is replaced, even by a copy of itself with the same times. Raises OSError."""
+    status = path.stat()
+    return b"%d %d %d" % (status.st_ino, status.st_size, status.st_ctime_ns)
 
 
 class SnapshotProcess:
@@ -62,7 +72,14 @@ class SnapshotProcess:
                 text = f"cannot run its process: {errors.exceptions[0]}"
             finally:
                 await self._remove_unfinished()
+            if is_saved:
+                await trio.to_thread.run_sync(self._remember)
             self._clients.sockets.post((turns.SNAPSHOT_ENDED, is_saved, text))
+
+    def _remember(self) -> None:
+        # Without it, the next start only mentions the file.
+        with contextlib.suppress(OSError, StorageError):
+            write_atomic(state_path(self._path.parent, SNAPSHOT_FILE), fingerprint_of(self._path))
 
     async def _run_child(self) -> tuple[bool, str]:
         """Return whether the file was replaced, and what the child has said."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import random
 import resource
@@ -23,7 +22,6 @@ from respkv.commands.server.configuration import DAMAGES_FILE, note_without_mean
 from respkv.config.conf_file import Start
 from respkv.config.founders import MemberAddress, is_wildcard
 from respkv.config.settings import Settings
-from respkv.datatypes.rdb import files as rdb_files
 from respkv.engine.acl_file import read_file, read_lines
 from respkv.errors import ClientError, ConfigurationError, DamageError, PeerProtocolError
 from respkv.ids import new_node_id
@@ -31,8 +29,9 @@ from respkv.node.node import Node
 from respkv.node.restore import Restoration
 from respkv.node.startup import Startup
 from respkv.placement.decoding import decode_ring
-from respkv.server.config_file import ConfigFile
+from respkv.server.config_file import ConfigFile, located
 from respkv.server.logfile import LogFile
+from respkv.server.snapshots import SNAPSHOT_FILE, fingerprint_of
 from respkv.storage.directory import DataDirectory, Recovery
 from respkv.storage.log import CommitLog
 from respkv.storage.small_files import COPIED_NAME
@@ -73,7 +72,7 @@ def build(
             "the data of this node is now in log.set-aside and tables.set-aside, is no longer used, and may be deleted"
         )
         logfile.write("warning", f"{text}: {startup.set_aside_reason}")
-    _mention_redis_files(settings, logfile, replace(me, node=startup.me))
+    _mention_redis_files(settings, logfile, me, saved=directory.small_files.get(SNAPSHOT_FILE))
     for name, content in startup.new_files.items():
         directory.keep(name, content)
     if directory.is_copied:
@@ -116,14 +115,14 @@ def _refuse_other_members(directory: DataDirectory) -> None:
         )
 
 
-def _mention_redis_files(settings: Settings, logfile: LogFile, me: MemberAddress) -> None:
+def _mention_redis_files(settings: Settings, logfile: LogFile, me: MemberAddress, *, saved: bytes | None) -> None:
     """Tell an operator who expects the node to load the file of Redis, as redis-server would, how to do that.
 
-    What SAVE has written on this node is no such file.
+    What SAVE has last written is no such file, unless it was put back since. `saved` is its fingerprint.
     """
     for name in sorted({REDIS_FILE, settings.dbfilename}):
         path = Path(settings.dir, name).absolute()
-        if path.exists() and not rdb_files.is_saved_by(_start_of(path), me.node):
+        if path.exists() and fingerprint_of(path) != saved:
             host = [] if is_wildcard(me.host) else ["--host", me.host]
             tls = [] if settings.port else ["--tls"]
             command = shlex.join(["respkv", "restore", str(path), *host, "--port", str(me.port), *tls])
@@ -134,15 +133,6 @@ def _mention_redis_files(settings: Settings, logfile: LogFile, me: MemberAddress
         if name and os.path.lexists(Path(settings.dir, name)):
             advice = "run redis-server on a copy of it, and copy its keys with `respkv import`"
             logfile.write("warning", f"{name} is not loaded, because it is in the format of Redis: {advice}")
-
-
-def _start_of(path: Path) -> bytes:
-    """Return the first bytes of a regular file that can be read, and otherwise none."""
-    with contextlib.suppress(OSError):
-        if path.is_file():
-            with path.open("rb") as opened:
-                return opened.read(rdb_files.START_BYTES)
-    return b""
 
 
 def user_problem(words: list[str], settings: Settings) -> str:
@@ -160,7 +150,7 @@ def _encoded(words: list[str]) -> list[bytes]:
 
 def read_users(start: Start) -> dict[str, bytes]:
     """Return the rules of the users in the configuration. Raises ConfigurationError."""
-    path, channels = start.settings.aclfile, start.settings.acl_pubsub_default.encode()
+    path, channels = located(start.settings.aclfile, start.settings), start.settings.acl_pubsub_default.encode()
     if path and start.users:
         raise ConfigurationError("users may be in the configuration file or in an aclfile, but not in both")
     try:
@@ -225,10 +215,11 @@ def _remember_damages(directory: DataDirectory, found: list[str]) -> list[str]:
 
 
 def _facts(start: Start, *, port: int) -> dict[str, Any]:
-    aclfile = start.settings.aclfile
+    aclfile = located(start.settings.aclfile, start.settings)
     conf_file = str(Path(start.conf_file).resolve()) if start.conf_file else ""
     return {
         "process_id": os.getpid(),
+        "dir": os.fsencode(Path(start.settings.dir).resolve()),
         "config_file": conf_file,
         "config": ConfigFile(conf_file) if conf_file else None,
         "aclfile": ConfigFile(str(Path(aclfile).resolve()), is_private=True) if aclfile else None,

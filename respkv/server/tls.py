@@ -14,8 +14,10 @@ from typing import Any, NamedTuple
 
 import trio
 
+from respkv.config.directives import BY_NAME
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
+from respkv.server.config_file import located
 
 RECORD_BYTES = 1 << 14
 """The longest content of a TLS record."""
@@ -79,6 +81,7 @@ def _context(settings: Settings, protocol: int, verify_mode: ssl.VerifyMode) -> 
     context.verify_mode = verify_mode
     if not settings.tls_port and not settings.encrypts_links:
         return context
+    settings = _with_located_files(settings)
     _choose_protocols(context, settings)
     _choose_ciphers(context, settings)
     _load_certificate(context, settings)
@@ -92,6 +95,13 @@ def _context(settings: Settings, protocol: int, verify_mode: ssl.VerifyMode) -> 
                 f"{reason_of(error)}"
             ) from None
     return context
+
+
+def _with_located_files(settings: Settings) -> Settings:
+    found = settings.copy()
+    names = [name for name in BY_NAME if name.startswith("tls-") and name.endswith(("-file", "-dir"))]
+    found.update({name: located(settings.show(name), settings) for name in names})
+    return found
 
 
 def _choose_protocols(context: ssl.SSLContext, settings: Settings) -> None:

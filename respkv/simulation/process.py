@@ -15,6 +15,7 @@ from typing import Final, Protocol
 
 from respkv import formats
 from respkv.config.founders import MemberAddress
+from respkv.config.last_start import changed_in
 from respkv.ids import NodeId
 from respkv.node import turns
 from respkv.node.node import Node
@@ -101,6 +102,8 @@ class Process(Machine):
         )
         self.newest_format: int = formats.NEWEST
         """With a lower one, the next process acts like an earlier release."""
+        self.edits: dict[str, str] = {}
+        """The lines of its configuration file that replace those of the scenario, from the next start on."""
         self.lost_at = math.inf
         """When the machine was lost for ever."""
         self._formerly_reaped = 0
@@ -152,10 +155,14 @@ class Process(Machine):
 
     def _build(self, now: float, wall_ms: int) -> Node:
         disk = self.disk
+        scenario = self._scenario.configured(self.edits) if self.edits else self._scenario
+        settings = scenario.settings(region=self.region)
         startup = Startup(
             replace(self._address, node=self.me),
-            settings=self._scenario.settings(region=self.region),
+            settings=settings,
             files=disk.files,
+            given={name: settings.show(name) for name in scenario.directives} | changed_in(settings),
+            wall_ms=wall_ms,
             newest_format=self.newest_format,
         )
         if startup.set_aside_reason:

@@ -118,8 +118,8 @@ def test_shared_directives_are_staged_for_the_cluster() -> None:
         (["w", "one", "pw", "quorum"], "primary-write-quorum", "primary-write-quorum 2 is more than write-quorum 1"),
         (["n-val", "2", "r", "3"], "read-quorum", "read-quorum 3 is more than replication-factor 2"),
         (
-            ["proto-max-bulk-len", "512mb"],
-            "proto-max-bulk-len",
+            ["proto-max-bulk-len", "512mb", "peer-queue-limit", "256mb"],
+            "peer-queue-limit",
             (
                 "peer-queue-limit 268435456 is below proto-max-bulk-len 536870912: "
                 "the longest value could not reach a replica"
@@ -167,7 +167,7 @@ def test_an_impossible_combination_does_not_hide_a_new_one() -> None:
     """Only the first problem was looked at. So the node made a shared config that all nodes refuse to read."""
     settings = Settings()
     settings.update({"read-quorum": "3"})
-    assert "is below proto-max-bulk-len" in refused("proto-max-bulk-len", "512mb", settings=settings, members=2)
+    assert "is below proto-max-bulk-len" in refused("peer-queue-limit", "1mb", settings=settings, members=2)
 
 
 def test_names_with_invalid_bytes_are_unknown() -> None:

@@ -114,6 +114,14 @@ def test_words_after_an_option_are_its_arguments() -> None:
     assert started("--requirepass", 'a "b\\').settings.requirepass == 'a "b\\'
 
 
+@pytest.mark.parametrize("name", ["local.conf", "l*.conf"])
+def test_an_include_that_is_found_nowhere_else_is_inside_dir(name: str) -> None:
+    files = {"a_conf": f"dir data\ninclude {name}", "data/local_conf": "timeout 5"}
+    assert started("a.conf", read=folder(**files)).settings.timeout == 5
+    assert started("a.conf", read=folder(**files, local_conf="timeout 7")).settings.timeout == 7
+    assert "'other.conf': No such file" in refused("a.conf", read=folder(a_conf="dir data\ninclude other.conf"))
+
+
 def test_included_files_are_read_in_place() -> None:
     files = folder(
         a_conf="timeout 1\ninclude inc*.conf\ntcp-keepalive 9",

@@ -91,10 +91,9 @@ def test_old_names_are_the_same_directives() -> None:
         ("slaveof 10.0.0.1 6379", "respkv import"),
         ("loadmodule /lib/rejson.so", "cannot load modules"),
         ("sentinel auth-pass mymaster hush", "Redis Sentinel"),
-        ("min-slaves-to-write 1", "write-quorum"),
-        ("cluster-announce-hostname redis-0", "cluster-announce-ip"),
-        ("bind-source-addr 10.0.0.1", "first address of bind"),
-        ("locale-collate de_DE.UTF-8", "by their bytes"),
+        ("aof-load-truncated no", "appendfsync always"),
+        ("tls-auth-clients-user CN", "AUTH"),
+        ("maxmemory-clients 101%", "less or equal to 100"),
         ("hz often", "couldn't be parsed into an integer"),
         ("masterauth hush hush", "wrong number of arguments"),
     ],
@@ -106,9 +105,52 @@ def test_a_refusal_says_why_and_what_to_use(line: str, advice: str) -> None:
     assert "hush" not in answer
 
 
-def test_config_set_refuses_for_the_same_reason() -> None:
-    with pytest.raises(ClientError, match=r"'min-replicas-to-write'.* set write-quorum"):
-        stage(Settings(), [(b"min-replicas-to-write", b"1")])
+@pytest.mark.parametrize(
+    ("name", "text", "shown", "warning"),
+    [
+        ("proto-max-bulk-len", "512mb", str(512 << 20), ""),
+        ("proto-max-bulk-len", "2gb", str(512 << 20), "proto-max-bulk-len is 512mb, not 2gb"),
+        ("databases", "64", "16", "databases is 16, not 64"),
+        ("slowlog-max-len", "10000000", "1000000", "is 1000000, not 10000000"),
+        ("maxmemory-clients", "5%", "5%", ""),
+        ("min-slaves-to-write", "1", "1", ""),
+        ("notify-keyspace-events", "KEAoc", "AKE", "leaves out o, c"),
+        ("oom-score-adj", "yes", "yes", "oom-score-adj yes has no effect"),
+        ("cluster-announce-hostname", "redis-0", "redis-0", "set cluster-announce-ip"),
+        ("log-format", "json", "json", "classic format"),
+    ],
+)
+def test_usual_values_of_redis_are_accepted_and_the_log_says_what_they_lack(name, text, shown, warning) -> None:
+    line = f"{name} {text}\n"
+    start = started("a.conf", read=folder(a_conf=line))
+    assert start.settings.show(name) == shown
+    assert [warning in each for each in start.warnings()] == [True] * bool(warning)
+    assert rewrite(line, start.settings).startswith(line)
+    if not ACCEPTED[name].at_start:
+        settings = Settings()
+        staged = stage(settings, [(name.encode(), text.encode())])
+        settings.update(staged.node | staged.cluster)
+        assert (settings, list(staged.warnings)) == (start.settings, start.warnings())
+
+
+@pytest.mark.parametrize(("maxmemory", "expected"), [("1000000000", 50_000_000), ("1mb", 128 << 10), ("0", 0)])
+def test_a_percentage_for_clients_is_a_share_of_maxmemory(maxmemory: str, expected: int) -> None:
+    assert started("--maxmemory-clients", "5%", "--maxmemory", maxmemory).settings.clients_bytes_max == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "members", "reason"),
+    [
+        ("min-replicas-to-write", "2", 3, "asks for 3 copies, but write-quorum waits for 2: raise it"),
+        ("min-replicas-to-write", "1", 1, "as many cluster-nodes"),
+        ("write-quorum", "one", 3, "write-quorum waits for 1"),
+        ("db3-write-quorum", "1", 3, "db3-write-quorum waits for 1"),
+    ],
+)
+def test_config_set_keeps_min_replicas_to_write_covered(name: str, text: str, members: int, reason: str) -> None:
+    settings = started("--min-replicas-to-write", "1").settings
+    with pytest.raises(ClientError, match=reason):
+        stage(settings, [(name.encode(), text.encode())], members=members)
 
 
 def test_a_start_names_all_bad_lines() -> None:

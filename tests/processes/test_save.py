@@ -104,7 +104,7 @@ def test_no_setting_for_clients_keeps_a_snapshot_from_the_keys(tmp_path):
     assert keys_in(node.folder / "dump.rdb") == [b"a"]
 
 
-def test_a_file_of_redis_is_kept_and_the_own_one_is_not_mentioned(node):
+def test_a_file_of_redis_is_kept_and_the_own_one_is_mentioned_only_if_it_was_put_back(node):
     path, aside = node.folder / "dump.rdb", node.folder / "dump.rdb.set-aside"
     node.ask("SET", "a", 1)
     path.write_bytes(b"port 7001")
@@ -120,6 +120,10 @@ def test_a_file_of_redis_is_kept_and_the_own_one_is_not_mentioned(node):
     node.start()
     wait_until("the node answers", lambda: node.ask("DBSIZE") == 2)
     assert "is not loaded" not in node.log()
+    node.kill()
+    path.write_bytes(path.read_bytes())
+    node.start()
+    wait_until("it mentions the file that was put back", lambda: node.ask("PING") and "is not loaded" in node.log())
     path.write_bytes(OF_REDIS)
     assert "Move one of them away" in str(node.ask("SAVE"))
 

@@ -9,7 +9,7 @@ def restart(scene: Scene, index: int, directives: dict[str, str]) -> None:
     process = scene.process(index)
     if process.node is not None:
         process.kill()
-    process._scenario = process._scenario.configured(directives)
+    process.edits |= directives
     process.start()
 
 
@@ -40,6 +40,19 @@ def test_edits_of_two_nodes_and_a_change_that_both_have_missed_all_stay() -> Non
     restart(scene, 1, {"max-siblings": "7"})
     restart(scene, 2, {"read-quorum": "one"})
     assert_everywhere(scene, {"read-repair": "async", "max-siblings": "7", "read-quorum": "one"})
+
+
+def test_the_later_of_an_edit_and_a_missed_change_of_one_directive_wins() -> None:
+    scene = Scene(nodes=3)
+    scene.process(2).kill()
+    scene.run(5.0)
+    assert scene.ask(0, "CONFIG SET max-siblings 5") == [b"OK"]
+    scene.run(1.0)
+    restart(scene, 2, {"max-siblings": "7"})
+    assert_everywhere(scene, {"max-siblings": "7"})
+    assert scene.ask(0, "CONFIG SET max-siblings 9") == [b"OK"]
+    restart(scene, 2, {})
+    assert_everywhere(scene, {"max-siblings": "9"})
 
 
 def test_an_edit_of_a_node_that_is_cut_off_counts_at_once_and_outlasts_what_the_others_do() -> None:
@@ -73,6 +86,14 @@ def test_the_file_of_a_node_that_joins_changes_nothing() -> None:
         assert {node.settings.tombstone_grace for _, node in scene.world.nodes()} == {
             scene.world.settings.tombstone_grace
         }
+
+
+def test_a_member_warns_when_another_node_lowers_the_quorum_below_its_min_replicas_to_write() -> None:
+    scene = Scene(nodes=3)
+    restart(scene, 2, {"min-replicas-to-write": "1"})
+    scene.wait_for_rest()
+    assert scene.ask(0, "CONFIG SET write-quorum one") == [b"OK"]
+    assert len([line for _, line in scene.world.trace.lines if "asks for 2 copies" in line]) == 1
 
 
 def test_config_set_can_be_the_first_command_of_a_new_cluster() -> None:

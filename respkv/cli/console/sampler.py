@@ -11,7 +11,6 @@ import random
 import time
 import traceback
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -85,7 +84,8 @@ class Sampler:
         """Return the redis-py client for a node. Threads can share it."""
         client = self._clients.get((host, port, database))
         if client is None:
-            address = replace(self.address, host=host, port=port).in_database(database)
+            # Port 0 stands for the Unix socket of the command line.
+            address = (self.address.at(host, port) if port else self.address).in_database(database)
             client = self._clients[host, port, database] = connect(address, timeout_s=TIMEOUT_S)
         return client
 

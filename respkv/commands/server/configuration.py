@@ -38,7 +38,11 @@ container("CONFIG", since="2.0.0")
 @command("CONFIG|GET parameter ...", flags=_ADMIN, since="2.0.0")
 def config_get(request: Request) -> bytes:
     """Returns the effective values of configuration parameters."""
-    found = request.context.settings.matching(request.words[2:], matches=matches)
+    context = request.context
+    found = context.settings.matching(request.words[2:], matches=matches)
+    if absolute := context.facts.get("dir"):
+        # Backup scripts run in another directory than the node.
+        found = [(name, absolute if name.lower() == b"dir" else value) for name, value in found]
     return mapping([(bulk(name), bulk(value)) for name, value in found], request.resp)
 
 
@@ -64,7 +68,7 @@ def config_set(request: Request) -> Steps:
     if len(words) % 2:
         raise SyntaxProblemError
     pairs = list(zip(words[::2], words[1::2], strict=True))
-    if any(map(_belongs_to_cluster, words[::2])):
+    if any(map(_needs_cluster, words[::2])):
         # A new node answers before it has a cluster, whose size and format decide what is possible.
         yield from context.cluster.wait_for_cluster()
     staged = changes.stage(context.settings, pairs, members=len(context.cluster.ring.members))
@@ -93,6 +97,7 @@ def config_set(request: Request) -> Steps:
     reply = yield from context.cluster.change(staged)
     if reply == OK:
         context.changed_directives.update(staged.cluster, staged.node)
+        context.turn.events += [("warning", text) for text in staged.warnings]
         note_ignored(context, staged.node)
         note_without_meaning(context, staged.node)
         if contexts is not None:
@@ -100,9 +105,9 @@ def config_set(request: Request) -> Steps:
     return reply
 
 
-def _belongs_to_cluster(name: bytes) -> bool:
+def _needs_cluster(name: bytes) -> bool:
     directive = lookup(as_text(name))
-    return directive is not None and (directive.is_shared or directive.name in OF_DATABASES)
+    return directive is not None and (directive.is_shared or directive.name in {*OF_DATABASES, "min-replicas-to-write"})
 
 
 def note_without_meaning(context: Context, given: Iterable[str]) -> None:

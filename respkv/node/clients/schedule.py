@@ -44,6 +44,8 @@ class Schedule:
         self._pause = pause
         self.is_starting = True
         """Whether commands that use data wait, because this node has not reached enough others."""
+        self.founded_by = 0.0
+        """When a new node that was told of no others founds its cluster. Commands time out only after that."""
         self._touched: dict[Session, None] = {}
         """Sessions that may have replies to send at the end of this turn."""
         self._touch_at: dict[Session, float] = {}
@@ -179,9 +181,8 @@ class Schedule:
         if session.is_admitted:
             return False
         if session.begin_by is None:
-            session.begin_by = (
-                now if session.chosen_quorums is None else session.created
-            ) + self._coordinator.request_timeout_s
+            since = now if session.chosen_quorums is None else session.created
+            session.begin_by = max(since, self.founded_by) + self._coordinator.request_timeout_s
         return now < session.begin_by
 
     def begin_delayed(self, *, has_started: bool, now: float) -> None:
