@@ -15,14 +15,14 @@ from tests.simulation.bug import Patch, bug
 def first_deadline_stays() -> list[Patch]:
     """A field that has a deadline gets no other one."""
     set_expiry = Fields.set_expiry
-    return [(Fields, "set_expiry", lambda self, name, at: self.expire_at_ms(name) or set_expiry(self, name, at))]
+    return [(Fields, "set_expiry", lambda self, name, *rest: self.expire_at_ms(name) or set_expiry(self, name, *rest))]
 
 
 @bug("deadline lost", faults=(), rare="fields")
 def deadline_lost() -> list[Patch]:
     """No field ever expires."""
     set_expiry = Fields.set_expiry
-    return [(Fields, "set_expiry", lambda self, name, at: set_expiry(self, name, FOREVER))]
+    return [(Fields, "set_expiry", lambda self, name, *_: set_expiry(self, name, FOREVER))]
 
 
 @bug("deadline covers unseen values")
