@@ -48,6 +48,8 @@ FALLBACK_REPAIRS: Final = 7
 """Nodes that read this format take old records as fallbacks, whichever format is in use."""
 BOUNDS: Final = 7
 """The first format in which a score or the deadline of a field tells that it was written with GT or LT."""
+POOLED_POLICIES: Final = 7
+"""Leaders that read this format evict from a database with its own policy for the `maxmemory` of a node."""
 NO_TOUCH: Final = 7
 """The first format in which the leader of a script or a SORT learns of CLIENT NO-TOUCH."""
 

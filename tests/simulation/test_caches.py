@@ -117,3 +117,18 @@ def test_in_an_earlier_format_leaders_evict_without_telling_each_other(monkeypat
     assert scene.node(0).cluster.ring.format < formats.DATABASES
     assert names
     assert names.isdisjoint((USES.name, SHRINK.name, SHORTAGE.name))
+
+
+def test_a_database_whose_leader_is_of_an_earlier_release_displaces_no_other_one():
+    scene = Scene(nodes=3, first_format=6, directives={"db1-maxmemory-policy": "allkeys-lru"})
+    old = scene.process(replicas(scene)[0])
+    old.kill()
+    old.newest_format = 6
+    old.start()
+    scene.wait_for_rest()
+    new = replicas(scene)[1]
+    fill(scene, new, "k", 100)
+    assert scene.ask(new, "SELECT 0", *(f"SET k{number} {VALUE}" for number in range(20))) == [b"OK"] * 21
+    assert scene.ask(new, "CONFIG SET maxmemory 50000 maxmemory-policy allkeys-lru") == [b"OK"]
+    scene.run(3)
+    assert scene.ask(new, "DBSIZE", "SELECT 1", "DBSIZE") == [20, b"OK", 100]

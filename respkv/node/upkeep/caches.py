@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import Final
 
 from respkv import formats
+from respkv.config.database_directives import Databases
 from respkv.config.eviction import EVICTION_POLICIES, NO_EVICTION
 from respkv.coordinator.route_table import RouteTable
 from respkv.databases import DATABASES
@@ -231,16 +232,23 @@ class Caches:
 
     def _shrink(self, pooled: dict[_Pool, list[int]], bytes_max: int) -> None:
         """If this node's copies take too much, ask all their leaders to evict the same fraction."""
-        shares = {pool: self._eviction.used_bytes(partitions) for pool, partitions in pooled.items()}
+        shares = {pool: self._eviction.used_bytes(self._evictable(pool[0], each)) for pool, each in pooled.items()}
         used = sum(shares.values())
         if used <= bytes_max:
             return
-        # A leader of release 0.5.0 keeps only a node's last request, and evicts only by the node's policy.
-        own_policy = self._local.cluster.settings.maxmemory_policy
-        for (leader, policy), share in sorted(shares.items(), key=lambda item: item[0][1] == own_policy):
+        for (leader, policy), share in shares.items():
             if share > 0:
                 kept = share * bytes_max // used
                 self._send(SHRINK.to([leader], (self._room.pools[policy], policy, kept, share - kept)))
+
+    def _evictable(self, leader: NodeId, partitions: list[int]) -> list[int]:
+        """Leave out what a leader of an earlier release does not evict. It would displace all other databases."""
+        local = self._local
+        if leader == local.me or local.upgrades.is_read_by(leader, number=formats.POOLED_POLICIES):
+            return partitions
+        settings, layout = local.cluster.settings, local.store.layout
+        with_policy = {each for each in range(DATABASES) if settings.of_database(Databases.maxmemory_policy, each)}
+        return [each for each in partitions if layout.database(each) not in with_policy]
 
     def _serve_shrink(self, request: RpcRequest, argument: tuple[int, str, int, int]) -> None:
         databases, policy, kept_bytes, excess_bytes = argument
