@@ -14,7 +14,7 @@ from respkv.cli.tally import Tally
 from respkv.config.settings import Settings
 from respkv.datatypes.rdb.files import dumped_library
 from respkv.datatypes.rdb.values import why_incomplete, why_refused
-from respkv.errors import MalformedDumpError
+from respkv.errors import NOTHING_DONE, MalformedDumpError
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET
 
 RAISE_LIMITS: Final = (
@@ -94,7 +94,9 @@ class Writer:
             self._tally.count += 1
         except LeftOutError as error:
             is_left = isinstance(self._cluster.ask([b"DEL", value.key])[0], Exception)
-            self._tally.fail(value.key, f"{error}; a part of it may be in the cluster" if is_left else str(error))
+            # The refusal is about one piece. The key itself was replaced.
+            reason = str(error).removesuffix(NOTHING_DONE)
+            self._tally.fail(value.key, f"{reason}; a part of it may be in the cluster" if is_left else reason)
 
     def _write_pieces(self, value: Large) -> bool:
         """Return whether there was any element.

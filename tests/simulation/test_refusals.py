@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.commands.keys import scan
+from respkv.config import shared_config
 from respkv.errors import OverloadedError
 from respkv.leader import internal_names as names
 from respkv.leader.executor import Executor
@@ -83,6 +84,15 @@ def test_a_command_with_a_part_for_each_leader(command, step, parts_count, monke
     scene.ask(0, *(line for key in (a, b) for line in (f"XADD {key} 1 f v", f"XGROUP CREATE {key} g 0")))
     refuse(monkeypatch, step, after=parts_count)
     check(scene.ask(2, command.format(a=a, b=b))[0], has_changed=parts_count > 0)
+
+
+def test_config_set_that_has_changed_a_consistency(monkeypatch):
+    scene = Scene(nodes=3)
+    monkeypatch.setattr(shared_config, "RULES_MAX", 0)
+    assert str(scene.ask(0, "CONFIG SET write-quorum all")[0]).startswith("BUSY")
+    (reply,) = scene.ask(0, "CONFIG SET db2-consistency linearizable write-quorum all")
+    assert str(reply).startswith(IN_PART + "BUSY")
+    assert scene.node(0).cluster.ring.linearizable == (2,)
 
 
 def test_a_blocked_move_whose_leader_falls_silent():

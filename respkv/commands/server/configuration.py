@@ -15,6 +15,7 @@ from respkv.config.directives import BY_NAME, lookup
 from respkv.config.last_start import LAST_START_FILE
 from respkv.config.redis_directives import WITHOUT_EFFECT, WITHOUT_MEANING
 from respkv.config.shared_config import formats_needed
+from respkv.coordinator.refusals import in_part
 from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container
@@ -86,6 +87,7 @@ def config_set(request: Request) -> Steps:
         text = f"The operating system is not able to handle the specified number of clients, try with {clients_max}"
         raise changes.refusal("maxclients", text)
     contexts = _read_certificates(context, staged)
+    linearizable = context.cluster.ring.linearizable
     if named := [each for each in Databases.consistency.each if each.name in staged.node]:
         wanted = {each.database: staged.node[each.name] == LINEARIZABLE for each in named}
         try:
@@ -94,7 +96,12 @@ def config_set(request: Request) -> Steps:
             raise changes.refusal(named[0].name, str(error)) from None
         if reply != OK:
             return reply
-    reply = yield from context.cluster.change(staged)
+    try:
+        reply = yield from context.cluster.change(staged)
+    except ClientError as error:
+        if context.cluster.ring.linearizable == linearizable:
+            raise
+        return in_part(error.reply())
     if reply == OK:
         context.changed_directives.update(staged.cluster, staged.node)
         context.turn.events += [("warning", text) for text in staged.warnings]
