@@ -6,7 +6,7 @@ import sys
 from typing import Final
 
 from respkv.config.settings import Settings
-from respkv.errors import RefusalError
+from respkv.errors import ClientError, RefusalError
 from respkv.resp.budget import Budget
 
 BULK_BYTES_MAX: Final = 512 << 20
@@ -15,6 +15,7 @@ BUDGET_BYTES_MIN: Final = 64 << 20
 WRITTEN_BYTES_MAX: Final = 256 << 20
 """All that a script or a transaction writes and publishes waits in memory until it has ended."""
 TOO_MUCH: Final = "the reply or result would take more memory than client-output-buffer-limit allows; nothing was done"
+TOO_LONG: Final = "string exceeds maximum allowed size (proto-max-bulk-len)"
 
 
 class Limits:
@@ -32,10 +33,13 @@ class Limits:
             settings.client_output_buffer_limit.normal.hard_bytes or settings.clients_bytes_max or sys.maxsize
         )
 
-    def check_length(self, size: int) -> None:
-        """Raise RefusalError if a string would become longer than clients may send, before it takes memory."""
+    def check_length(self, size: int, error: str = TOO_LONG) -> None:
+        """Raise a ClientError if a string would become longer than clients may send, before it takes memory.
+
+        A length that Redis does not take by default either is a mistake of the client, and no refusal.
+        """
         if size > self.bulk_bytes_max:
-            raise RefusalError("string exceeds maximum allowed size (proto-max-bulk-len)")
+            raise ClientError(error) if size > BULK_BYTES_MAX else RefusalError(error)
 
     def budget(self, error: str = TOO_MUCH) -> Budget:
         """Return the budget for one command."""

@@ -159,7 +159,10 @@ FORMS = [
         values,
     ),
     form(
-        b"SETBIT", keys, st.sampled_from([b"0", b"9", b"100", b"-1", b"536870912"]), st.sampled_from([b"0", b"1", b"2"])
+        b"SETBIT",
+        keys,
+        st.sampled_from([b"0", b"9", b"100", b"-1", b"4294967296"]),
+        st.sampled_from([b"0", b"1", b"2"]),
     ),
     form(
         b"BITFIELD", keys, st.sampled_from([b"INCRBY u8 1 99", b"GET i5 #2", b"SET i64 3 -1 GET u1 0"]).map(bytes.split)

@@ -85,8 +85,8 @@ def test_full_memory_refuses_all_plain_writes_of_a_transaction():
 @pytest.mark.parametrize(
     ("line", "reason"),
     [
-        ("SETRANGE {k}other 2000000 x", "proto-max-bulk-len"),
-        ("SETBIT {k}other 16000000 1", "bit offset"),
+        ("SETRANGE {k}other 1048576 x", "proto-max-bulk-len"),
+        ("SETBIT {k}other 8388608 1", "bit offset"),
         ("SRANDMEMBER {k}set -100000000", "may be repeated"),
     ],
 )
@@ -112,9 +112,10 @@ def test_a_format_that_is_not_in_use_undoes_what_was_written_before(way, monkeyp
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_an_error_that_redis_has_too_leaves_the_other_writes(way):
+@pytest.mark.parametrize("line", ["INCR {k}large", "SETRANGE {k}other 536870912 x"])
+def test_an_error_that_redis_has_too_leaves_the_other_writes(way, line):
     client = with_jobs(with_slow_scripts(1))
-    run(client, way, ["RPOP {k}jobs", "INCR {k}large", "INCR {k}other"])
+    run(client, way, ["RPOP {k}jobs", line, "INCR {k}other"])
     assert state(client) == [[b"a"], 300, None if way in {"script", "function"} else b"1"]
 
 

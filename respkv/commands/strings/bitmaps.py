@@ -25,7 +25,7 @@ from respkv.datatypes.bitmaps import (
 from respkv.datatypes.unions import StringView
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import BOTH, READ, WRITE
-from respkv.errors import ClientError, RefusalError, SyntaxProblemError
+from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import parse_integer
@@ -46,8 +46,7 @@ def _offset(db: Keyspace, word: bytes, *, size: int = 1) -> int:
     offset = parse_integer(word, _OFFSET_ERROR) * size
     if offset < 0:
         raise ClientError(_OFFSET_ERROR)
-    if offset >> 3 >= db.limits.bulk_bytes_max:
-        raise RefusalError(_OFFSET_ERROR)
+    db.limits.check_length((offset >> 3) + 1, _OFFSET_ERROR)
     return offset
 
 
