@@ -24,7 +24,7 @@ NAMED_MAX: Final = 10
 """How many users a line of the log names."""
 FACTOR: Final = "replication-factor"
 _DEFAULT: Final = DEFAULT.decode()
-_EDITED: Final = "the configuration was edited"
+EDITED: Final = "the configuration was edited"
 
 
 class Edits:
@@ -188,7 +188,7 @@ class Edits:
             self.events.append(("notice", f"{said}: each line {why}"))
 
     def _say(self, text: str, *, level: str = "notice") -> None:
-        self.events.append((level, f"{_EDITED}: {text}"))
+        self.events.append((level, f"{EDITED}: {text}"))
 
 
 def _keep(name: str, *, former: Mapping[str, str], present: dict[str, str]) -> None:

@@ -11,6 +11,7 @@ import time
 from respkv.config.quoting import printable
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
+from respkv.node.edits import EDITED
 
 LEVELS = {"debug": 10, "verbose": 20, "notice": 30, "warning": 40, "nothing": 50}
 MARKS = {"debug": ".", "verbose": "-", "notice": "*", "warning": "#"}
@@ -70,7 +71,8 @@ class LogFile:
         count = self._seen[kind] = (
             self._seen.get(kind, 0) + 1 if len(self._seen) < KINDS_MAX else SAME_LINES_PER_WINDOW + 1
         )
-        if count > SAME_LINES_PER_WINDOW:
+        # The edits of a start are logged once, and those of db1 and db2 differ only in digits.
+        if count > SAME_LINES_PER_WINDOW and not text.startswith(EDITED):
             self._held_back += 1
             return
         self._line(level, text)

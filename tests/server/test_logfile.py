@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from respkv.config.settings import Settings
-from respkv.server.logfile import LEVELS, MARKS, LogFile
+from respkv.node.edits import EDITED
+from respkv.server.logfile import LEVELS, MARKS, SAME_LINES_PER_WINDOW, LogFile
 
 
 @contextlib.contextmanager
@@ -75,3 +76,14 @@ def test_the_system_log_gets_facility_and_priority_and_may_be_missing(
             assert line.startswith(b"<%d>cache[" % priority)
             assert line.endswith(b"a line\0")
     assert capsys.readouterr().err == ""
+
+
+def test_repeated_lines_are_left_out_but_no_edit(tmp_path: Path) -> None:
+    settings = Settings()
+    settings.update({"logfile": str(tmp_path / "log")})
+    with contextlib.closing(LogFile(settings)) as logfile:
+        for database in range(16):
+            logfile.write("notice", f"{EDITED}: db{database}-write-quorum is now all")
+            logfile.write("notice", f"client {database} has left")
+    text = (tmp_path / "log").read_text()
+    assert (text.count(EDITED), text.count("has left")) == (16, SAME_LINES_PER_WINDOW)
