@@ -39,7 +39,8 @@ Mixed seeds:
 `long_scripts`    sends commands inside short and long scripts
 `subscribers`     clients that get keyspace events
 `absences`        a node or a region is away for long, while keys die
-`operators`       directories are replaced by copies, and files are edited
+`operators`       directories are replaced by copies
+`edits`           files are edited, and the check that the last change of a directive stays
 `observer`        notes the effects of features from the counters of the nodes
 
 Linearizable databases:

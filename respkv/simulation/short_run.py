@@ -15,6 +15,7 @@ from respkv.simulation import copies
 from respkv.simulation.absences import Absence
 from respkv.simulation.canaries import Canaries
 from respkv.simulation.clients import GIVE_UP_S, Client, Connection, Reader, unanswered
+from respkv.simulation.edits import Edits
 from respkv.simulation.faults import Faults
 from respkv.simulation.features import Feature
 from respkv.simulation.ledgers import Ledgers
@@ -59,7 +60,7 @@ class ShortRun:
         """What runs beside the workload."""
         if world.scenario.features:
             subscribers = Subscribers(world, self._fork())
-            self._beside += [kind(world, self._fork()) for kind in (Ledgers, Absence, Operator, Observer)]
+            self._beside += [kind(world, self._fork()) for kind in (Ledgers, Absence, Operator, Edits, Observer)]
             self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]
         world.network.on_wide_frame = self._on_wide_frame
 

@@ -1,0 +1,95 @@
+"""An operator edits the files of nodes and restarts them, while another one sends CONFIG SET.
+
+Rule: in the end all nodes have the same value of a directive, and no later change that was certain has replaced it.
+"""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from respkv.simulation.features import Feature
+from respkv.simulation.history import NEVER, Outcome
+from respkv.simulation.process import Process
+from respkv.simulation.programs import Program, Programs
+from respkv.simulation.world import World
+
+DIRECTIVES: Final = {"max-siblings": 200, "peer-queue-limit": 1 << 29}
+"""Shared directives that change no promise, and the first of their values. No value is used twice."""
+CHANGES: Final = 3
+"""The load has room for about so many edits, and as many of CONFIG SET."""
+DOWN_S: Final = (0.05, 0.6)
+SLACK_S: Final = 0.1
+"""Changes that are closer than this, and than the clocks differ, may have either order."""
+
+
+class _Change(NamedTuple):
+    """A value that was given to a directive between two times."""
+
+    value: str
+    began: float
+    ended: float
+    process: Process | None
+
+
+class Edits(Programs):
+    """Changes shared directives in both ways."""
+
+    def __init__(self, world: World, rng: random.Random) -> None:
+        super().__init__(world, rng)
+        self._numbers = itertools.count()
+        self._changes: defaultdict[str, list[_Change]] = defaultdict(list)
+
+    def programs(self) -> list[Program]:
+        return [self._edit(), self._send()] if Feature.EDITS in self.world.scenario.features else []
+
+    def _draw(self) -> tuple[str, str]:
+        name = self.rng.choice(list(DIRECTIVES))
+        return name, str(DIRECTIVES[name] + next(self._numbers))
+
+    def _edit(self) -> Program:
+        world, rng = self.world, self.rng
+        while (yield self.pause(CHANGES)) is None and not self.is_over:
+            if not (exposed := self.exposed()):
+                continue
+            process, (name, value), began = rng.choice(exposed), self._draw(), world.schedule.now
+            incarnation, down_s = process.incarnation, rng.uniform(*DOWN_S)
+            process.edits[name] = value
+            world.trace.note(f"the file of n{process.index} gets the line `{name} {value}`")
+            if rng.random() < 0.5:
+                process.terminate(restart_after_s=down_s)
+            else:
+                process.kill()
+                world.schedule.after(down_s, process.start)
+            while process.incarnation == incarnation:
+                yield DOWN_S[0]
+            world.effects.note(Feature.EDITS, world.schedule.now)
+            self._changes[name].append(_Change(value, began, world.schedule.now, process))
+
+    def _send(self) -> Program:
+        while (yield self.pause(CHANGES)) is None and not self.is_over:
+            name, value = self._draw()
+            for request in (yield from self.call(0, [[b"CONFIG", b"SET", name.encode(), value.encode()]])):
+                ended = request.replied if request.outcome is Outcome.DONE else NEVER
+                if request.outcome is not Outcome.REFUSED:
+                    self._changes[name].append(_Change(value, request.invoked, ended, None))
+
+    def _is_certain(self, change: _Change) -> bool:
+        """An old copy of a directory has neither the change nor the last start, so it applies an edit once more."""
+        return not any(when >= change.began for when, _ in self.world.wipes())
+
+    def check(self) -> Iterator[str]:
+        world = self.world
+        for name in DIRECTIVES:
+            changes = [_Change(world.settings.show(name), -NEVER, -NEVER, None), *self._changes[name]]
+            certain = [each for each in changes if each.ended < NEVER and self._is_certain(each)]
+            newest_s = max((each.began for each in certain), default=-NEVER) - world.skew_s() - SLACK_S
+            possible = {each.value for each in changes if each.ended >= newest_s}
+            possible |= {each.value for each in changes if each.process and not self._is_certain(each)}
+            values = {node.settings.show(name) for _, node in world.nodes()}
+            if len(values) > 1 or not values <= possible:
+                told = ", ".join(f"{each.value} at {each.began:.2f} s" for each in changes[1:])
+                yield f"{name} ends as {sorted(values)}, after it was changed to {told or 'nothing'}"
