@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 from respkv.databases import database_of
 from respkv.simulation.copies import all_keys, newest_record, value_seen
-from respkv.simulation.history import END, NEVER, Read, family_of
+from respkv.simulation.history import END, Read, family_of
+from respkv.simulation.promises import is_done_before
 from respkv.simulation.scenario import CACHE_BYTES
 from respkv.simulation.world import World
 from respkv.storage.key_counts import entry_bytes
@@ -26,8 +27,12 @@ def check_evictions(world: World) -> Iterator[str]:
         # Clocks may disagree on whether a value has expired.
         lasting = {write.value: write for write in register.writes if write.value is not None and write.ttl_s is None}
         for value, request in [*register.reads, Read(value_seen(world, key), END)]:
-            done = lasting[value].done if value in lasting else NEVER
-            if missed := [miss for miss in misses if done < miss.invoked and miss.replied < request.invoked]:
+            write = lasting.get(value) if value is not None else None
+            if write is None:
+                continue
+            # A region may lack a value, or its eviction, that is still on its way.
+            earlier = [miss for miss in misses if miss.visible_at(request) < request.invoked]
+            if missed := [miss for miss in earlier if is_done_before(write.request, miss)]:
                 yield f"{key!r}: an evicted value has returned: {request} after {missed[0]}"
 
 
