@@ -8,16 +8,18 @@ python tools/simulate.py --seeds 1:200 --regions          # short seeds with two
 python tools/simulate.py --seeds 1:200 --mixed            # seeds that draw all features, and how often pairs met
 python tools/simulate.py --planted                        # check that planted bugs are found
 python tools/simulate.py --planted --regions              # show how soon seeds find those that concern regions
+python tools/simulate.py --planted --mixed                # the same for those that need two features
 """
 
 from __future__ import annotations
 
 import argparse
 import gc
+import itertools
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Iterable
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from functools import partial
 from pathlib import Path
@@ -41,7 +43,7 @@ from respkv.simulation.verdict import Verdict, play
 if "--planted" in sys.argv:
     # The only import of tests outside that folder. It needs pytest, which seeds do not.
     from tests.simulation.bug import BUGS
-    from tests.simulation.planted import REGION_BUGS, SCENES, expose, fails_its_scene
+    from tests.simulation.planted import MIXED_BUGS, REGION_BUGS, SCENES, expose, fails_its_scene, mixed_seeds_for
 
 VIOLATION_CHARACTERS_MAX = 5000
 TRACE_LINES = 150
@@ -137,6 +139,7 @@ def run_planted(options: argparse.Namespace) -> int:
     print(f"{'planted bug':<34}{'found by':<15}{'after':<9}first violation")
     with ProcessPoolExecutor(options.processes) as pool:
         hunter, bugs = (hunt_in_regions, REGION_BUGS) if options.regions else (hunt, list(BUGS))
+        bugs = options.planted or (MIXED_BUGS if options.mixed else bugs)
         names = {pool.submit(hunter, name): name for name in bugs}
         for hunted in as_completed(names):
             finder, seconds, violation = hunted.result()
@@ -156,20 +159,21 @@ def hunt(name: str) -> tuple[str, float, str]:
     if name in SCENES:
         SCENES[name]()  # It has to pass without the bug.
         return "its scene" * fails_its_scene(name), time.process_time() - started, ""
-    return hunt_with_seeds(name, draw)
+    return hunt_with_seeds(name, mixed_seeds_for(name) if name in MIXED_BUGS else map(draw, itertools.count(1)))
 
 
 def hunt_in_regions(name: str) -> tuple[str, float, str]:
     """Play seeds with regions until one finds a planted bug. If none does, play its scene."""
-    found = hunt_with_seeds(name, draw_regions)
+    found = hunt_with_seeds(name, map(draw_regions, itertools.count(1)))
     return found if found[0] else hunt(name)
 
 
-def hunt_with_seeds(name: str, draw_scenario: Callable[[int], Scenario]) -> tuple[str, float, str]:
+def hunt_with_seeds(name: str, scenarios: Iterable[Scenario]) -> tuple[str, float, str]:
     started = time.process_time()
-    for seed in range(1, PLANTED_SEEDS_MAX + 1):
-        if verdict := expose(draw_scenario(seed), name):
-            return f"seed {seed}", time.process_time() - started, verdict.violations[0].strip().splitlines()[-1]
+    for scenario in itertools.islice(scenarios, PLANTED_SEEDS_MAX):
+        if verdict := expose(scenario, name):
+            violation = verdict.violations[0].strip().splitlines()[-1]
+            return f"seed {scenario.seed}", time.process_time() - started, violation
     return "", time.process_time() - started, ""
 
 
@@ -193,14 +197,16 @@ def main(arguments: list[str]) -> int:
     parser.add_argument(
         "--processes", type=int, default=2, metavar="N", help="play this many seeds at the same time (default: 2)"
     )
-    parser.add_argument("--planted", action="store_true", help="check that planted bugs are found")
+    parser.add_argument("--planted", nargs="*", metavar="BUG", help="check that planted bugs are found: these, or all")
     parser.add_argument(
         "-v", "--verbose", action="store_true", help="print every seed, and with --seed its last events"
     )
     options = parser.parse_args(arguments)
     if (options.regions or options.mixed) and options.nodes:
         parser.error("--nodes cannot be used with --regions or --mixed: the seed decides the size of each region")
-    if options.planted:
+    if options.planted is not None:
+        if unknown := [name for name in options.planted if name not in BUGS]:
+            parser.error(f"there is no planted bug {unknown[0]!r}")
         return run_planted(options)
     return run_seeds(options) if options.seed is None else run_one(options)
 

@@ -75,14 +75,12 @@ class Absence(Programs):
     def _let_keys_die(self) -> Program:
         """The names belong to no family of the other clients (see `history`)."""
         rng, keys = self.rng, (b"A%d" % number for number in itertools.count())
+        database = rng.choice(self.world.scenario.databases)
+        old = list(itertools.islice(keys, BURSTS))
+        yield from self.call(database, [[b"SET", key, b"1"] for key in old])
         while (yield self.pause(BURSTS)) is None and not self.is_over:
-            expiring, deleted, counted, kept = itertools.islice(keys, 4)
-            packet = [
-                [b"SET", expiring, b"1", b"PX", b"200"],
-                [b"SET", deleted, b"1"],
-                [b"DEL", deleted],
-                [b"INCR", counted],
-                [b"PEXPIRE", counted, b"200"],
-                [b"SET", kept, b"1"],
-            ]
-            yield from self.call(rng.choice(self.world.scenario.databases), packet)
+            expiring, counted, kept = itertools.islice(keys, 3)
+            packet = [[b"SET", expiring, b"1", b"PX", b"200"], [b"INCR", counted], [b"PEXPIRE", counted, b"200"]]
+            yield from self.call(database, [*packet, [b"SET", kept, b"1"]])
+            old.append(kept)
+            yield from self.call(database, [[b"DEL", old.pop(0)]])

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any
+
+from respkv.simulation.features import Feature
 
 Patch = tuple[Any, str, Any]
 """A class or module, the name of a function or constant in it, and what replaces that."""
@@ -25,6 +27,9 @@ class Bug:
     directives: dict[str, str]
     changes: dict[str, Any]
     """Other fields of the scenario."""
+    features: frozenset[Feature]
+    kind: str
+    """What a mixed seed must have drawn to be worth playing: these features, and this kind of commands."""
 
 
 BUGS: dict[str, Bug] = {}
@@ -37,11 +42,13 @@ def bug(
     faults: tuple[str, ...] | None = None,
     rare: str = "",
     directives: dict[str, str] | None = None,
+    features: Collection[Feature] = (),
+    kind: str = "",
     **changes: Any,
 ) -> Callable[[Callable[[], list[Patch]]], None]:
     """Register a function that returns the patches of a bug."""
 
     def register(patches: Callable[[], list[Patch]]) -> None:
-        BUGS[name] = Bug(patches, faults, rare, directives or {}, changes)
+        BUGS[name] = Bug(patches, faults, rare, directives or {}, changes, frozenset(features), kind)
 
     return register

@@ -6,6 +6,7 @@ The checks of the simulator have to find each of them, which shows that they can
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -15,6 +16,7 @@ from inspect import getattr_static, getmodule
 
 from respkv.config.database_directives import OF_DATABASES
 from respkv.placement.decoding import decode_ring
+from respkv.simulation.mixed_scenario import draw_mixed
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE
 from respkv.simulation.verdict import Verdict, play
@@ -62,6 +64,7 @@ from tests.simulation.bugs import (
     relays,
     repair,
     rings,
+    seams,
     shortcuts,
     siblings,
     storage,
@@ -82,6 +85,7 @@ FILES = (
     relays,
     repair,
     rings,
+    seams,
     shortcuts,
     siblings,
     storage,
@@ -91,6 +95,7 @@ FILES = (
 """Importing them fills `BUGS`."""
 REGION_FILES = (far_repair, relays, two_leaders)
 REGION_BUGS = [name for name, bug in BUGS.items() if getmodule(bug.patches) in REGION_FILES]
+MIXED_BUGS = [name for name, bug in BUGS.items() if bug.features]
 
 SCENES: dict[str, Callable[[], None]] = {
     "absent newcomer counts": rare_rings.test_writes_stop_counting_on_a_newcomer_that_is_away,
@@ -246,7 +251,7 @@ others."""
 
 def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     """Return a scenario in which a bug can show."""
-    if scenario.regions:
+    if scenario.regions or scenario.features:
         return scenario
     if bug.rare:
         scenario = RARE[bug.rare][1](scenario, random.Random(scenario.seed))
@@ -263,6 +268,14 @@ def adapt(scenario: Scenario, bug: Bug) -> Scenario:
         directives=directives,
         **bug.changes,
     )
+
+
+def mixed_seeds_for(name: str, *, first: int = 1) -> Iterator[Scenario]:
+    """Yield the mixed seeds that have drawn what a bug needs. They are not adapted to it."""
+    bug = BUGS[name]
+    for scenario in map(draw_mixed, itertools.count(first)):
+        if bug.features <= scenario.features and bug.kind in {"", *scenario.kinds}:
+            yield scenario
 
 
 @contextmanager

@@ -1,0 +1,77 @@
+"""Planted bugs that show only where two features meet. Mixed seeds have to find them as they are drawn."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from respkv.cluster.ring_paxos import Electorate
+from respkv.commands import internal
+from respkv.coordinator import operations
+from respkv.coordinator.late_repairs import LateRepairs
+from respkv.engine.plans import scratch
+from respkv.engine.plans.script import ScriptRun
+from respkv.errors import RefusalError
+from respkv.leader.rules import Rules
+from respkv.simulation.features import Feature
+from respkv.storage import copies
+from tests.simulation.bug import Patch, bug
+
+
+@bug("script refused midway", features={Feature.MAXMEMORY, Feature.LARGE_COLLECTIONS})
+def script_refused_midway() -> list[Patch]:
+    """A script keeps what it has written before full memory refuses its next write."""
+
+    def refuse(_: ScriptRun, refusal: RefusalError) -> None:
+        raise refusal
+
+    return [(ScriptRun, "refuse", refuse)]
+
+
+@bug("transaction refused midway", features={Feature.MAXMEMORY, Feature.LARGE_COLLECTIONS})
+def transaction_refused_midway() -> list[Patch]:
+    """A transaction goes on without the commands that full memory refuses."""
+    return [(internal, "_ends_transaction", lambda _: False)]
+
+
+@bug("copy passes for the original", features={Feature.COPIES, Feature.LINEARIZABLE})
+def copy_passes_for_the_original() -> list[Patch]:
+    """Only the inode number of the lock tells a copied directory."""
+    return [(copies, "is_copy", lambda *, saved, present: saved.lock_inode != present.lock_inode)]
+
+
+@bug("copies never vote", features={Feature.COPIES})
+def copies_never_vote() -> list[Patch]:
+    """The answers of copied directories do not count, even if all members answer."""
+    return [(Electorate, "decisive_copies", lambda *_: frozenset())]
+
+
+@bug("long script knows no regions", features={Feature.LONG_SCRIPTS, Feature.REGIONS}, kind="groups")
+def long_script_knows_no_regions() -> list[Patch]:
+    """The keyspace of a thread takes a missing entry of a stream for a deleted one."""
+    rules_for_copies = scratch.rules_for_copies
+
+    def without_regions(*arguments: Any) -> Rules:
+        rules = rules_for_copies(*arguments)
+        rules.has_regions = lambda: False
+        return rules
+
+    return [(scratch, "rules_for_copies", without_regions)]
+
+
+@bug("later score beats a better one", features={Feature.REGIONS}, kind="scores")
+def later_score_beats_a_better_one() -> list[Patch]:
+    """The result of ZADD GT or LT is merged like a plain write."""
+    build = Rules.__init__
+    return [(Rules, "__init__", lambda self, **rules: build(self, **rules | {"want_bounds": lambda: False}))]
+
+
+@bug("refusal denies earlier steps", features={Feature.LINEARIZABLE})
+def refusal_denies_earlier_steps() -> list[Patch]:
+    """A command of several steps passes on the "nothing was done" of a later one."""
+    return [(operations, "after_effect", lambda reply: reply)]
+
+
+@bug("old hints enter as late writes", features={Feature.REGIONS, Feature.ABSENCE})
+def old_hints_enter_as_late_writes() -> list[Patch]:
+    """Replicas refuse the hints of another region once they have reaped a newer tombstone, and nothing follows."""
+    return [(LateRepairs, "send", lambda self, sent, peer, _: self._lose(peer, sent.sequence))]
