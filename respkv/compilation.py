@@ -38,7 +38,7 @@ _HOT_BY_PACKAGE: Final = {
     "datatypes": "causal_context cells sections receipts ranking names parts lists sorted_sets streams "
     "receipt_part deadlines kinds unions collection fields folding packed packed_totals validity",
     "scripting": "machine",
-    "storage": "log_format log timetables key_counts freeze hash_trees section_rows garbage open_collections "
+    "storage": "log_format log timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes store load_queue tables",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
     "coordinator": "routes route_table tallies batches request_stats rpc comparisons deadlines fallbacks replica "

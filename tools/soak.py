@@ -2,9 +2,14 @@
 
 python tools/soak.py                                     # 30 minutes, 10,000 keys a second, three nodes
 python tools/soak.py --directives '--maxmemory 64mb'
+python tools/soak.py --down --minutes 10 --rate 4000 --ttl 2 --counters 50
+python tools/soak.py --down --minutes 10 --rate 4000 --evict 4mb
 
 One node after the other is paused with SIGSTOP. The exit code is 1 if memory, disk or tombstones do not level off, if a
 key stays, or if an `expired` event comes late outside the pauses.
+
+With --down, one node is killed instead, and started again at the end. Events may then be late, but DBSIZE has to be
+near the number of keys that live, and that node must bring back no deleted key.
 """
 
 from __future__ import annotations
@@ -25,7 +30,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from tools.cluster.harness import Cluster, NodeProcess, running_cluster
+from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
 from tools.cluster.wire import errors_in, packed
 
 CONNECTIONS_PER_NODE = 4
@@ -40,7 +45,13 @@ GROWTH_MAX = 1.2
 """A figure has levelled off if its peak in the last third of the run is at most this times its peak in the middle
 third."""
 RATE_MIN = 0.99
-LEVELS = ("memory MB", "disk MB", "tombstones", "keys")
+DBSIZE_SLACK_S = 5.0
+"""DBSIZE may count the keys that have died within this time."""
+KEPT, DELETED = b"kept:%d", b"deleted:%d"
+WITNESSES = 100
+"""So many keys of both kinds are written before a node is killed. They are in another database than the load."""
+RETURN_S = 600.0
+LEVELS = ("memory MB", "disk MB", "tombstones", "keys", "DBSIZE")
 
 
 def now_ms() -> int:
@@ -78,15 +89,19 @@ class Soak:
                 commands: list[bytes] = []
                 for number in range(first, end):
                     key = b"%b:%d:%x" % (at, index, number)
-                    if number % 100 >= self.options.counters:
-                        commands.append(packed(b"SET", key, VALUE, b"PXAT", at))
-                    else:
-                        commands += (packed(b"INCR", key), packed(b"PEXPIREAT", key, at))
+                    commands += self._commands(key, at, is_counter=number % 100 < self.options.counters)
                 sent_at = time.monotonic()
                 wire.send(b"".join(commands))
                 self.errors[index] += len(errors_in([wire.reply() for _ in commands]))
                 self.waits_s.append(time.monotonic() - sent_at)
                 self.written[index] = end
+
+    def _commands(self, key: bytes, at: bytes, *, is_counter: bool) -> list[bytes]:
+        if self.options.evict:
+            return [packed(b"INCR", key) if is_counter else packed(b"SET", key, VALUE)]
+        if is_counter:
+            return [packed(b"INCR", key), packed(b"PEXPIREAT", key, at)]
+        return [packed(b"SET", key, VALUE, b"PXAT", at)]
 
     def listen(self, node: NodeProcess) -> None:
         """Count the `expired` events, and how late they come. Ends with the node."""
@@ -124,20 +139,21 @@ def disk_bytes(node: NodeProcess) -> int:
 
 def processor_s(cluster: Cluster) -> float:
     """Return the processor time that all nodes have used."""
-    stats = [Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split() for node in cluster.nodes]
+    stats = [Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split() for node in cluster.running]
     return sum(int(stat[11]) + int(stat[12]) for stat in stats) / os.sysconf("SC_CLK_TCK")
 
 
 def measure(cluster: Cluster) -> tuple[list[int], set[str]]:
     """Return the highest of each of `LEVELS` among the nodes, and what reaping waits for."""
     rows, waits = [], set()
-    for node in cluster.nodes:
+    for node in cluster.running:
         info = node.info("repair", "keyspace")
         tombstones = int(info["respkv_remains"]) + int(info["respkv_remains_on_disk"])
         keys = int(info.get("db0", "keys=0").split(",")[0].removeprefix("keys="))
         rows.append((node.rss_bytes() >> 20, disk_bytes(node) >> 20, tombstones, keys))
         waits.add(info["respkv_reaping_waits"])
-    return [max(column) for column in zip(*rows, strict=True)], waits - {""}
+    size = cluster[0].ask("DBSIZE")
+    return [*map(max, zip(*rows, strict=True)), size if isinstance(size, int) else 0], waits - {""}
 
 
 def watch(soak: Soak, cluster: Cluster) -> list[list[int]]:
@@ -174,7 +190,7 @@ def judge(soak: Soak, samples: list[list[int]], *, keys_left: int) -> list[str]:
     """Print the result, and return what has failed."""
     options, third, written = soak.options, len(samples) // 3, sum(soak.written)
     failures = []
-    for name, column in zip(LEVELS, zip(*samples, strict=True), strict=True):
+    for name, column in zip(LEVELS[:-1], zip(*samples, strict=True), strict=False):
         middle, last = max(column[third : 2 * third]), max(column[2 * third :])
         print(f"{name}: at most {middle:,} in the middle third, {last:,} in the last")
         if last > GROWTH_MAX * middle:
@@ -183,16 +199,53 @@ def judge(soak: Soak, samples: list[list[int]], *, keys_left: int) -> list[str]:
     print(f"{soak.events_count:,} events, {soak.late_count:,} of them later than {LATE_MS} ms outside the pauses")
     if written < RATE_MIN * options.rate * 60 * options.minutes:
         failures.append("the nodes did not take all writes")
-    if soak.late_count or not soak.events_count:
+    if options.evict:
+        return failures
+    if not soak.events_count or (soak.late_count and not options.down):
         failures.append("events came late")
+    if options.down and max(sample[-1] for sample in samples) > options.rate * (options.ttl + DBSIZE_SLACK_S):
+        failures.append("DBSIZE counted dead keys")
     # After an error, a counter may lack its expiry.
     if keys_left > sum(soak.errors):
         failures.append("keys did not expire")
     return failures
 
 
+def ask_witnesses(node: NodeProcess, command: bytes, name: bytes, *words: bytes) -> list[object]:
+    with node.connect() as wire:
+        wire.ask("SELECT", "1")
+        return [wire.ask(command, name % number, *words) for number in range(WITNESSES)]
+
+
+def take_down(cluster: Cluster) -> None:
+    """Kill the last node, and then delete keys that it has."""
+    for name in (KEPT, DELETED):
+        ask_witnesses(cluster[0], b"SET", name, VALUE)
+    cluster.wait_settled()
+    cluster[-1].kill()
+    cluster.wait_seen_down(cluster[-1])
+    ask_witnesses(cluster[0], b"DEL", DELETED)
+
+
+def bring_back(cluster: Cluster) -> list[str]:
+    """Start the last node again, and return what has failed."""
+    is_marked, began = cluster[0].info("respkv")["respkv_nodes_to_rebuild"] != "0", time.monotonic()
+    cluster[-1].start()
+
+    def counts() -> bool:
+        info = cluster[0].info("respkv", "hints")
+        return (info["respkv_nodes_counting"], info["respkv_hints_outstanding"]) == (str(len(cluster.nodes)), "0")
+
+    wait_until("the node counts again", counts, within_s=RETURN_S)
+    print(f"the node {'was rebuilt' if is_marked else 'got its hints'} in {time.monotonic() - began:.0f} s")
+    cluster.wait_ready()
+    is_whole = ask_witnesses(cluster[-1], b"GET", KEPT) == [VALUE] * WITNESSES
+    is_clean = ask_witnesses(cluster[-1], b"GET", DELETED) == [None] * WITNESSES
+    return [text for text, is_ok in (("keys were lost", is_whole), ("deleted keys returned", is_clean)) if not is_ok]
+
+
 def run(options: argparse.Namespace, folder: Path) -> list[str]:
-    count = CONNECTIONS_PER_NODE * options.nodes
+    count = CONNECTIONS_PER_NODE * (options.nodes - options.down)
     soak = Soak(options, written=[0] * count, errors=[0] * count)
     directives = ["--notify-keyspace-events", "Ex", *shlex.split(options.directives)]
     with running_cluster(folder, count=options.nodes, directives=directives) as cluster:
@@ -201,12 +254,19 @@ def run(options: argparse.Namespace, folder: Path) -> list[str]:
             f"on {len(os.sched_getaffinity(0))} cores",
             flush=True,
         )
+        if options.evict:
+            limit = ("db0-maxmemory", options.evict, "db0-maxmemory-policy", "allkeys-lru")
+            if isinstance(refusal := cluster[0].ask("CONFIG", "SET", *limit), Exception):
+                return [str(refusal)]
+        if options.down:
+            take_down(cluster)
         threading.Thread(target=soak.listen, args=(cluster[0],), daemon=True).start()
         threads = [
             threading.Thread(target=soak.write, args=(node, index))
-            for index, node in enumerate(cluster.nodes * CONNECTIONS_PER_NODE)
+            for index, node in enumerate(cluster.running * CONNECTIONS_PER_NODE)
         ]
-        threads += [threading.Thread(target=soak.pause, args=(cluster.nodes,))] if options.pause else []
+        if options.pause and not options.down:
+            threads.append(threading.Thread(target=soak.pause, args=(cluster.nodes,)))
         for thread in threads:
             thread.start()
         try:
@@ -216,7 +276,8 @@ def run(options: argparse.Namespace, folder: Path) -> list[str]:
             for thread in threads:
                 thread.join()
         time.sleep(options.ttl + 2 * LATE_MS / 1000)
-        return judge(soak, samples, keys_left=measure(cluster)[0][LEVELS.index("keys")])
+        failures = judge(soak, samples, keys_left=measure(cluster)[0][LEVELS.index("keys")])
+        return failures + (bring_back(cluster) if options.down else [])
 
 
 def main() -> int:
@@ -228,6 +289,8 @@ def main() -> int:
         "--counters", type=int, default=0, help="per cent of the keys that are written with INCR and PEXPIREAT, not SET"
     )
     parser.add_argument("--nodes", type=int, default=3, help="default: 3")
+    parser.add_argument("--down", action="store_true", help="one node is down for the whole run, and none is paused")
+    parser.add_argument("--evict", metavar="SIZE", help="keys do not expire, but are evicted from a cache of this size")
     parser.add_argument("--pause", type=float, default=1.3, help="seconds of a pause, or 0 for none (default: 1.3)")
     parser.add_argument(
         "--pause-every", type=float, default=30.0, help="seconds from one pause to the next (default: 30)"

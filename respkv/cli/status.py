@@ -26,6 +26,7 @@ from respkv.placement.ring import DEFAULT_REGION
 
 STYLES = {"up": "green", "suspect": "yellow", "down": "bold red"}
 LAG_MS_SHOWN_MAX = 10_000
+DEAD_KEYS_SHOWN_MIN = 1000
 
 
 def show_status(address: Address, *, as_json: JsonOption = False) -> int:
@@ -231,6 +232,20 @@ def internal_error_warnings(status: Status) -> list[Text]:
     return lines
 
 
+def dead_key_warnings(status: Status, down: Sequence[Node]) -> list[Text]:
+    """Say how many dead keys wait for nodes that are down, and how long the disks will last."""
+    count = max(node.dead_keys for node in status.nodes) if any(not node.must_rebuild for node in down) else 0
+    if count < DEAD_KEYS_SHOWN_MIN:
+        return []
+    text = f"up to {show_count(count)} deleted or expired keys on each node wait for those that are down"
+    if reason := status.cluster.dead_keys_kept_because:
+        text += f", and are all kept because {reason}"
+    if filling := [(node.disk_left_s, node.name) for node in status.nodes if node.disk_left_s is not None]:
+        left_s, name = min(filling)
+        text += f". At this rate the disk of {name} lasts about {show_duration(left_s)}"
+    return [warning(text)]
+
+
 def warnings(status: Status) -> list[Text]:
     down = [node for node in status.nodes if node.state == "down" and not node.has_left]
     is_region_away = any(region.is_away for region in status.regions)
@@ -252,7 +267,7 @@ def warnings(status: Status) -> list[Text]:
     marked = [node.name for node in status.nodes if node.must_rebuild and not node.rebuilding]
     if marked:
         lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))
-    lines += refusal_warnings(status) + internal_error_warnings(status)
+    lines += dead_key_warnings(status, down) + refusal_warnings(status) + internal_error_warnings(status)
     if status.cluster.problem:
         lines.append(warning(status.cluster.problem))
     if status.cluster.change is not None:

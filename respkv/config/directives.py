@@ -393,6 +393,13 @@ class HintedHandoff:
     during which more than half of the nodes, and at least half of those in its region, were up and connected counts. A
     node is not rebuilt if it may hold acknowledged writes that no other replica in its region has. 0 never rebuilds.
     Raise it if nodes stay away for long and have much to copy; deletions are remembered for as long."""
+    min_downtime = Integer("60", minimum=1, unit="seconds")
+    """A node that was down for less than this is not rebuilt because of max-dead-keys-size. Raise it on all nodes if
+    restarts take longer, and the others have the memory for the keys that die meanwhile."""
+    max_dead_keys_size = Memory("32mb", minimum=1)
+    """How much memory dead keys (deleted, expired or evicted; about 300 bytes each) may take once a node has been away
+    for min-downtime. If they also exceed that node's data, and it has no acknowledged writes of its own, it is rebuilt
+    when it returns, and the dead keys are dropped. Otherwise they move to the disk. Raise it to avoid both."""
     max_hints_size = Memory("1gb")
     """How many bytes of hints this node keeps for all other nodes together. What does not fit is counted, and left to
     anti-entropy. Other regions get at most three quarters. Raise it for larger disks or more writes."""

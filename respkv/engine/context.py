@@ -148,6 +148,8 @@ class Context:
     """Return why this node belongs to no cluster yet, or not to that of a node that it was told of."""
     mark_node: Callable[[NodeId], Steps]
     """Have a node rebuilt, for RESPKV REBUILD."""
+    note_chosen_w: Callable[[int], None]
+    """Note that a connection has chosen its own W."""
     repair_figures: Callable[[], Mapping[str, Any]]
     """The fields of INFO repair."""
     linearizable: Callable[[], Linearizable]

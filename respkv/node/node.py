@@ -95,6 +95,7 @@ class Node(Wiring):
                 self.store.flushed()
             case turns.PRESSURE:
                 self.pressure.on_free_disk(arrival[1])
+                self.dead_keys.on_free_disk(arrival[1])
                 self.context.snapshots.on_free_disk(arrival[1])
             case turns.INTERNAL_OPENED:
                 self.admission.open_internal(arrival[1])

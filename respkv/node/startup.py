@@ -30,9 +30,11 @@ from respkv.node.edits import FACTOR, Edits
 from respkv.node.membership.addresses import ADDRESSES_FILE
 from respkv.node.node import Node
 from respkv.node.restore import LogRecord, Restoration, Row
+from respkv.node.upkeep.dead_keys import DEAD_KEYS_FILE, left_in_tables
 from respkv.placement.decoding import decode_ring, format_of_file
 from respkv.placement.ring import Member, Ring, unfounded_ring
 from respkv.repair.downtime import SEEN_FILE
+from respkv.repair.lowest_quorums import LOWEST_QUORUMS_FILE, unheard_since_in
 from respkv.repair.rebuild import SET_ASIDE_FILE
 from respkv.storage.small_files import (
     COMPLETE_NAME,
@@ -44,9 +46,9 @@ from respkv.storage.small_files import (
 )
 from respkv.versions.clock import LOGIC_BITS
 
-FILES_ABOUT_DATA = (COMPLETE_NAME, COPIED_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE)
+FILES_ABOUT_DATA = (COMPLETE_NAME, COPIED_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE, DEAD_KEYS_FILE)
 """Small files that are wrong without the data beside them."""
-FILES_ABOUT_CLUSTER = (SHARED_CONFIG_FILE, VOTES_FILE, SCRIPTS_FILE, SET_ASIDE_FILE)
+FILES_ABOUT_CLUSTER = (SHARED_CONFIG_FILE, VOTES_FILE, SCRIPTS_FILE, SET_ASIDE_FILE, LOWEST_QUORUMS_FILE)
 """Small files that are wrong in another cluster."""
 _PROMISE_ENDS: Final = (
     "accept-data-loss: linearizable databases may have lost acknowledged writes. A lock may get a second holder, and a "
@@ -108,7 +110,12 @@ class Startup:
         """Why the data in this directory may not be used any more, or empty."""
         if has_left:
             self.set_aside_reason = "it belongs to no cluster any more"
-        if self._mark > self._set_aside_mark:
+        self._dead_before_ms = left_in_tables(files.get(DEAD_KEYS_FILE, b""))
+        self._follow_mark(files)
+
+    def _follow_mark(self, files: Mapping[str, bytes]) -> None:
+        # A node that may have acknowledged writes alone hands them over first, and starts again.
+        if self._mark > self._set_aside_mark and not unheard_since_in(files.get(LOWEST_QUORUMS_FILE, b"")):
             is_damaged = DAMAGE_KNOWN_NAME in files and COMPLETE_NAME not in files
             self.set_aside_reason = (
                 "it was damaged, and other nodes have all of it"
@@ -217,6 +224,8 @@ class Startup:
             memory_bytes_max=self._settings.maxmemory,
             now=now,
         )
+        if self._dead_before_ms is not None and not self.set_aside_reason:
+            restoration.leave_dead_keys(before_ms=self._dead_before_ms)
         restoration.replay(log)
         restoration.read_tables(rows)
         return restoration
@@ -277,6 +286,7 @@ class Startup:
         node.ring_paxos.restore(files.get(VOTES_FILE, b""))
         node.membership.publish(DISK, node.ring_paxos.votes.disk)
         self._note_missing_data(node, files, damages)
+        node.lowest_quorums.restore(files.get(LOWEST_QUORUMS_FILE, b""))
         node.downtime.restore(files.get(SEEN_FILE, b""))
         node.scripts.texts.restore(files.get(SCRIPTS_FILE, b""))
         return node

@@ -66,6 +66,7 @@ from respkv.node.peers.scans import Scans
 from respkv.node.stopping import Stopping
 from respkv.node.upkeep.caches import Caches
 from respkv.node.upkeep.cron import Cron
+from respkv.node.upkeep.dead_keys import DeadKeys
 from respkv.node.upkeep.eviction import Eviction
 from respkv.node.upkeep.expiry import Expiry
 from respkv.node.upkeep.far_writes import FarWrites
@@ -80,10 +81,13 @@ from respkv.repair.background import Background, Foreground
 from respkv.repair.cleanup import Cleanup
 from respkv.repair.collection_sync import CollectionSyncs, CollectionSyncServer
 from respkv.repair.downtime import Downtime
+from respkv.repair.early_marks import EarlyMarks
 from respkv.repair.exchange import ExchangeServer
 from respkv.repair.far_exchange import FarExchangeServer
 from respkv.repair.handoff import Handoff
 from respkv.repair.local_node import LocalNode
+from respkv.repair.lone_writes import LoneWrites
+from respkv.repair.lowest_quorums import LowestQuorums
 from respkv.repair.moving import Moving
 from respkv.repair.partition_transfer import TransferServer
 from respkv.repair.reaper import Reaper
@@ -164,6 +168,7 @@ class Wiring:
         self._build_background(rng)
         self._build_executor()
         self._build_repair(rng)
+        self._build_rebuilding()
         self._build_joining(address, listed=listed, saved=saved_addresses, config=founding_config)
         self._build_context(rng=rng, facts=facts if facts is not None else {})
         self._build_caches(random.Random(actor))
@@ -357,18 +362,27 @@ class Wiring:
             members=self.reaper.members,
             ripe_age_ms=self.reaper.ripe_age_ms,
         )
+        self.moving = Moving(local, self.anti_entropy)
+        self.cleanup = Cleanup(local, freeze_soon=self.freeze_soon)
+        self.ring_changes = RingChanges(local, self.ring_paxos)
+        self.consistency_changes = ConsistencyChanges(local, self.ring_paxos)
+
+    def _build_rebuilding(self) -> None:
+        """Build what decides that a node is rebuilt, and what does it."""
+        local, anti_entropy = self.local, self.anti_entropy
+        self.lowest_quorums = quorums = LowestQuorums(local, anti_entropy, chosen=self._chosen_w, save_file=self._save)
         self.rebuild = Rebuild(
             local,
             on_change=self._on_rebuild_change,
             on_complete=self._on_rebuilt,
             restart=self._start_again,
+            has_handed_over=LoneWrites(local, quorums).are_handed_over,
             save_file=self._save,
         )
-        self.moving = Moving(local, self.anti_entropy)
-        self.cleanup = Cleanup(local, freeze_soon=self.freeze_soon)
-        self.ring_changes = RingChanges(local, self.ring_paxos)
-        self.consistency_changes = ConsistencyChanges(local, self.ring_paxos)
-        self.downtime = Downtime(local, rebuild=self.rebuild, save_file=self._save)
+        self.early_marks = EarlyMarks(
+            local, rebuild=self.rebuild, anti_entropy=anti_entropy, quorums=quorums, returns=self.topology.returns
+        )
+        self.downtime = Downtime(local, rebuild=self.rebuild, early_marks=self.early_marks, save_file=self._save)
 
     def _build_joining(
         self, me: MemberAddress, *, listed: Sequence[MemberAddress], saved: bytes | None, config: SharedConfig
@@ -450,10 +464,9 @@ class Wiring:
             has_left=self.joining.has_left,
             why_outside=self.joining.problem,
             mark_node=self.downtime.mark,
+            note_chosen_w=self.lowest_quorums.note_chosen,
             linearizable=lambda: self.linearizable,
-            repair_figures=lambda: (
-                self.anti_entropy.info() | self.background.info() | self.reaper.figures() | self.expiry.figures()
-            ),
+            repair_figures=self._repair_figures,
         )
 
     def _build_caches(self, rng: random.Random) -> None:
@@ -545,6 +558,15 @@ class Wiring:
             statistics=self.statistics,
             rows=self.rows,
             far_writes=self.far_writes,
+            members=self.reaper.members,
+        )
+        self.dead_keys = DeadKeys(
+            self.local,
+            early_marks=self.early_marks,
+            statistics=self.statistics,
+            unrest=lambda: self.reaper.unrest,
+            freeze_soon=self.freeze_soon,
+            save_file=self._save,
         )
         self.cron = Cron(
             coordinator=self.coordinator,
@@ -590,6 +612,8 @@ class Wiring:
             self.ring_changes,
             self.upgrades,
             self.regions,
+            self.lowest_quorums,
+            self.dead_keys,
             self.downtime,
             self.anti_entropy,
             self.anti_entropy.far,
@@ -606,6 +630,8 @@ class Wiring:
             self.cron,
             self.joining,
             self.ring_changes,
+            self.lowest_quorums,
+            self.dead_keys,
             self.downtime,
             self.anti_entropy,
             self.anti_entropy.far,
@@ -675,6 +701,14 @@ class Wiring:
     def _start(self, steps: Steps, on_done: Callable[[bytes], None]) -> None:
         self.operations.start(steps, on_done=on_done)
 
+    def _repair_figures(self) -> dict[str, int | str]:
+        figures = self.anti_entropy.info() | self.background.info() | self.reaper.figures() | self.expiry.figures()
+        return figures | self.dead_keys.figures()
+
+    def _chosen_w(self) -> list[int]:
+        chosen = [client.chosen_quorums for client in self.clients.values()]
+        return [each["w"] for each in chosen if each and "w" in each]
+
     def _has_keys(self) -> bool:
         return self.store.keys_count() > 0
 
@@ -738,4 +772,5 @@ class Wiring:
             self._out.purge_below = (self._out.purge_below or {}) | risen
         self.admission.follow_ring()
         self.rebuild.follow_ring()
+        self.lowest_quorums.follow_config()
         self.topology.plan_recompute()

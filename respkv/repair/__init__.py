@@ -20,6 +20,9 @@ Refilling a node:
 `partition_transfer`  copies whole partitions from their replicas, for `moving` and `rebuild`.
 `rebuild`             refills a node that lost its data, before it counts again.
 `downtime`            marks nodes that were away for too long, so that they are rebuilt.
+`early_marks`         decides whether one is marked sooner, because too many dead keys are kept for it.
+`lowest_quorums`      keeps track of the lowest W with which each member may have acknowledged writes.
+`lone_writes`         hands over what a marked node may have acknowledged alone.
 
 Deleting tombstones:
 `reaper`         deletes them once all replicas have them.

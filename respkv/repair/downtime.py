@@ -11,6 +11,7 @@ Rule 3: a small file keeps the counts, and when this node was last with the majo
 time first asks whether it was marked (see `rebuild`).
 Rule 4: a region that is cut off goes on taking writes. So a member is not absent while most of its region is, unless it
 was told to leave. For rule 3, a node that is with most of its own region is with the majority.
+Rule 5: after `min-downtime`, a member is marked as soon as `early_marks` finds that worthwhile and safe.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from respkv.cluster.published import AWAY, encode_away, reached_by
 from respkv.config.shared_config import marked_nodes
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.ids import NodeId
+from respkv.repair.early_marks import EarlyMarks
 from respkv.repair.local_node import LocalNode
 from respkv.repair.rebuild import Rebuild
 from respkv.transport import codec
@@ -68,7 +70,10 @@ MARK: Final = RpcMethod("mark", argument=RAW, answer=Codec(encode=bytes, decode=
 class Downtime:
     """Counts how long members are away, and marks them."""
 
-    def __init__(self, local: LocalNode, *, rebuild: Rebuild, save_file: Callable[[str, bytes], None]) -> None:
+    def __init__(
+        self, local: LocalNode, *, rebuild: Rebuild, early_marks: EarlyMarks, save_file: Callable[[str, bytes], None]
+    ) -> None:
+        self._early_marks = early_marks
         self._local = local
         self._rebuild = rebuild
         self._save_file = save_file
@@ -143,6 +148,24 @@ class Downtime:
                 self._local.turn.events.append(("warning", f"{text}, so it will be rebuilt when it returns"))
                 self._local.operations.start(self._local.cluster.mark(member), on_done=self._marked)
                 return
+        # The live replicas are compared in the second half of `min-downtime`.
+        early = self._early_marks
+        if self._have_been_away(share=0.5) and early.is_worthwhile() and not early.obstacle():
+            self._is_marking = True
+            self._local.operations.start(self._mark_early(), on_done=self._marked)
+
+    def _have_been_away(self, *, share: float) -> bool:
+        """Return whether members are awaited, and all of them have been away for some part of `min-downtime`."""
+        seconds = [self._away_s.get(member, 0.0) for member in self._early_marks.awaited()]
+        return bool(seconds) and min(seconds) > share * self._local.cluster.settings.min_downtime
+
+    def _mark_early(self) -> Steps:
+        if not (yield from self._early_marks.prepare()) or not self._have_been_away(share=1.0):
+            return b""
+        member = self._early_marks.awaited()[0]
+        text = f"the dead keys that are kept for node {member[:8]} exceed max-dead-keys-size and the size of its data"
+        self._local.turn.events.append(("warning", f"{text}, so it will be rebuilt when it returns"))
+        return (yield from self._local.cluster.mark(member))
 
     def _marked(self, _: bytes) -> None:
         self._is_marking = False
@@ -164,7 +187,7 @@ class Downtime:
         )
 
     def rpc_handlers(self) -> list[RpcHandler]:
-        return [MARK.served_by(self._serve_mark)]
+        return [MARK.served_by(self._serve_mark), *self._early_marks.rpc_handlers()]
 
     def _serve_mark(self, request: RpcRequest, argument: bytes) -> None:
         """Mark a member. Raises ClientError if acknowledged writes could be lost."""

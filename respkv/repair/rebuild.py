@@ -46,16 +46,19 @@ class Rebuild:
         on_change: Callable[[], None],
         on_complete: Callable[[], None],
         restart: Callable[[], None],
+        has_handed_over: Callable[[], bool],
         save_file: Callable[[str, bytes], None],
     ) -> None:
         """Start with a node that has all its data.
 
-        `on_change` is called when `lacks_data` or `is_held` may have changed.
+        `on_change` is called when `lacks_data` or `is_held` may have changed. `has_handed_over` tells whether the
+        others have the writes that this node may have acknowledged alone (see `lone_writes`).
         """
         self._local = local
         self._on_change = on_change
         self._on_complete = on_complete
         self._restart = restart
+        self._has_handed_over = has_handed_over
         self._save_file = save_file
         self._is_copy = False
         """Whether the directory is a copy that rule 6 still applies to."""
@@ -161,7 +164,7 @@ class Rebuild:
         if not self.lacks_data:
             self.is_held = True
             self._on_change()
-        if self._local.cluster.is_saved() and not self._is_restarting:
+        if self._local.cluster.is_saved() and not self._is_restarting and self._has_handed_over():
             self._is_restarting = True
             self._local.turn.events.append(
                 ("warning", "this node must be rebuilt, so it restarts and sets aside its data")

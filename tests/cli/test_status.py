@@ -43,6 +43,20 @@ def test_the_table(capsys: pytest.CaptureFixture[str]) -> None:
     ]
 
 
+def test_a_warning_says_how_long_the_disks_last_while_dead_keys_are_kept() -> None:
+    status, replace = status_of("up", "up", "down"), msgspec.structs.replace
+    first, second, down = status.nodes
+    live = [replace(first, dead_keys=2_400_000, disk_left_s=90_000), replace(second, dead_keys=9, disk_left_s=7200)]
+    cluster = replace(status.cluster, dead_keys_kept_because="a region is away")
+    assert warnings(Status(cluster, [*live, down]))[-1].plain == (
+        "[WARN] up to 2.40M deleted or expired keys on each node wait for those that are down, and are all kept "
+        "because a region is away. At this rate the disk of n1 lasts about 2h00m"
+    )
+    assert not any(
+        "disk" in line.plain for line in warnings(Status(cluster, [*live, replace(down, must_rebuild=True)]))
+    )
+
+
 @pytest.mark.parametrize(
     ("n", "sloppy", "said"),
     [

@@ -322,6 +322,7 @@ def _call_directly(world: World) -> None:
         "far-give": encode([key, record]),
         "resign": encode(2),
         "format": encode([node.cluster.ring.epoch, node.cluster.ring.format]),
+        "compare-without": encode([[], 1]),
         "mark": peer.me.encode(),
     }
     for sequence, (name, argument) in enumerate(rpcs.items(), 1 << 20):

@@ -76,6 +76,7 @@ GAUGES: Final = (
         ("respkv_nodes_counting",),
     ),
     Field("respkv_hints_held", "Hints that this node keeps for others.", ("respkv_hints_held",)),
+    Field("respkv_dead_keys", "Tombstones, and expired collections that have to stay.", ("respkv_dead_keys",)),
     Field("respkv_keys_with_siblings", "Keys with several concurrent values.", ("respkv_keys_with_siblings",)),
     Field("respkv_memory_bytes", "Memory of the process.", ("used_memory_rss",)),
     Field("respkv_log_bytes", "Size of the commit log.", ("respkv_disk_log_bytes_on_disk",)),

@@ -227,6 +227,8 @@ def respkv_quorum(request: Request) -> bytes:
     regions = 1 + len(context.coordinator.table.far_regions)
     is_default = [word.upper() for word in words] == [b"DEFAULT"]
     client.chosen_quorums = None if is_default else _parse_quorums(default, client.chosen_quorums or {}, words, regions)
+    if client.chosen_quorums and "w" in client.chosen_quorums:
+        context.note_chosen_w(client.chosen_quorums["w"])
     return OK
 
 

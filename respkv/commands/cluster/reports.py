@@ -57,6 +57,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """How many of the databases that are together can be read and written."""
     region: str = DEFAULT_REGION
     """That of the node which answers."""
+    dead_keys_kept_because: str = ""
+    """Why the nodes that are away must not be rebuilt, so that dead keys wait for them."""
 
 
 class Region(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,6 +103,10 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     """Why it stores no writes. Empty if it does."""
     internal_error: str = ""
     """The most frequent internal error that repeats on it. Empty if there is none."""
+    dead_keys: int = 0
+    """How many tombstones and expired collections it keeps while it cannot reap."""
+    disk_left_s: int | None = None
+    """When they will have filled its disk, if they are growing."""
     must_rebuild: bool = False
     """Whether it must set its data aside when it returns."""
     behind: bool = False

@@ -14,6 +14,7 @@ import msgspec
 from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.published import (
     BYTES,
+    DEAD_KEYS,
     INTERNAL_ERROR,
     KEYS,
     LAGS,
@@ -21,6 +22,7 @@ from respkv.cluster.published import (
     REFUSES,
     RING_EPOCH,
     STOPPING,
+    decode_dead_keys,
     decode_lags,
 )
 from respkv.cluster.upgrades import release_of
@@ -58,7 +60,7 @@ def respkv_status(request: Request) -> bytes:
     nodes = []
     for node, member in members.items():
         published: Mapping[str, Any] = {} if node in down else member.application
-        release = release_of(member)
+        release, dead = release_of(member), decode_dead_keys(published.get(DEAD_KEYS))
         nodes.append(
             Node(
                 id=node,
@@ -79,6 +81,8 @@ def respkv_status(request: Request) -> bytes:
                 rebuilding=bool(published.get(REBUILDING)),
                 refuses_writes=str(published.get(REFUSES) or "").removeprefix(STOPPING),
                 internal_error=str(published.get(INTERNAL_ERROR) or ""),
+                dead_keys=dead.keys if dead else 0,
+                disk_left_s=dead.disk_left_s if dead else None,
                 must_rebuild=bool(mark_of(context.cluster.config, node)),
                 behind=node in behind,
                 standing=standing[node],
@@ -119,6 +123,7 @@ def _describe_cluster(context: Context, present: list[MemberView], down: set[Nod
         is_spread=context.cluster.is_spread,
         databases_with_quorum=count_with_quorum(context),
         region=table.region,
+        dead_keys_kept_because=context.repair_figures()["dead_keys_kept_because"] if down else "",
     )
 
 

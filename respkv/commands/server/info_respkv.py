@@ -36,7 +36,7 @@ def _respkv(context: Context) -> Fields:
         "nodes_counting": len(coordinator.table.usable),
         "rebuilding": context.membership.application_value(context.me, "rebuilding") or 0,
         "stopping": int(context.is_stopping()),
-        "nodes_to_rebuild": len(marked_nodes(context.cluster.config)),
+        "nodes_to_rebuild": len(marked_nodes(context.cluster.config) & context.cluster.members),
         "clock": coordinator.clock.last,
         "clock_skew_ms": "" if clock_skew_ms is None else clock_skew_ms,
         "turns": context.turn.number,

@@ -2,6 +2,8 @@
 
 `persistence`  decides what a turn writes to the disk, and refuses writes while the disk is full or too slow.
 `unloading`    chooses the records that leave memory once it is full.
+`dead_keys`    moves tombstones to the disk while nodes stay away; `dead_hints` gives up the hints for them.
+`reloading`    brings all records back into memory afterwards.
 `caches`       keeps databases within their limits; `eviction` chooses and deletes keys for it.
 `expiry`       drops expired values; `flush` drops what FLUSHALL removed.
 `far_writes`   finds out up to which time the writes of other regions have arrived.

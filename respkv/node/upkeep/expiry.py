@@ -11,11 +11,14 @@ itself would lose those of which another node has changed the expiry.
 Rule 4: in a linearizable database that also holds for strings, because a key must not return when the leader changes.
 Rule 5: with several regions, only the first live one deletes collections, when `leader.endings` allows it.
 Rule 6: rules 2 to 5 also hold for the expired fields of a hash, which are removed some at a time.
+Rule 7: while a replica is away, expired collections wait as `storage.overdue` keys. They come up again when the routes
+allow their deletion, because there may be millions by then.
 """
 
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -23,8 +26,10 @@ from typing import Final
 
 from respkv.cluster.gossip import Membership
 from respkv.coordinator.operations import Operations
+from respkv.coordinator.route_table import RouteTable
 from respkv.databases import is_linearizable
 from respkv.errors import ClientError
+from respkv.ids import NodeId
 from respkv.leader.endings import end_of
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
@@ -36,8 +41,8 @@ from respkv.pubsub.tracking import Tracking
 from respkv.repair.background import Arrears
 from respkv.repair.rows import RowReader, Rows
 from respkv.resp.writer import ONE, ZERO
-from respkv.storage.key_counts import first_due_ms, first_expiry_ms
-from respkv.storage.timetables import NEVER_MS, tick_of
+from respkv.storage.key_counts import entry_bytes, first_due_ms, first_expiry_ms
+from respkv.storage.timetables import NEVER_MS, TICK_MS, tick_of
 from respkv.transport.steps import Pause, Steps
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
@@ -104,7 +109,9 @@ class Expiry:
         statistics: NodeStatistics,
         rows: RowReader,
         far_writes: FarWrites,
+        members: Callable[[], list[NodeId]],
     ) -> None:
+        """`members` returns all members except those that are away and will be rebuilt."""
         coordinator = self._coordinator = operations.coordinator
         turn = self._turn = coordinator.turn
         self._store = coordinator.store
@@ -116,6 +123,17 @@ class Expiry:
         self._statistics = statistics
         self._rows = rows
         self._far_writes = far_writes
+        self._members = members
+        self._table: RouteTable | None = None
+        """The routes at the last tick."""
+        self._gone: frozenset[NodeId] = frozenset()
+        """The members that were away then, and will be rebuilt."""
+        self._released: list[int] = []
+        """Partitions whose overdue keys wait no longer, and have yet to come up."""
+        self._loading_from_ms: deque[int] = deque()
+        """For each load that is under way, the time of its first key."""
+        self._sweep_from_ms = NEVER_MS
+        """The time of the first key that the present sweep may find."""
         self._overwritten: list[bytes] = []
         """Expired keys for which a later write of another region is being merged."""
         self.due = turn.now
@@ -137,6 +155,8 @@ class Expiry:
             self._has_started, self.due = True, turn.now + CLOCKS_KNOWN_AFTER_S
             return
         self.due = turn.now + INTERVAL_S
+        self._follow_routes()
+        self._follow_overdue()
         if self._first_ms() <= turn.wall_ms:
             self._step()
         else:
@@ -147,7 +167,7 @@ class Expiry:
 
     def next_due(self) -> float:
         """Return when it needs the next turn: never, as long as nothing expires."""
-        if self._key_counts.cold_timetable.complete_before_ms < NEVER_MS:
+        if self._key_counts.cold_timetable.complete_before_ms < NEVER_MS or self._released:
             return self.due
         first_ms = self._first_ms()
         return (
@@ -170,11 +190,13 @@ class Expiry:
         size = arrears.step_size()
         keys = key_counts.timetable.take(wall_ms, size if len(self._deleting) < UNDER_WAY_MAX else 0)
         self._expire(keys)
+        first_ms = key_counts.cold_timetable.first_ms()
         cold = key_counts.cold_timetable.take(
             wall_ms, min(size, UNDER_WAY_MAX - self._loading_count - len(self._deleting))
         )
         if cold:
             self._loading_count += len(cold)
+            self._loading_from_ms.append(first_ms)
             self._coordinator.load_queue.when_loaded(cold, partial(self._loaded, cold))
         arrears.pay(len(keys) + len(cold))
         if self._first_ms() > wall_ms:
@@ -184,12 +206,45 @@ class Expiry:
 
     def _loaded(self, keys: list[bytes]) -> None:
         self._loading_count -= len(keys)
+        self._loading_from_ms.popleft()
         self._expire(keys)
 
     def _wall_ms(self) -> int:
         """Return this node's time, or the median of its peers' if that is behind."""
         turn = self._turn
         return turn.wall_ms - max(self._membership.clock_skew_ms(turn.wall_ms, turn.now) or 0, 0)
+
+    # --- collections that wait for a replica
+
+    def _follow_routes(self) -> None:
+        table, waiting = self._coordinator.table, self._key_counts.overdue.waiting
+        if table is not self._table:
+            self._table, self._gone = table, frozenset(table.whole.places.keys() - self._members())
+            released = sorted(partition for partition in waiting if not self._may_miss_writes(partition))
+            waiting.difference_update(released)
+            self._released += released
+
+    def _follow_overdue(self) -> None:
+        """Let released keys come up, and tell the store up to which time all expired keys have come up."""
+        key_counts, wall_ms = self._key_counts, self._wall_ms()
+        overdue, cold, count = key_counts.overdue, key_counts.cold_timetable, 0
+        while self._released and count < UNDER_WAY_MAX:
+            partition = self._released.pop()
+            count += len(overdue.in_memory(partition))
+            for key in overdue.in_memory(partition):
+                key_counts.postpone(partition, key, wall_ms, now_ms=wall_ms)
+            if overdue.dropped_count(partition):
+                cold.leave_out(wall_ms)
+        if overdue.waiting:
+            unseen_ms = min(
+                cold.first_ms(), cold.complete_before_ms, self._sweep_from_ms, *self._loading_from_ms, wall_ms
+            )
+            overdue.before_ms = max(overdue.before_ms, unseen_ms - TICK_MS)
+
+    def _is_overdue(self, partition: int, key: bytes, record: bytes, wall_ms: int) -> bool:
+        """Return whether a collection has expired as a whole, and has to stay."""
+        has_expired = is_collection(record) and (expiry_of(record) or NEVER_MS) <= wall_ms
+        return has_expired and self._may_miss_writes(partition)
 
     # --- keys whose time has come
 
@@ -218,7 +273,14 @@ class Expiry:
             self._key_counts.postpone(partition, key, wall_ms + RETRY_MS_MIN, now_ms=wall_ms)
             return
         at_ms = first_due_ms(record)
-        if at_ms <= wall_ms:
+        if self._is_overdue(partition, key, record, wall_ms):
+            self._key_counts.overdue.add(partition, key, entry_bytes(key, record) + self._store.elements.size(key))
+            self._key_counts.overdue.waiting.add(partition)
+            if self._leads(partition):
+                # Clients must not cache it.
+                self._tracking.expired([key])
+            at_ms = wall_ms + RETRY_MS_MAX
+        elif at_ms <= wall_ms:
             at_ms = _retry_ms(at_ms, wall_ms)
             if _needs_leader(key, record) and key not in self._deleting and self._leads(partition):
                 at_ms = min(at_ms, self._delete_collection(partition, key, record))
@@ -252,7 +314,8 @@ class Expiry:
     def _may_miss_writes(self, partition: int) -> bool:
         """Return whether a read quorum may lack acknowledged writes, because replicas are away or wait for hints.
 
-        That also holds while a region is away, and in those that leave the deletion to the first one.
+        That also holds while a region is away, and in those that leave the deletion to the first one. A replica that
+        will be rebuilt has no writes of its own.
         """
         table = self._coordinator.table
         route = table.routes[partition]
@@ -260,7 +323,8 @@ class Expiry:
             return True
         if route.is_linearizable or (not table.sloppy and route.quorum.r + route.quorum.w > route.quorum.n):
             return False
-        return route.spread_count + route.local_confirms < route.quorum.n or bool(route.consulted)
+        gone_count = len(route.primary_set & self._gone)
+        return route.spread_count + route.local_confirms + gone_count < route.quorum.n or bool(route.consulted)
 
     def _has_far_writes(self, key: bytes, record: bytes) -> bool:
         """Return whether all has arrived that other regions wrote before a collection expired. If not, ask them."""
@@ -322,6 +386,7 @@ class Expiry:
         """Read all rows of the tables, `ROWS_PER_CYCLE` in each cycle, or faster if many of them are urgent."""
         cold = self._key_counts.cold_timetable
         left_out_ms, budget = cold.begin_refill(), ROWS_PER_CYCLE
+        self._sweep_from_ms = left_out_ms
         for partition in range(self._store.layout.count):
             first_hash = None if self._store.is_unused(partition) else 0
             while first_hash is not None:
@@ -335,18 +400,22 @@ class Expiry:
         return b""
 
     def _swept(self, _: bytes) -> None:
-        self._sweep_at = self._turn.now + PAUSE_AFTER_SWEEP_S
+        self._sweep_at, self._sweep_from_ms = self._turn.now + PAUSE_AFTER_SWEEP_S, NEVER_MS
 
     def _enter_rows(self, partition: int, rows: Rows, left_out_ms: int) -> int:
         """Add the rows that it may lack to the timetable. Returns how many of them have expired, or expire soon."""
         shard, wall_ms = self._store.records(partition), self._wall_ms()
         can_delete = self._leads(partition) and not self._may_miss_writes(partition)
-        urgent_count = 0
+        overdue, urgent_count = self._key_counts.overdue, 0
         for key, record in rows:
             if key in shard or record < self._store.floors[partition] or not is_timed(record):
                 continue
             at_ms = first_due_ms(record)
-            if at_ms <= wall_ms and _needs_leader(key, record) and not can_delete:
+            if self._is_overdue(partition, key, record, wall_ms):
+                overdue.waiting.add(partition)
+                if not overdue.covers(key, record):
+                    self._key_counts.cold_timetable.add(key, at_ms)
+            elif at_ms <= wall_ms and _needs_leader(key, record) and not can_delete:
                 self._key_counts.cold_timetable.add(key, wall_ms + RETRY_MS_MAX)
             elif at_ms <= wall_ms or tick_of(at_ms) >= left_out_ms:
                 self._key_counts.cold_timetable.add(key, max(at_ms, wall_ms))

@@ -1,0 +1,88 @@
+"""Gives up hints for dead keys while their owners stay away, because hints are always in memory. Pure.
+
+The records stay, and anti-entropy brings them to the owner, as it does beyond `max-hints-size`.
+
+Rule 1: a hint goes only if a replica keeps the record. A fallback gives it to the live replicas instead, or keeps it.
+Rule 2: the newest hints stay, up to half of `max-dead-keys-size`. So do all hints for keys that have a value.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from respkv.ids import NodeId
+from respkv.repair.local_node import LocalNode
+from respkv.storage.log_format import LOG_HINTS, LOG_HINTS_DROPPED
+from respkv.transport.steps import Pause, Steps
+from respkv.versions.records import is_visible
+
+HINT_BYTES: Final = 200
+"""What a hint takes in memory."""
+KEYS_PER_STEP: Final = 500
+PAUSE_S: Final = 0.002
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+class DeadHints:
+    """Goes through the oldest hints, twice as fast as new ones are stored."""
+
+    def __init__(self, local: LocalNode) -> None:
+        self._local = local
+        self._stored_total = 0
+        """How many hints had been stored when the last round began."""
+        self._is_running = False
+
+    def give_up_some(self) -> None:
+        """Begin a round, unless one is running. Call it about once a second."""
+        local = self._local
+        if local.hints.rows and local.cluster.settings.anti_entropy_interval and not self._is_running:
+            self._is_running = True
+            local.operations.start(self._round(), on_done=self._ended)
+
+    def _ended(self, _: bytes) -> None:
+        self._is_running = False
+
+    def _round(self) -> Steps:
+        local, hints = self._local, self._local.hints
+        before, self._stored_total = self._stored_total, hints.statistics.stored_total
+        count_max = 2 * (self._stored_total - before) + KEYS_PER_STEP
+        owners = [owner for owner in hints.rows if self._waits(owner)]
+        kept_count = local.cluster.settings.max_dead_keys_size // (2 * HINT_BYTES * max(len(owners), 1))
+        for owner in owners:
+            left = min(len(hints.rows.get(owner, ())) - kept_count, count_max)
+            while left > 0 and owner in hints.rows and self._waits(owner):
+                keys = list(islice(hints.rows[owner], min(left, KEYS_PER_STEP)))
+                left -= len(keys)
+                yield from local.when_loaded(keys, partial(self._give_up, owner, keys))
+                yield Pause(local.turn.now + PAUSE_S)
+        return b""
+
+    def _waits(self, owner: NodeId) -> bool:
+        """Return whether the hints of an owner can be neither delivered nor passed on to its region."""
+        table = self._local.table
+        is_far = owner in table.far_members
+        return table.far_members[owner] in table.away_regions if is_far else owner not in table.reachable
+
+    def _give_up(self, owner: NodeId, keys: list[bytes]) -> None:
+        local, store, hints, turn = self._local, self._local.store, self._local.hints, self._local.turn
+        given_up: list[bytes] = []
+        for key in keys if not local.replica.rebuilding else ():
+            record, partition = store.get(key), store.partition(key)
+            if not record or is_visible(record, turn.wall_ms) or key not in hints.rows.get(owner, ()):
+                continue
+            replicas = [node for node in local.table.primaries(partition) if node in local.table.usable]
+            if replicas and not local.replica.holds[partition]:
+                for node in replicas:
+                    pair = [key, store.get_for_log(key)]
+                    hints.add(node, pair, turn.now, replaces=True)
+                    turn.log.append((LOG_HINTS, _encode([node, pair])))
+            if replicas:
+                given_up.append(key)
+        if given_up:
+            hints.give_up(owner, given_up)
+            turn.log.append((LOG_HINTS_DROPPED, _encode([owner, given_up])))
+        hints.postpone(owner, keys)

@@ -1,0 +1,40 @@
+"""Brings all records back into memory, so that requests need not look into the tables any more. Pure.
+
+Rule 1: records are loaded like those of any request. A row of a scan may be outdated by the time it arrives.
+Rule 2: the store is complete only if no record has left memory since the first partition was read.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.metrics import NodeStatistics
+from respkv.repair.local_node import LocalNode
+from respkv.resp.writer import OK
+from respkv.transport.steps import Pause, Steps
+
+ROWS_PER_STEP: Final = 500
+SCANS_END_S: Final = 5.0
+
+
+def reload(local: LocalNode, statistics: NodeStatistics) -> Steps:
+    """Load what is only in the tables. Returns OK if the store is resident afterwards."""
+    store, unloaded_total = local.store, statistics.unloaded_records_total
+    for partition in range(store.layout.count):
+        # The trees show that a partition is unused, once they have taken in its records. Unloading sees to that.
+        next_hash = None if store.resident or store.is_unused(partition) else 0
+        while next_hash is not None:
+            rows, next_hash = yield from local.rows.fetch_tables(partition, next_hash, ROWS_PER_STEP)
+            floor, records = store.floors[partition], store.records(partition)
+            yield from local.when_loaded([key for key, row in rows if key not in records and row >= floor], _nothing)
+            yield from local.background.step()
+            if statistics.unloaded_records_total != unloaded_total:
+                return b""
+    store.note_resident()
+    # A scan that is under way still relies on the entries of deleted keys.
+    yield Pause(local.turn.now + SCANS_END_S)
+    return OK if store.resident else b""
+
+
+def _nothing() -> None:
+    """Loading is all that is wanted."""

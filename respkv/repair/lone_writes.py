@@ -1,0 +1,106 @@
+"""Hand over what a marked node may have acknowledged alone, before it sets aside its data. Pure.
+
+A node is not marked if its W allows that it has the only copy of an acknowledged write. But the others cannot know of a
+W that was lowered on this node after it was cut off, by CONFIG SET or by a connection.
+
+Rule 1: only records that were written since then are sent. Older ones may have been deleted, and their tombstones
+reaped. For the same reason a record of the first seconds needs a hint: the others may have had it.
+Rule 2: the data is set aside only when all live replicas have these records in their logs, and at least one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any, Final
+
+from respkv.coordinator.replica import KEEP_RECORDS
+from respkv.errors import PeerProtocolError, RpcFailedError
+from respkv.ids import NodeId
+from respkv.repair.background import PeerBackoffs
+from respkv.repair.collection_sync import sync_collection
+from respkv.repair.local_node import LocalNode, is_sendable
+from respkv.repair.lowest_quorums import LowestQuorums
+from respkv.repair.rows import Rows
+from respkv.resp.writer import OK
+from respkv.transport.steps import Pause, Step, Steps
+from respkv.versions.clock import LOGIC_BITS
+from respkv.versions.records import is_identity, newest_stamp_of
+
+ROWS_PER_STEP: Final = 200
+RPC_BYTES_MAX: Final = 256 << 10
+ANSWER_S: Final = 5.0
+RETRY_S: Final = 1.0
+
+
+class LoneWrites:
+    """Sends the records once."""
+
+    def __init__(self, local: LocalNode, quorums: LowestQuorums) -> None:
+        self._local = local
+        self._quorums = quorums
+        self._backoff = PeerBackoffs(local.turn, ANSWER_S)
+        self._is_running = False
+
+    def are_handed_over(self) -> bool:
+        """Return whether this node, which is marked, may set aside its data. If not, begin to send the records."""
+        if self._quorums.unheard_since and not self._is_running:
+            self._is_running = True
+            self._local.operations.start(self._hand_over(self._quorums.unheard_since), on_done=self._ended)
+        return not self._quorums.unheard_since
+
+    def _ended(self, _: bytes) -> None:
+        self._is_running = False
+
+    def _hand_over(self, since: int) -> Steps:
+        local, count = self._local, 0
+        alone_since = since + (int(1000 * self._quorums.heard_after_s()) << LOGIC_BITS)
+        # Writes that have begun may still become hints.
+        yield Pause(local.turn.now + local.coordinator.request_timeout_s)
+        for partition in local.cluster.ring.partitions:
+            next_hash = None if local.table.routes[partition].is_linearizable else 0
+            while next_hash is not None:
+                rows, next_hash = yield from local.rows.fetch(partition, next_hash, ROWS_PER_STEP)
+                lone = [
+                    (key, record)
+                    for key, record in rows
+                    if newest_stamp_of(record) >= (since if local.hints.is_held(key) else alone_since)
+                ]
+                while lone and not (yield from self._send_to_replicas(partition, lone)):
+                    yield Pause(local.turn.now + RETRY_S)
+                count += len(lone)
+                if rows:
+                    yield from local.background.step()
+        if count:
+            text = f"handed over {count} keys that this node may have acknowledged alone, with a lowered write quorum"
+            local.turn.events.append(("warning", text))
+        self._quorums.note_handed_over()
+        return b""
+
+    def _send_to_replicas(self, partition: int, rows: Rows) -> Generator[Step, Any, bool]:
+        local = self._local
+        replicas = sorted(local.live.usable().intersection(local.table.primaries(partition)) - {local.me})
+        try:
+            for node in replicas:
+                if not (yield from self._send(node, rows)):
+                    return False
+        except (RpcFailedError, PeerProtocolError):
+            return False
+        return bool(replicas)
+
+    def _send(self, node: NodeId, rows: Rows) -> Generator[Step, Any, bool]:
+        local = self._local
+        parts: list[list[bytes]] = []
+        size = RPC_BYTES_MAX
+        for key, record in (yield from local.whole(rows)):
+            if is_identity(record):
+                if not (yield from sync_collection(local, node, key)):
+                    return False
+            elif is_sendable(local.turn, node, key, record):
+                if size >= RPC_BYTES_MAX:
+                    parts, size = [*parts, []], 0
+                parts[-1] += (key, record)
+                size += len(key) + len(record)
+        for pairs in parts:
+            if (yield from self._backoff.ask(KEEP_RECORDS.to([node], pairs))) != OK:
+                return False
+        return True
