@@ -207,8 +207,12 @@ def _latest(left: _Versions, right: _Versions) -> _Versions:
     return left | {name: max(version, left.get(name, version)) for name, version in right.items()}
 
 
-def with_mark(config: SharedConfig, node: NodeId, stamp: int) -> SharedConfig:
-    return merge(config, msgspec.structs.replace(config, rebuilds={node: (stamp, 0)}))
+def with_mark(config: SharedConfig, node: NodeId, stamp: int, *, is_compared: bool = False) -> SharedConfig:
+    """Mark a node. `is_compared` tells that the other replicas were compared after it had left.
+
+    The second stamp records that, by lying just below the first. To earlier releases it is a mark like any other.
+    """
+    return merge(config, msgspec.structs.replace(config, rebuilds={node: (stamp, stamp - 1 if is_compared else 0)}))
 
 
 def without_mark(config: SharedConfig, node: NodeId, stamp: int) -> SharedConfig:
@@ -256,6 +260,11 @@ def users_in(config: SharedConfig) -> dict[str, bytes]:
 def mark_of(config: SharedConfig, node: NodeId) -> int:
     marked, rebuilt = config.rebuilds.get(node, (0, 0))
     return marked if marked > rebuilt else 0
+
+
+def is_marked_after_comparison(config: SharedConfig, node: NodeId) -> bool:
+    marked, rebuilt = config.rebuilds.get(node, (0, 0))
+    return rebuilt > 0 and rebuilt == marked - 1
 
 
 def marked_nodes(config: SharedConfig) -> frozenset[NodeId]:

@@ -22,7 +22,7 @@ from typing import Final
 import msgspec
 
 from respkv.cluster.published import AWAY, encode_away, reached_by
-from respkv.config.shared_config import marked_nodes
+from respkv.config.shared_config import marked_nodes, with_mark
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.repair.early_marks import EarlyMarks
@@ -165,7 +165,8 @@ class Downtime:
         member = self._early_marks.awaited()[0]
         text = f"the dead keys that are kept for node {member[:8]} exceed max-dead-keys-size and the size of its data"
         self._local.turn.events.append(("warning", f"{text}, so it will be rebuilt when it returns"))
-        return (yield from self._local.cluster.mark(member))
+        cluster = self._local.cluster
+        return (yield from cluster.spread(lambda old: with_mark(old, member, cluster.clock.next(), is_compared=True)))
 
     def _marked(self, _: bytes) -> None:
         self._is_marking = False

@@ -15,6 +15,8 @@ the cluster or of its region. No tombstone is reaped without it before all of th
 Rule 6: a copied directory may lack promises and proposals, so it counts as damaged on a replica of a linearizable
 database. The ring in the copy may be old too, so this applies to each ring until all members have the same one.
 Rule 7: only the replicas in a node's own region can show that it may be marked. The others may lack its last writes.
+Rule 8: if the other replicas were compared before the mark, each acknowledged write is on W of them, and not on W - 1.
+So one source fewer is enough, and a second node that is away does not keep this one from counting.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from collections.abc import Callable
 from functools import partial
 
 from respkv.cluster import published
-from respkv.config.shared_config import mark_of, marked_nodes
+from respkv.config.shared_config import is_marked_after_comparison, mark_of, marked_nodes
 from respkv.ids import NodeId
 from respkv.repair.local_node import LocalNode
 from respkv.repair.partition_transfer import PartitionTransfer, sources_needed
@@ -267,7 +269,12 @@ class Rebuild:
         """The leader of a linearizable database may still count an answer that this node has forgotten, so read all."""
         table = self._local.table
         quorums = table.quorums(partition)
-        return quorums.n if table.routes[partition].is_linearizable else sources_needed(quorums)
+        if table.routes[partition].is_linearizable:
+            return quorums.n
+        is_compared = is_marked_after_comparison(self._local.cluster.config, self._local.me)
+        if is_compared and not table.reachable.issuperset(table.primaries(partition)):
+            return max(sources_needed(quorums) - 1, 1)
+        return sources_needed(quorums)
 
     def _finish(self, transfer: PartitionTransfer) -> None:
         if transfer.is_over or self._mark() > self.set_aside:

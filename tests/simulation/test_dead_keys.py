@@ -180,8 +180,9 @@ def test_marked_node_hands_over_what_it_acknowledged_with_a_quorum_that_nobody_k
 
 
 @pytest.mark.slow
-def test_lost_disk_after_the_mark_loses_nothing() -> None:
-    """Only the marked node and the one that loses its disk had acknowledged the write, and no hint was kept."""
+@pytest.mark.parametrize("loses_disk", [False, True])
+def test_second_node_that_fails_after_the_mark_loses_nothing(*, loses_disk: bool) -> None:
+    """Only the marked node and the one that fails had acknowledged the write, and no hint was kept."""
     scene = start({"max-hints-size": "1", "anti-entropy-interval": "0", "read-repair": "off"})
     scene.cut(*both_ways(1, 0, 2))
     scene.run(4.0)
@@ -193,11 +194,15 @@ def test_lost_disk_after_the_mark_loses_nothing() -> None:
     while not marked(scene):
         churn(scene, 1)
         assert scene.world.schedule.now < 60
-    scene.process(0).kill(emptied=True)
-    scene.process(0).start()
+    scene.run(1.0)
+    scene.process(0).kill(emptied=loses_disk)
     scene.process(2).start()
+    scene.run(15.0)
+    assert scene.node(2).rebuild.set_aside
+    assert scene.ask(2, "GET rare", "SET later v") == [b"v", b"OK"]
+    scene.process(0).start()
     settle(scene)
-    assert_on_all(scene, {"GET rare": b"v"})
+    assert_on_all(scene, {"MGET rare later": [b"v", b"v"]})
 
 
 @pytest.mark.slow
