@@ -42,6 +42,8 @@ RING_FILE = "ring"
 """Empty if this node has left its cluster. Then the next start sets its data aside."""
 NODE_FILE = "node-id"
 VOTES_FILE = "votes"
+SEALS_FILE = "seals"
+"""The databases that stay closed until the next ring (see `node.membership.closings`)."""
 LISTEN_S = 0.5
 LISTEN_FAR_S = 2.0
 """How long a node runs before it founds a cluster, on a loopback address and elsewhere. Members of an older one need
@@ -103,7 +105,9 @@ class ClusterState:
         self._on_change, self._on_removed, self._start_again = on_change, on_removed, start_again
         self._config_file, self._ring_file = SavedFile(SHARED_CONFIG_FILE, save), SavedFile(RING_FILE, save)
         self.votes_file = SavedFile(VOTES_FILE, save)
-        self._files = {file.name: file for file in (self._config_file, self._ring_file, self.votes_file)}
+        self.seals_file = SavedFile(SEALS_FILE, save)
+        files = (self._config_file, self._ring_file, self.votes_file, self.seals_file)
+        self._files = {file.name: file for file in files}
         self._sent_at: dict[tuple[int, NodeId], float] = {}
         """When the shared config or the ring was last sent to a peer, by the kind of message."""
         self.was_removed = False

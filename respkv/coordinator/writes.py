@@ -85,6 +85,7 @@ class Writes:
         self.doubtful: set[bytes] = set()
         """The keys of a write while it fails. Commands that have seen it fail too, even if their own write has its
         quorum."""
+        self._sealed: frozenset[int] = frozenset()
         self._skew_ms: int | None = None
         """How far this node's clock is off, once that is too far to stamp writes."""
         self.on_long_hinted: Callable[[NodeId, int, list[bytes]], None] = lambda _peer, _sequence, _pairs: None
@@ -110,6 +111,16 @@ class Writes:
     def refuse_for_clock(self, skew_ms: int | None) -> None:
         """Refuse writes while this node's clock is this far off. With None, accept them again."""
         self._skew_ms = skew_ms
+
+    def seal(self, databases: frozenset[int]) -> None:
+        """Let this node lead no writes in these databases, and again in all others."""
+        self._sealed = databases
+
+    def is_sending(self, prefix: bytes) -> bool:
+        """Return whether a replica or another region has yet to acknowledge a write of a key with this prefix."""
+        sent = [items for items, _ in self._sent()] + [batch.items for batch in self._opened]
+        sent += [each.items for writes in self.relay.in_flight.values() for each in writes.values()]
+        return any(key.startswith(prefix) for items in sent for key in items[::2])
 
     # --- What clients ask for.
 
@@ -266,6 +277,8 @@ class Writes:
         self._check_all([self._layout.partition(key) for key in keys], quorum, is_deletion=is_deletion)
 
     def check_partition(self, partition: int, quorum: Quorums | None, *, is_deletion: bool = False) -> None:
+        if self._sealed and self._layout.database(partition) in self._sealed:
+            raise ConsistencyChangedError
         route = self.routes[partition]
         self._check(route, route.quorum_for(quorum), is_deletion=is_deletion)
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from respkv import formats
 from respkv.cluster.published import DISK
-from respkv.cluster.state import NODE_FILE, RING_FILE, SHARED_CONFIG_FILE, VOTES_FILE
+from respkv.cluster.state import NODE_FILE, RING_FILE, SEALS_FILE, SHARED_CONFIG_FILE, VOTES_FILE
 from respkv.config import shared_config
 from respkv.config.checks import replicas_problem
 from respkv.config.founders import MemberAddress
@@ -48,7 +48,7 @@ from respkv.versions.clock import LOGIC_BITS
 
 FILES_ABOUT_DATA = (COMPLETE_NAME, COPIED_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE, DEAD_KEYS_FILE)
 """Small files that are wrong without the data beside them."""
-FILES_ABOUT_CLUSTER = (SHARED_CONFIG_FILE, VOTES_FILE, SCRIPTS_FILE, SET_ASIDE_FILE, LOWEST_QUORUMS_FILE)
+FILES_ABOUT_CLUSTER = (SHARED_CONFIG_FILE, VOTES_FILE, SEALS_FILE, SCRIPTS_FILE, SET_ASIDE_FILE, LOWEST_QUORUMS_FILE)
 """Small files that are wrong in another cluster."""
 _PROMISE_ENDS: Final = (
     "accept-data-loss: linearizable databases may have lost acknowledged writes. A lock may get a second holder, and a "
@@ -287,6 +287,7 @@ class Startup:
         node.membership.publish(DISK, node.ring_paxos.votes.disk)
         self._note_missing_data(node, files, damages)
         node.lowest_quorums.restore(files.get(LOWEST_QUORUMS_FILE, b""))
+        node.closings.restore(files.get(SEALS_FILE, b""))
         node.downtime.restore(files.get(SEEN_FILE, b""))
         node.scripts.texts.restore(files.get(SCRIPTS_FILE, b""))
         return node

@@ -47,6 +47,7 @@ from respkv.leader.script_cache import Peers, Scripts, Texts
 from respkv.metrics import NodeStatistics
 from respkv.node import turns
 from respkv.node.clients.admission import Admission
+from respkv.node.clients.client_writes import ClientWrites
 from respkv.node.clients.command_stats import CommandStats, report_bug
 from respkv.node.clients.dispatch import Dispatcher
 from respkv.node.clients.schedule import Schedule
@@ -54,6 +55,7 @@ from respkv.node.clients.session import Session
 from respkv.node.clients.transaction import run_transaction
 from respkv.node.membership.addresses import Addresses
 from respkv.node.membership.clock_watch import ClockWatch
+from respkv.node.membership.closings import Closings
 from respkv.node.membership.consistency import ConsistencyChanges
 from respkv.node.membership.founding import Founding
 from respkv.node.membership.handover import Handover
@@ -365,6 +367,8 @@ class Wiring:
         self.moving = Moving(local, self.anti_entropy)
         self.cleanup = Cleanup(local, freeze_soon=self.freeze_soon)
         self.ring_changes = RingChanges(local, self.ring_paxos)
+        self.client_writes = ClientWrites()
+        self.closings = Closings(local, self.ring_paxos, self.client_writes)
         self.consistency_changes = ConsistencyChanges(local, self.ring_paxos)
 
     def _build_rebuilding(self) -> None:
@@ -460,7 +464,7 @@ class Wiring:
             leave_cluster=self.joining.leave,
             found_cluster=self.founding.found_alone,
             change_consistency=self.consistency_changes.change,
-            closed_databases=self.consistency_changes.closed,
+            closed_databases=self.closings.closed,
             has_left=self.joining.has_left,
             why_outside=self.joining.problem,
             mark_node=self.downtime.mark,
@@ -506,7 +510,11 @@ class Wiring:
             rng=random.Random(self.coordinator.actor),
         )
         self.dispatcher = Dispatcher(
-            context, command_stats=self.command_stats, schedule=self.schedule, forwarding=self.forwarding
+            context,
+            command_stats=self.command_stats,
+            schedule=self.schedule,
+            forwarding=self.forwarding,
+            client_writes=self.client_writes,
         )
         self.admission = Admission(self.dispatcher)
         self.handover = Handover(
@@ -682,7 +690,7 @@ class Wiring:
             *self.cleanup.rpc_handlers(),
             *local.acceptor.rpc_handlers(),
             *self.linearizable.rpc_handlers(),
-            *self.consistency_changes.rpc_handlers(),
+            *self.closings.rpc_handlers(),
             *self.reaper.rpc_handlers(),
             *self.shortening.rpc_handlers(),
             *self.renewals.rpc_handlers(),
@@ -721,6 +729,7 @@ class Wiring:
         self.notifications.use_routes(self.coordinator.table)
         self.far_writes.follow_routes()
         self.renewals.follow_routes()
+        self.closings.follow_routes()
 
     def _on_entering(self, pairs: list[bytes]) -> None:
         self.expiry.before_entering(pairs)

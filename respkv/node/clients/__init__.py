@@ -5,6 +5,7 @@
 `schedule`       decides which sessions go on.
 `redirects`      sends cluster clients to other nodes.
 `dispatch`       runs a command here or on the leader of its key.
+`client_writes`  knows which commands under way may write to a database.
 `transaction`    runs the commands of an EXEC whose keys have no single leader.
 `command_stats`  counts commands and errors, and reports slow commands.
 """

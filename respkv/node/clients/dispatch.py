@@ -15,12 +15,13 @@ from respkv.engine.plans.cross_partition import joined
 from respkv.engine.plans.script import TAKES_LONG, with_rights
 from respkv.engine.plans.script_thread import run_in_thread
 from respkv.engine.plans.transaction import with_stored_names
-from respkv.engine.spec import Command, Where
+from respkv.engine.spec import Command, Queued, Where
 from respkv.engine.table import INTERNAL
 from respkv.engine.uses import note_uses, with_no_touch
 from respkv.errors import ClientError, ConsistencyChangedError, OverloadedError, error_from
 from respkv.leader.jobs import NO_ITEMS, is_deletion
 from respkv.leader.room import Room
+from respkv.node.clients.client_writes import ClientWrites, written_databases
 from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.redirects import as_cluster_down, is_cut_off
 from respkv.node.clients.schedule import Schedule
@@ -43,6 +44,7 @@ class Dispatcher:
     __slots__ = (
         "_closed",
         "_held_writers",
+        "client_writes",
         "command_stats",
         "context",
         "coordinator",
@@ -56,7 +58,13 @@ class Dispatcher:
     )
 
     def __init__(
-        self, context: Context, *, command_stats: CommandStats, schedule: Schedule, forwarding: Forwarding
+        self,
+        context: Context,
+        *,
+        command_stats: CommandStats,
+        schedule: Schedule,
+        forwarding: Forwarding,
+        client_writes: ClientWrites,
     ) -> None:
         self.context = context
         self.coordinator = context.coordinator
@@ -64,6 +72,7 @@ class Dispatcher:
         self.command_stats = command_stats
         self.schedule = schedule
         self.forwarding = forwarding
+        self.client_writes = client_writes
         self.overloaded = ""
         """Why commands with keys are refused in this turn, or empty."""
         self.runs_plain = True
@@ -174,7 +183,9 @@ class Dispatcher:
     ) -> bytes | ReplySlot | None:
         if self.overloaded and keys and not session.is_admitted:
             raise OverloadedError(self.overloaded)
-        if self._closed and session.database in self._closed and command.may_write(session.transaction):
+        queued, selected = session.transaction if command.runs_queued else None, session.database
+        is_checked = bool(self._closed) and not session.is_admitted
+        if is_checked and any(each in self._closed for each in self._written(command, request, queued, selected)):
             session.end_transaction()
             raise ConsistencyChangedError
         if self.context.monitors and "skip_monitor" in command.flags:
@@ -190,7 +201,8 @@ class Dispatcher:
                 self._are_together(keys) and (is_linearizable(keys[0]) or not command.is_blind(request.words))
             ):
                 return self.lead(command, request.words, keys, session, quorum=request.quorum).waiting.reply_slot
-            return self._run(command, request, self._split(command, request, keys), session)
+            written = self._written(command, request, queued, selected)
+            return self._run(command, request, self._split(command, request, keys), session, written=written)
         result = command.handler(request)
         if result is None or isinstance(result, bytes):
             return result
@@ -198,7 +210,14 @@ class Dispatcher:
             if self.coordinator.load_queue.is_unneeded():
                 return self._write(command, request, result, session)
             result = _writing(result)
-        return self._run(command, request, result, session)
+        return self._run(command, request, result, session, written=self._written(command, request, queued, selected))
+
+    def _written(self, command: Command, request: Request, queued: Queued | None, selected: int) -> Collection[int]:
+        """Return the databases to which a command may write. `queued` are the commands that it runs, if it is EXEC."""
+        if not command.may_write(queued):
+            return ()
+        lines = [(command, request.words)] if queued is None else queued
+        return written_databases(self.context, lines, selected=selected)
 
     def is_led(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
         """Return whether a command runs on the leader of its keys. Values that keep siblings are written there, too."""
@@ -237,6 +256,9 @@ class Dispatcher:
         """Run a command on the leader of its keys, which are together."""
         job = ClientJob(self, command, words, keys=keys, session=session, quorum=quorum)
         self.forwarding.start(job)
+        # The spread database is always available.
+        if command.is_write and session.prefix:
+            self._note_writing(job.waiting, (session.database,))
         return job
 
     def _split(self, command: Command, request: Request, keys: list[bytes]) -> Steps:
@@ -262,10 +284,18 @@ class Dispatcher:
             writer.end(OK)
         return writer.reply_slot
 
-    def _run(self, command: Command, request: Request, steps: Steps, session: Session) -> ReplySlot:
+    def _run(
+        self, command: Command, request: Request, steps: Steps, session: Session, *, written: Collection[int]
+    ) -> ReplySlot:
         waiting = _Waiting(self, command, request.words, session)
         self.context.operations.start(steps, on_done=waiting.end, quorum=request.quorum, client=request.client)
+        if written:
+            self._note_writing(waiting, written)
         return waiting.reply_slot
+
+    def _note_writing(self, waiting: _Waiting, databases: Collection[int]) -> None:
+        if waiting.reply_slot[0] is None:
+            self.client_writes.running[waiting] = waiting.session, databases
 
 
 def _are_linearizable(command: Command, keys: list[bytes]) -> bool:
@@ -316,6 +346,8 @@ class _Waiting:
     def end_calls(self, joined: list[list[bytes]], reply: bytes) -> None:
         """Count the calls of a job (see `Job.joined`), and send their replies."""
         dispatcher, command = self._dispatcher, self._command
+        if dispatcher.client_writes.running:
+            dispatcher.client_writes.running.pop(self, None)
         # A command that waits for an element is not slow.
         took_s = 0.0 if command.blocks else dispatcher.context.turn.now - self._started
         dispatcher.command_stats.ended(

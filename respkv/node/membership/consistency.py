@@ -1,72 +1,42 @@
 """Makes a database linearizable, or available again. Pure.
 
 The ring says which databases are linearizable, so all nodes agree on it, and it cannot change during a vote on members.
+The keys of the two kinds have different prefixes, so a key that is there at the change could not be reached any more.
 
-    close    all members refuse the writes of their clients to the database, until the next ring
-    count    a moment later, none of them has a key of it
+    close    all members refuse new writes of their clients to the database (see `closings`)
+    drain    wait until no member has a command or a write under way, and none has a key
+    seal     each member checks that once more, and stays closed until the next ring
     choose   the next ring, and wait until all members use it
-
-The keys of the two kinds have different prefixes. So even a write that has slipped through cannot merge into a key of
-the other kind.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Generator, Mapping
-from functools import partial
-from typing import Annotated, Any, Final
-
-import msgspec
+from collections.abc import Generator, Iterable, Mapping
+from typing import Any, Final
 
 from respkv import formats
 from respkv.cluster.ring_paxos import RingPaxos
-from respkv.databases import DATABASES
-from respkv.errors import ClientError
+from respkv.errors import ClientError, QuorumTimeoutError
 from respkv.ids import NodeId
+from respkv.node.membership.closings import CLOSE, CLOSED_S, Action, Closing, Holding
 from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
-from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
-from respkv.transport.steps import Pause, RpcRequest, Step, Steps
+from respkv.transport.steps import Pause, Step, Steps
 
-CLOSED_S: Final = 10.0
-"""How long a database stays closed if the node that changes it has died."""
-PAUSE_S: Final = 0.1
-"""The time for writes that are on their way."""
-
-
-class Closing(msgspec.Struct, array_like=True):
-    """Closes a database while the ring of an epoch is in use, or opens it again."""
-
-    database: Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
-    epoch: int
-    is_closed: bool
-
-
-class Holding(msgspec.Struct, array_like=True):
-    """The epoch of a node's routes, and how many keys of the database it has."""
-
-    epoch: int
-    keys_count: int
-
-
-CLOSE: Final = RpcMethod("close-database", argument=packed(Closing), answer=packed(Holding))
+POLL_S: Final = 0.01
+DRAIN_TIMEOUTS: Final = 3
+"""How long to wait for the writes under way, in units of `request-timeout`. New writes are refused meanwhile."""
+EMPTY_ROUNDS: Final = 2
+"""Members count at different moments. The first round shows that all writes have ended. The second one can still miss
+a key that a fallback is handing over, but then its replica has it when it is asked to seal."""
 
 
 class ConsistencyChanges:
-    """Changes the consistency of databases."""
+    """Coordinates the changes that clients of this node ask for."""
 
     def __init__(self, local: LocalNode, ring_paxos: RingPaxos) -> None:
         self._local = local
         self._ring_paxos = ring_paxos
-        self._closed: dict[int, tuple[int, float]] = {}
-        """For each closed database: in which epoch, and until when."""
-
-    def closed(self) -> Collection[int]:
-        """Return the databases whose clients may not write at present. Each turn asks."""
-        if self._closed:
-            epoch, now = self._local.table.ring.epoch, self._local.turn.now
-            self._closed = {number: each for number, each in self._closed.items() if each[0] >= epoch and each[1] > now}
-        return self._closed
 
     def change(self, wanted: Mapping[int, bool]) -> Steps:
         """Make databases linearizable (true) or available, in one ring. Raises a ClientError that says why not."""
@@ -79,62 +49,119 @@ class ConsistencyChanges:
             return OK
         # A node that has left may be gone. While it runs, it still serves clients.
         members = sorted(ring.active | (ring.places.keys() & local.membership.prompt()))
-        closings = [Closing(each, ring.epoch, is_closed=True) for each in switched]
+        changes = [Change(local, members, database=each, epoch=ring.epoch) for each in switched]
         try:
-            for closing in closings:
-                yield from self._ask(members, closing)
-            yield Pause(local.turn.now + PAUSE_S)
-            for closing in closings:
-                yield from self._check_empty(members, closing)
+            for change in changes:
+                yield from change.ask(Action.CLOSE)
+            for change in changes:
+                yield from change.drain()
+            for change in changes:
+                yield from change.seal()
             yield from self._ring_paxos.choose(ring.with_consistency(switched))
+        except QuorumTimeoutError as error:
+            # The ring was proposed, so the members stay closed until they know which one follows.
+            return error.reply()
         except ClientError:
-            for database in switched:
-                yield CLOSE.to(members, Closing(database, ring.epoch, is_closed=False))
+            for change in changes:
+                yield from change.cancel()
             raise
-        return (yield from self._spread(members, closings[0]))
+        return (yield from changes[0].confirm())
 
-    def _check_empty(self, members: list[NodeId], closing: Closing) -> Generator[Step, Any, None]:
-        held = yield from self._ask(members, closing)
-        if holders := [node[:8] for node, each in held.items() if each.keys_count]:
-            raise ClientError(
-                f"database {closing.database} has keys on {', '.join(holders)}, and its consistency can only change "
-                "while it is empty. Copy it to another database with `respkv import --into`, or use FLUSHDB"
-            )
 
-    def _ask(self, members: list[NodeId], closing: Closing) -> Generator[Step, Any, dict[NodeId, Holding]]:
-        answers: dict[NodeId, Any] = dict.fromkeys(members)
-        if live := [node for node in members if node in self._local.live.usable()]:
-            answers |= yield CLOSE.to(live, closing)
-        if away := [node[:8] for node, answer in answers.items() if not isinstance(answer, Holding)]:
-            raise ClientError(
-                f"all members must be up to change the consistency of a database, but {', '.join(away)} did not "
-                "answer; nothing was changed"
+class Change:
+    """The requests to all members about one database."""
+
+    def __init__(self, local: LocalNode, members: list[NodeId], *, database: int, epoch: int) -> None:
+        self._local = local
+        self._turn = local.turn
+        self._members = members
+        self._database = database
+        self._epoch = epoch
+        self._number = local.coordinator.clock.next()
+
+    def _request(self, action: Action) -> Closing:
+        return Closing(self._database, self._epoch, action != Action.OPEN, action=action, number=self._number)
+
+    def _live(self) -> list[NodeId]:
+        return [node for node in self._members if node in self._local.live.usable()]
+
+    def ask(self, action: Action) -> Generator[Step, Any, dict[NodeId, Holding]]:
+        """Return the answers of all members. Raises a ClientError unless each of them keeps the database closed."""
+        answers: dict[NodeId, Any] = dict.fromkeys(self._members)
+        if self._live() == self._members:
+            answers |= yield CLOSE.to(self._members, self._request(action))
+            away = [node for node, answer in answers.items() if not isinstance(answer, Holding)]
+        else:
+            away = sorted(answers.keys() - self._live())
+        if away:
+            raise _unchanged(
+                f"all members must be up to change the consistency of a database, but {_names(away)} did not answer"
             )
+        if old := [node for node, each in answers.items() if each.is_closed is None]:
+            raise _unchanged(
+                f"{_names(old)} must be upgraded before the consistency of a database can change, because earlier "
+                "releases can lose a write that is under way"
+            )
+        if any(each.epoch > self._epoch for each in answers.values()):
+            raise _unchanged("the ring has changed meanwhile, so try again")
+        if opened := [node for node, each in answers.items() if not each.is_closed]:
+            raise _unchanged(f"{_names(opened)} restarted meanwhile, or waited too long for this node, so try again")
         return answers
 
-    def _spread(self, members: list[NodeId], closing: Closing) -> Steps:
-        turn = self._local.turn
+    def drain(self) -> Generator[Step, Any, None]:
+        """Wait until the database is empty and no write is under way. Raises a ClientError if it has keys."""
+        turn = self._turn
+        deadline = turn.now + DRAIN_TIMEOUTS * self._local.coordinator.request_timeout_s
+        action, empty_rounds, had_writes = Action.LOOK, 0, True
+        while empty_rounds < EMPTY_ROUNDS:
+            # Sessions notice a closing in the next turn.
+            yield Pause(turn.now + POLL_S)
+            held = yield from self.ask(action)
+            is_empty = all(each.is_empty_at(self._epoch) for each in held.values())
+            has_keys = any(each.keys_count for each in held.values())
+            has_writes = any(each.has_writes for each in held.values())
+            # A replica may have counted just before the last deletion has reached it.
+            if (has_keys and not (had_writes or has_writes)) or (not is_empty and turn.now >= deadline):
+                raise self._refusal(held)
+            empty_rounds, had_writes = empty_rounds + 1 if is_empty else 0, has_writes
+            action = Action.LOOK if has_keys or has_writes else Action.UNBLOCK
+
+    def seal(self) -> Generator[Step, Any, None]:
+        held = yield from self.ask(Action.SEAL)
+        if not all(each.is_empty_at(self._epoch) for each in held.values()):
+            raise self._refusal(held)
+
+    def _refusal(self, held: Mapping[NodeId, Holding]) -> ClientError:
+        if holders := [node for node, each in held.items() if each.keys_count]:
+            return ClientError(
+                f"database {self._database} has keys on {_names(holders)}, and its consistency can only change "
+                "while it is empty. Copy it to another database with `respkv import --into`, or use FLUSHDB"
+            )
+        busy = [node for node, each in held.items() if not each.is_empty_at(self._epoch)]
+        return _unchanged(
+            f"writes to database {self._database} are still under way on {_names(busy)}, perhaps of a long script"
+        )
+
+    def cancel(self) -> Generator[Step, Any, None]:
+        """Open the database. No ring with the change may have been proposed, unless another one was chosen."""
+        yield CLOSE.to(self._live(), self._request(Action.OPEN))
+
+    def confirm(self) -> Steps:
+        """Wait until all members use the next ring."""
+        turn, members = self._turn, self._members
         deadline = turn.now + CLOSED_S / 2
         while members and turn.now < deadline:
-            yield Pause(turn.now + PAUSE_S / 10)
-            answers = yield CLOSE.to(members, closing)
-            members = [node for node, each in answers.items() if getattr(each, "epoch", 0) <= closing.epoch]
+            yield Pause(turn.now + POLL_S)
+            answers = yield CLOSE.to(members, self._request(Action.LOOK))
+            members = [node for node, each in answers.items() if getattr(each, "epoch", 0) <= self._epoch]
         if members:
-            names = ", ".join(node[:8] for node in members)
-            return b"-TIMEOUT the change is decided, but not confirmed by %b\r\n" % names.encode()
+            return b"-TIMEOUT the change is decided, but not confirmed by %b\r\n" % _names(members).encode()
         return OK
 
-    def rpc_handlers(self) -> list[RpcHandler]:
-        return [CLOSE.served_by(self._serve)]
 
-    def _serve(self, request: RpcRequest, closing: Closing) -> None:
-        local = self._local
-        if closing.is_closed:
-            self._closed[closing.database] = closing.epoch, local.turn.now + CLOSED_S
-        else:
-            self._closed.pop(closing.database, None)
-        live = local.store.key_counts.live
-        count = sum(sum(live[each.start : each.stop]) for each in local.store.layout.ranges_of(closing.database))
-        # Once CONFIG SET has replied, no node may start again with the former ring.
-        answer = CLOSE.encode_answer(Holding(local.table.ring.epoch, count))
-        local.cluster.when_ring_saved(partial(request.answer, answer))
+def _names(nodes: Iterable[NodeId]) -> str:
+    return ", ".join(node[:8] for node in nodes)
+
+
+def _unchanged(reason: str) -> ClientError:
+    return ClientError(f"{reason}; nothing was changed")

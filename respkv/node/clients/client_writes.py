@@ -1,0 +1,47 @@
+"""The commands of this node's clients that have begun, have no reply yet, and may write. Pure.
+
+A change of `dbN-consistency` waits for them. Plain writes are not here: `coordinator.writes` knows those.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+
+from respkv.engine.client import Client
+from respkv.engine.context import Context
+from respkv.engine.spec import Command, Queued
+from respkv.errors import ClientError
+
+
+def written_databases(context: Context, lines: Queued, *, selected: int) -> set[int]:
+    """Return the databases to which some commands may write. `selected` holds until the first SELECT."""
+    written: set[int] = set()
+    for command, words in lines:
+        # A command with a wrong number of a database fails by itself.
+        with suppress(ClientError):
+            if command.selects:
+                selected = context.parse_database(words[1])
+            elif command.may_write(None):
+                written.add(selected)
+                written.update(map(context.parse_database, _destinations(command, words)))
+    return written
+
+
+def _destinations(command: Command, words: list[bytes]) -> list[bytes]:
+    """Return the numbers of the databases that MOVE or COPY name."""
+    if command.name == "COPY":
+        return [words[place + 1] for place in range(3, len(words) - 1) if words[place].upper() == b"DB"]
+    return words[2:] if command.name == "MOVE" else []
+
+
+class ClientWrites:
+    """The commands under way, also those of clients that have left."""
+
+    def __init__(self) -> None:
+        self.running: dict[object, tuple[Client, Collection[int]]] = {}
+        """The client of each command, and the databases to which it may write. Only `dispatch` changes this."""
+
+    def clients_of(self, database: int) -> list[Client]:
+        """Return the clients whose commands may still write to a database."""
+        return [client for client, databases in self.running.values() if database in databases]

@@ -1,0 +1,226 @@
+"""A member's part in a change of `dbN-consistency`: it closes the database, and tells what it has of it. Pure.
+
+A *closed* database refuses new writes of this node's clients, while those that have begun go on. A *sealed* one is also
+empty here, has no write under way, and its leader runs no write of other nodes.
+
+Rule 1: A database is sealed only if it has been closed without a break. A closing ends by itself, or with the process.
+Rule 2: A seal is on the disk before it is confirmed, and never ends by time: any node may finish a ring that a single
+voter has accepted. It ends with the next ring, or when the coordinator knows that it has proposed none.
+Rule 3: If the coordinator is silent, a member with a seal has the next ring chosen: the coordinator's, or an equal one.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Annotated, Final
+
+import msgspec
+
+from respkv.cluster.ring_paxos import RingPaxos
+from respkv.consensus.ballots import writes_in
+from respkv.databases import DATABASES, prefix_for
+from respkv.errors import ClientError, ConsistencyChangedError, PeerProtocolError
+from respkv.ids import NodeId
+from respkv.node.clients.client_writes import ClientWrites
+from respkv.repair.local_node import LocalNode
+from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
+from respkv.transport.steps import RpcRequest, Steps, Until
+
+CLOSED_S: Final = 10.0
+"""How long a member waits for the next request of the coordinator."""
+RETRY_S: Final = 1.0
+
+
+class Action(enum.IntEnum):
+    """What a member does before it answers."""
+
+    UNKNOWN = 0
+    """The request of release 0.5.0, which does not wait for the writes under way."""
+    CLOSE = 1
+    LOOK = 2
+    UNBLOCK = 3
+    """End the commands like BLPOP, which would not end by themselves."""
+    SEAL = 4
+    OPEN = 5
+
+
+class Closing(msgspec.Struct, array_like=True, frozen=True):
+    """A request about a database while the ring of an epoch is in use."""
+
+    database: Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
+    epoch: int
+    is_closed: bool
+    """All that release 0.5.0 reads of the action."""
+    action: Action = Action.UNKNOWN
+    number: int = 0
+    """Tells the changes of one coordinator apart."""
+
+
+class Holding(msgspec.Struct, array_like=True):
+    """The epoch of a member's routes, and what it has of the database."""
+
+    epoch: int
+    keys_count: int
+    is_closed: bool | None = None
+    """Release 0.5.0 sends neither this field nor the following ones."""
+    has_commands: bool = False
+    """Whether commands of its clients may still write."""
+    has_writes: bool = False
+    """Whether it knows of writes that may not be in the stores of all replicas yet."""
+
+    def is_empty_at(self, epoch: int) -> bool:
+        return self.epoch == epoch and not (self.keys_count or self.has_commands or self.has_writes)
+
+
+CLOSE: Final = RpcMethod("close-database", argument=packed(Closing), answer=packed(Holding))
+_SEALS: Final = packed(list[tuple[NodeId, Closing]])
+
+
+@dataclass(slots=True, eq=False)
+class _Held:
+    """A closing that is in force."""
+
+    coordinator: NodeId
+    closing: Closing
+    until: float
+    is_sealed: bool = False
+
+
+class Closings:
+    """The databases that are closed on this node."""
+
+    def __init__(self, local: LocalNode, ring_paxos: RingPaxos, client_writes: ClientWrites) -> None:
+        self._local = local
+        self._turn = local.turn
+        self._file = local.cluster.seals_file
+        self._ring_paxos = ring_paxos
+        self._client_writes = client_writes
+        self._held: list[_Held] = []
+        self._closed: frozenset[int] = frozenset()
+
+    def closed(self) -> Collection[int]:
+        """Return the databases whose clients may not begin to write. Each turn asks."""
+        return self._closed
+
+    def restore(self, content: bytes) -> None:
+        """Load the seals of the last process."""
+        try:
+            seals = _SEALS.decode(content) if content else []
+        except PeerProtocolError as error:
+            self._turn.events.append(("warning", f"ignoring the file {self._file.name}: {error}"))
+            return
+        for coordinator, closing in seals:
+            if closing.epoch == self._local.cluster.ring.epoch:
+                self._hold(_Held(coordinator, closing, self._turn.now + CLOSED_S, is_sealed=True))
+
+    def follow_routes(self) -> None:
+        """Open the databases once the next ring is in use. The file stays, because that ring may not be saved yet."""
+        epoch = self._local.table.ring.epoch
+        for held in [each for each in self._held if each.closing.epoch != epoch]:
+            if held.is_sealed or held.closing.epoch < epoch:
+                self._drop(held)
+
+    def _hold(self, held: _Held) -> None:
+        self._held.append(held)
+        self._apply()
+        self._local.operations.start(self._watch(held))
+
+    def _drop(self, held: _Held) -> None:
+        self._held.remove(held)
+        self._apply()
+
+    def _apply(self) -> None:
+        self._closed = frozenset(each.closing.database for each in self._held)
+        self._local.coordinator.writes.seal(frozenset(each.closing.database for each in self._held if each.is_sealed))
+
+    def _save(self) -> None:
+        self._file.write(_SEALS.encode([(each.coordinator, each.closing) for each in self._held if each.is_sealed]))
+
+    def _watch(self, held: _Held) -> Steps:
+        """End a closing whose coordinator is silent."""
+        turn, cluster = self._turn, self._local.cluster
+        while held in self._held and turn.now < held.until:
+            yield Until(lambda: held not in self._held, held.until)
+        if held in self._held and not held.is_sealed:
+            self._drop(held)
+        elif held in self._held:
+            text = (
+                f"{held.coordinator[:8]} has not finished a change of db{held.closing.database}-consistency. The "
+                "database refuses writes until a majority of the nodes has chosen the next ring"
+            )
+            turn.events.append(("warning", text))
+        while held in self._held:
+            if cluster.ring.epoch == held.closing.epoch:
+                with suppress(ClientError):
+                    yield from self._ring_paxos.choose(cluster.ring.with_consistency([]))
+            yield Until(lambda: held not in self._held, turn.now + RETRY_S)
+        return b""
+
+    # --- Requests of coordinators.
+
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [CLOSE.served_by(self._serve)]
+
+    def _serve(self, request: RpcRequest, closing: Closing) -> None:
+        if closing.action == Action.UNKNOWN:
+            self._refuse(request, closing)
+            return
+        if closing.action == Action.CLOSE and closing.epoch >= self._local.table.ring.epoch:
+            self._hold(_Held(request.source, closing, self._turn.now + CLOSED_S))
+        elif held := self._find(request.source, closing):
+            self._carry_out(held, closing.action)
+        holding = self._holding(closing.database, is_closed=self._find(request.source, closing) is not None)
+        answer = partial(request.answer, CLOSE.encode_answer(holding))
+        # Once CONFIG SET has replied, no node may start again with the former ring.
+        self._file.when_saved(partial(self._local.cluster.when_ring_saved, answer))
+
+    def _refuse(self, request: RpcRequest, closing: Closing) -> None:
+        text = f"{request.source[:8]} runs an earlier release, and cannot change db{closing.database}-consistency"
+        if closing.is_closed:
+            self._turn.events.append(("warning", f"{text}; upgrade all members first"))
+        request.answer(ClientError(text).reply())
+
+    def _find(self, coordinator: NodeId, closing: Closing) -> _Held | None:
+        for held in self._held:
+            known = held.closing
+            if (held.coordinator, known.number, known.database) == (coordinator, closing.number, closing.database):
+                return held
+        return None
+
+    def _carry_out(self, held: _Held, action: Action) -> None:
+        database, held.until = held.closing.database, self._turn.now + CLOSED_S
+        if action == Action.UNBLOCK:
+            for client in self._client_writes.clients_of(database):
+                if client.unblock is not None:
+                    client.unblock(ConsistencyChangedError().reply())
+        elif action == Action.SEAL and self._holding(database, is_closed=True).is_empty_at(held.closing.epoch):
+            held.is_sealed = True
+            self._apply()
+            self._save()
+        elif action == Action.OPEN:
+            self._drop(held)
+            if held.is_sealed:
+                self._save()
+
+    def _holding(self, database: int, *, is_closed: bool) -> Holding:
+        local = self._local
+        live = local.store.key_counts.live
+        return Holding(
+            local.table.ring.epoch,
+            keys_count=sum(sum(live[each.start : each.stop]) for each in local.store.layout.ranges_of(database)),
+            is_closed=is_closed,
+            has_commands=bool(self._client_writes.clients_of(database)),
+            has_writes=self._has_writes(database),
+        )
+
+    def _has_writes(self, database: int) -> bool:
+        local = self._local
+        if database not in local.table.ring.linearizable:
+            return local.coordinator.writes.is_sending(prefix_for(database, is_spread=False))
+        # A decided write may be in no store at all, if its leader has restarted.
+        is_replica = local.table.holds[local.store.layout.first(database)]
+        return is_replica and any(writes_in(local.acceptor.proposal(database)))
