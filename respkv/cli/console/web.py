@@ -111,6 +111,7 @@ class Console:
             "problem": sampler.problem,
             "status": sampler.status,
             "verdict": verdict,
+            "notes": verdict.notes if verdict and not sampler.problem else [],
             "refusals": picture.refusals if picture else {},
             "memory": {node: reading.total(["used_memory_rss"]) for node, reading in latest.items()},
             "clients": {node: reading.total(["connected_clients"]) for node, reading in latest.items()},
