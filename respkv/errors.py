@@ -223,8 +223,10 @@ class ScriptRefusedError(ScriptEndedError):
 class NoMajorityError(RespkvError):
     """A round of a linearizable database has failed."""
 
-    def __init__(self, *, was_stored: bool, follower: str = "") -> None:
+    def __init__(self, *, was_stored: bool, follower: str = "", is_late: bool = False) -> None:
         super().__init__("no majority")
+        self.is_late = is_late
+        """Whether answers are missing, while no replica has refused."""
         self.was_stored = was_stored
         """Whether any replica may have the request. If so, a proposal may still be decided."""
         self.follower = follower

@@ -1,7 +1,7 @@
 """The decisions of the leader of a linearizable database. Pure: it knows neither nodes nor time.
 
 Its methods are generators. They yield requests, and are sent the answers of a majority that has granted each. If there
-is no such majority, the caller closes the generator and calls `give_up`.
+is no such majority, the caller goes on with the same request later, or drops the generator and calls `give_up`.
 
 Rule 1: Each proposal carries the write before it, which replicas merge into their stores. So every decided write is in
 the stores of a majority, or in the highest proposal of any majority.
@@ -11,7 +11,8 @@ Rule 3: After that, it merges what a majority holds of a key before it first use
 Rule 4: Commands that have changed nothing reply once a majority has confirmed the ballot, in a round that began after
 they ran. A ballot in the question of rule 3 would not do: before its answer, a repair can bring half of a later
 leader's transaction.
-Rule 5: A leader that lacks an answer drops its ballot, so that nothing builds on a write of unknown fate.
+Rule 5: Nothing builds on a write of unknown fate. So no further generator begins until the last one has ended, or the
+ballot is dropped.
 """
 
 from __future__ import annotations

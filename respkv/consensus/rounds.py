@@ -6,6 +6,8 @@ Rule 2: While the database moves, a round needs a majority of both replica sets.
 again, and the answers are counted anew.
 Rule 3: A leader that the new ring has left out may finish its round, but needs all replicas for that (see rule 1).
 Rule 4: There are no fallbacks and no hints.
+Rule 5: If a request that was late is made again, the answers to the earlier attempts count. Otherwise a takeover would
+never end on disks whose syncs take about as long as a round may.
 """
 
 from __future__ import annotations
@@ -25,14 +27,17 @@ from respkv.versions.records import stamp_of
 
 RETRY_S: Final = 0.01
 """The pause before replicas are asked again that had another ring, or whose link has broken."""
+AWAITED_TIMEOUTS: Final = 10
+"""For how long an answer can still count (rule 5), in units of `request-timeout`."""
 
 
 class _Tally:
     """The answers to one attempt."""
 
-    __slots__ = ("_counting", "_needed", "_waiting", "ended", "granted", "refusals")
+    __slots__ = ("_counting", "_is_repeated", "_needed", "_waiting", "ended", "granted", "refusals")
 
-    def __init__(self, counting: frozenset[NodeId], *, needed: int) -> None:
+    def __init__(self, counting: frozenset[NodeId], *, needed: int, is_repeated: bool) -> None:
+        self._is_repeated = is_repeated
         self._counting = counting
         self._needed = needed
         self._waiting = set(counting)
@@ -52,8 +57,39 @@ class _Tally:
             self.granted.append(answer.proposal)
         elif answer is not None:
             self.refusals[node] = answer.verdict
-        if not self.ended.is_set and (self.is_reached or len(self.granted) + len(self._waiting) < self._needed):
+        # Do not wait for a silent replica if another one can be asked again, or if commands wait for a takeover.
+        verdicts = self.refusals.values()
+        is_pointless = Verdict.OTHER_RING in verdicts or (self._is_repeated and Verdict.OUTBID in verdicts)
+        is_lost = is_pointless or len(self.granted) + len(self._waiting) < self._needed
+        if not self.ended.is_set and (self.is_reached or is_lost):
             self.ended.set(None)
+
+
+class _Attempts:
+    """The attempts to have one request granted in one ring. All answers count for the last one."""
+
+    __slots__ = ("awaited", "epoch", "grants", "tally")
+
+    def __init__(self, epoch: int, tally: _Tally) -> None:
+        self.epoch = epoch
+        self.tally = tally
+        self.grants: dict[NodeId, Answer] = {}
+        self.awaited: set[NodeId] = set()
+
+    def begin(self, tally: _Tally, replicas: list[NodeId]) -> list[NodeId]:
+        """Return the replicas that have to be asked."""
+        self.tally = tally
+        for node, answer in self.grants.items():
+            tally.take(node, answer)
+        asked = [node for node in replicas if node not in self.grants and node not in self.awaited]
+        self.awaited.update(asked)
+        return asked
+
+    def take(self, node: NodeId, answer: Answer | None) -> None:
+        self.awaited.discard(node)
+        if answer is not None and answer.verdict == Verdict.GRANTED:
+            self.grants[node] = answer
+        self.tally.take(node, answer)
 
 
 class Rounds:
@@ -69,11 +105,18 @@ class Rounds:
         """The highest promise that any replica has named in a refusal, even after its round had ended."""
         self.not_late_before = 0.0
         """No round times out before this. Replicas merge a very long write in the round after its own."""
+        self._attempts: _Attempts | None = None
+        self._late: Request | None = None
+        """The last request, if it has failed only because answers were missing."""
 
     def run(self, request: Request) -> Generator[Step, Any, list[bytes]]:
         """Return the proposals in the answers of a majority. Raises NoMajorityError."""
         coordinator, turn = self._coordinator, self._coordinator.turn
         deadline, was_stored = turn.now + self._timeout_s(), False
+        if request != self._late:
+            self._attempts = self._late = None
+        elif self._attempts is not None:
+            self._attempts.awaited &= {coordinator.me}  # The request may have been lost.
         while True:
             begun: Result[_Tally | Verdict] = Result()
             keys = self._acceptor.hidden_keys(self._database)
@@ -84,12 +127,14 @@ class Rounds:
                 was_stored, tally.ended.timeout_s = True, max(deadline - turn.now, 0.0)
                 yield tally.ended
                 if tally.is_reached:
+                    self._attempts = self._late = None
                     return tally.granted
             refusals = tally.refusals if isinstance(tally, _Tally) else {coordinator.me: tally}
             followers = [node for node, verdict in refusals.items() if verdict == Verdict.OTHER_LEADER]
             is_final = bool(followers) or not {Verdict.OUTBID, Verdict.UNABLE}.isdisjoint(refusals.values())
             if turn.now >= deadline or (is_final and Verdict.OTHER_RING not in refusals.values()):
-                raise NoMajorityError(was_stored=was_stored, follower=min(followers, default=""))
+                self._late = None if refusals else request
+                raise NoMajorityError(was_stored=was_stored, follower=min(followers, default=""), is_late=not refusals)
             yield Pause(turn.now + RETRY_S)
 
     def _begin(self, request: Request, begun: Result[_Tally | Verdict], *, was_stored: bool) -> None:
@@ -102,15 +147,20 @@ class Rounds:
         if refusal is not None or len(route.counting) < needed:
             begun.set(Verdict.UNABLE if refusal is None else refusal.verdict)
             return
-        tally = _Tally(route.counting, needed=needed)
-        if not is_left_out:
-            decided = writes_in(request.record).decided if request.kind == Kind.PROPOSE else []
-            acceptor.grant(me, question, partial(tally.take, me), decided=decided)
+        tally = _Tally(route.counting, needed=needed, is_repeated=self._late is not None)
+        attempts = self._attempts
+        if attempts is None or attempts.epoch != question.epoch:
+            attempts = self._attempts = _Attempts(question.epoch, tally)
         # New replicas that do not count yet get proposals too, so that they have less to catch up.
-        asked = [node for node in route.write_peers if request.kind == Kind.PROPOSE or node in route.counting]
+        peers = [node for node in route.write_peers if request.kind == Kind.PROPOSE or node in route.counting]
+        asked = attempts.begin(tally, peers if is_left_out else [me, *peers])
+        if me in asked:
+            asked.remove(me)
+            decided = writes_in(request.record).decided if request.kind == Kind.PROPOSE else []
+            acceptor.grant(me, question, partial(attempts.take, me), decided=decided)
         if asked:
-            step = BALLOT.to(asked, question, timeout_s=self._timeout_s(), check=self._check)
-            self._operations.rpc.make(step, partial(self._answered, tally))
+            step = BALLOT.to(asked, question, timeout_s=AWAITED_TIMEOUTS * self._timeout_s(), check=self._check)
+            self._operations.rpc.make(step, partial(self._answered, attempts))
         begun.set(tally)
 
     def _timeout_s(self) -> float:
@@ -121,13 +171,13 @@ class Rounds:
             wall_ms = self._coordinator.turn.wall_ms
             check_hidden(self._database, promise=answer.promise, proposal=answer.proposal, wall_ms=wall_ms)
 
-    def _answered(self, tally: _Tally, node: NodeId, answer: Any) -> None:
+    def _answered(self, attempts: _Attempts, node: NodeId, answer: Any) -> None:
         if not isinstance(answer, Answer):
             answer = None if answer is None else Answer(Verdict.UNABLE)
         elif answer.verdict == Verdict.OUTBID and answer.promise:
             self._coordinator.clock.absorb(stamp_of(answer.promise))
             self.highest_refusal = max(self.highest_refusal, answer.promise)
-        tally.take(node, answer)
+        attempts.take(node, answer)
 
     def collect(self, sources: list[NodeId]) -> Generator[Step, Any, dict[NodeId, list[bytes]]]:
         """Ask replicas for both hidden records. Returns [key, record, ...] of those that have shown them."""

@@ -112,6 +112,10 @@ class Writes:
         """Refuse writes while this node's clock is this far off. With None, accept them again."""
         self._skew_ms = skew_ms
 
+    @property
+    def is_clock_wrong(self) -> bool:
+        return self._skew_ms is not None
+
     def seal(self, databases: frozenset[int]) -> None:
         """Let this node lead no writes in these databases, and again in all others."""
         self._sealed = databases

@@ -3,7 +3,7 @@
 `executor`        runs commands in batches that share one version check and one write.
 `batching`        has these batches, and the queue of each partition.
 `linearizable`    runs the batches of a linearizable database; `asking` gets their keys from a majority.
-`lagging`         lets another replica lead it while this one lacks large collections.
+`lagging`         completes the large collections that its leader lacks; by `abstention`, another one leads meanwhile.
 `jobs`            are commands on their way to the leader and back.
 `keyspace`        is what a command sees and changes; `limits` bounds its values and replies.
 `key_changes`     is its base: it versions and stores the changes, and collects them for the replicas.

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 from respkv.coordinator.comparisons import Inequality
-from respkv.errors import ClientError, NoMajorityError
+from respkv.errors import ClientError, NoMajorityError, QuorumTimeoutError
 from respkv.repair.local_node import LocalNode
 from respkv.transport.steps import Result, Step
 from respkv.versions.records import is_identity
@@ -23,8 +23,8 @@ class _Answers:
         self._keys = keys
         self._left = len(keys)
         self._found: list[bytes] = []
-        self.result: Result[list[bytes] | None] = Result()
-        """[key, record, ...], or None if too few replicas have answered."""
+        self.result: Result[list[bytes] | ClientError] = Result()
+        """[key, record, ...], or why too few replicas have answered."""
 
     def receive(self, index: int, record: bytes) -> None:
         self._left -= 1
@@ -33,9 +33,9 @@ class _Answers:
         if not self._left and not self.result.is_set:
             self.result.set(self._found)
 
-    def failed(self, _: ClientError) -> None:
+    def failed(self, error: ClientError) -> None:
         if not self.result.is_set:
-            self.result.set(None)
+            self.result.set(error)
 
 
 def ask_majority(local: LocalNode, keys: list[bytes]) -> Generator[Step, Any, dict[bytes, Inequality]]:
@@ -44,8 +44,8 @@ def ask_majority(local: LocalNode, keys: list[bytes]) -> Generator[Step, Any, di
     local.load_queue.when_loaded(keys, partial(_compare, local, keys, answers))
     yield answers.result
     found = answers.result.value
-    if found is None:
-        raise NoMajorityError(was_stored=False)
+    if isinstance(found, ClientError):
+        raise NoMajorityError(was_stored=False, is_late=isinstance(found, QuorumTimeoutError))
     differing = {key: unequal.pop(key) for key in keys if key in unequal}
     yield from local.when_loaded(found[::2], partial(_take, local, found))
     return differing

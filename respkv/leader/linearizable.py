@@ -1,6 +1,6 @@
 """Runs the batches of a linearizable database on its leader, one at a time. Pure.
 
-    take over   unless this node has a ballot (see `consensus.proposer`)
+    take over   unless this node has a ballot, or finish a round that was late (see `consensus.proposer`)
     ask         a majority about the keys that were not used under this ballot (see also `lagging`)
     rehearse    run the commands, take what they have changed, and undo it in the same turn
     decide      have a majority hold that write, and merge it. Without a write, have the ballot confirmed
@@ -14,6 +14,8 @@ key. Only then are tombstones reaped.
 Rule 4: A new leader lets the former one finish its batch, if it can reach it. So a move or a return causes no error.
 Rule 5: A node that sees itself as the leader, while the replicas follow another, passes its commands to one of them.
 Rule 6: A node that reaches a leader which is cut off from the other replicas sends its commands to the next one.
+Rule 7: A round that is only late fails its commands, but goes on with the next batch. Dropping the ballot would cost
+four further rounds, each of which may be late too.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ import math
 import random
 from collections.abc import Callable, Generator
 from functools import partial
+from itertools import takewhile
 from typing import Any, Final
 
 from respkv.cluster.published import ABSTAINS, REFUSES, STOPPING
@@ -32,6 +35,7 @@ from respkv.consensus.rounds import Rounds
 from respkv.databases import linearizable_prefix
 from respkv.errors import ClientError, NoMajorityError, NoQuorumError, OverloadedError, QuorumTimeoutError
 from respkv.ids import NodeId
+from respkv.leader.abstention import WRONG_CLOCK, Abstention
 from respkv.leader.asking import ask_majority
 from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
@@ -97,13 +101,21 @@ class _Leadership:
         self._home = local.store.layout.first(database)
         self.proposer = Proposer(local.me, local.coordinator.clock, lambda: local.coordinator.actor)
         self._rounds = Rounds(database, local.operations, local.acceptor)
-        self._lagging = Lagging(database, local, owner.collection_syncs, announce=owner.announce)
+        self._abstention = Abstention(database, local, announce=owner.announce)
+        self._lagging = Lagging(database, local, owner.collection_syncs, self._abstention)
         self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
+        self._open: tuple[Learning, Request | None] | None = None
+        """What the proposer has not finished, and its open request. Between batches, that was late (rule 7)."""
         self._is_busy = False
         self._idle_since = local.turn.now
         self._resigning: list[RpcRequest] = []
         self._follower: NodeId = ""
         self._outvoted_since = math.inf
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether it has a ballot, and no round to finish."""
+        return bool(self.proposer.ballot) and self._open is None
 
     def _leads(self) -> bool:
         """Return whether this node is the leader in its own view, and a present replica with all its data."""
@@ -117,18 +129,21 @@ class _Leadership:
         if self.proposer.ballot:
             self._executor.waits.end_all(linearizable_prefix(self._database))
         self.proposer.give_up()
+        self._open = None
 
     # --- While no batch runs.
 
     def upkeep_at(self) -> float:
-        is_needed = not self.proposer.ballot or not self.proposer.is_at_rest
+        is_needed = not self.is_ready or not self.proposer.is_at_rest
         if not is_needed or self._is_busy or not self._leads():
             return math.inf
-        is_far = bool(self.proposer.ballot) and self._local.table.has_regions
+        is_far = self.is_ready and self._local.table.has_regions
         round_trip_s = max(self._local.membership.far_peers.values(), default=0.0) if is_far else 0.0
         return self._idle_since + IDLE_S + IDLE_ROUND_TRIPS * round_trip_s
 
     def tick(self) -> None:
+        # Such a leader would refuse all writes, and let keys expire at the wrong time.
+        self._abstention.follow(WRONG_CLOCK, applies=self._local.coordinator.writes.is_clock_wrong)
         if self._is_busy:
             return
         if not self._leads() or self._is_outbid():
@@ -182,20 +197,32 @@ class _Leadership:
         if not batch.jobs:
             return b""
         try:
-            if not self.proposer.ballot:
-                yield from self._take_over()
+            if not self.is_ready:
+                yield from self._get_ready()
+                self._refill(batch)
             yield from self._ask(batch)
             if self.proposer.ballot:
                 yield from self._decide(batch)
         except NoMajorityError as failure:
-            follower = failure.follower
+            follower, is_late = failure.follower, failure.is_late
         else:
             self._backoff.reset()
             self._idle_since = self._turn.now
             return b""
         # If compiled code pauses inside `except`, the error stays current, and each later one keeps it in memory.
-        yield from self._try_again(batch, follower=follower)
+        yield from self._try_again(batch, follower=follower, is_late=is_late)
         return b""
+
+    def _refill(self, batch: CommandBatch) -> None:
+        """Exchange the commands that are late by now for those that have arrived meanwhile.
+
+        Otherwise a slow leader spends its rounds on commands whose clients have given up, and the next ones grow old.
+        """
+        queue = batch.queues[0]
+        arrived = list(takewhile(lambda job: not job.script, queue.waiting))
+        del queue.waiting[: len(arrived)]
+        batch.keep_only(batch.jobs + arrived)
+        self._end_late(batch, self._turn.now)
 
     def _pass_on(self, batch: CommandBatch) -> None:
         """Let a replica that follows another leader bring the commands there (rule 5). Upkeep goes on asking."""
@@ -204,6 +231,15 @@ class _Leadership:
             batch.keep_only([job for job in batch.jobs if job.hops_count >= HOPS_MAX - 1])
             for job in passed:
                 self._owner.pass_on(job, self._follower)
+
+    def _get_ready(self) -> Generator[Step, Any, None]:
+        had_ballot, late = bool(self.proposer.ballot), self._open
+        self._open = None
+        yield from self._take_over() if late is None else self._learn(late[0], late=late[1])
+        if not had_ballot:
+            self._follower, self._outvoted_since = "", math.inf
+            self._owner.takeovers_total += 1
+            self._turn.events.append(("verbose", f"this node leads the linearizable database {self._database} now"))
 
     def _take_over(self) -> Generator[Step, Any, None]:
         local, acceptor, database = self._local, self._local.acceptor, self._database
@@ -214,23 +250,22 @@ class _Leadership:
             yield RESIGN.to([former], database, timeout_s=local.coordinator.request_timeout_s / 2)
         highest = yield from local.when_loaded(acceptor.hidden_keys(database), lambda: acceptor.ballot(database))
         yield from self._learn(self.proposer.take_over(highest))
-        self._follower, self._outvoted_since = "", math.inf
-        self._owner.takeovers_total += 1
-        local.turn.events.append(("verbose", f"this node leads the linearizable database {database} now"))
 
-    def _learn(self, learning: Learning) -> Generator[Step, Any, None]:
-        """Carry out the requests of the proposer, and merge the writes that are decided."""
-        answers: list[bytes] | None = None
-        while True:
-            try:
-                step = next(learning) if answers is None else learning.send(answers)
-            except StopIteration:
-                return
-            answers = []
+    def _learn(self, learning: Learning, *, late: Request | None = None) -> Generator[Step, Any, None]:
+        """Carry out the requests of the proposer, and merge the writes that are decided. `late` comes first."""
+        step = next(learning, None) if late is None else late
+        while step is not None:
+            answers: list[bytes] = []
             if isinstance(step, Request):
+                self._open = learning, step
                 answers = yield from self._rounds.run(step)
+                self._open = None
             elif step:
                 yield from self._local.when_loaded(step[::2], partial(self._merge, step))
+            try:
+                step = learning.send(answers)
+            except StopIteration:
+                return
 
     def _merge(self, write: Write) -> None:
         # It is logged with the next proposal. Until then, the last one has it.
@@ -357,10 +392,15 @@ class _Leadership:
         for job in batch.take_late(now):
             job.fail(NO_MAJORITY)
 
-    def _try_again(self, batch: CommandBatch, *, follower: NodeId) -> Generator[Step, Any, None]:
-        """Drop the ballot, and let the commands that have done nothing run again after a pause."""
+    def _try_again(self, batch: CommandBatch, *, follower: NodeId, is_late: bool) -> Generator[Step, Any, None]:
+        """Let the commands that have done nothing run again after a pause. The ballot survives only a late round."""
         turn = self._turn
-        self._give_up()
+        if not is_late:
+            self._give_up()
+        elif self.proposer.ballot:
+            self._executor.waits.end_all(linearizable_prefix(self._database))
+            # Only a write that is proposed can get -TIMEOUT, so none is until a majority has answered again.
+            self._open = self._open or (self.proposer.confirm(), None)
         self._owner.failed_rounds_total += 1
         self._follower = follower
         self._outvoted_since = min(self._outvoted_since, turn.now) if follower else math.inf
@@ -398,8 +438,8 @@ class Linearizable:
     ) -> None:
         """`pass_on` sends a command to another node, which brings it to the leader that it sees.
 
-        `announce` is for `Lagging`. `detours` is kept up to date: for each database to which rule 6 applies, where its
-        commands go.
+        `announce` is for `Abstention`. `detours` is kept up to date: for each database to which rule 6 applies, where
+        its commands go.
         """
         self.local = local
         self.executor = executor

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.cluster import published
 from respkv.datatypes import sections
 from respkv.repair import collection_sync
 from respkv.simulation.clients import Reader
@@ -108,7 +107,7 @@ def test_without_a_deputy_only_the_commands_on_the_collection_fail_and_hold_up_o
     queue = Queue()
     scene, (first, second, third) = queue.scene, queue.scene.replicas
     syncs = scene.trap(is_sync)
-    scene.node(third).membership.publish(published.ABSTAINS, published.encode_databases([2]))
+    scene.node(third).linearizable._of(2)._abstention.follow("a test says so", applies=True)
     queue.leave_behind(second)
     scene.process(first).kill()
     scene.run(0.5)
@@ -118,3 +117,15 @@ def test_without_a_deputy_only_the_commands_on_the_collection_fail_and_hold_up_o
     assert scene.world.schedule.now - began < 0.1
     syncs.deliver()
     scene.wait_until(lambda: scene.call(queue.outsider, "LLEN q") == 50)
+
+
+def test_a_leader_whose_clock_is_wrong_lets_the_next_one_lead():
+    queue = Queue()
+    scene, (first, second, _) = queue.scene, queue.scene.replicas
+    scene.skew(first, -3_600_000)
+    scene.wait_until(lambda: scene.node(first).clock_watch.is_off, step_s=0.1)
+    scene.run(0.5)
+    queue.work(0.2)
+    assert queue.leaders() == [second]
+    scene.skew(first, 3_600_000)
+    scene.wait_until(lambda: queue.leaders() == [first])

@@ -167,7 +167,7 @@ def ballot_kept_after_a_timeout() -> list[Patch]:
         if batch.jobs or ballot_of(proposal) != self.proposer.ballot:
             yield from try_again(self, batch, **named)
         else:
-            self.proposer._last = writes_in(proposal)
+            self.proposer._last, self._open = writes_in(proposal), None
             self._merge(writes_in(proposal).proposed)
 
     return [(_Leadership, "_try_again", go_on)]

@@ -1,0 +1,57 @@
+"""A replica publishes that it does not want to lead a linearizable database. All nodes then follow the next one. Pure.
+
+Rule 1: Safety does not depend on this. The next replica takes over like any leader, and may abstain in its turn. If all
+do, the first one leads.
+Rule 2: No node abstains while a live one is of a release that would ignore it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from respkv.cluster.published import ABSTAINS, FORMAT, REFUSES, decode_databases, encode_databases
+from respkv.ids import NodeId
+from respkv.repair.local_node import LocalNode
+
+LAGGING: Final = "it lacks part of a large collection"
+WRONG_CLOCK: Final = "its clock is wrong"
+
+
+class Abstention:
+    """Whether this node abstains from leading one database, and why."""
+
+    def __init__(self, database: int, local: LocalNode, *, announce: Callable[[], None]) -> None:
+        """`announce` applies what was published to the routes, and tells all nodes."""
+        self._database = database
+        self._local = local
+        self._value = local.membership.application_value
+        self._announce = announce
+        self.reasons: set[str] = set()
+
+    def is_willing(self, node: NodeId) -> bool:
+        """Return whether another replica would lead if this node abstained."""
+        is_unwilling = self._value(node, REFUSES) or self._database in decode_databases(self._value(node, ABSTAINS))
+        return not is_unwilling and self._is_understood()
+
+    def _is_understood(self) -> bool:
+        """A node that has just started may have published nothing yet."""
+        return not any(
+            self._value(node, FORMAT) is not None and self._value(node, ABSTAINS) is None
+            for node in self._local.live.usable()
+        )
+
+    def follow(self, reason: str, *, applies: bool) -> None:
+        """Note whether a reason applies now. Do not call this while a frame is handled, because routes may change."""
+        self.reasons = self.reasons | {reason} if applies else self.reasons - {reason}
+        local, database = self._local, self._database
+        published = decode_databases(self._value(local.me, ABSTAINS))
+        abstains = bool(self.reasons) and self._is_understood()
+        if abstains != (database in published):
+            local.membership.publish(ABSTAINS, encode_databases(published ^ {database}))
+            if abstains:
+                text = f"this node lets others lead the linearizable database {database}, because {min(self.reasons)}"
+            else:
+                text = f"this node can lead the linearizable database {database} again"
+            local.turn.events.append(("notice", text))
+            self._announce()
