@@ -6,7 +6,7 @@ import pytest
 
 from respkv.versions.clock import ACCEPTED_AFTER_S, milliseconds
 from respkv.versions.records import holds_value
-from tests.simulation.scene import Scene
+from tests.simulation.scene import Scene, both_ways
 
 HOUR_MS = 3_600_000.0
 
@@ -104,3 +104,16 @@ def test_siblings_can_be_written_after_a_fast_clock_moved_all_timestamps() -> No
     key = scene.key_of(primary=0)
     lines = [f"SET {key} 1", f"SET {key} 2", f"GET {key}", f"SET {key} 3", f"APPEND {key} 4", f"GET {key}"]
     assert scene.ask(0, *lines) == [b"OK", b"OK", b"2", b"OK", 2, b"34"]
+
+
+@pytest.mark.parametrize("unheard", [(1, 2), (1,)])
+def test_a_node_that_starts_with_a_fast_clock_drops_no_value_while_it_hears_too_few_peers(unheard) -> None:
+    scene = Scene()
+    assert scene.ask(0, "SET k v EX 600") == [b"OK"]
+    scene.run(0.1)
+    scene.process(0).kill()
+    scene.cut(*both_ways(0, *unheard))
+    scene.skew(0, HOUR_MS)
+    scene.process(0).start()
+    scene.run(5.0)
+    assert holds_value(scene.node(0).store.get(b"k"))

@@ -5,7 +5,8 @@ If the timetable of keys that are not in memory has left some out, the tables ar
 Rule 1: a record that is only in the tables is loaded before it changes, like for any other write. So its value leaves
 the tables, too.
 Rule 2: a node whose clock is ahead of its peers' uses the median of their clocks. A value that expired too early would
-be lost, because hash trees treat a copy with its value and one without as equal.
+be lost, because hash trees treat a copy with its value and one without as equal. So nothing is deleted after a start
+until a peer has been heard.
 Rule 3: the elements of a collection are removed by its leader only, like by any command. A replica that removed them by
 itself would lose those of which another node has changed the expiry.
 Rule 4: in a linearizable database that also holds for strings, because a key must not return when the leader changes.
@@ -76,8 +77,8 @@ URGENT_SHARE: Final = 10
 """A sweep does not pause while one in so many rows is later than that. So a backlog ends at this share of the
 tables."""
 PAUSE_AFTER_SWEEP_S: Final = 1.0
-CLOCKS_KNOWN_AFTER_S: Final = 1.0
-"""A node that has just started may not know yet that its clock is ahead of its peers'."""
+START_LOOK_S: Final = 1.0
+"""How often a node that has started looks whether it knows the clock of a peer."""
 _FIELDS_DELETED: Final = b"+FIELDS\r\n"
 
 
@@ -138,6 +139,8 @@ class Expiry:
         """Expired keys for which a later write of another region is being merged."""
         self.due = turn.now
         self._has_started = False
+        self._ahead_ms: int | None = None
+        """How far this node's clock was ahead of its peers' when it last heard any."""
         self._sweep_at = turn.now
         """When the next sweep may begin. Infinite during a sweep."""
         self._deleting: set[bytes] = set()
@@ -150,9 +153,9 @@ class Expiry:
         turn = self._turn
         if turn.now < self.due:
             return
-        if not self._has_started:
-            # The first turn may come long after the node was built, and has neither routes nor the clocks of the peers.
-            self._has_started, self.due = True, turn.now + CLOCKS_KNOWN_AFTER_S
+        # The first turn may come long after the node was built, and has neither routes nor the clocks of the peers.
+        if not self._has_started or not self._knows_clocks():
+            self._has_started, self.due = True, turn.now + START_LOOK_S
             return
         self.due = turn.now + INTERVAL_S
         self._follow_routes()
@@ -209,10 +212,21 @@ class Expiry:
         self._loading_from_ms.popleft()
         self._expire(keys)
 
+    def _knows_clocks(self) -> bool:
+        if self._ahead_ms is None:
+            self._compare_clocks()
+        return self._ahead_ms is not None or len(self._members()) <= 1
+
+    def _compare_clocks(self) -> None:
+        turn = self._turn
+        skew_ms = self._membership.clock_skew_ms(turn.wall_ms, turn.now, peers_min=1)
+        if skew_ms is not None:
+            self._ahead_ms = max(skew_ms, 0)
+
     def _wall_ms(self) -> int:
         """Return this node's time, or the median of its peers' if that is behind."""
-        turn = self._turn
-        return turn.wall_ms - max(self._membership.clock_skew_ms(turn.wall_ms, turn.now) or 0, 0)
+        self._compare_clocks()
+        return self._turn.wall_ms - (self._ahead_ms or 0)
 
     # --- collections that wait for a replica
 
