@@ -23,7 +23,7 @@ from xxhash import xxh64_intdigest
 from respkv.datatypes.collection import merge, without_flushed
 from respkv.storage.section_rows import refers_to_rows
 from respkv.storage.store import Store
-from respkv.transport.steps import Pause, Result, Step
+from respkv.transport.steps import Pause, Result, Step, Until
 from respkv.transport.turn import Turn
 
 Rows = list[tuple[bytes, bytes]]
@@ -146,6 +146,12 @@ class RowReader:
                 for key, record in rows
             ]
         return rows, next_hash
+
+    def await_scans(self) -> Generator[Step, Any, None]:
+        """Wait until the scans of the tables have ended that are under way now."""
+        tokens = list(self._scans)
+        if tokens:
+            yield Until(lambda: self._scans.keys().isdisjoint(tokens), math.inf)
 
     def on_scanned(self, token: int, rows: Rows, next_hash: int | None) -> None:
         self._scans.pop(token).set((rows, next_hash))

@@ -11,10 +11,9 @@ from typing import Final
 from respkv.metrics import NodeStatistics
 from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
-from respkv.transport.steps import Pause, Steps
+from respkv.transport.steps import Steps
 
 ROWS_PER_STEP: Final = 500
-SCANS_END_S: Final = 5.0
 
 
 def reload(local: LocalNode, statistics: NodeStatistics) -> Steps:
@@ -32,7 +31,7 @@ def reload(local: LocalNode, statistics: NodeStatistics) -> Steps:
                 return b""
     store.note_resident()
     # A scan that is under way still relies on the entries of deleted keys.
-    yield Pause(local.turn.now + SCANS_END_S)
+    yield from local.rows.await_scans()
     return OK if store.resident else b""
 
 
