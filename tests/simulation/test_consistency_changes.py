@@ -189,3 +189,15 @@ def test_a_command_that_comes_after_its_timeout_leaves_no_key_behind():
     votes.deliver()
     assert reply_to(scene, change) == "OK"
     assert scene.call(0, "KEYS *") == []
+
+
+def test_no_change_is_made_with_a_member_that_cannot_wait_for_its_writes():
+    scene = scene_of("available")
+
+    def as_in_0_5_0(request, closing):
+        request.answer(msgspec.msgpack.encode([closing.epoch, 0]))
+
+    scene.node(1).rpc_server._handlers[CLOSE.name] = CLOSE.served_by(as_in_0_5_0)
+    refusal = str(scene.ask(0, "CONFIG SET db2-consistency linearizable")[0])
+    assert f"{scene.process(1).me[:8]} must be upgraded" in refusal
+    assert scene.call(0, "SET k 1") == b"OK"
