@@ -18,19 +18,20 @@ RATIOS: Final = {
     Feature.TOGETHER: 0.6,
     Feature.LARGE_COLLECTIONS: 0.5,
     Feature.LONG_SCRIPTS: 0.45,
-    Feature.ABSENCE: 0.2,
+    Feature.ABSENCE: 0.15,
     Feature.COPIES: 0.25,
 }
 """How often each feature is drawn. A long absence makes a seed twice as expensive."""
-NODES: Final = (1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5)
-REGION_SIZES: Final = ((1, 1), (1, 1), (1, 2), (1, 2), (1, 3), (1, 3), (2, 2), (1, 1, 1), (1, 1, 1), (1, 1, 2), (3, 3))
+NODES: Final = (1, 2, 2, *[3] * 14, 4, 4, 5)
+REGION_SIZES: Final = (*[(1, 1)] * 7, *[(1, 2)] * 7, *[(1, 1, 1)] * 3, (1, 3), (1, 3), (2, 2), (1, 1, 2), (3, 3))
+"""Most clusters are small, because each further node makes a seed half as expensive again."""
 FAULTS: Final = ("kill", "kill", "term", "power", "full", "stop", "slow-disk", "clock")
 NETWORK_FAULTS: Final = ("cut", "isolate", "reset", "slow-link")
 MIXED_KINDS: Final = (*(kind for kind in KINDS if kind != "collected"), "scores", "scores", "groups", "groups")
 """Scripts round the large numbers of the kind `collected`."""
 TOGETHER, CACHE, LINEARIZABLE, EMPTIED = 1, 2, 3, 4
 """The numbers of the databases."""
-PACKETS: Final = 50
+PACKETS: Final = 40
 """About so many packets of the usual workload are sent, unless faults hold the clients up."""
 
 
@@ -50,13 +51,13 @@ def draw_mixed(seed: int, *, forced: Collection[Feature] = ()) -> Scenario:
         directives=_directives(rng, features),
         emptied=EMPTIED,
         skew_ms=rng.choice((0.0, 0.0, 5.0, 5.0, 100.0)),
-        turn_s=rng.choice((TURN_S, BUSY_TURN_S)),
-        look_s=0.2 if is_long else rng.choice((0.05, 0.1, 0.2)),
+        turn_s=rng.choice((TURN_S, BUSY_TURN_S, BUSY_TURN_S)),
+        look_s=0.25 if is_long else rng.choice((0.1, 0.2, 0.2)),
         sync_s=(0.0005, rng.choice((0.005, 0.005, 0.05))),
         echoes=rng.random() < 0.3,
-        fault_pause_s=rng.choice((3.0, 6.0) if is_long else (0.5, 1.0, 2.0)),
+        fault_pause_s=rng.choice((3.0, 6.0) if is_long else (0.5, 1.0, 1.5)),
         fault_length_ratio=rng.choice((0.2, 0.3, 0.6)),
-        load_s=rng.uniform(15.0, 35.0) if is_long else rng.choice((2.5, 3.0, 4.0, 7.0)),
+        load_s=rng.uniform(15.0, 30.0) if is_long else rng.choice((2.0, 2.0, 2.5, 3.0, 3.0, 7.0)),
         clients=4,
         keys=rng.choice((1, 2, 3)),
         kinds=tuple(sorted(set(rng.sample(MIXED_KINDS, rng.randint(1, 3))))),
@@ -80,7 +81,7 @@ def _directives(rng: random.Random, features: Collection[Feature]) -> dict[str, 
         "appendfsync": rng.choice(("everysec", "always")),
         "anti-entropy-interval": "3",
         "tombstone-grace": rng.choice(("1", "1", "60")),
-        "gossip-interval": rng.choice(("200", "500")),
+        "gossip-interval": rng.choice(("200", "500", "500", "500")),
     }
     if Feature.MAXMEMORY in features:
         directives["maxmemory"] = rng.choice(("2000", "4000", "8000"))
