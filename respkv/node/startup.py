@@ -283,6 +283,10 @@ class Startup:
         node.context.turn.log += owed
         node.context.turn.events += self._events
         node.rebuild.set_aside = self._set_aside_mark
+        self._restore_files(node, files, damages)
+        return node
+
+    def _restore_files(self, node: Node, files: Mapping[str, bytes], damages: list[str]) -> None:
         node.ring_paxos.restore(files.get(VOTES_FILE, b""))
         node.membership.publish(DISK, node.ring_paxos.votes.disk)
         self._note_missing_data(node, files, damages)
@@ -290,7 +294,6 @@ class Startup:
         node.closings.restore(files.get(SEALS_FILE, b""))
         node.downtime.restore(files.get(SEEN_FILE, b""))
         node.scripts.texts.restore(files.get(SCRIPTS_FILE, b""))
-        return node
 
     def _recipients(self) -> Callable[[int], Sequence[NodeId]]:
         """Return who gets the writes of a partition: the replicas of this region, and one in each other."""
