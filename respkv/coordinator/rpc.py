@@ -134,6 +134,11 @@ class RpcClient:
         """The link to a peer broke. Its answers are lost."""
         self._fail([sequence for sequence, pending in self._pending.items() if pending.node == peer])
 
+    def on_answers_lost(self, peer: NodeId, sequences: list[int]) -> None:
+        """A peer has answered these RPCs over a former link. The answers that have not arrived never will."""
+        lost = set(sequences)
+        self._fail([sequence for sequence, each in self._pending.items() if each.node == peer and sequence in lost])
+
     def _fail(self, sequences: list[int]) -> None:
         for pending in [self._pending.pop(sequence) for sequence in sequences]:
             pending.on_answer(pending.node, None)

@@ -81,6 +81,7 @@ class Node(Wiring):
                 self.topology.link_opened(arrival[1])
                 self.joining.ask_soon()
                 self.subscriptions.link_opened(arrival[1])
+                self.rpc_server.lost_answers.link_opened(arrival[1])
             case turns.PEER_CLOSED:
                 self.topology.link_closed(arrival[1], refused=arrival[2] == "refused")
             case turns.PEER_BACKLOG:

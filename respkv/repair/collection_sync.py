@@ -275,7 +275,7 @@ def let_take(local: LocalNode, peer: NodeId, key: bytes) -> Steps:
     while peer in local.live.links and local.turn.now < give_up_at:
         answer = (yield TAKE.to([peer], key, timeout_s=timeout_s))[peer]
         if answer is None:
-            # The answer may be lost with the link back, of which this node is not told. Or the peer is still taking.
+            # The peer is still taking, or its answer was lost with the link back.
             timeout_s *= 2
         elif answer != TAKING:
             return bytes(answer)

@@ -324,6 +324,7 @@ def _call_directly(world: World) -> None:
         "format": encode([node.cluster.ring.epoch, node.cluster.ring.format]),
         "compare-without": encode([[], 1]),
         "mark": peer.me.encode(),
+        "answered": encode([1]),
     }
     for sequence, (name, argument) in enumerate(rpcs.items(), 1 << 20):
         _send(world, peer, [(frames.READ, sequence, [key]), (frames.REQUEST, sequence, [name.encode(), argument])])

@@ -12,18 +12,27 @@ from respkv.metrics import NodeStatistics
 from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.dispatch import DISK_OVERLOADED
 from respkv.node.peers.late_calls import WAITS, LateCalls
+from respkv.node.peers.lost_answers import ANSWERED, LostAnswers
 from respkv.pubsub.subscriptions import SUBSCRIPTIONS
 from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import RpcRequest
 
-AT_ONCE = frozenset((SPREAD_CONFIG.name, WAITS.name, SUBSCRIPTIONS.name))
+AT_ONCE = frozenset((SPREAD_CONFIG.name, WAITS.name, ANSWERED.name, SUBSCRIPTIONS.name))
 """RPCs that do not wait for earlier requests, even if those need the disk."""
 
 
 class RpcServer:
     """Finds the handler of each RPC, and decides when it runs."""
 
-    __slots__ = ("_command_stats", "_coordinator", "_delayed", "_handlers", "_is_starting", "late_calls")
+    __slots__ = (
+        "_command_stats",
+        "_coordinator",
+        "_delayed",
+        "_handlers",
+        "_is_starting",
+        "late_calls",
+        "lost_answers",
+    )
 
     def __init__(
         self,
@@ -39,11 +48,14 @@ class RpcServer:
         self._delayed: deque[RpcRequest] = deque()
         """Commands that wait because this node is starting."""
         self.late_calls = LateCalls(operations, statistics, carry_out=self._carry_out)
-        handlers = [*handlers, *self.late_calls.rpc_handlers()]
+        self.lost_answers = LostAnswers(operations.rpc)
+        handlers = [*handlers, *self.late_calls.rpc_handlers(), *self.lost_answers.rpc_handlers()]
         self._handlers = {handler.name: handler for handler in handlers}
         assert len(self._handlers) == len(handlers), "two RPCs have the same name"
 
     def serve(self, request: RpcRequest) -> None:
+        if request.name != COMMANDS.name and request.source != self._coordinator.me:
+            self.lost_answers.watch(request)
         if request.name not in self._handlers:
             request.answer(b"-ERR unknown call\r\n")
         elif request.name in AT_ONCE:

@@ -1,0 +1,52 @@
+"""Tells a caller which of its RPCs were answered over a link that may have lost the answers. Pure.
+
+A request and its answer travel on different links. The caller is not told when the link back breaks, or has not opened
+yet. So it would wait for the whole timeout, which for the repair of a large collection is more than twenty seconds.
+
+Rule: Commands are left out. One of them may have several answers, and its client waits only for `request-timeout`.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from functools import partial
+from typing import Final
+
+from respkv.coordinator.rpc import RpcClient
+from respkv.ids import NodeId
+from respkv.resp.writer import OK
+from respkv.transport.rpc_methods import RAW, RpcHandler, RpcMethod, packed
+from respkv.transport.steps import RpcRequest
+
+ANSWERED: Final = RpcMethod("answered", argument=packed(list[int]), answer=RAW)
+"""The argument has the sequences of the last RPCs that were answered before the present link opened."""
+REMEMBERED_MAX: Final = 256
+
+
+class LostAnswers:
+    """Remembers the last answers to each node."""
+
+    def __init__(self, rpc: RpcClient) -> None:
+        self._rpc = rpc
+        self._answered: defaultdict[NodeId, deque[int]] = defaultdict(partial(deque, maxlen=REMEMBERED_MAX))
+
+    def watch(self, request: RpcRequest) -> None:
+        """Remember the request of another node when it is answered."""
+        send = request.answer
+
+        def answer(reply: bytes) -> None:
+            self._answered[request.source].append(request.sequence)
+            send(reply)
+
+        request.answer = answer
+
+    def link_opened(self, peer: NodeId) -> None:
+        if sequences := self._answered.pop(peer, None):
+            self._rpc.make(ANSWERED.to([peer], list(sequences)), lambda _node, _answer: None)
+
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [ANSWERED.served_by(self._serve)]
+
+    def _serve(self, request: RpcRequest, sequences: list[int]) -> None:
+        self._rpc.on_answers_lost(request.source, sequences)
+        request.answer(OK)
