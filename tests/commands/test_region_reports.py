@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from respkv.cli import status as shown
-from respkv.cli.console.sampler import with_own_view
+from respkv.cli.console.views import joined
 from respkv.cli.output import print_parts
 from respkv.commands.cluster.reports import Status, Whereabouts
 from tests.simulation.scene import Scene
@@ -68,7 +68,7 @@ def test_a_region_that_is_away_is_named_with_its_lag_and_the_remedy(capsys):
     assert "no partition moves and no tombstone is reaped" in warning
     assert warning.endswith("recover --without us")
 
-    both = with_own_view(status, status_of(scene, 3))
+    both = joined([status, status_of(scene, 3)]).status
     assert {node.state for node in both.nodes} == {"up"}
     assert sum(node.hints_held_for for node in both.nodes) == 2
     assert (both.regions[1].is_away, both.regions[1].keys) == (True, 1)
