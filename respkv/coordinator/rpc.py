@@ -134,6 +134,10 @@ class RpcClient:
         """The link to a peer broke. Its answers are lost."""
         self._fail([sequence for sequence, pending in self._pending.items() if pending.node == peer])
 
+    def on_requests_lost(self, peer: NodeId, *, until: float) -> None:
+        """A link to a peer has opened. The RPCs that were made up to a time found none, and were never sent."""
+        self._fail([number for number, each in self._pending.items() if each.node == peer and each.sent_at <= until])
+
     def on_answers_lost(self, peer: NodeId, sequences: list[int]) -> None:
         """A peer has answered these RPCs over a former link. The answers that have not arrived never will."""
         lost = set(sequences)

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from respkv.errors import PeerProtocolError
+from respkv.ids import NodeId
 from respkv.node import turns
 from respkv.node.wiring import Waiting, Wiring
 from respkv.repair.anti_entropy import CHANGES_MAX
@@ -78,10 +79,7 @@ class Node(Wiring):
             case turns.CLIENT_CLOSED:
                 self.admission.gone(arrival[1])
             case turns.PEER_OPENED:
-                self.topology.link_opened(arrival[1])
-                self.joining.ask_soon()
-                self.subscriptions.link_opened(arrival[1])
-                self.rpc_server.lost_answers.link_opened(arrival[1])
+                self._link_opened(arrival[1])
             case turns.PEER_CLOSED:
                 self.topology.link_closed(arrival[1], refused=arrival[2] == "refused")
             case turns.PEER_BACKLOG:
@@ -138,6 +136,13 @@ class Node(Wiring):
                 return
         while executor.seal() or self.forwarding.seal():
             pass
+
+    def _link_opened(self, peer: NodeId) -> None:
+        self.topology.link_opened(peer)
+        self.joining.ask_soon()
+        self.subscriptions.link_opened(peer)
+        self.rpc_server.lost_answers.link_opened(peer)
+        self.operations.rpc.on_requests_lost(peer, until=self.framing.dropped_at.pop(peer, -math.inf))
 
     def _timers(self, now: float, *, is_idle: bool) -> None:
         self._look_at = math.inf

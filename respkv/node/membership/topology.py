@@ -112,8 +112,9 @@ class Topology:
         if was_open:
             self.recompute()
             self._coordinator.on_peer_closed(peer)
-            self._operations.rpc.on_peer_closed(peer)
             self._handoff.on_peer_closed(peer)
+        # A node that has just started keeps its requests for the first link, and these were dropped, too.
+        self._operations.rpc.on_peer_closed(peer)
 
     def look(self) -> None:
         """Follow the changes of membership, once a turn, and update the routes if necessary."""

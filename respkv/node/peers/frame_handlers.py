@@ -180,6 +180,8 @@ class Framing:
         """When reads and writes were sent to each peer that has sent nothing since."""
         self.held_until = math.inf
         """When the frames that wait have to be sent."""
+        self.dropped_at: dict[NodeId, float] = {}
+        """When messages to each peer were last dropped because there was no link."""
 
     def frame(self, out: turns.Departures, header: bytes, links: set[NodeId]) -> None:
         """Add one frame for each peer that has a link, or several if it would be very long."""
@@ -190,6 +192,8 @@ class Framing:
             if peer not in links:
                 if turn.now < self._keeps_until:
                     unlinked.append(peer)
+                else:
+                    self.dropped_at[peer] = turn.now
                 continue
             sent_at = unanswered.get(peer)
             if sent_at is not None and peer not in turn.urgent and turn.now < sent_at + FRAME_HELD_S:
