@@ -89,9 +89,7 @@ def _directives(rng: random.Random, features: Collection[Feature]) -> dict[str, 
         directives["notify-keyspace-events"] = rng.choice(("EA", "KEA", "Egx"))
     if Feature.ABSENCE in features:
         directives |= {"tombstone-grace": "1", "anti-entropy-interval": "8", "gossip-interval": "500"}
-        directives |= rng.choice(
-            ({}, {"max-downtime": "10"}, *[{"min-downtime": "3", "max-dead-keys-size": "1000"}] * 3)
-        )
+        directives |= rng.choice(({}, {"max-downtime": "10"}, *[{"min-downtime": "3", "max-dead-keys-size": "1"}] * 3))
     return directives
 
 

@@ -21,7 +21,7 @@ JUMP_MS = 50.0
 CACHE_BYTES = 4000
 """Room for about a dozen keys."""
 CACHE_POLICIES = ("allkeys-lru", "allkeys-lfu", "allkeys-random")
-HINT_LIMITS = frozenset(("max-hints-size", "max-hint-window", "max-downtime"))
+HINT_LIMITS = frozenset(("max-hints-size", "max-hint-window", "max-downtime", "min-downtime"))
 SIBLINGS_PREFIXES = "s siblings u siblings o siblings"
 """The families of keys that keep siblings, in scenarios that have any."""
 

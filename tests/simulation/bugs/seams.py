@@ -4,14 +4,19 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from respkv.cluster.ring_paxos import Electorate
 from respkv.commands import internal
 from respkv.coordinator import operations
 from respkv.coordinator.late_repairs import LateRepairs
+from respkv.coordinator.writes import Writes
 from respkv.engine.plans import scratch
 from respkv.engine.plans.script import ScriptRun
 from respkv.errors import RefusalError
 from respkv.leader.rules import Rules
+from respkv.node.membership.closings import Closings, Holding
+from respkv.repair.handoff import Handoff
 from respkv.simulation.features import Feature
 from respkv.storage import copies
 from tests.simulation.bug import Patch, bug
@@ -45,6 +50,17 @@ def copies_never_vote() -> list[Patch]:
     return [(Electorate, "decisive_copies", lambda *_: frozenset())]
 
 
+@bug("change of kind waits for no write", features={Feature.KIND_CHANGE, Feature.LONG_SCRIPTS})
+def change_of_kind_waits_for_no_write() -> list[Patch]:
+    """A database changes its kind once it has no keys, whatever commands are under way."""
+    holding = Closings._holding
+
+    def without_commands(self: Closings, database: int, **state: bool) -> Holding:
+        return replace(holding(self, database, **state), has_commands=False, has_writes=False)
+
+    return [(Closings, "_holding", without_commands), (Writes, "seal", lambda *_: None)]
+
+
 @bug("long script knows no regions", features={Feature.LONG_SCRIPTS, Feature.REGIONS}, kind="groups")
 def long_script_knows_no_regions() -> list[Patch]:
     """The keyspace of a thread takes a missing entry of a stream for a deleted one."""
@@ -73,5 +89,14 @@ def refusal_denies_earlier_steps() -> list[Patch]:
 
 @bug("old hints enter as late writes", features={Feature.REGIONS, Feature.ABSENCE})
 def old_hints_enter_as_late_writes() -> list[Patch]:
-    """Replicas refuse the hints of another region once they have reaped a newer tombstone, and nothing follows."""
-    return [(LateRepairs, "send", lambda self, sent, peer, _: self._lose(peer, sent.sequence))]
+    """Replicas refuse the hints of another region once they have reaped a newer tombstone, and the sender backs off."""
+
+    def back_off(self: Handoff, peer: str, sequence: int) -> None:
+        flow = self._flows.get(peer)
+        if flow is not None and flow.sent.pop(sequence, None) is not None and sequence == flow.awaited:
+            self._pause(flow)
+
+    return [
+        (LateRepairs, "send", lambda self, sent, peer, _: self._lose(peer, sent.sequence)),
+        (Handoff, "on_refused", back_off),
+    ]
