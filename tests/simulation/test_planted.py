@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import islice
+
 import pytest
 
 from respkv.simulation.seeds import draw
 from tests.simulation.bug import BUGS
-from tests.simulation.planted import SCENES, adapt, expose, fails_its_scene
+from tests.simulation.planted import MIXED_BUGS, SCENES, adapt, expose, fails_its_scene, mixed_seeds_for
 
 # One or two bugs for each check, and a seed that shows them. `tools/simulate.py --planted` finds such seeds for all
 # bugs.
@@ -29,12 +31,19 @@ SHOWN_BY = {
 }
 SEEDS_MAX = 12
 """Every change of the node changes what a seed does, so the next seeds are tried as well."""
+MIXED_SEEDS_MAX = 120
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "seed"), SHOWN_BY.items())
 def test_planted_bug_is_found(name: str, seed: int) -> None:
     assert any(expose(draw(tried), name) for tried in range(seed, seed + SEEDS_MAX))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", MIXED_BUGS)
+def test_mixed_seeds_find_the_bug(name: str) -> None:
+    assert any(expose(scenario, name) for scenario in islice(mixed_seeds_for(name), MIXED_SEEDS_MAX))
 
 
 @pytest.mark.slow

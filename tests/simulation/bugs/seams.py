@@ -44,7 +44,7 @@ def copy_passes_for_the_original() -> list[Patch]:
     return [(copies, "is_copy", lambda *, saved, present: saved.lock_inode != present.lock_inode)]
 
 
-@bug("copies never vote", features={Feature.COPIES})
+@bug("copies never vote", features={Feature.COPIES, Feature.KIND_CHANGE})
 def copies_never_vote() -> list[Patch]:
     """The answers of copied directories do not count, even if all members answer."""
     return [(Electorate, "decisive_copies", lambda *_: frozenset())]

@@ -1,0 +1,42 @@
+"""Seeds of `tools/simulate.py --mixed`."""
+
+import pytest
+
+from respkv.simulation.features import PAIRS, Effects, Feature
+from respkv.simulation.mixed_scenario import draw_features, draw_mixed
+from respkv.simulation.verdict import play
+
+
+def played(seed, *, forced=()):
+    verdict = play(draw_mixed(seed, forced=forced))
+    assert verdict.violations == [], f"seed {seed} with {[str(each) for each in forced]}"
+    return verdict
+
+
+def test_a_seed_plays_the_same_events_each_time():
+    assert played(5).digest == played(5).digest
+
+
+def test_each_feature_is_drawn_with_and_without_each_other_one():
+    drawn = [draw_features(seed) for seed in range(500)]
+    for one, other in PAIRS:
+        combinations = {(one in features, other in features) for features in drawn}
+        # Database 0 is spread or together.
+        assert len(combinations) == (3 if {one, other} == {Feature.SPREAD, Feature.TOGETHER} else 4)
+
+
+def test_features_meet_only_if_their_effects_are_close():
+    effects = Effects()
+    for feature, now in ((Feature.REGIONS, 1.0), (Feature.EVICTION, 1.5), (Feature.EDITS, 4.0)):
+        effects.note(feature, now)
+    assert effects.pairs() == {(Feature.REGIONS, Feature.EVICTION)}
+
+
+@pytest.mark.slow
+def test_every_pair_of_features_meets():
+    """Each seed gets the features of some pairs that have not met yet."""
+    missing = set(PAIRS)
+    for seed in range(1, 60):
+        if missing:
+            missing -= played(seed, forced={feature for pair in sorted(missing)[:6] for feature in pair}).pairs
+    assert missing == set()
