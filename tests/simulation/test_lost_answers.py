@@ -1,6 +1,9 @@
 """An RPC or its answer is lost, although the caller sees no link break after the request."""
 
+import gc
+
 from respkv.repair.collection_sync import BEGIN
+from respkv.transport.steps import RpcRequest
 from tests.simulation.scene import Scene
 
 
@@ -26,3 +29,17 @@ def test_the_caller_stops_waiting_when_its_own_link_opens_too_late_for_the_reque
     scene.ask(0, "PING")
     scene.run(1.0)
     assert answers == [None]
+
+
+def test_an_answered_request_is_freed_without_the_collector():
+    """A node freezes what has survived a slow collection, so a request in a cycle could stay for ever."""
+    scene = Scene(nodes=2)
+    gc.collect()
+    gc.disable()
+    try:
+        scene.node(0).operations.rpc.make(BEGIN.to([scene.process(1).me], (b"key", False)), lambda *_: None)
+        scene.ask(0, "PING")
+        scene.run(0.1)
+        assert not [each for each in gc.get_objects() if type(each) is RpcRequest and each.name == BEGIN.name]
+    finally:
+        gc.enable()

@@ -9,6 +9,7 @@ Rule: Commands are left out. One of them may have several answers, and its clien
 from __future__ import annotations
 
 from collections import defaultdict, deque
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -32,13 +33,12 @@ class LostAnswers:
 
     def watch(self, request: RpcRequest) -> None:
         """Remember the request of another node when it is answered."""
-        send = request.answer
+        # The function must not refer to the request, which would then be in a cycle (see `server.collector`).
+        request.answer = partial(self._answer, request.source, request.sequence, request.answer)
 
-        def answer(reply: bytes) -> None:
-            self._answered[request.source].append(request.sequence)
-            send(reply)
-
-        request.answer = answer
+    def _answer(self, peer: NodeId, sequence: int, send: Callable[[bytes], None], reply: bytes) -> None:
+        self._answered[peer].append(sequence)
+        send(reply)
 
     def link_opened(self, peer: NodeId) -> None:
         if sequences := self._answered.pop(peer, None):
