@@ -442,7 +442,9 @@ def patch_keys(db: Keyspace, words: list[bytes]) -> bytes:
         raise ClientError("malformed patch")
     if _has_any_changed(db, watched):
         return NULL_2
-    if elements.is_full and any(patch.adds_elements() and elements.is_divided(patch.key) for patch in patches):
+    if elements.is_full and any(
+        patch.adds_elements() and not patch.allows_oom and elements.is_divided(patch.key) for patch in patches
+    ):
         raise OutOfMemoryError
     for patch in patches:
         apply(db, patch)

@@ -69,6 +69,8 @@ class Patch(msgspec.Struct, array_like=True):
     """When fields of a hash expire after these changes, or FOREVER for those that have lost their expiry."""
     field_bounds: dict[bytes, bytes] = {}
     """AT_LEAST or AT_MOST for those of these expiries that GT or LT has set (format 7)."""
+    allows_oom: bool = False
+    """Whether it may add elements although memory is full. A leader of release 0.5.0 ignores this."""
 
     def is_well_formed(self) -> bool:
         if not self.kind:

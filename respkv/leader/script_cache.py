@@ -350,6 +350,8 @@ class Scripts:
         """Whether a script may run again if it needs further keys. Within a transaction it may not."""
         self.transaction: Undo | None = None
         """Can undo the transaction that is running. Scripts in it add the keys that they have not declared."""
+        self.allows_oom = False
+        """Whether the script that began last has the flag allow-oom, and may add data although memory is full."""
         self.is_database_full = False
         """In a thread: whether the database was above its limit when the thread began."""
         self.has_restarted = False

@@ -73,6 +73,17 @@ def test_full_memory_refuses_all_or_nothing_and_lets_clients_free_it(way):
     assert state(client) == [[b"a", b"b"], 299, b"1"]
 
 
+@pytest.mark.parametrize("pings_count", [0, 600], ids=["short", "long"])
+def test_a_worker_with_the_flag_allow_oom_goes_on_while_memory_is_full(pings_count):
+    world = with_slow_scripts(1)
+    client = with_jobs(world)
+    fill_memory(world)
+    arguments = [*KEYS, pings_count, "call", "RPOP {k}jobs", "RPUSH {k}large b"]
+    assert client("EVAL", b"#!lua flags=allow-oom\n" + EVAL[1], *arguments) == b"done"
+    assert "OOM" in str(client(*EVAL, *arguments))
+    assert state(client) == [[b"a"], 301, None]
+
+
 def test_full_memory_refuses_all_plain_writes_of_a_transaction():
     world = World(1)
     client = with_jobs(world)

@@ -45,7 +45,7 @@ def run_script(db: Keyspace, script: Script, words: list[bytes], count: int) -> 
             raise ClientError("Can not execute a script with write flag using *_ro command.")
         is_read_only = b"no-writes" in flags
     run = ScriptRun(db, declared, is_read_only=is_read_only)
-    run.allows_oom = flags is not None and b"allow-oom" in flags
+    db.scripts.allows_oom = flags is not None and b"allow-oom" in flags
     return run.run(script, declared, words[3 + count :])
 
 

@@ -173,8 +173,6 @@ class ScriptRun(Caller):
         self._db = db
         self._scripts = scripts
         self._is_read_only = is_read_only
-        self.allows_oom = False
-        """Whether it has the flag allow-oom, and may add to a database that is full."""
         self._may_restart = scripts.may_restart and not scripts.has_restarted
         self._showable_bytes = SHOWN_BYTES_MAX if scripts.host.monitors or scripts.is_monitored else 0
         self._undo: Undo | None = db.new_undo() if self._showable_bytes else None
@@ -317,7 +315,7 @@ class ScriptRun(Caller):
         db.note_uses(allowed.command.shown_name, allowed.command.group, named)
         if allowed.is_write:
             self._begin_write(used)
-            if allowed.may_add:
+            if allowed.may_add and not self._scripts.allows_oom:
                 self._check_room(allowed, named)
             self._written_bytes += sum(len(word) for word in words)
             _check_written(self._written_bytes)
@@ -342,7 +340,7 @@ class ScriptRun(Caller):
         """Raise OutOfMemoryError if a command may not add to its keys."""
         scripts, room = self._scripts, self._db.room
         # Above the limit of its database, a script that has begun to write goes on, as in Redis.
-        if not self._written_bytes and not self.allows_oom:
+        if not self._written_bytes:
             if room is not None:
                 room.check(named)
             elif scripts.is_database_full:

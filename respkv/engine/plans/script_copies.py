@@ -67,6 +67,7 @@ class ScriptCopies(Scratch):
             old, new = self._original(key), db.collection(key)
             was_cleared = key in self._large_parts and self._large_parts[key] is not new.parts.get(new.kind())
             patch = patch_between(key, old, new, was_cleared=was_cleared, now_ms=db.now_ms)
+            patch.allows_oom = db.scripts.allows_oom and patch.adds_elements()
             is_plain = self._policy.is_used and self._policy.keeps_siblings(key)
             found.append(as_plain_string(patch, new) if is_plain else patch)
         return found
