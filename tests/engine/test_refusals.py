@@ -143,6 +143,7 @@ def test_a_script_catches_a_refusal_until_it_has_written():
     [
         ("redis.call('GET', 'elsewhere')", "CROSSSLOT"),
         ("redis.pcall('DBSIZE')", "not allowed from script"),
+        ("redis.call('SELECT', 2)", "cannot select another database"),
         ("string.rep('x', 200 * 2^20)", "not enough memory"),
     ],
 )

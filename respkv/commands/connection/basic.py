@@ -15,7 +15,7 @@ from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command, keyless_command
 from respkv.engine.read_contexts import CausalContexts
 from respkv.engine.users import DEFAULT
-from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError, as_text
+from respkv.errors import ArgumentCountError, ClientError, RefusalError, SyntaxProblemError, as_text
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, PONG, RESET, bulk, bulks, encode
@@ -190,7 +190,7 @@ def _select_after_switch(request: Request, database: int) -> Steps:
 @at_leader("SELECT")
 def _select_at_leader(db: Keyspace, words: list[bytes]) -> bytes:
     if parse_integer(words[1]) != database_of(db.prefix):
-        raise ClientError("a script cannot select another database, because that has another leader")
+        raise RefusalError("a script cannot select another database, because that has another leader")
     return OK
 
 
