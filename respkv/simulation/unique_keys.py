@@ -33,7 +33,7 @@ FILLINGS: Final = 12
 MOVING: Final = (
     (b"SET %k 1", b"RENAME %k %K"),
     (b"SET %k 1", b"RENAMENX %k %K"),
-    (b"SET %k 1", b"MSETNX %K 1 %K2 1"),
+    (b"SET %k 1", b"MSETNX %K 1 %K+ 1"),
     (b"HSET %k 1 1 2 2 3 3 4 4 5 5", b"RENAME %k %K"),
     (b"HSET %k 1 1", b"COPY %k %K"),
     (b"SADD %k 1", b"SMOVE %k %K 1"),
