@@ -126,7 +126,7 @@ class KeyCounts:
             before = traits(old)
             if before & HOLDS_VALUE:
                 self.live_bytes[partition] -= entry_bytes(key, old)
-            if before & WILL_EXPIRE and self.overdue.counts[partition]:
+            if before & IS_TIMED and self.overdue.counts[partition]:
                 self.overdue.remove(partition, key)
             if before == now:
                 return
@@ -163,6 +163,11 @@ class KeyCounts:
 
     def expiring_count(self, partition: int) -> int:
         return max(len(self.volatile[partition]) - len(self.only_deadlines[partition]), 0)
+
+    def awaiting_expiry_count(self, partition: int) -> int:
+        """Return `expiring_count` without the overdue keys."""
+        overdue = self.overdue.in_memory(partition)
+        return self.expiring_count(partition) - len(overdue) + len(overdue.keys() & self.only_deadlines[partition])
 
     def size(self, partition: int) -> int:
         """Return the number of keys as DBSIZE counts them."""

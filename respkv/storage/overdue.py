@@ -1,6 +1,7 @@
 """Counts the collections that have expired and cannot be deleted yet, because a replica is away. Pure.
 
-Clients do not see such *overdue* keys, so DBSIZE leaves them out. They may wait for days, and in the tables.
+Clients do not see such *overdue* keys, so DBSIZE leaves them out. They may wait for days, and in the tables. A hash
+also counts once all its fields have expired.
 
 Rule 1: `Expiry` adds the keys that are in memory. A key leaves when its record changes.
 Rule 2: of the keys that are only in the tables, exactly those are counted that expired before `before_ms`. So `Expiry`
@@ -13,7 +14,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from respkv.databases import is_linearizable
-from respkv.versions.records import expiry_of, is_collection, will_expire
+from respkv.versions.records import hidden_from_ms
 
 _NO_KEYS: Final[dict[bytes, int]] = {}
 
@@ -44,9 +45,7 @@ class Overdue:
 
     def covers(self, key: bytes, record: bytes) -> bool:
         """Return whether a record counts as overdue while it is only in the tables."""
-        if not self.before_ms or not is_collection(record) or not will_expire(record):
-            return False
-        return (expiry_of(record) or 0) < self.before_ms and not is_linearizable(key)
+        return self.before_ms > 0 and hidden_from_ms(record) < self.before_ms and not is_linearizable(key)
 
     def add(self, partition: int, key: bytes, size: int) -> None:
         keys = self._keys.setdefault(partition, {})

@@ -321,6 +321,14 @@ def has_only_expired_fields(record: bytes, now_ms: int) -> bool:
     return not 0 < stamp_at(record, EXPIRY_TIME_AT) <= now_ms
 
 
+def hidden_from_ms(record: bytes) -> int:
+    """When a collection expires, or else the last of its fields. FOREVER if neither does, and for other records."""
+    if not is_collection(record) or not is_timed(record):
+        return FOREVER
+    at_ms = expiry_of(record) or FOREVER
+    return min(at_ms, stamp_at(record, _LAST_EXPIRY_AT)) if has_timer(record) and record[TYPE_AT] == HASH else at_ms
+
+
 # --- what a client sees
 
 

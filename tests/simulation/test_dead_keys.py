@@ -277,3 +277,41 @@ def test_expired_counters_that_have_to_stay_are_not_counted(maxmemory: str) -> N
     scene.process(2).start()
     scene.wait_until(lambda: all(node.store.keys_count() == 4 for _, node in scene.world.nodes()), within_s=30)
     assert_on_all(scene, {"SELECT 0": b"OK", "DBSIZE": 3})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("w", ["quorum", "one"])
+def test_hashes_whose_fields_have_all_expired_are_dead_keys(w: str) -> None:
+    scene = start({"write-quorum": w})
+    assert scene.ask(0, "HSET partly a 1 b 2", "HPEXPIRE partly 500 FIELDS 1 a", "EXPIRE kept 999") == [2, [1], 1]
+    scene.process(2).kill()
+    for second in range(LONG_S):
+        for name in (f"{second}:{number}" for number in range(RATE // 2)):
+            lines = (f"HPEXPIRE {name} 300 FIELDS 1 a", f"HPEXPIRE {name} 900 FIELDS 1 b")
+            scene.send(0, f"HSET {name} a 1 b 2", *lines)
+        scene.run(1.0)
+    scene.run(2.0)
+    assert marked(scene) == ({2} if w == "quorum" else set())
+    assert w == "quorum" or in_memory(scene, 0) < 10 * RATE
+    size, info = scene.ask(0, "DBSIZE", "INFO keyspace")
+    assert size == 4
+    assert b"db0:keys=4,expires=1," in info
+    assert scene.ask(0, "HSET 0:0 c 3", f"HSET {name} c 3", "DBSIZE") == [1, 1, 6]
+    scene.process(2).start()
+    scene.wait_until(lambda: all(node.store.keys_count() == 6 for _, node in scene.world.nodes()))
+    assert_on_all(scene, {"DBSIZE": 6, "HKEYS 0:0": [b"c"], "HKEYS partly": [b"b"]})
+
+
+@pytest.mark.slow
+def test_hints_are_left_alone_while_few_keys_are_dead() -> None:
+    """Going through them loads values from the disk, and the hint of a deletion is worth keeping."""
+    scene = start({"maxmemory": "20kb"})
+    scene.process(2).kill()
+    scene.run(3.0)
+    scene.ask(0, "DEL deleted", *(f"SET {number} v" for number in range(300)))
+    scene.run(5.0)
+    node = scene.node(0)
+    unloaded_total = node.statistics.unloaded_records_total
+    scene.run(10.0)
+    assert any(each.hints.is_held(b"deleted") for _, each in scene.world.nodes())
+    assert node.statistics.unloaded_records_total == unloaded_total

@@ -68,6 +68,7 @@ def play_rows(scene: Scene, keys: dict[str, str], sides: tuple[int, int], cut: l
     assert [seen(index) for index in sides] == [expected] * 2
     left = sum(value is not None for value, _ in expected.values())
     scene.wait_until(lambda: scene.ask(sides[0], "DBSIZE") == scene.ask(sides[1], "DBSIZE") == [left])
+    scene.wait_until(lambda: all(node.store.keys_count() <= left for _, node in scene.world.nodes()))
     scene.wait_for_rest()
     assert [seen(index) for index in sides] == [expected] * 2
     assert scene.differences() == []
@@ -142,7 +143,8 @@ def test_a_cache_is_told_of_each_field_although_a_replica_is_away() -> None:
     assert key.encode() in scene.node(0).tracking.readers
     scene.run(0.25)
     assert key.encode() not in scene.node(0).tracking.readers
-    assert scene.ask(1, f"EXISTS {key}", "SCAN 0 COUNT 10000", "DBSIZE") == [0, [b"0", []], 1]
+    assert scene.ask(1, f"EXISTS {key}", "SCAN 0 COUNT 10000", "DBSIZE") == [0, [b"0", []], 0]
+    assert scene.node(0).store.keys_count() == 1
 
 
 def test_a_large_hash_is_repaired_restarted_and_emptied(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -302,7 +302,7 @@ def _keyspace(context: Context) -> Fields:
     for database in range(DATABASES):
         partitions = context.store.layout.partitions_behind(context.prefix_for(database))
         if keys := counts.size_of(partitions):
-            expires = sum(counts.expiring_count(each) - len(counts.overdue.in_memory(each)) for each in partitions)
+            expires = sum(map(counts.awaiting_expiry_count, partitions))
             ttl_ms = _mean_ttl_ms(context, map(counts.expiring, partitions))
             hashes = sum(map(len, counts.with_deadlines[partitions.start : partitions.stop]))
             fields[f"db{database}"] = f"keys={keys},expires={expires},avg_ttl={ttl_ms},subexpiry={hashes}"

@@ -4,6 +4,7 @@ The records stay, and anti-entropy brings them to the owner, as it does beyond `
 
 Rule 1: a hint goes only if a replica keeps the record. A fallback gives it to the live replicas instead, or keeps it.
 Rule 2: the newest hints stay, up to half of `max-dead-keys-size`. So do all hints for keys that have a value.
+Rule 3: nothing is done while the hints of all dead keys fit into that half, because a round may load every hinted key.
 """
 
 from __future__ import annotations
@@ -36,22 +37,24 @@ class DeadHints:
         """How many hints had been stored when the last round began."""
         self._is_running = False
 
-    def give_up_some(self) -> None:
-        """Begin a round, unless one is running. Call it about once a second."""
+    def give_up_some(self, *, dead_count: int) -> None:
+        """Begin a round, unless one is running. Call it about once a second, with the number of dead keys."""
         local = self._local
         if local.hints.rows and local.cluster.settings.anti_entropy_interval and not self._is_running:
             self._is_running = True
-            local.operations.start(self._round(), on_done=self._ended)
+            local.operations.start(self._round(dead_count), on_done=self._ended)
 
     def _ended(self, _: bytes) -> None:
         self._is_running = False
 
-    def _round(self) -> Steps:
+    def _round(self, dead_count: int) -> Steps:
         local, hints = self._local, self._local.hints
         before, self._stored_total = self._stored_total, hints.statistics.stored_total
         count_max = 2 * (self._stored_total - before) + KEYS_PER_STEP
         owners = [owner for owner in hints.rows if self._waits(owner)]
         kept_count = local.cluster.settings.max_dead_keys_size // (2 * HINT_BYTES * max(len(owners), 1))
+        if dead_count <= kept_count:
+            return b""
         for owner in owners:
             left = min(len(hints.rows.get(owner, ())) - kept_count, count_max)
             while left > 0 and owner in hints.rows and self._waits(owner):

@@ -115,7 +115,7 @@ class DeadKeys:
         self._publish()
         is_stuck = self._is_stuck()
         if is_stuck:
-            self._hints.give_up_some()
+            self._hints.give_up_some(dead_count=self._count())
         memory_bytes = self._memory_bytes()
         is_crowded = memory_bytes > limit and not self._local.live.usable() >= self._local.cluster.members
         if (is_crowded or store.unloads_dead) and sum(map(len, store.dirty)) * ENTRY_OVERHEAD_BYTES > limit:

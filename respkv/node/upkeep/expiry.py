@@ -51,6 +51,7 @@ from respkv.versions.records import (
     INTERVALS_COUNT_AT,
     expiry_of,
     fields_due_ms,
+    hidden_from_ms,
     is_collection,
     is_timed,
     stamp_of,
@@ -256,9 +257,8 @@ class Expiry:
             overdue.before_ms = max(overdue.before_ms, unseen_ms - TICK_MS)
 
     def _is_overdue(self, partition: int, key: bytes, record: bytes, wall_ms: int) -> bool:
-        """Return whether a collection has expired as a whole, and has to stay."""
-        has_expired = is_collection(record) and (expiry_of(record) or NEVER_MS) <= wall_ms
-        return has_expired and self._may_miss_writes(partition)
+        """Return whether a collection has expired as a whole or with all its fields, and has to stay."""
+        return hidden_from_ms(record) <= wall_ms and self._may_miss_writes(partition)
 
     # --- keys whose time has come
 
@@ -295,7 +295,7 @@ class Expiry:
                 self._tracking.expired([key])
             at_ms = wall_ms + RETRY_MS_MAX
         elif at_ms <= wall_ms:
-            at_ms = _retry_ms(at_ms, wall_ms)
+            at_ms = _until_hidden_ms(record, _retry_ms(at_ms, wall_ms), wall_ms=wall_ms)
             if _needs_leader(key, record) and key not in self._deleting and self._leads(partition):
                 at_ms = min(at_ms, self._delete_collection(partition, key, record))
         self._key_counts.postpone(partition, key, at_ms, now_ms=wall_ms)
@@ -430,7 +430,9 @@ class Expiry:
                 if not overdue.covers(key, record):
                     self._key_counts.cold_timetable.add(key, at_ms)
             elif at_ms <= wall_ms and _needs_leader(key, record) and not can_delete:
-                self._key_counts.cold_timetable.add(key, wall_ms + RETRY_MS_MAX)
+                self._key_counts.cold_timetable.add(
+                    key, _until_hidden_ms(record, wall_ms + RETRY_MS_MAX, wall_ms=wall_ms)
+                )
             elif at_ms <= wall_ms or tick_of(at_ms) >= left_out_ms:
                 self._key_counts.cold_timetable.add(key, max(at_ms, wall_ms))
                 urgent_count += at_ms < wall_ms + SWEEP_LEAD_MS
@@ -439,6 +441,12 @@ class Expiry:
 
 def _needs_leader(key: bytes, record: bytes) -> bool:
     return is_collection(record) or is_linearizable(key)
+
+
+def _until_hidden_ms(record: bytes, retry_ms: int, *, wall_ms: int) -> int:
+    """Return the time of a retry, or an earlier one at which the key may become overdue and has to be counted."""
+    hidden_ms = hidden_from_ms(record)
+    return min(retry_ms, hidden_ms) if hidden_ms > wall_ms else retry_ms
 
 
 def _retry_ms(expired_ms: int, wall_ms: int) -> int:
