@@ -28,6 +28,7 @@ from respkv.ids import NodeId
 from respkv.repair.anti_entropy import AntiEntropy
 from respkv.repair.local_node import LocalNode
 from respkv.transport import codec
+from respkv.versions.clock import LOGIC_BITS
 
 LOWEST_QUORUMS_FILE: Final = "lowest-quorums"
 LOOK_S: Final = 1.0
@@ -83,6 +84,8 @@ class LowestQuorums:
         """When a member last had this node's number in force."""
         self._alone_at = local.turn.now
         """When this node was last without a majority, or lowered its W."""
+        self._majority_at = local.turn.now
+        """When this node was last with a majority."""
         self._saved: bytes | None = None
         """The content of the small file. Nothing is saved before it is known."""
         self.unheard_since = 0
@@ -128,10 +131,19 @@ class LowestQuorums:
         if w <= (self._in_force or w):
             self._in_force, self._told_until = w, local.turn.now + self.heard_after_s()
         if w < self._lowest.get(local.me, 0):
-            self.unheard_since = self.unheard_since or local.coordinator.clock.last
+            self.unheard_since = self.unheard_since or self._unheard_from()
             self._alone_at = local.turn.now
         self._see(w)
         self._tell()
+
+    def _unheard_from(self) -> int:
+        """Return the stamp for a W that is lowered now.
+
+        `lone_writes` needs hints for the first seconds. After a long cut none are kept, so count from the cut.
+        """
+        local = self._local
+        alone_s = 0.0 if local.live.has_majority() else min(local.turn.now - self._majority_at, self.heard_after_s())
+        return local.coordinator.clock.last - (int(1000 * alone_s) << LOGIC_BITS)
 
     def _see(self, w: int) -> None:
         me = self._local.me
@@ -145,6 +157,8 @@ class LowestQuorums:
         local, now = self._local, self._local.turn.now
         if now - self._look_at > LOOK_S or not local.live.has_majority() or mark_of(local.cluster.config, local.me):
             self._alone_at = now
+        if local.live.has_majority():
+            self._majority_at = now
         self._look_at = now + LOOK_S
         if not self._configured:
             return

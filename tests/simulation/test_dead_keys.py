@@ -315,3 +315,20 @@ def test_hints_are_left_alone_while_few_keys_are_dead() -> None:
     scene.run(10.0)
     assert any(each.hints.is_held(b"deleted") for _, each in scene.world.nodes())
     assert node.statistics.unloaded_records_total == unloaded_total
+
+
+@pytest.mark.slow
+def test_marked_node_hands_over_its_first_writes_although_it_keeps_no_hints_any_more() -> None:
+    scene = start({"max-hint-window": "12"})
+    cut = both_ways(2, 0, 1)
+    scene.cut(*cut)
+    scene.run(3.0)
+    assert scene.ask(0, "DEL deleted") == [1]
+    churn(scene, 20)
+    assert marked(scene) == {2}
+    assert scene.ask(2, "RESPKV QUORUM W one R one", "SET alone v") == [b"OK", b"OK"]
+    scene.run(3.0)
+    scene.mend(*cut)
+    settle(scene)
+    assert scene.node(2).rebuild.set_aside
+    assert_on_all(scene, {"MGET alone deleted": [b"v", None]})
