@@ -13,6 +13,7 @@ _CODES: Final = tuple(
     b"-%b " % code for code in b"NOQUORUM BUSY OOM CLOCKSKEW TOOMANYSIBLINGS MOVED CLUSTERDOWN EXECABORT".split()
 )
 _WORDS: Final = re.compile(rb"[;,] (?:nothing was (?:done|changed)|(?:and|the key's primary) did nothing)")
+_ALL_OR_NONE: Final = b"; all of it or none of it takes effect"
 
 
 def denies_effect(reply: bytes) -> bool:
@@ -27,7 +28,7 @@ def may_have_effect(error: bytes) -> bool:
 
 def in_part(error: bytes) -> bytes:
     """Return the reply to a command that has failed after some of its steps may have taken effect."""
-    reason = _WORDS.sub(b"", error[1:].removeprefix(b"TIMEOUT "))
+    reason = _WORDS.sub(b"", error[1:].removeprefix(b"TIMEOUT ")).replace(_ALL_OR_NONE, b"")
     return b"-TIMEOUT a part of the command may have taken effect, and the rest has failed: " + reason
 
 

@@ -6,6 +6,8 @@ import pytest
 
 from respkv.commands.keys import scan
 from respkv.config import shared_config
+from respkv.consensus.ballots import proposal_key
+from respkv.databases import linearizable_prefix
 from respkv.errors import OverloadedError
 from respkv.leader import internal_names as names
 from respkv.leader.executor import Executor
@@ -44,6 +46,24 @@ def test_a_flush_of_a_linearizable_database(command, pieces_count, monkeypatch):
     assert size > 0
     assert (size < 200) == (pieces_count > 0)
     check(reply, has_changed=size < 200)
+
+
+def test_a_flush_that_loses_its_majority_does_not_promise_all_or_nothing(monkeypatch):
+    monkeypatch.setattr(scan, "FLUSHED_PER_WRITE", 4)
+    scene = Scene(directives={"db2-consistency": "linearizable"})
+    leader, *others = scene.world.primaries(linearizable_prefix(2))
+    scene.ask(leader.index, "SELECT 2", "MSET " + " ".join(f"k{number} 1" for number in range(200)))
+    flush = scene.send(leader.index, "SELECT 2", "FLUSHDB")
+    proposed = []
+
+    def stop_after_some_pieces(departures):
+        proposed.extend(body for _, body in departures.log if proposal_key(2) in body)
+        for other in others if len(proposed) == 3 else ():
+            other.stop(5.0)
+
+    leader.on_turn = stop_after_some_pieces
+    scene.wait_until(lambda: not flush.waiting)
+    assert str(flush.replies[1]) == IN_PART + "no majority of the replicas has confirmed the write in time"
 
 
 @pytest.mark.parametrize(

@@ -14,12 +14,13 @@ from respkv.commands.keys.listings import PIECE_ROWS_MAX, RANDOM_ROWS
 from respkv.commands.keys.partition_walk import WINDOW_MAX, Walk, partitions_in_scope, spread_in_scope
 from respkv.commands.shared.options import parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan
+from respkv.coordinator.refusals import in_part, may_have_effect
 from respkv.databases import DATABASES, database_of, is_linearizable, linearizable_prefix, shown
 from respkv.datatypes.names import CURSOR_BITS
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command
 from respkv.engine.plans.cross_partition import lead_or_raise
-from respkv.errors import OverloadedError
+from respkv.errors import ClientError, OverloadedError, error_from
 from respkv.leader.internal_names import SETTLE
 from respkv.leader.renewals import end_totals
 from respkv.resp.numbers import parse_cursor
@@ -228,8 +229,18 @@ def _delete_all(request: Request, prefix: bytes) -> Generator[Step, Any, None]:
     while pending:
         pieces = yield from walk.next_pieces(pending, limit=FLUSHED_PER_WRITE)
         if found := [key for piece in pieces for key in piece.keys if key.startswith(prefix)]:
-            yield from lead_or_raise([[b"DEL", *found]])
+            yield from _delete_piece(found)
     yield from settle(prefix)
+
+
+def _delete_piece(keys: list[bytes]) -> Generator[Step, Any, None]:
+    """A piece that times out takes effect wholly or not at all, but the flush does not."""
+    try:
+        yield from lead_or_raise([[b"DEL", *keys]])
+    except ClientError as error:
+        if may_have_effect(error.reply()):
+            raise error_from(in_part(error.reply())) from None
+        raise
 
 
 def settle(prefix: bytes) -> Generator[Step, Any, None]:
