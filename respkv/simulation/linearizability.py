@@ -4,7 +4,8 @@ The search is that of Wing and Gong, with Lowe's memory of visited states. It pu
 the other, in which each comes after all that were answered before it was sent. Keys that no operation connects are
 checked separately.
 
-Rule 1: An error of NOTHING_DONE has no effect, so its operation is left out. So is an EXEC that replied nil.
+Rule 1: An error of NOTHING_DONE, or one that says so, has no effect, and its operation is left out. So is an EXEC that
+replied nil.
 Rule 2: An operation without a reply, or with -TIMEOUT, takes effect wholly or not at all, any time after it was sent.
 Rule 3: The answered operations of one client take effect in the order in which it sent them.
 Rule 4: A search that runs out of steps is a finding, never a pass.
@@ -53,7 +54,7 @@ class Operation:
     @property
     def did_nothing(self) -> bool:
         if isinstance(self.reply, Exception):
-            return error_word(self.reply) in NOTHING_DONE
+            return error_word(self.reply) in NOTHING_DONE or str(self.reply).endswith("nothing was done")
         return not self.words and self.reply is None
 
     def __str__(self) -> str:

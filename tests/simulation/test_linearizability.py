@@ -34,6 +34,11 @@ HISTORIES = {
     ),
     "lost increment": ([op(0, 2, "INCR a", 1)], op(1, 3, "INCR a", 2), op(1, 3, "INCR a", 1)),
     "refused write": ([op(0, 1, "SET a 1", NOQUORUM)], op(2, 3, "GET a", None), op(2, 3, "GET a", b"1")),
+    "ended script": (
+        [op(0, 1, "SET a 1", Exception("ERR its node is stopping; nothing was done"))],
+        op(2, 3, "GET a", None),
+        op(2, 3, "GET a", b"1"),
+    ),
     "timeout takes effect late, and once": (
         [op(0, 1, "INCR a", TIMEOUT), op(2, 3, "GET a", None)],
         op(4, 5, "GET a", b"1"),
