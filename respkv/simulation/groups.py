@@ -2,6 +2,7 @@
 
 Rule 1: a group gets every entry: at the end each one is pending, waits to be delivered, or was acknowledged.
 Rule 2: on a healthy cluster it gets each entry once, and never again after it was acknowledged.
+Rule 3: XAUTOCLAIM never takes an entry for a deleted one.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ class Story:
     """What XREADGROUP and XAUTOCLAIM have returned."""
     acknowledged: dict[bytes, Request] = field(default_factory=dict)
     maybe_acknowledged: set[bytes] = field(default_factory=set)
+    dropped: list[Request] = field(default_factory=list)
+    """Calls of XAUTOCLAIM that have reported deleted entries."""
 
     def note(self, request: Request) -> None:
         is_done = request.outcome is Outcome.DONE
@@ -39,8 +42,10 @@ class Story:
                 self.added[entry_id] = request
             case [b"XREADGROUP", *_], [[_, list(entries)]]:
                 self.delivered.append((request, [entry_id for entry_id, _ in entries]))
-            case [b"XAUTOCLAIM", *_], [_, list(entries), _]:
+            case [b"XAUTOCLAIM", *_], [_, list(entries), deleted]:
                 self.delivered.append((request, [entry_id for entry_id, _ in entries]))
+                if deleted:
+                    self.dropped.append(request)
             case [b"XACK", _, _, entry_id], reply if request.outcome is not Outcome.REFUSED and reply != 0:
                 self.maybe_acknowledged.add(entry_id)
                 if reply == 1:
@@ -61,6 +66,8 @@ def check_groups(world: World) -> Iterator[str]:
     for key, story in sorted(stories(world.history).items()):
         if world.scenario.counts_exactly:
             yield from _check_deliveries(key, story)
+        for request in story.dropped:
+            yield f"{key!r}: a pending entry was dropped: {request}"
         yield from _check_end(world, key, story)
 
 

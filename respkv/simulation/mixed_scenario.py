@@ -23,8 +23,9 @@ RATIOS: Final = {
 }
 """How often each feature is drawn. A long absence makes a seed twice as expensive."""
 NODES: Final = (1, 2, 2, *[3] * 14, 4, 4, 5)
-REGION_SIZES: Final = (*[(1, 1)] * 7, *[(1, 2)] * 7, *[(1, 1, 1)] * 3, (1, 3), (1, 3), (2, 2), (1, 1, 2), (3, 3))
-"""Most clusters are small, because each further node makes a seed half as expensive again."""
+REGION_SIZES: Final = (*[(1, 1)] * 4, *[(1, 2)] * 6, *[(1, 1, 1)] * 9, (1, 3), (1, 3), (2, 2), (1, 1, 2), (3, 3))
+"""Most clusters are small, because each further node makes a seed half as expensive again. Many have three regions,
+because a write can then arrive before one that it depends on."""
 FAULTS: Final = ("kill", "kill", "term", "power", "full", "stop", "slow-disk", "clock")
 NETWORK_FAULTS: Final = ("cut", "isolate", "reset", "slow-link")
 MIXED_KINDS: Final = (*(kind for kind in KINDS if kind != "collected"), "scores", "scores", "groups", "groups")

@@ -21,6 +21,7 @@ PADDING_MAX = 60
 BIG_PADDING = 20_000
 RARE = 0.03
 SINGLE_RATIO = 0.15
+WORKER_RATIO = 0.5
 BURST_RATIO = 0.2
 TRANSACTION_RATIO = 0.15
 TRANSFER_RATIO = 0.04
@@ -181,6 +182,8 @@ class Workload:
             return self._transfer_in_transaction()
         if self._scenario.bursts and rng.random() < BURST_RATIO:
             return self._burst()
+        if "groups" in self._scenario.kinds and rng.random() < WORKER_RATIO:
+            return self._worker()
         count = 1 if rng.random() < 0.6 else rng.randint(2, 8)
         commands = [rng.choices(self._choices, self._weights)[0]() for _ in range(count)]
         if rng.random() < SINGLE_RATIO and self._scenario.keeps_siblings:
@@ -329,11 +332,21 @@ class Workload:
             case 1 | 2 | 3:
                 return [b"XREADGROUP", b"GROUP", b"g", consumer, b"COUNT", b"3", b"STREAMS", key, b">"]
             case 4:
-                return [b"XAUTOCLAIM", key, b"g", consumer, b"0", b"0", b"COUNT", b"2"]
+                return [b"XAUTOCLAIM", key, b"g", consumer, b"0", b"0", b"COUNT", rng.choice((b"2", b"100", b"100"))]
             case 5 | 6 if delivered:
                 return [b"XACK", key, b"g", rng.choice(delivered)]
             case _:
                 return [b"XADD", key, b"*", b"field", b"value"]
+
+    def _worker(self) -> list[list[bytes]]:
+        """Do what the worker of a queue does in one round: take new jobs, claim those of others, and add a job."""
+        key, consumer = self._key("g"), b"c%d" % self._rng.randint(1, 3)
+        return [
+            [b"XGROUP", b"CREATE", key, b"g", b"0", b"MKSTREAM"],
+            [b"XREADGROUP", b"GROUP", b"g", consumer, b"STREAMS", key, b">"],
+            [b"XAUTOCLAIM", key, b"g", consumer, b"0", b"0"],
+            [b"XADD", key, b"*", b"field", b"value"],
+        ]
 
     def _transfer(self) -> list[bytes]:
         """Move an amount between two accounts that were empty at the beginning. The reply is their sum."""
