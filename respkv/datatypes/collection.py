@@ -221,11 +221,22 @@ class Collection:
     def clear(self, version: bytes) -> None:
         """Remove all elements that this copy has seen, without looking at them. So it leaves no new receipts."""
         self.begin(version)
-        self._keep_touched()
-        self._remove_parts([kind for kind in self.parts if kind != RECEIPTS])
+        self._remove_elements()
         self._is_cleared = True
         if self.expiry != NO_EXPIRY:
             self.set_expiry(version, FOREVER)
+
+    def _remove_elements(self) -> None:
+        self._keep_touched()
+        early = self.early_deadlines()
+        self._remove_parts([kind for kind in self.parts if kind != RECEIPTS])
+        for name, cell in early.items():
+            self._part_of(DEADLINES).replace(name, cell)
+
+    def early_deadlines(self) -> dict[bytes, Cell]:
+        """Return the deadlines that outlast a removal of all elements (rule 5 of `deadlines`)."""
+        deadlines = self.parts.get(DEADLINES)
+        return deadlines.early_cells(self.context) if isinstance(deadlines, Deadlines) else {}
 
     def needs_receipts(self, actor: bytes) -> bool:
         """Return whether an actor has to `remove_each` element instead of calling `clear`. It may look at all."""
@@ -239,10 +250,14 @@ class Collection:
     def remove_each(self, version: bytes) -> None:
         """Do what `clear` does, but leave receipts. The delta does not repeat the earlier ones."""
         self.begin(version)
+        early = self.early_deadlines()
         for kind in [kind for kind in self.parts if kind != RECEIPTS]:
             part = self.part(kind, version)
             for name in list(part.cells):
-                part.remove(name)
+                if kind == DEADLINES and name in early:
+                    part.change(name, early[name])
+                else:
+                    part.remove(name)
         self.leave_receipts()
         if self.expiry != NO_EXPIRY:
             self.set_expiry(version, FOREVER)
@@ -274,6 +289,8 @@ class Collection:
         """Remove all elements as a SET at an earlier stamp would: also the expiry, and older writes that are unseen."""
         self.clear(version)
         self.context.raise_floor(flushed_floor(pack_stamp(stamp + 1)))
+        # The values of some early deadlines are below the floor now.
+        self._remove_elements()
         self.expiry = NO_EXPIRY
 
     def set_expiry(self, version: bytes, at_ms: int) -> None:

@@ -15,6 +15,8 @@ Rule 3: The deadlines that are left count in the order in which they were set. E
 only if its condition holds. The one that stays is in force, and the others are stale.
 Rule 4: The identity of the key tells when its first deadline is due, and when its last field expires (see
 `versions.records`). Both follow from the cells alone, so equal copies have equal identities at any time.
+Rule 5: A deadline is early if it has reached a copy before its value. Removing the field or the key spares that value,
+so it spares the deadline as well. Otherwise the field would never expire.
 """
 
 from __future__ import annotations
@@ -22,13 +24,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from respkv.datatypes.cells import AT_LEAST, AT_MOST, Cell, counting, entries_of, is_sum
+from respkv.datatypes.causal_context import CausalContext
+from respkv.datatypes.cells import AT_LEAST, AT_MOST, NO_VERSION, Cell, counting, entries_of, is_sum, joined
 from respkv.datatypes.parts import Part
 from respkv.datatypes.ranking import Ranking, ranked, scored
 from respkv.datatypes.sections import Cells
 from respkv.datatypes.sorted_sets import RANKED_BYTES
 from respkv.versions.clock import milliseconds
-from respkv.versions.records import FOREVER, stamp_at
+from respkv.versions.records import FOREVER, VERSION_BYTES, stamp_at
 
 DEADLINES: Final = ord("t")
 """The hidden type."""
@@ -39,6 +42,9 @@ TIME_AT: Final = 24
 BASE_AT: Final = 32
 ENTRY_BYTES: Final = 48
 """Where the parts of a deadline begin in its entry, behind the version, and where it ends unless it is a bound."""
+SEARCHED_MAX: Final = 1000
+STALE_MAX: Final = 10_000
+"""A deletion looks for early deadlines among all if there are few, and otherwise among so many stale ones."""
 
 
 def in_force(field: Cell | None, cell: Cell | None) -> bytes:
@@ -218,6 +224,25 @@ class Deadlines(Part):
         """Return the entry in force for a field, or nothing."""
         cell = self.cells.get(name)
         return b"" if cell is None else in_force(self._field(name), cell)
+
+    def early_entries(self, name: bytes, seen: CausalContext) -> list[bytes]:
+        """Return the early deadlines of a field. One of mere increments counts as early if the field is absent."""
+        found: list[bytes] = []
+        for entry in entries_of(self.cells.get(name))[0]:
+            base = entry[BASE_AT:ENTRY_BYTES]
+            is_early = self._field(name) is None if base == NO_VERSION else not seen.has_seen(base)
+            if is_early and entry[:VERSION_BYTES] > seen.floor:
+                found.append(entry)
+        return found
+
+    def early_cells(self, seen: CausalContext) -> dict[bytes, Cell]:
+        """Return the early deadlines by field."""
+        names = list(self.cells) if len(self.cells) <= SEARCHED_MAX else self.stale(FOREVER, STALE_MAX)
+        found: dict[bytes, Cell] = {}
+        for name in names:
+            if (cell := joined(self.early_entries(name, seen), [])) is not None:
+                found[name] = cell
+        return found
 
     def time_of(self, name: bytes) -> int:
         """Return when a field expires, or FOREVER."""

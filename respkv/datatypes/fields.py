@@ -3,7 +3,7 @@
 Rule 1: An expired field is hidden, and stays in the cells. Another leader may have given it a later deadline in time.
 Rule 2: A command removes only the expired fields that it writes. The leader removes the others with `remove_expired`,
 once it has all that was written before their time.
-Rule 3: Whatever removes or overwrites a field removes its deadlines.
+Rule 3: Whatever removes or overwrites a field removes its deadlines, except early ones.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ class Fields(Part):
     def put(self, name: bytes, value: bytes) -> bool:
         """Write a field that does not expire. Returns whether it is new."""
         self._remove_if_expired(name)
-        self._remove_deadlines(name)
+        self._remove_seen_deadlines(name)
         return self._hash.put(name, value)
 
     def rewrite(self, name: bytes, value: bytes) -> None:
@@ -141,7 +141,7 @@ class Fields(Part):
         self._hash.add(name, amount, result)
 
     def remove(self, name: bytes) -> bool:
-        self._remove_deadlines(name)
+        self._remove_seen_deadlines(name)
         return self._hash.remove(name)
 
     def copy_from(self, other: Part) -> None:
@@ -163,7 +163,10 @@ class Fields(Part):
     def set_expiry(self, name: bytes, at_ms: int, bound: bytes = b"") -> None:
         """Let a field expire, which exists. With AT_LEAST or AT_MOST, a concurrent deadline beyond this one stays."""
         base, deadlines = self._keep_latest_value(name), self._collection.deadlines()
-        deadlines.put(name, deadlines.version[:STAMP_BYTES] + pack_stamp(at_ms) + base + bound)
+        # Without a value, all deadlines of the field apply to it, so this one has to replace them.
+        early = [] if base == NO_VERSION else deadlines.early_entries(name, self._collection.context)
+        entry = deadlines.version + deadlines.version[:STAMP_BYTES] + pack_stamp(at_ms) + base + bound
+        deadlines.change(name, joined([*early, entry], []))
 
     def persist(self, name: bytes, *, has_one_order: bool) -> None:
         """Remove the expiry of a field. Unless there is one leader, that has to win over earlier, unseen deadlines."""
@@ -186,6 +189,11 @@ class Fields(Part):
         deadlines = deadlines_of(self._collection)
         if deadlines is not None and name in deadlines.cells:
             deadlines.remove(name)
+
+    def _remove_seen_deadlines(self, name: bytes) -> None:
+        deadlines = deadlines_of(self._collection)
+        if deadlines is not None and name in deadlines.cells:
+            deadlines.change(name, joined(deadlines.early_entries(name, self._collection.context), []))
 
     def remove_expired(self) -> int:
         """Remove some expired fields and stale deadlines. Returns the number of these fields."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from respkv.datatypes import sections
 from respkv.datatypes.cells import anchors_in, entries_of, without
 from respkv.datatypes.collection import Collection
+from respkv.datatypes.deadlines import DEADLINES
 from respkv.datatypes.kinds import ORDER
 from respkv.datatypes.receipts import RECEIPTS
 from respkv.leader.rules import Rules
@@ -54,12 +55,15 @@ class Resets:
 
     def remove_seen(self, collection: Collection, seen: Collection, version: bytes) -> None:
         """Remove what an earlier copy held. An element that was written since stays, a number with what was added."""
+        early = collection.early_deadlines()
         for kind in [kind for kind in collection.parts if kind != RECEIPTS]:
             part = collection.part(kind, version)
             for name, cell in list(part.cells.items()):
                 anchors = anchors_in(cell)
                 known = [anchor for anchor in anchors if seen.context.has_seen(anchor)]
-                if len(known) == len(anchors):
+                if len(known) == len(anchors) and kind == DEADLINES and name in early:
+                    part.change(name, early[name])
+                elif len(known) == len(anchors):
                     part.remove(name)
                 elif entries_of(cell)[1] and kind in seen.parts and name in seen.parts[kind].cells:
                     if not self._rules.want_receipts():

@@ -149,3 +149,31 @@ def test_a_patch_changes_a_field_that_has_expired_since_its_script_saw_it() -> N
     at(200, leader)
     apply(leader.db, patch_between(b"k", old, new, was_cleared=False, now_ms=START_MS))
     assert leader.do("HGET k counted", "HGET k longer", "HPTTL k FIELDS 1 longer") == [None, b"11", b"300"]
+
+
+@pytest.mark.parametrize("cells_max", [2, 256], ids=["large", "small"])
+@pytest.mark.parametrize(
+    ("first", "lines"),
+    [
+        *(
+            (first, lines)
+            for first in ("HSET k f 1", "HINCRBY k f 1")
+            for lines in (["HSET k g 1"], ["HINCRBY k g 1", "DEL k"], ["SADD k m", "DEL k"])
+        ),
+        ("HSET k f 1", ["HSET k f 2", "HDEL k f"]),
+        ("HSET k f 1", ["HSETEX k PX 50 FIELDS 1 f 2", "DEL k"]),
+    ],
+)
+def test_a_deadline_that_overtakes_its_value_waits_for_it(first, lines, cells_max, monkeypatch) -> None:
+    monkeypatch.setattr(sections, "CELLS_MAX", cells_max)
+    one, other = Peer(1), Peer(2)
+    one.do(first, "HSET k a 1 b 1 c 1")
+    delayed = len(one.sent)
+    one.do("HPEXPIRE k 100 FIELDS 4 f a b c")
+    other.receive(*one.sent[delayed:])
+    at(1, other)
+    other.do(*lines)
+    exchange(one, other)
+    assert one.do("HPTTL k FIELDS 1 f") == [b"100"]
+    at(200, one, other)
+    assert one.do("HGET k f") == other.do("HGET k f") == [None]
