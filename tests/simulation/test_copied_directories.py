@@ -168,3 +168,15 @@ def test_old_copies_follow_the_later_ring_of_the_last_original():
     scene.process(2).start()
     scene.wait_until(lambda: names_all_directories(scene))
     assert {node.cluster.ring.linearizable for _, node in scene.world.nodes()} == {(2, 3)}
+
+
+def test_a_rebuilt_node_counts_as_soon_as_the_others_have_heard_of_it():
+    scene = Scene(directives={"read-quorum": "all", "gossip-interval": "200"})
+    scene.cut((1, 2))
+    scene.node(2).rebuild.begin("its directory is a copy")
+    scene.run(1.5)
+    assert scene.node(0).live.lacks_data(scene.process(2).me)
+    assert str(scene.ask(0, "GET k")[0]).startswith("NOQUORUM")
+    scene.mend((1, 2))
+    scene.wait_until(lambda: not scene.node(0).live.lacks_data(scene.process(2).me), step_s=0.005)
+    assert scene.ask(0, "GET k") == [None]

@@ -87,6 +87,8 @@ class Topology:
         self._quorums: QuorumRule
         self._stopping: frozenset[NodeId] = frozenset()
         """The live nodes that have published that they stop."""
+        self._rebuilding: frozenset[NodeId] = frozenset()
+        """The live nodes that have published that they lack data."""
         self._abstaining: frozenset[tuple[NodeId, int]] = frozenset()
         self._transition_hash = 0
         self._transition_since = 0.0
@@ -131,10 +133,14 @@ class Topology:
         self._takeovers.look(now)
 
     def on_gossip(self, peer: NodeId, sequence: int, body: bytes) -> None:
-        """Handle a message of gossip. If a node stops or is back, that applies to the next command."""
+        """Handle a message of gossip. If a node stops, rebuilds or is back, that applies to the next command."""
         self._post_gossip(self._membership.receive(peer, body, self._turn.now))
         usable = self._live.usable()
-        if self._stopping != self._stopping_among(usable) or self._abstaining != self._abstaining_among(usable):
+        if (
+            self._stopping != self._stopping_among(usable)
+            or self._abstaining != self._abstaining_among(usable)
+            or self._rebuilding != self._rebuilding_among(usable)
+        ):
             self.recompute()
 
     def stop_leading(self) -> None:
@@ -154,6 +160,9 @@ class Topology:
                 if self._membership.application_value(node, published.REFUSES) == published.STOPPING
             ]
         )
+
+    def _rebuilding_among(self, nodes: frozenset[NodeId]) -> frozenset[NodeId]:
+        return frozenset([node for node in nodes if self._membership.application_value(node, published.REBUILDING)])
 
     def _abstaining_among(self, nodes: frozenset[NodeId]) -> frozenset[tuple[NodeId, int]]:
         found: list[tuple[NodeId, int]] = []
@@ -276,6 +285,7 @@ class Topology:
         abstaining = self._abstaining_among(usable)
         news = (stopping - self._stopping) | usable.intersection([node for node, _ in abstaining ^ self._abstaining])
         self._stopping, self._abstaining = stopping, abstaining
+        self._rebuilding = self._rebuilding_among(usable)
         self.survey.see(cluster.ring.members_in(cluster.region), self._live.near())
         view, set_aside = self._view(usable), self._set_aside(usable)
         distrusted = self._distrusted()
