@@ -201,3 +201,16 @@ def test_no_change_is_made_with_a_member_that_cannot_wait_for_its_writes():
     refusal = str(scene.ask(0, "CONFIG SET db2-consistency linearizable")[0])
     assert f"{scene.process(1).me[:8]} must be upgraded" in refusal
     assert scene.call(0, "SET k 1") == b"OK"
+
+
+def test_a_change_begins_again_if_the_ring_changes_meanwhile():
+    """Nodes also change the ring by themselves, for instance to name a copied directory."""
+    scene = scene_of("available")
+    trap = scene.trap(lambda sent: sent.source == 0 and is_action(sent, Action.LOOK))
+    change = scene.send(0, "CONFIG SET db2-consistency linearizable")
+    scene.run(0.03)
+    assert scene.ask(1, "CONFIG SET db3-consistency linearizable") == [b"OK"]
+    assert change.waiting
+    trap.deliver()
+    assert reply_to(scene, change) == "OK"
+    assert [kind_at(scene, index) for index in range(4)] == ["linearizable"] * 4

@@ -12,10 +12,11 @@ The keys of the two kinds have different prefixes, so a key that is there at the
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from respkv import formats
-from respkv.cluster.ring_paxos import RingPaxos
+from respkv.cluster.ring_paxos import CHANGES_MAX, RingChangedError, RingPaxos
 from respkv.errors import ClientError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.node.membership.closings import CLOSE, CLOSED_S, Action, Closing, Holding
@@ -24,6 +25,8 @@ from respkv.resp.writer import OK
 from respkv.transport.steps import Pause, Step, Steps
 
 POLL_S: Final = 0.01
+AGAIN_S: Final = 0.1
+"""The pause after another ring was chosen, in which this node learns it."""
 DRAIN_TIMEOUTS: Final = 3
 """How long to wait for the writes under way, in units of `request-timeout`. New writes are refused meanwhile."""
 EMPTY_ROUNDS: Final = 2
@@ -40,6 +43,14 @@ class ConsistencyChanges:
 
     def change(self, wanted: Mapping[int, bool]) -> Steps:
         """Make databases linearizable (true) or available, in one ring. Raises a ClientError that says why not."""
+        for _ in range(CHANGES_MAX - 1):
+            # Nodes also change the ring by themselves, for instance to name a copied directory.
+            with suppress(RingChangedError):
+                return (yield from self._attempt(wanted))
+            yield Pause(self._local.turn.now + AGAIN_S)
+        return (yield from self._attempt(wanted))
+
+    def _attempt(self, wanted: Mapping[int, bool]) -> Steps:
         local = self._local
         if any(wanted.values()):
             yield from local.upgrades.require(formats.DATABASES, "a linearizable database")
@@ -103,7 +114,7 @@ class Change:
                 "releases can lose a write that is under way"
             )
         if any(each.epoch > self._epoch for each in answers.values()):
-            raise _unchanged("the ring has changed meanwhile, so try again")
+            raise RingChangedError("the ring has changed meanwhile, so try again; nothing was changed")
         if opened := [node for node, each in answers.items() if not each.is_closed]:
             raise _unchanged(f"{_names(opened)} restarted meanwhile, or waited too long for this node, so try again")
         return answers
