@@ -128,6 +128,8 @@ class Network:
         """The bytes of the frames that one region has sent to another."""
         self.on_wide_frame: Callable[[Link, bytes], None] = lambda link, frame: None
         """Lets a check look at each frame that is sent to another region."""
+        self.on_near_frame: Callable[[Link, bytes], None] = lambda link, frame: None
+        """The same for frames that stay in their region."""
         self.machines: list[Machine] = []
         self.slowness: dict[tuple[int, int], float] = {}
         """Factors by which delays between two nodes are multiplied."""
@@ -192,6 +194,8 @@ class Network:
         if link.source.region != link.target.region:
             self.wide_bytes[link.source.region, link.target.region] += len(frame)
             self.on_wide_frame(link, frame)
+        else:
+            self.on_near_frame(link, frame)
         if link.broken or self._is_caught(link, frame):
             return
         when = link.next_arrival(

@@ -212,7 +212,14 @@ def check_monotonic(world: World, key: bytes, register: Register) -> Iterator[st
             if read.value not in {None, write.value}
             and known < read.request.invoked
             and read.request.replied < last.request.invoked
+            and not _loses_only_copy(world, earlier=read.request, later=last.request)
         ]
+
+
+def _loses_only_copy(world: World, *, earlier: Request, later: Request) -> bool:
+    """Return whether the only node of a region got an old or empty directory between two reads."""
+    processes = world.processes_in(earlier.region) if world.scenario.regions else []
+    return len(processes) == 1 and any(earlier.invoked <= when <= later.replied for when in processes[0].wipes)
 
 
 def explains(write: Write, read: Read, register: Register, order: Order) -> bool:

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+import msgspec
+
 from respkv.config.quorums import resolve_quorum
+from respkv.repair.collection_sync import DIVIDE
 from respkv.simulation.features import Feature
 from respkv.simulation.history import EXPIRING, NEVER, Request
+from respkv.simulation.network import Link
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.workload import ALONE
 from respkv.simulation.world import World
@@ -16,6 +20,8 @@ ORDINARY_ERRORS = ("WRONGTYPE", "NOGROUP", "BUSYGROUP", "TOOMANYSIBLINGS", "OOM"
 """Errors that depend only on what the keys hold."""
 HOPS = 10
 """No command needs more messages one after the other, including those of the batch that it waits for."""
+COMPARISON_HOPS = 4
+"""What a request for ranges of a large collection adds: there and back, and the turns in which both sides hash them."""
 LOCAL_KINDS = frozenset(
     (frames.WRITE, frames.FALLBACK_WRITE, frames.READ, frames.FALLBACK_READ, frames.COMPARE, frames.FALLBACK_COMPARE)
 )
@@ -25,7 +31,8 @@ LOCAL_KINDS = frozenset(
 def local_s(scenario: Scenario) -> float:
     """Return how long a command may take in a healthy region."""
     sync_s = scenario.sync_s[1] if scenario.directives.get("appendfsync") == "always" else 0.0
-    read_s = scenario.read_s[1] if "maxmemory" in scenario.directives else 0.0
+    # With either limit, keys leave memory.
+    read_s = scenario.read_s[1] if scenario.directives.keys() & {"maxmemory", "max-dead-keys-size"} else 0.0
     return HOPS * (scenario.delay_s[1] + scenario.turn_s[1] + (sync_s + read_s) / 2)
 
 
@@ -67,7 +74,25 @@ def _first_start(world: World, newcomers: int) -> float:
     return min(process.starts[0] for process in world.processes[-newcomers:])
 
 
-def check_local_service(world: World) -> Iterator[str]:
+class Comparisons:
+    """When replicas of one region have compared ranges of large collections. Commands on such a key wait for that."""
+
+    def __init__(self, world: World) -> None:
+        self._schedule = world.schedule
+        self._requests: list[tuple[str, float]] = []
+        if world.scenario.regions:
+            world.network.on_near_frame = self._on_frame
+
+    def _on_frame(self, link: Link, frame: bytes) -> None:
+        for kind, _, body in frames.messages(frame):
+            if kind == frames.REQUEST and msgspec.msgpack.decode(body)[0] == DIVIDE.name.encode():
+                self._requests.append((link.source.region, self._schedule.now))
+
+    def count(self, region: str, *, start: float, end: float) -> int:
+        return sum(where == region and start <= when <= end for where, when in self._requests)
+
+
+def check_local_service(world: World, comparisons: Comparisons) -> Iterator[str]:
     """Check that the clients of a healthy region get no error, and never wait for another region."""
     scenario = world.scenario
     if scenario.directives.get("write-regions", "1") != "1" or scenario.factors:
@@ -82,6 +107,8 @@ def check_local_service(world: World) -> Iterator[str]:
             yield f"an error in the healthy region {request.region}: {request}"
         waited_s = request.replied - begun
         allowed_s = local_s(scenario) * (1 + len(request.transaction or ()))
+        rounds = comparisons.count(request.region, start=begun, end=request.replied)
+        allowed_s += rounds * local_s(scenario) * COMPARISON_HOPS / HOPS
         if allowed_s < waited_s < NEVER and not request.is_queued:
             took = f"{waited_s * 1000:.0f} ms (bound {allowed_s * 1000:.0f} ms)"
             yield f"a command took {took} in the healthy region {request.region}: {request}"

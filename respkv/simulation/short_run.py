@@ -24,7 +24,7 @@ from respkv.simulation.network import Link
 from respkv.simulation.observer import Observer
 from respkv.simulation.operators import Operator
 from respkv.simulation.programs import Programs
-from respkv.simulation.region_promises import LOCAL_KINDS, check_local_service, mark_spreading
+from respkv.simulation.region_promises import LOCAL_KINDS, Comparisons, check_local_service, mark_spreading
 from respkv.simulation.subscribers import Subscribers
 from respkv.simulation.unique_keys import UniqueKeys
 from respkv.simulation.workload import Workload
@@ -63,6 +63,7 @@ class ShortRun:
             self._beside += [kind(world, self._fork()) for kind in (Ledgers, Absence, Operator, Edits, Observer)]
             self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]
         world.network.on_wide_frame = self._on_wide_frame
+        self._comparisons = Comparisons(world)
 
     def _on_wide_frame(self, link: Link, frame: bytes) -> None:
         features = self._world.scenario.features
@@ -104,7 +105,7 @@ class ShortRun:
     def check(self) -> Iterator[str]:
         """Check what regions promise, and what ran beside the workload. The last of these checks changes the ring."""
         if self._world.scenario.regions:
-            yield from check_local_service(self._world)
+            yield from check_local_service(self._world, self._comparisons)
         for each in self._beside:
             yield from each.check()
 
