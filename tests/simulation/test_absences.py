@@ -443,9 +443,11 @@ def test_copies_of_an_overruled_change_of_n_are_deleted(*, restarts: bool) -> No
     scene.run(10.0)
     assert scene.ask(0, "CONFIG SET replication-factor 4") == [b"OK"]
     assert scene.ask(0, *(f"SET {key} v" for key in KEYS)) == [b"OK"] * len(KEYS)
-    assert scene.ask(3, "CONFIG SET max-siblings 50") == [b"OK"]
     scene.mend(*cut)
-    scene.run(3.0)
+    scene.wait_until(lambda: scene.world.is_connected() and scene.node(3).cluster.ring.stage, step_s=0.05)
+    assert scene.ask(3, "CONFIG SET replication-factor 3") == [b"OK"]
+    scene.wait_until(lambda: scene.node(0).coordinator.quorum.n == 4, step_s=0.05)
+    assert sum(bool(held_record(process, KEYS[0].encode())) for process in scene.world.processes) >= 4
     for process in scene.world.processes[: 3 if restarts else 0]:
         process.kill()
         process.start()
