@@ -47,6 +47,12 @@ class Scene:
         self.wait_until(lambda: not self.world.unrest(), step_s=0.05)
         assert self.world.trace.problems == []
 
+    def wait_for_one_config(self) -> None:
+        """Wait until gossip has brought all nodes the same shared config. They can be at rest before that."""
+        self.wait_until(
+            lambda: len({node.cluster.config_hash for _, node in self.world.nodes()}) == 1, within_s=2.0, step_s=0.05
+        )
+
     def process(self, index: int) -> Process:
         return self.world.processes[index]
 

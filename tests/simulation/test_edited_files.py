@@ -16,9 +16,9 @@ def restart(scene: Scene, index: int, directives: dict[str, str]) -> None:
 def assert_everywhere(scene: Scene, expected: dict[str, str]) -> None:
     scene.wait_for_rest()
     scene.wait_until(lambda: not any(node.cluster.config.transition for _, node in scene.world.nodes()))
+    scene.wait_for_one_config()
     for _, node in scene.world.nodes():
         assert {name: node.settings.show(name) for name in expected} == expected
-    assert len({node.cluster.config_hash for _, node in scene.world.nodes()}) == 1
 
 
 def test_a_rolling_restart_gives_the_cluster_a_stricter_quorum() -> None:

@@ -14,6 +14,7 @@ def test_nodes_know_users_after_restarts_and_after_being_down() -> None:
     assert scene.ask(0, "ACL SETUSER alice on >p ~a +@all", "ACL DELUSER bob") == [b"OK", 1]
     scene.process(2).start()
     scene.wait_for_rest()
+    scene.wait_for_one_config()
     assert scene.ask(2, "ACL USERS") == [[b"alice", b"default"]]
     for process in scene.world.processes:
         process.kill()
