@@ -208,6 +208,8 @@ def test_waitaof_counts_copies_on_disks() -> None:
     client = world.connect()
     client("SET", "k", "v")
     assert client("WAITAOF", "1", "2", "0") == [1, 2]
+    assert client("EVAL", "return redis.call('WAITAOF', 0, 1, 0)", "0") == [0, 0]
+    assert "timeout is negative" in str(client("EVAL", "return redis.call('WAITAOF', 0, 1, -1)", "0"))
     world.crash(2)
     client("SET", "k", "w")
     assert client("WAITAOF", "1", "2", "500") == [1, 1]

@@ -144,6 +144,10 @@ def test_a_script_catches_a_refusal_until_it_has_written():
         ("redis.call('GET', 'elsewhere')", "CROSSSLOT"),
         ("redis.pcall('DBSIZE')", "not allowed from script"),
         ("redis.call('SELECT', 2)", "cannot select another database"),
+        ("redis.pcall('LOLWUT')", "Unknown Redis command"),
+        ("redis.call('pfselftest')", "Unknown Redis command"),
+        ("redis.call('CLUSTER', 'SYNCSLOTS')", "Unknown Redis command"),
+        ("redis.call('JSON.SET', KEYS[1], '$', 1)", "Unknown Redis command"),
         ("string.rep('x', 200 * 2^20)", "not enough memory"),
     ],
 )
@@ -151,6 +155,13 @@ def test_a_script_that_needs_what_only_redis_can_give_is_undone(step, reason):
     client = with_jobs(World(1))
     assert reason in str(client("EVAL", f"redis.call('RPOP', KEYS[1]) {step}", 1, "{k}jobs"))
     assert state(client) == UNTOUCHED
+
+
+@pytest.mark.parametrize("step", ["redis.call('LOLWAT')", "redis.call('MEMORY', 'GET')"])
+def test_a_command_that_redis_lacks_too_leaves_the_writes_of_a_script(step):
+    client = with_jobs(World(1))
+    assert "Unknown Redis command" in str(client("EVAL", f"redis.call('RPOP', KEYS[1]) {step}", 1, "{k}jobs"))
+    assert state(client) == [[b"a"], 300, None]
 
 
 def test_a_script_does_not_escape_the_limit_of_its_database_by_taking_long():

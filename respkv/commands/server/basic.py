@@ -62,22 +62,34 @@ def wait(request: Request) -> Steps:
     return integer((yield from _wait_for_copies(request, wanted, parse_milliseconds(request.words[2]))))
 
 
+def _parse_wait_aof(words: list[bytes]) -> tuple[int, float]:
+    """Return the number of replicas and the timeout in seconds."""
+    local, replicas = parse_integer(words[1]), parse_at_least(0, words[2])
+    if not 0 <= local <= 1:
+        raise ClientError("value is out of range, value must between 0 and 1")
+    return replicas, parse_milliseconds(words[3])
+
+
+def _wait_aof_in_script(_: Keyspace, words: list[bytes]) -> bytes:
+    """Reply at once. What a script writes is logged when it has ended."""
+    _parse_wait_aof(words)
+    return array([integer(0), integer(0)])
+
+
 @command(
     "WAITAOF numlocal:integer numreplicas:integer timeout:integer",
-    flags="noscript",
     group="generic",
     since="7.2.0",
     categories="connection -keyspace",
+    in_script=_wait_aof_in_script,
 )
 def wait_aof(request: Request) -> Steps:
     """Blocks until the last write of the connection is synced to the disks of enough nodes, or until the timeout.
 
     The first copy counts as the local one, wherever it is, and the others as those of replicas.
     """
-    local, replicas = parse_integer(request.words[1]), parse_at_least(0, request.words[2])
-    if not 0 <= local <= 1:
-        raise ClientError("value is out of range, value must between 0 and 1")
-    copies = 1 + (yield from _wait_for_copies(request, replicas, parse_milliseconds(request.words[3])))
+    replicas, timeout_s = _parse_wait_aof(request.words)
+    copies = 1 + (yield from _wait_for_copies(request, replicas, timeout_s))
     # A node that has the write in its log has it on the disk after a sync. Which nodes have it is not known here, so
     # all of them sync.
     live = request.context.live

@@ -20,6 +20,7 @@ from functools import partial
 from typing import Final, NoReturn
 
 from respkv import formats
+from respkv.config.command_names import is_known_command
 from respkv.databases import SPREAD, database_of, prefix_of, shown, stored
 from respkv.engine.acl import check_in_script, is_allowed_in_script
 from respkv.engine.client import Client
@@ -27,7 +28,7 @@ from respkv.engine.context import Context, Request
 from respkv.engine.monitor import asking_for_calls, line_of
 from respkv.engine.plans.cross_partition import new_token, release
 from respkv.engine.spec import FIRST, Command, Where
-from respkv.engine.table import COMMANDS, INTERNAL, REDIS_VERSION, find_with_subcommand
+from respkv.engine.table import COMMANDS, INTERNAL, REDIS_VERSION, find, find_with_subcommand
 from respkv.engine.uses import with_no_touch
 from respkv.errors import (
     NOTHING_DONE,
@@ -132,7 +133,9 @@ def _allow(words: list[bytes]) -> _Allowed:
     """Look up a command. Raises ClientError if scripts may not run it."""
     command = find_with_subcommand(words)
     if command is None:
-        raise ClientError(_UNKNOWN)
+        name = b"|".join(words[:2]) if find(words[0]) else words[0]
+        # Redis would run a command that only respkv lacks.
+        raise (RefusalError if is_known_command(name.lower().decode("latin-1")) else ClientError)(_UNKNOWN)
     if not command.accepts(len(words)):
         raise ClientError("Wrong number of args calling Redis command from script")
     run = COMMANDS[command.name.partition("|")[0]].in_script or command.run
