@@ -14,6 +14,19 @@ _CODES: Final = tuple(
 )
 _WORDS: Final = re.compile(rb"[;,] (?:nothing was (?:done|changed)|(?:and|the key's primary) did nothing)")
 _ALL_OR_NONE: Final = b"; all of it or none of it takes effect"
+_OUTCOME: Final = re.compile(
+    rb"nothing was (?:done|changed)|did nothing|(?:still take|takes|taken) effect"
+    rb"|(?:got \d+|stored it|did not answer) in time|was carried out, but|reaches no other node"
+)
+"""Each NOQUORUM, CLUSTERDOWN and TIMEOUT that respkv can give for a script has to match this."""
+
+
+def is_from_respkv(error: bytes) -> bool:
+    """Return whether the NOQUORUM, CLUSTERDOWN or TIMEOUT of a script is from respkv, and not the script's own.
+
+    A leader sends both as the same kind of reply, so only the words tell them apart.
+    """
+    return _OUTCOME.search(error) is not None
 
 
 def denies_effect(reply: bytes) -> bool:

@@ -38,3 +38,20 @@ def test_refusals_and_timeouts_are_those_that_clients_get():
     assert counted(scene, *FAILURES) == [2, 3, 3, 2]
     scene.ask(0, "SELECT 2", "GET k", "SET k 1")
     assert counted(scene, *FAILURES) == [3, 4, 3, 2]
+
+
+def test_the_errors_that_a_script_makes_are_neither_refusals_nor_timeouts():
+    scene = Scene(nodes=3)
+    key = scene.key_of(primary=1)
+    for code in ("NOQUORUM", "CLUSTERDOWN", "TIMEOUT"):
+        for name, verb in (("EVAL", "return"), ("EVAL", "error"), ("EVAL_RO", "return")):
+            (reply,) = scene.ask(0, f"{name} {verb}({{err='{code}\\32locked'}}) 1 {key}")
+            assert str(reply).startswith(f"{code} locked")
+    assert counted(scene, *FAILURES) == [0, 0, 0, 0]
+    scene.cut(*both_ways(0, 1, 2))
+    lines = [f"EVAL return(redis.call('INCR',KEYS[1])) 1 {each}" for each in (key, scene.key_of(primary=0))]
+    for line in lines:
+        scene.send(0, line)
+    scene.run(20)
+    scene.ask(0, *lines)
+    assert counted(scene, *FAILURES) == [0, 2, 0, 2]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import traceback
 from typing import Final
 
+from respkv.coordinator.refusals import is_from_respkv
 from respkv.coordinator.request_stats import ENDED_SHOWN_MAX, Ended
 from respkv.engine.client import Client
 from respkv.engine.context import Context
@@ -149,7 +150,7 @@ class CommandStats:
         code = _code_of(reply)
         if code in statistics.errors or len(statistics.errors) < ERROR_CODES_MAX:
             statistics.errors[code] = statistics.errors.get(code, 0) + count
-        if command is None or not command.needs_others:
+        if command is None or not command.needs_others or (command.group == "scripting" and not is_from_respkv(reply)):
             return
         totals, is_write = self._context.coordinator.statistics, command.is_write or command.runs_queued
         if code in REFUSALS and is_write:
