@@ -180,13 +180,18 @@ def down_warning(status: Status, region: Region, down: Sequence[Node]) -> Text:
             f"region {region.name} is away, and the writes for it wait here ({hints} hints). Meanwhile no "
             "partition moves and no tombstone is reaped. " + remedy(status, region)
         )
+    who = f"{show_nodes(len(down))} down{f' in {region.name}' if status.regions else ''}"
+    inside = [node for node in status.nodes if not status.regions or node.region == region.name]
+    counting = sum(node.state != "down" and not node.rebuilding and not node.has_left for node in inside)
+    if region.copies and counting < min(status.cluster.w, region.copies):
+        reason = f"because only {counting} of the nodes can count for it"
+        return warning(f"{who}: writes with W={status.cluster.w} are refused, {reason} ({hints} hints)")
     if status.cluster.sloppy != "yes":
         instead = "reach fewer replicas or are refused"
     elif region.nodes > region.copies:
         instead = "are handed to fallback nodes"
     else:
         instead = "reach fewer replicas, which keep hints"
-    who = f"{show_nodes(len(down))} down{f' in {region.name}' if status.regions else ''}"
     return warning(f"{who}: writes for {show_share(region.short_ratio)} of the ring {instead} ({hints} hints)")
 
 

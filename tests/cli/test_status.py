@@ -39,7 +39,7 @@ def test_the_table(capsys: pytest.CaptureFixture[str]) -> None:
         "State Node Address Owns Load Keys Hints phi Uptime Release",
         "up n1 127.0.0.1:7001 50.0% 1.21 GiB 12.3k 0 0.3 2m11s ?",
         "down n2 127.0.0.1:7002 25.0% ? ? 12.4k 14.1 - ?",
-        "[WARN] 1 node down: writes for 75.0% of the ring reach fewer replicas, which keep hints (12.4k hints)",
+        "[WARN] 1 node down: writes with W=2 are refused, because only 1 of the nodes can count for it (12.4k hints)",
     ]
 
 
@@ -70,6 +70,12 @@ def test_a_warning_explains_what_happens_to_writes(n: int, sloppy: str, said: st
     cluster = msgspec.structs.replace(status.cluster, n=n, sloppy=sloppy, short_ratio=1.0)
     (line,) = warnings(msgspec.structs.replace(status, cluster=cluster))
     assert line.plain == f"[WARN] 1 node down: writes for 100.0% of the ring {said} (0 hints)"
+
+
+def test_a_warning_says_that_writes_are_refused_while_the_live_nodes_rebuild() -> None:
+    status = status_of("up", "up", "down", rebuilding=True)
+    cluster = msgspec.structs.replace(status.cluster, sloppy="yes", short_ratio=1.0)
+    assert "writes with W=2 are refused, because only 0 of" in warnings(Status(cluster, status.nodes))[0].plain
 
 
 def test_the_exit_code_is_0_if_all_nodes_are_up() -> None:
