@@ -61,7 +61,7 @@ class Edits:
         if PASSWORD in directives:
             self._apply_password()
         self._report_factor(is_edited=FACTOR in directives)
-        self._report_unchanged(directives, why="has not changed since the last start" if last else "counts once edited")
+        self._report_unchanged(directives, has_last_start=last is not None)
 
     # --- Directives.
 
@@ -175,7 +175,8 @@ class Edits:
 
     # --- The log.
 
-    def _report_unchanged(self, edited: list[str], *, why: str) -> None:
+    def _report_unchanged(self, edited: list[str], *, has_last_start: bool) -> None:
+        why = "has not changed since the last start" if has_last_start else "counts once edited"
         for name, held in shared_config.shared_settings(self.config).items():
             if (text := self._given.get(name, held)) != held and name not in {*edited, FACTOR}:
                 said = f"{name} is {held or 'unset'} in the cluster, not {text or 'unset'} as the file says"
@@ -184,8 +185,8 @@ class Edits:
         configured.use(self._users, requirepass=self._settings.requirepass)
         in_force.use(shared_config.users_in(self.config), requirepass=self._settings.requirepass)
         if names := [name for name in self._users if configured.get(name.encode()) != in_force.get(name.encode())]:
-            said = f"the cluster has other rules than the file for the users {_some(names)}"
-            self.events.append(("notice", f"{said}: each line {why}"))
+            said = f"the users {_some(names)} keep the rules that they have in the cluster, which differ from the file"
+            self.events.append(("notice", f"{said}: a line takes effect only at the first start after it was edited"))
 
     def _say(self, text: str, *, level: str = "notice") -> None:
         self.events.append((level, f"{EDITED}: {text}"))

@@ -157,7 +157,7 @@ def test_users_are_changed_added_and_deleted_one_by_one():
     assert found == {"app": ["second"], "new": ["second"], "old": [], "same": ["third"], "other": ["third"]}
     assert "user app now has these rules" in log
     assert "user old is deleted" in log
-    assert "other rules than the file for the users same:" in log
+    assert "the users same keep the rules that they have in the cluster" in log
 
 
 @pytest.mark.parametrize(("rules", "expected"), [("", ["first", "second", "any"]), ("on >second", ["second"])])
