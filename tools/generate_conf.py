@@ -112,7 +112,8 @@ def range_of(directive: AnyDirective) -> str:
                 return show(directive.minimum)
             if directive.maximum == INT64_MAX:
                 return f"{show(directive.minimum)} or more"
-            return f"{show(directive.minimum)} to {show(directive.maximum)}"
+            capped = " (more is lowered to that)" if directive.is_capped else ""
+            return f"{show(directive.minimum)} to {show(directive.maximum)}{capped}"
         case _:
             return ""
 

@@ -584,9 +584,9 @@ class Compatibility:
     """How many databases the clients of this node may select. Lower it to keep them out of the last ones. A higher
     number than 16 means 16."""
     min_replicas_to_write = Integer("0", alias="min-slaves-to-write", unit="copies")
-    """How many copies beyond the first a write must have. It is only compared with the write quorums, which decide: if
-    they wait for fewer, a new node does not start, a member logs a warning, and CONFIG SET is refused. Raise it to
-    guard write-quorum against a careless change."""
+    """How many copies beyond the first the write quorums must wait for, or else CONFIG SET and RESPKV QUORUM on this
+    node are refused. The quorums decide about each write: if those of the cluster wait for fewer, a new node does not
+    start, and a member logs a warning. Raise it to guard write-quorum against a careless change."""
 
 
 class AllGroups(

@@ -229,7 +229,14 @@ class Client(ReplyQueue):
         chosen = self.chosen_quorums
         if self.readonly and not is_write and context.settings.readonly_consistency == "one":
             chosen = {**(chosen or {}), "r": 1, "pr": 0}
-        return None if chosen is None else context.coordinator.table.quorums_behind(self.prefix)._replace(**chosen)
+        if chosen is None:
+            return None
+        quorum = context.coordinator.table.quorums_behind(self.prefix)._replace(**chosen)
+        further = context.settings.min_replicas_to_write
+        if "w" in chosen and quorum.w <= further:
+            # The directive was raised after the client had chosen.
+            return quorum._replace(w=max(quorum.w, min(further + 1, quorum.n)))
+        return quorum
 
     def reply(self, reply: bytes) -> None:
         """Send a reply after those that are pending."""

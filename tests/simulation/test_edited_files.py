@@ -96,6 +96,19 @@ def test_a_member_warns_when_another_node_lowers_the_quorum_below_its_min_replic
     assert len([line for _, line in scene.world.trace.lines if "asks for 2 copies" in line]) == 1
 
 
+def test_the_quorum_of_a_connection_does_not_get_round_min_replicas_to_write() -> None:
+    scene = Scene(nodes=3)
+    assert scene.ask(0, "RESPKV QUORUM W 1", "CONFIG SET min-replicas-to-write 1") == [b"OK", b"OK"]
+    scene.process(1).kill()
+    scene.process(2).kill()
+    scene.run(5.0)
+    for line in ("SET k v", "INCR n"):
+        assert str(scene.ask(0, line)[0]).startswith("NOQUORUM")
+    assert "because min-replicas-to-write is 1" in str(scene.ask(0, "RESPKV QUORUM W one")[0])
+    assert scene.ask(0, "RESPKV QUORUM R 1", "GET k") == [b"OK", None]
+    assert scene.ask(0, "CONFIG SET min-replicas-to-write 0", "SET k v") == [b"OK", b"OK"]
+
+
 def test_config_set_can_be_the_first_command_of_a_new_cluster() -> None:
     scene = Scene(nodes=3)
     for process in scene.world.processes:

@@ -226,13 +226,18 @@ def respkv_quorum(request: Request) -> bytes:
         return encode(fields | ({"regions": regions} if context.cluster.ring.has_regions else {}), request.resp)
     regions = 1 + len(context.coordinator.table.far_regions)
     is_default = [word.upper() for word in words] == [b"DEFAULT"]
-    client.chosen_quorums = None if is_default else _parse_quorums(default, client.chosen_quorums or {}, words, regions)
+    earlier, further = client.chosen_quorums or {}, context.settings.min_replicas_to_write
+    client.chosen_quorums = (
+        None if is_default else _parse_quorums(default, earlier, words, regions=regions, min_replicas=further)
+    )
     if client.chosen_quorums and "w" in client.chosen_quorums:
         context.note_chosen_w(client.chosen_quorums["w"])
     return OK
 
 
-def _parse_quorums(quorum: Quorums, earlier: dict[str, int], words: list[bytes], regions: int) -> dict[str, int]:
+def _parse_quorums(
+    quorum: Quorums, earlier: dict[str, int], words: list[bytes], *, regions: int, min_replicas: int
+) -> dict[str, int]:
     changed: dict[str, int] = {}
     for option, (word,) in options_in(words, {b"R": 1, b"W": 1, b"PR": 1, b"PW": 1, b"REGIONS": 1}):
         name, text = option.decode().lower(), word.decode("utf-8", "replace").lower()
@@ -244,6 +249,8 @@ def _parse_quorums(quorum: Quorums, earlier: dict[str, int], words: list[bytes],
         lowest = int(name in {"r", "w", "regions"})
         if changed[name] < lowest:
             raise ClientError(f"{name.upper()} must be at least {lowest}")
+    if "w" in changed and changed["w"] <= min_replicas:
+        raise ClientError(f"W must be at least {min_replicas + 1}, because min-replicas-to-write is {min_replicas}")
     if changed.get("regions", 1) > regions:
         raise ClientError(f"REGIONS must be at most {regions}, the number of regions that have the data")
     chosen = earlier | changed
