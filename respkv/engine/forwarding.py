@@ -407,6 +407,9 @@ class _PassedJob(CommandJob):
     def is_wanted(self) -> bool:
         return self.request.source in self.forwarding.live.links
 
+    def source(self) -> NodeId:
+        return self.request.source
+
 
 class _StepJob(CommandJob):
     """A command that is one step of another one."""

@@ -16,6 +16,10 @@ Rule 5: Several commands like LMOVE can move elements of one key at the same tim
 as long as no other command waits for the key.
 Rule 6: A script that takes long reserves all of a linearizable database. Otherwise a pipeline's command on a free key
 would overtake the one before it.
+Rule 7: The node of a long script's client learns the token from the leader's reply, and claims the reservation with
+it. If that reply is lost, nobody can release the keys. So an unclaimed reservation ends once the reply has failed or is
+overdue. The held commands of that node fail then, because the script may have been sent before them.
+Rule 8: A held command fails when its time is up, however long the reservation lasts.
 """
 
 from __future__ import annotations
@@ -28,6 +32,7 @@ import msgspec
 
 from respkv.databases import is_linearizable, prefix_of
 from respkv.errors import BusyScriptError, ClientError, QuorumTimeoutError
+from respkv.ids import NodeId
 from respkv.leader.internal_names import (
     AGAIN,
     BUSY,
@@ -54,11 +59,19 @@ LOOK_S: Final = 0.1
 """How often a leader looks whether the streams of XREADGROUP still exist. FLUSHALL and a plain SET do not run here."""
 COLLECT_S: Final = 0.4
 """How long a leader waits for the repetition of waits that are on their way."""
+CLAIM_S: Final = 1.0
+"""How long after the deadline of a long script its reservation can still be claimed (rule 7)."""
+_RESERVED: Final = QuorumTimeoutError("another command or a script has reserved the key for too long; nothing was done")
 
 
 def _first_behind(prefix: bytes, keys: Iterable[bytes]) -> list[bytes]:
     """Return the first key with this prefix, or nothing."""
     return next(([key] for key in keys if key.startswith(prefix)), [])
+
+
+def _has_failed(job: Job) -> bool:
+    """Return whether an error has replaced the reply. A broken link proves nothing: the claim may be on its way."""
+    return job.reply.startswith(b"-")
 
 
 class BlockedCommands:
@@ -97,6 +110,12 @@ class BlockedCommands:
         """Commands whose keys are reserved, and those behind them."""
         self._held_keys: set[bytes] = set()
         """All keys of these commands."""
+        self._held_due = math.inf
+        """When to look for those whose time is up."""
+        self._unclaimed: dict[bytes, Job] = {}
+        """The long scripts whose reservations have not been claimed, by token."""
+        self._script_nodes: dict[bytes, NodeId] = {}
+        """The nodes that run the others, as far as they have sent their claims directly."""
         self._is_released = False
         """Whether a reservation has ended, so that the held commands can go on."""
 
@@ -159,6 +178,7 @@ class BlockedCommands:
                 return True
         self._held.append(job)
         held_keys.update(job.keys)
+        self._held_due = min(self._held_due, job.write_by)
         return True
 
     def _is_queued(self, job: Job) -> bool:
@@ -207,6 +227,7 @@ class BlockedCommands:
 
         Otherwise return the waiting commands that have ended because of it.
         """
+        self._follow_claims(job)
         if job.words[0] == WAIT and job.reply in NOTHING:
             wait = decode_wait(job.words[1])
             if wait.milliseconds or wait.is_renewed:
@@ -245,6 +266,17 @@ class BlockedCommands:
                     break
         return served
 
+    def _follow_claims(self, job: Job) -> None:
+        """Note that a long script has reserved its keys, or that its node has claimed them (rule 7)."""
+        keyspace = self._keyspace
+        if keyspace.offered:
+            self._unclaimed[keyspace.offered], keyspace.offered = job, b""
+        elif job.words[0] == ISOLATE:
+            token = job.words[-3]
+            self._unclaimed.pop(token, None)
+            if job.hops_count == 1 and token in keyspace.reserved.get(job.keys[0], {}):
+                self._script_nodes[token] = job.source()
+
     def after_deputy(self, jobs: list[Job]) -> list[Job]:
         """Follow commands that another replica has run: those that found nothing begin to wait here.
 
@@ -272,6 +304,13 @@ class BlockedCommands:
                 if end > until and is_orphaned(key, token):
                     owners[token] = until, element
 
+    def end_reservations_of(self, node: NodeId) -> None:
+        """End the reservations of a node whose process has ended. The tokens that it has made begin with its id."""
+        self.shorten_reservations(
+            lambda _, token: token.startswith(node.encode()) or self._script_nodes.get(token) == node,
+            until=self._turn.now,
+        )
+
     def _release(self, is_over: Callable[[bytes, float], bool]) -> list[bytes]:
         """End some reservations, given their tokens and ends. Returns the keys that nobody has reserved any more."""
         reserved = self._keyspace.reserved
@@ -279,6 +318,8 @@ class BlockedCommands:
         for key, owners in list(reserved.items()):
             for token in [token for token, (until, _) in owners.items() if is_over(token, until)]:
                 del owners[token]
+                self._unclaimed.pop(token, None)
+                self._script_nodes.pop(token, None)
             if not owners:
                 del reserved[key]
                 self._keyspace.busy.pop(key, None)
@@ -331,6 +372,7 @@ class BlockedCommands:
             self._is_released = False
             held, self._held = self._held, []
             self._held_keys.clear()
+            self._held_due = math.inf
             # Waits arrive in any order (rule 1). Sort them by age, and leave the other commands in their places.
             waits = iter(
                 sorted([job for job in held if job.words[0] == WAIT], key=lambda job: decode_wait(job.words[1]).since)
@@ -344,20 +386,41 @@ class BlockedCommands:
     def next_due(self) -> float:
         """Return when `expire` has to be called again."""
         ends = [until for owners in self._keyspace.reserved.values() for until, _ in owners.values()]
-        return min([self._look_at, *ends, *self._collecting.values(), self._waits.next_due()])
+        ends += [self._claim_by(job) for job in self._unclaimed.values()]
+        return min([self._look_at, self._held_due, *ends, *self._collecting.values(), self._waits.next_due()])
+
+    def _claim_by(self, job: Job) -> float:
+        """Return when the reservation of a long script ends unless it is claimed (rule 7)."""
+        return self._turn.now if _has_failed(job) else job.write_by + CLAIM_S
 
     def expire(self) -> None:
         now = self._turn.now
         freed = {key for key, until in self._collecting.items() if until <= now}
         for key in freed:
             del self._collecting[key]
-        freed.update(self._release(lambda _, until: until <= now))
+        lost = {token: job for token, job in self._unclaimed.items() if self._claim_by(job) <= now}
+        for script in lost.values():
+            if not _has_failed(script):
+                self._fail_held([job for job in self._held if job.source() == script.source()])
+        if self._held_due <= now:
+            self._fail_held([job for job in self._held if job.write_by <= now])
+            # There can be 100,000, each with another deadline.
+            self._held_due = max(min([job.write_by for job in self._held], default=math.inf), now + LOOK_S)
+        freed.update(self._release(lambda token, until: until <= now or token in lost))
         self._run_again_on(freed)
         for waiting in self._waits.overdue(now):
             self._time_out(waiting)
         if self._look_at <= now:
             self._look()
         self.end_run()
+
+    def _fail_held(self, jobs: list[Job]) -> None:
+        """End some held commands. Others may have been held only because they share a key with these."""
+        failed = set(jobs)
+        self._held = [job for job in self._held if job not in failed]
+        if self._held_keys != {key for job in self._held for key in job.keys}:
+            self._is_released = True
+        self.give_up(jobs, _RESERVED)
 
     def _time_out(self, waiting: Waiting) -> None:
         if waiting.is_away:

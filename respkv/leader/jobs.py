@@ -192,6 +192,10 @@ class Job:
         """Return whether the client still waits for the reply."""
         return True
 
+    def source(self) -> NodeId:
+        """Return the node that has sent the command here, or "" if it is one of this node."""
+        return ""
+
 
 class _Call(Job):
     """One call of a job that was split."""
@@ -211,3 +215,6 @@ class _Call(Job):
 
     def is_wanted(self) -> bool:
         return self._whole.is_wanted()
+
+    def source(self) -> NodeId:
+        return self._whole.source()

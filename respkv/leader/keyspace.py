@@ -102,6 +102,8 @@ class Keyspace(KeyChanges):
         """Reserved keys on which commands get -BUSY, because a script, or a function (true), has used them for long."""
         self.isolated: set[bytes] = set()
         """Reserved keys that a long script has copied. The writes of other regions wait for them, too."""
+        self.offered = b""
+        """The token with which the present command, a long script, has reserved its keys (see `blocked`, rule 7)."""
         self.is_followed = False
         """Whether commands wait, or keys are reserved, so that `blocked` has to follow each command."""
         self.missing: set[bytes] | None = None

@@ -257,7 +257,7 @@ class ScriptRun(Caller):
         if db.asked is None:
             # Commands that run at once have no leader that could let others wait.
             raise NotReadyError
-        token = db.rng.randbytes(16)
+        token = db.offered = db.rng.randbytes(16)
         for key in self._ready:
             db.reserve(key, token, seconds=RESERVED_S)
         return TAKES_LONG + bulk(token)

@@ -109,8 +109,7 @@ class Topology:
         self._turn.drop(peer)
         self._membership.link_closed(peer, self._turn.now, refused=refused)
         if refused:
-            # Its process has ended. A token begins with the id of its node.
-            self._waits.shorten_reservations(lambda _, token: token.startswith(peer.encode()), until=self._turn.now)
+            self._waits.end_reservations_of(peer)
         if was_open:
             self.recompute()
             self._coordinator.on_peer_closed(peer)
