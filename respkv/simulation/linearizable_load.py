@@ -10,6 +10,7 @@ from respkv.databases import linearizable_prefix
 from respkv.simulation.clients import GIVE_UP_S, Connection
 from respkv.simulation.copies import held_record
 from respkv.simulation.decisions import Decisions
+from respkv.simulation.features import Feature
 from respkv.simulation.history import NEVER, History, Request
 from respkv.simulation.linearizability import UNKNOWN, Operation, check
 from respkv.simulation.linearizable_workload import BLOCKING, KEYS, SCRIPTS, LinearizableWorkload, Packet
@@ -18,6 +19,7 @@ from respkv.simulation.world import World
 
 PROGRESS_S = 5.0
 """A leader's clients succeed within this time after healing, and while one link is cut."""
+REBUILD_S = 10.0
 LINK_CUT_S = 6.5
 PROBE_S = 0.2
 REAPING_S = 60.0
@@ -141,11 +143,39 @@ class LinearizableLoad:
         """End the load of a cluster that was just healed. Check that it makes progress, and read all keys."""
         self._stop()
         self.world.wait_for_clocks()
-        if not self._succeeds(lambda: [[[b"INCR", b"probe"]]], within_s=PROGRESS_S):
+        if not self._makes_progress():
             yield f"no write succeeded within {PROGRESS_S} s after healing"
         if not self._succeeds(lambda: [[[b"MULTI"], *self._workload.reads(), [b"EXEC"]]], within_s=GIVE_UP_S):
             yield f"the keys could not be read within {GIVE_UP_S} s after healing"
         self.world.wait(lambda: "busy" * any(client.is_waiting for client in self._clients), GIVE_UP_S)
+
+    def _makes_progress(self) -> bool:
+        """Return whether a write succeeds in time.
+
+        A replica that starts with a copied directory does not count until it is rebuilt, which takes a wait and a
+        restart. While the others are no majority, the time has not begun, for at most `REBUILD_S`.
+        """
+        world, schedule = self.world, self.world.schedule
+        probes = self._probes(lambda: [[[b"INCR", b"probe"]]])
+        since = schedule.now
+        copies: set[Process] = set()
+
+        def is_waiting() -> bool:
+            nonlocal since
+            if Feature.COPIES in world.scenario.features and world.nodes():
+                replicas = world.primaries(linearizable_prefix(self.database))
+                for each in replicas:
+                    if each.node is not None and each.node.rebuild.is_damaged:
+                        copies.add(each)
+                    elif each.node is not None and not each.node.rebuild.lacks_data:
+                        copies.discard(each)
+                if 2 * len(copies) >= len(replicas):
+                    since = schedule.now
+            return schedule.now < since + PROGRESS_S and all(probe.succeeded_at < 0 for probe in probes)
+
+        world.wait(lambda: "none" * is_waiting(), REBUILD_S + PROGRESS_S)
+        self._stop()
+        return any(probe.succeeded_at >= 0 for probe in probes)
 
     def _stop(self) -> None:
         for client in self._clients:
