@@ -8,11 +8,14 @@ Imports go down only. Packages on one line do not import each other.
 `node`                   the synchronous object: turns, clients, peers, membership, upkeep
 `commands`               the handlers of commands
 `engine`                 what a command is, who may run it, and how it reaches its keys
+`regions` | `linearizable`
+                         what other regions need | databases whose commands have one order
 `leader`                 runs the commands of a partition in order
 `repair` | `pubsub`      making copies equal again | messages to subscribers
 `consensus`              Paxos for the writes of linearizable databases
 `coordinator`            quorums: reads and writes
 `cluster`                the ring, the shared config, gossip, failure detection
+`keyspace`               the keys as commands read and change them
 `storage`                commit log, memory, tables, hints
 `datatypes` | `scripting`
                          hashes, sets, sorted sets, lists, streams and counters in memory | Lua

@@ -35,19 +35,22 @@ _HOT_BY_PACKAGE: Final = {
     "versions": "clock policy records",
     "resp": "numbers budget replies pipeline writer reader",
     "transport": "codec bounds frames packets steps rpc_methods turn",
-    "datatypes": "causal_context cells sections receipts ranking names parts lists sorted_sets streams "
-    "receipt_part deadlines kinds unions collection fields folding packed packed_totals validity",
+    "datatypes.types": "kinds deadlines lists sorted_sets streams unions ranking receipt_part",
+    "datatypes.elements": "causal_context cells sections parts receipts names",
+    "datatypes": "collection fields folding packed packed_totals validity",
     "scripting": "machine",
     "storage": "log_format log timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes store load_queue tables",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
+    "regions": "entrance waking",
     "coordinator": "routes route_table tallies batches request_stats rpc comparisons deadlines fallbacks replica "
-    "reads writes actor operations read_repairs coordinator relay entrance",
+    "reads writes operations read_repairs coordinator relay",
     "consensus": "ballots proposer acceptor rounds",
     "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
     "pubsub": "subscriptions messages tracking",
-    "leader": "script_cache events limits undo key_changes keyspace jobs batching executor notifications "
-    "takeovers internal_names asking linearizable rules resets room sample usage entered endings",
+    "keyspace": "keyspace key_changes undo events limits resets endings room usage sample rules actor",
+    "linearizable": "leadership majority_read",
+    "leader": "script_cache jobs batching executor notifications takeovers internal_names",
     "engine": "spec client context forwarding catching_up",
     "engine.plans": "script_thread script",
     "commands": "hashes hash_fields lists sets",

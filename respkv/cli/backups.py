@@ -28,7 +28,7 @@ from respkv.cli.units import show_bytes
 from respkv.config.settings import Settings
 from respkv.datatypes.rdb import files
 from respkv.datatypes.rdb.values import ExpiringFields, dumped_elements, restored, why_refused, with_expiries
-from respkv.datatypes.sorted_sets import pack_score
+from respkv.datatypes.types.sorted_sets import pack_score
 from respkv.errors import ClientError, MalformedDumpError
 from respkv.storage.files import replace_file
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING

@@ -21,7 +21,7 @@ from respkv.cli.connection import UnreachableError
 from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode, batched, is_unknown
 from respkv.cli.tally import Tally
 from respkv.config.quoting import printable
-from respkv.datatypes.deadlines import DEADLINE_MS_MAX
+from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
 from respkv.errors import RespkvError
 from respkv.placement.slots import key_slot
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET

@@ -43,7 +43,7 @@ RING_FILE = "ring"
 NODE_FILE = "node-id"
 VOTES_FILE = "votes"
 SEALS_FILE = "seals"
-"""The databases that stay closed until the next ring (see `node.membership.closings`)."""
+"""The databases that stay closed until the next ring (see `linearizable.closings`)."""
 LISTEN_S = 0.5
 LISTEN_FAR_S = 2.0
 """How long a node runs before it founds a cluster, on a loopback address and elsewhere. Members of an older one need

@@ -20,13 +20,13 @@ from respkv.commands.shared.expiry import (
     are_met,
 )
 from respkv.commands.shared.options import Options
-from respkv.datatypes.deadlines import DEADLINE_MS_MAX
+from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.fields import Fields
-from respkv.datatypes.parts import Part
+from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import BOTH, WRITE
 from respkv.errors import ArgumentCountError, ClientError, NotAnIntegerError, as_text
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import INTEGER_MAX, parse_integer
 from respkv.resp.writer import ONE, ZERO, array, bulks, integer

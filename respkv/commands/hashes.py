@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from respkv.commands.shared.elements import elements_of, random_name, random_names, remove_named
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
-from respkv.datatypes.names import budget_of_repeated
+from respkv.datatypes.elements.names import budget_of_repeated
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import BOTH, EITHER, WRITE
 from respkv.errors import ArgumentCountError, ClientError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, add_floats, format_float, parse_float, parse_integer
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, bulks, integer, mapping
 from respkv.versions.records import HASH

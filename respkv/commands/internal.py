@@ -14,11 +14,11 @@ from respkv.commands.shared.elements import elements_of, list_of
 from respkv.commands.streams.basic import read_stream, write_stream
 from respkv.commands.streams.reads import find_group_to_read
 from respkv.databases import prefix_of
-from respkv.datatypes.cells import versions_in
 from respkv.datatypes.collection import open_record
-from respkv.datatypes.consumer_groups import Group
-from respkv.datatypes.entry_ids import NO_ID, format_id
-from respkv.datatypes.parts import Part
+from respkv.datatypes.elements.cells import versions_in
+from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.types.consumer_groups import Group
+from respkv.datatypes.types.entry_ids import NO_ID, format_id
 from respkv.engine.declare import internal
 from respkv.engine.plans.transaction import TOO_LONG, has_changed
 from respkv.engine.spec import KeyPositions, Where
@@ -31,7 +31,10 @@ from respkv.errors import (
     TransactionAbortedError,
     WrongTypeError,
 )
-from respkv.leader.events import CALLED
+from respkv.keyspace.events import CALLED
+from respkv.keyspace.keyspace import Keyspace
+from respkv.keyspace.limits import WRITTEN_BYTES_MAX
+from respkv.keyspace.patches import Patch, apply
 from respkv.leader.internal_names import (
     APART,
     AS_READER,
@@ -69,10 +72,7 @@ from respkv.leader.internal_names import (
     WITH_CALLS,
 )
 from respkv.leader.key_names import NotListedError
-from respkv.leader.keyspace import Keyspace
-from respkv.leader.limits import WRITTEN_BYTES_MAX
 from respkv.leader.notifications import NO_EVENT, KeyEvents
-from respkv.leader.patches import Patch, apply
 from respkv.leader.script_cache import ABANDONED_S
 from respkv.leader.wait_list import decode_wait
 from respkv.resp.numbers import parse_integer
@@ -321,7 +321,7 @@ def versions(db: Keyspace, words: list[bytes]) -> bytes:
 
 @internal(SETTLE, flags="readonly")
 def settle(_: Keyspace, __: list[bytes]) -> bytes:
-    """Do nothing. `leader.linearizable` proposes a write for it, even if that is empty."""
+    """Do nothing. `linearizable.leadership` proposes a write for it, even if that is empty."""
     return OK
 
 

@@ -16,8 +16,8 @@ from respkv.engine.plans.cross_partition import move_across
 from respkv.engine.plans.scratch import check_words
 from respkv.engine.spec import BOTH, EITHER, WRITE, Command
 from respkv.errors import ArgumentCountError, ClientError
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.internal_names import LIST_END
-from respkv.leader.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_signed
 from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, integer, null_array

@@ -8,7 +8,7 @@ from respkv.engine.declare import at_leader, command, container
 from respkv.engine.spec import ALL, FIRST
 from respkv.engine.table import wrong_subcommand
 from respkv.errors import ClientError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from respkv.resp.glob import PATTERN_BYTES_MAX, matches
 from respkv.resp.writer import array, bulk, bulks, integer

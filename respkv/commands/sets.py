@@ -11,15 +11,15 @@ from respkv.commands.keys.objects import in_order_of_redis
 from respkv.commands.shared.elements import elements_of, random_name, random_names, remove, remove_named
 from respkv.commands.shared.options import parse_options
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
-from respkv.datatypes.names import sample
-from respkv.datatypes.sections import Cells
+from respkv.datatypes.elements.names import sample
+from respkv.datatypes.elements.sections import Cells
 from respkv.engine.context import Request
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.cross_partition import move_across
 from respkv.engine.spec import BOTH, EITHER, READ, WRITE, Command
 from respkv.errors import ClientError, SyntaxProblemError
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.internal_names import MEMBER, NOTHING
-from respkv.leader.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least
 from respkv.resp.writer import ONE, ZERO, array, bulk, bulks, integer, set_of

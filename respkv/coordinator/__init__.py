@@ -7,11 +7,9 @@
 `deadlines`      tell which batches are slow or late.
 `request_stats`  counts waiting clients, and reports slow and failed commands.
 `fallbacks`      take the writes that a replica does not. If there are none, this node keeps hints.
-`relay`          sends each write to the other regions, and `entrance` takes in theirs.
+`relay`          sends each write to the other regions.
 `late_repairs`   get records that have entered to the nodes that refuse them as too old.
-`far_acks`       finds out which other regions have all earlier writes, for WAIT.
 `read_repairs`   send the newest record to replicas whose answers were stale.
-`actor`          has this node's actor, and makes the new records of keys that keep siblings.
 `restamping`     judges records that lost to a newer version on a replica, and have to be sent again.
 `comparisons`    reads answers that only have what this node lacks.
 `routes`         say which nodes a request goes to, given what this node believes about the others.

@@ -7,7 +7,7 @@ which behind.
 from __future__ import annotations
 
 from respkv.coordinator.batches import ReadBatch
-from respkv.datatypes.causal_context import context_of
+from respkv.datatypes.elements.causal_context import context_of
 from respkv.ids import NodeId
 from respkv.storage.store import Store
 from respkv.transport import frames

@@ -10,7 +10,6 @@ from collections.abc import Callable, Mapping, Sequence
 
 from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
-from respkv.coordinator.actor import LocalActor
 from respkv.coordinator.batches import Batch, ReadBatch, ReplyQueue, ReplySlot, WriteBatch
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.read_repairs import ReadRepairs
@@ -19,6 +18,7 @@ from respkv.coordinator.request_stats import NEVER_SLOW, RequestStats
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.writes import Writes
 from respkv.ids import NodeId
+from respkv.keyspace.actor import LocalActor
 from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from respkv.datatypes.causal_context import context_of
-from respkv.datatypes.cells import TOTAL_BASE_AT, TOTAL_BEGAN_AT, entries_of, is_sum
 from respkv.datatypes.collection import open_record
+from respkv.datatypes.elements.causal_context import context_of
+from respkv.datatypes.elements.cells import TOTAL_BASE_AT, TOTAL_BEGAN_AT, entries_of, is_sum
 from respkv.versions.records import ACTOR_AT, NO_EXPIRY, VERSION_BYTES, is_collection, is_plain
 from respkv.versions.vectors import take_apart
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.coordinator.routes import Route, View
-from respkv.datatypes.entry_ids import REPLICAS_MAX, first_range
+from respkv.datatypes.types.entry_ids import REPLICAS_MAX, first_range
 from respkv.ids import NodeId
 from respkv.placement.ring import NOWHERE, Placement, Ring
 
@@ -150,7 +150,7 @@ class RouteTable:
         """The first live primary of each partition. It leads commands that read before they write, and clients see it
         as the master."""
         self.places = self.places_of(view.me)
-        """For each partition the range of the stream IDs that this node makes (see `datatypes.entry_ids`)."""
+        """For each partition the range of the stream IDs that this node makes (see `datatypes.types.entry_ids`)."""
         self.holds: list[bool] = ring.by_partition([each.holds for each in found], missing=False)
         """For each partition whether this node is one of its primaries."""
 

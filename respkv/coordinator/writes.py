@@ -15,7 +15,6 @@ from typing import Final
 import msgspec
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.actor import LocalActor
 from respkv.coordinator.batches import BLIND_WRITES, ReplyQueue, Share, WriteBatch, Writing
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.fallbacks import Fallbacks, TakeIn
@@ -28,6 +27,7 @@ from respkv.coordinator.routes import Route
 from respkv.coordinator.tallies import NOTHING, refusal
 from respkv.errors import ClockSkewError, ConsistencyChangedError, OverloadedError, PeerProtocolError
 from respkv.ids import NodeId
+from respkv.keyspace.actor import LocalActor
 from respkv.resp.writer import OK
 from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue

@@ -19,9 +19,9 @@ from typing import Final
 
 import msgspec
 
-from respkv.datatypes import sections
-from respkv.datatypes.causal_context import ONE_INTERVAL, CausalContext, context_of
-from respkv.datatypes.cells import (
+from respkv.datatypes.elements import sections
+from respkv.datatypes.elements.causal_context import ONE_INTERVAL, CausalContext, context_of
+from respkv.datatypes.elements.cells import (
     Cell,
     anchor_of,
     entries_of,
@@ -32,14 +32,14 @@ from respkv.datatypes.cells import (
     versions_in,
     without,
 )
-from respkv.datatypes.deadlines import DEADLINES, Deadlines, Hash
-from respkv.datatypes.kinds import COLLECTION_FORMS, ORDER, first_kind, new_part
-from respkv.datatypes.parts import Changes, Part, delta_of
-from respkv.datatypes.receipt_part import Receipts
-from respkv.datatypes.receipts import COUNTING, RECEIPTS, has_other_totals
-from respkv.datatypes.sections import Cells
-from respkv.datatypes.sorted_sets import SortedSet
-from respkv.datatypes.unions import BASE, is_union, string_of
+from respkv.datatypes.elements.parts import Changes, Part, delta_of
+from respkv.datatypes.elements.receipts import COUNTING, RECEIPTS, has_other_totals
+from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.types.deadlines import DEADLINES, Deadlines, Hash
+from respkv.datatypes.types.kinds import COLLECTION_FORMS, ORDER, first_kind, new_part
+from respkv.datatypes.types.receipt_part import Receipts
+from respkv.datatypes.types.sorted_sets import SortedSet
+from respkv.datatypes.types.unions import BASE, is_union, string_of
 from respkv.versions import vectors
 from respkv.versions.records import (
     ABSENT,

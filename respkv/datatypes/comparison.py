@@ -18,12 +18,12 @@ from typing import Any, Final
 import msgspec
 from xxhash import xxh64_digest
 
-from respkv.datatypes.causal_context import STAMP_MAX, CausalContext
-from respkv.datatypes.cells import Cell, entries_of, is_sum, joined, replaced_by
 from respkv.datatypes.collection import DELTA_TIMER, Collection, identity_of, version_before
-from respkv.datatypes.deadlines import DEADLINES
-from respkv.datatypes.kinds import first_kind
-from respkv.datatypes.sections import Section, bytes_in, hash_of
+from respkv.datatypes.elements.causal_context import STAMP_MAX, CausalContext
+from respkv.datatypes.elements.cells import Cell, entries_of, is_sum, joined, replaced_by
+from respkv.datatypes.elements.sections import Section, bytes_in, hash_of
+from respkv.datatypes.types.deadlines import DEADLINES
+from respkv.datatypes.types.kinds import first_kind
 from respkv.versions.records import (
     ACTOR_AT,
     NEVER,

@@ -12,11 +12,11 @@ import random
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from respkv.datatypes.cells import NO_VERSION, Cell, entries_of, joined
 from respkv.datatypes.collection import Collection
-from respkv.datatypes.deadlines import DEADLINES, SET_AT, TIME_AT, Deadlines
-from respkv.datatypes.parts import Part
-from respkv.datatypes.sections import Cells
+from respkv.datatypes.elements.cells import NO_VERSION, Cell, entries_of, joined
+from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.types.deadlines import DEADLINES, SET_AT, TIME_AT, Deadlines
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import FOREVER, HASH, STAMP_BYTES, VERSION_BYTES, pack_stamp, stamp_at
 

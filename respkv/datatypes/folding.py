@@ -27,9 +27,10 @@ from collections.abc import Iterator
 from math import isnan
 from typing import Final, NamedTuple
 
-from respkv.datatypes import sections
-from respkv.datatypes.causal_context import FOLDER, CausalContext
-from respkv.datatypes.cells import (
+from respkv.datatypes.collection import Collection
+from respkv.datatypes.elements import sections
+from respkv.datatypes.elements.causal_context import FOLDER, CausalContext
+from respkv.datatypes.elements.cells import (
     SCORE_TOTAL,
     TOTAL_BASE_AT,
     TOTAL_BEGAN_AT,
@@ -45,11 +46,10 @@ from respkv.datatypes.cells import (
     value_of,
     versions_in,
 )
-from respkv.datatypes.collection import Collection
-from respkv.datatypes.deadlines import DEADLINES, TIME_AT
-from respkv.datatypes.kinds import new_part
-from respkv.datatypes.receipts import COUNTING, RECEIPTS, is_in_use, name_of
-from respkv.datatypes.sorted_sets import score_of, scoring
+from respkv.datatypes.elements.receipts import COUNTING, RECEIPTS, is_in_use, name_of
+from respkv.datatypes.types.deadlines import DEADLINES, TIME_AT
+from respkv.datatypes.types.kinds import new_part
+from respkv.datatypes.types.sorted_sets import score_of, scoring
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
     ACTOR_AT,

@@ -13,9 +13,9 @@ from typing import Any, Final
 import msgspec
 from librt.strings import read_u64_be
 
-from respkv.datatypes import sections
-from respkv.datatypes.causal_context import ONE_INTERVAL
-from respkv.datatypes.cells import (
+from respkv.datatypes.elements import sections
+from respkv.datatypes.elements.causal_context import ONE_INTERVAL
+from respkv.datatypes.elements.cells import (
     NO_VERSION,
     TOTAL_BASE_AT,
     TOTAL_BEGAN_AT,
@@ -28,12 +28,12 @@ from respkv.datatypes.cells import (
     versions_in,
     without,
 )
-from respkv.datatypes.kinds import COLLECTION_FORMS, first_kind
+from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.elements.receipts import RECEIPTS, remainder
+from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.packed_totals import after_increment, last_interval
-from respkv.datatypes.parts import Part
-from respkv.datatypes.receipts import RECEIPTS, remainder
-from respkv.datatypes.sections import Cells
-from respkv.datatypes.unions import BASE, PACKED_BYTES_MAX, string_of
+from respkv.datatypes.types.kinds import COLLECTION_FORMS, first_kind
+from respkv.datatypes.types.unions import BASE, PACKED_BYTES_MAX, string_of
 from respkv.resp.numbers import digits, end_of_number, read_integer
 from respkv.versions.records import (
     ACTOR_AT,

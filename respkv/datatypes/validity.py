@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.datatypes.causal_context import ONE_INTERVAL, CausalContext, unpack_context
-from respkv.datatypes.cells import (
+from respkv.datatypes.elements.causal_context import ONE_INTERVAL, CausalContext, unpack_context
+from respkv.datatypes.elements.cells import (
     AT_LEAST,
     AT_MOST,
     NO_VERSION,
@@ -23,14 +23,14 @@ from respkv.datatypes.cells import (
     read_body,
     replaced_by,
 )
-from respkv.datatypes.consumer_groups import is_of_group
-from respkv.datatypes.deadlines import DEADLINES, is_deadline
-from respkv.datatypes.kinds import KINDS, first_kind
+from respkv.datatypes.elements.receipts import AMOUNT_AT, NAME_AT, RECEIPTS
 from respkv.datatypes.packed import is_counter
 from respkv.datatypes.packed_totals import is_increment
-from respkv.datatypes.receipts import AMOUNT_AT, NAME_AT, RECEIPTS
-from respkv.datatypes.streams import STATE, STATE_BYTES
-from respkv.datatypes.unions import are_of_string
+from respkv.datatypes.types.consumer_groups import is_of_group
+from respkv.datatypes.types.deadlines import DEADLINES, is_deadline
+from respkv.datatypes.types.kinds import KINDS, first_kind
+from respkv.datatypes.types.streams import STATE, STATE_BYTES
+from respkv.datatypes.types.unions import are_of_string
 from respkv.resp.replies import are_replies, blobs_in
 from respkv.resp.writer import bulks
 from respkv.versions import records

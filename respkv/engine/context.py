@@ -28,10 +28,10 @@ from respkv.engine.spec import Queued
 from respkv.engine.users import Users
 from respkv.errors import ClientError
 from respkv.ids import NodeId
+from respkv.keyspace.limits import Limits
 from respkv.leader.executor import Executor
-from respkv.leader.limits import Limits
-from respkv.leader.linearizable import Linearizable
 from respkv.leader.notifications import Notifications
+from respkv.linearizable.leadership import Linearizable
 from respkv.metrics import NodeStatistics, SlowEvents
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.subscriptions import Subscriptions

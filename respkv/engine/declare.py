@@ -14,7 +14,7 @@ from respkv.engine.plans.script import run_without_leader
 from respkv.engine.spec import BOTH, FIRST, Access, Command, Handler, KeyPositions, Where, WhereOf
 from respkv.engine.syntax import arguments_of, key_positions, usage_of, words_count
 from respkv.engine.table import COMMANDS, INTERNAL, TABLE, find_shown, text_of
-from respkv.leader.keyspace import Keyspace, Run
+from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.leader.notifications import CLASS_OF, NO_EVENT, KeyEvents
 from respkv.resp.writer import array, simple
 from respkv.transport.steps import Steps
@@ -150,7 +150,7 @@ def key_command(
     event: str | KeyEvents | None = None,
     **facts: Unpack[Facts],
 ) -> Callable[[AnyRun], AnyRun]:
-    """Add a function that runs on the leader of its keys (see `leader.keyspace`).
+    """Add a function that runs on the leader of its keys (see `keyspace.keyspace`).
 
     `across` runs it if there is no single leader.
     """

@@ -28,11 +28,11 @@ from respkv.engine.spec import Command
 from respkv.engine.table import find_forwarded
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
+from respkv.keyspace.patches import extra_time_s
 from respkv.leader.blocked import WAIT_MAX_S
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import RELEASE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job, Sender
-from respkv.leader.patches import extra_time_s
 from respkv.leader.wait_list import decode_wait
 from respkv.resp.replies import are_replies
 from respkv.transport.bounds import LONG_BYTES

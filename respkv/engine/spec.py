@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from respkv.databases import is_marked, shown, stored
-from respkv.leader.keyspace import Keyspace, Run
+from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.leader.notifications import KeyEvents
 from respkv.metrics import LatencyHistogram
 from respkv.transport.steps import Steps, Write

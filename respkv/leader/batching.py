@@ -12,7 +12,7 @@ from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import WriteBatch
 from respkv.coordinator.routes import Route
 from respkv.errors import ClientError, QuorumTimeoutError
-from respkv.leader.events import Event
+from respkv.keyspace.events import Event
 from respkv.leader.jobs import NO_ITEMS, Job
 from respkv.placement.layout import Layout
 from respkv.pubsub.messages import Message

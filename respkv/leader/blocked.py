@@ -33,6 +33,7 @@ import msgspec
 from respkv.databases import is_linearizable, prefix_of
 from respkv.errors import BusyScriptError, ClientError, QuorumTimeoutError
 from respkv.ids import NodeId
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.internal_names import (
     AGAIN,
     BUSY,
@@ -47,7 +48,6 @@ from respkv.leader.internal_names import (
     WAIT,
 )
 from respkv.leader.jobs import Job
-from respkv.leader.keyspace import Keyspace
 from respkv.leader.wait_list import Waiting, WaitList, decode_wait
 from respkv.resp.writer import NULL_2
 from respkv.transport.turn import Turn

@@ -47,16 +47,16 @@ from respkv.errors import (
     QuorumTimeoutError,
 )
 from respkv.ids import NodeId
+from respkv.keyspace.events import Event
+from respkv.keyspace.keyspace import Keyspace, Run
+from respkv.keyspace.limits import Limits
+from respkv.keyspace.patches import extra_time_s
+from respkv.keyspace.rules import Rules
 from respkv.leader.batching import CommandBatch, PartitionQueue, VersionCheck, queues_of
 from respkv.leader.blocked import BlockedCommands
-from respkv.leader.events import Event
 from respkv.leader.internal_names import ELSEWHERE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job, is_deletion
-from respkv.leader.keyspace import Keyspace, Run
-from respkv.leader.limits import Limits
 from respkv.leader.notifications import EXPIRED
-from respkv.leader.patches import extra_time_s
-from respkv.leader.rules import Rules
 from respkv.pubsub.messages import Message
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.transport.bounds import LONG_BYTES, bytes_in

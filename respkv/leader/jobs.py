@@ -8,8 +8,8 @@ from typing import Any, Final
 from respkv.config.quorums import Quorums
 from respkv.errors import ClientError
 from respkv.ids import NodeId
-from respkv.leader.events import Event
-from respkv.leader.keyspace import Run
+from respkv.keyspace.events import Event
+from respkv.keyspace.keyspace import Run
 from respkv.pubsub.messages import Message
 
 RESTARTS_MAX: Final = 10

@@ -16,7 +16,7 @@ from respkv.storage.store import Store
 from respkv.versions.records import is_visible
 
 if TYPE_CHECKING:
-    from respkv.leader.keyspace import Keyspace
+    from respkv.keyspace.keyspace import Keyspace
 
 LISTED_MAX: Final = 50_000
 """The most keys that one command lists within a turn."""

@@ -16,8 +16,8 @@ from respkv.config.directive import USUAL_EVENTS
 from respkv.config.settings import Settings
 from respkv.coordinator.route_table import RouteTable
 from respkv.databases import database_of, is_linearizable, shown
-from respkv.leader.events import CALLED, Event
-from respkv.leader.keyspace import Keyspace, Run
+from respkv.keyspace.events import CALLED, Event
+from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.pubsub.messages import Message, Messages
 from respkv.pubsub.subscriptions import CHANNEL
 

@@ -21,8 +21,8 @@ from typing import Any, Final
 from respkv.config.settings import Settings
 from respkv.errors import ClientError, NoScriptError, NotReadyError, PeerProtocolError, RefusalError, as_text
 from respkv.ids import NodeId
+from respkv.keyspace.undo import Undo
 from respkv.leader.key_names import KeyNames
-from respkv.leader.undo import Undo
 from respkv.resp.writer import OK, ONE, ZERO
 from respkv.scripting.machine import Caller, Library, Machine, Script, sha1_of
 from respkv.storage.garbage import Garbage

@@ -21,9 +21,7 @@ from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.config.shared_config import SharedConfig, floors_in, libraries_in
 from respkv.consensus.acceptor import Acceptor
-from respkv.coordinator import far_acks
 from respkv.coordinator.coordinator import Coordinator
-from respkv.coordinator.entrance import Entrance
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.routes import Route
@@ -36,14 +34,15 @@ from respkv.engine.plans.script import host_of
 from respkv.engine.renames import Renames
 from respkv.engine.snapshots import Snapshots
 from respkv.engine.table import COMMANDS, events_of
-from respkv.leader.entered import Waking
+from respkv.keyspace.room import Room
+from respkv.keyspace.rules import Rules
 from respkv.leader.executor import Executor
-from respkv.leader.linearizable import Linearizable
 from respkv.leader.notifications import Notifications
 from respkv.leader.renewals import Renewals
-from respkv.leader.room import Room
-from respkv.leader.rules import Rules
 from respkv.leader.script_cache import Peers, Scripts, Texts
+from respkv.linearizable.closings import Closings
+from respkv.linearizable.leadership import Linearizable
+from respkv.linearizable.switching import ConsistencyChanges
 from respkv.metrics import NodeStatistics
 from respkv.node import turns
 from respkv.node.clients.admission import Admission
@@ -55,12 +54,9 @@ from respkv.node.clients.session import Session
 from respkv.node.clients.transaction import run_transaction
 from respkv.node.membership.addresses import Addresses
 from respkv.node.membership.clock_watch import ClockWatch
-from respkv.node.membership.closings import Closings
-from respkv.node.membership.consistency import ConsistencyChanges
 from respkv.node.membership.founding import Founding
 from respkv.node.membership.handover import Handover
 from respkv.node.membership.joining import Joining
-from respkv.node.membership.regions import Regions
 from respkv.node.membership.topology import Topology
 from respkv.node.peers.frame_handlers import FrameHandlers, Framing
 from respkv.node.peers.rpc_server import RpcServer
@@ -71,13 +67,17 @@ from respkv.node.upkeep.cron import Cron
 from respkv.node.upkeep.dead_keys import DeadKeys
 from respkv.node.upkeep.eviction import Eviction
 from respkv.node.upkeep.expiry import Expiry
-from respkv.node.upkeep.far_writes import FarWrites
 from respkv.node.upkeep.flush import Flush
 from respkv.node.upkeep.persistence import Persistence, Pressure
 from respkv.placement.ring import Ring
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.subscriptions import Subscriptions
 from respkv.pubsub.tracking import Tracking
+from respkv.regions import acks
+from respkv.regions.arrivals import FarWrites
+from respkv.regions.entrance import Entrance
+from respkv.regions.joining import Regions
+from respkv.regions.waking import Waking
 from respkv.repair.anti_entropy import AntiEntropy
 from respkv.repair.background import Background, Foreground
 from respkv.repair.cleanup import Cleanup
@@ -697,7 +697,7 @@ class Wiring:
             *self.caches.rpc_handlers(),
             *self.scripts.rpc_handlers(),
             *self.scripts.texts.rpc_handlers(),
-            far_acks.rpc_handler(self.coordinator),
+            acks.rpc_handler(self.coordinator),
             SYNC.served_by(lambda request, _: self._turn.when_durable(lambda: request.answer(SYNCED))),
         ]
 

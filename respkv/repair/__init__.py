@@ -9,7 +9,7 @@ Comparing replicas by hash trees:
 `anti_entropy`     decides with which replica to compare, and when.
 `exchange`         compares two replicas: the node that starts, and the one that answers. `differences` finds the keys.
 `collection_sync`  makes two copies of a large collection equal. The others use it for such keys.
-`far_comparisons`  decides when to compare with another region. `far_exchange` gives a leader there what it lacks.
+`far_exchange`     gives a leader in another region what it lacks.
 
 Moving partitions to other nodes:
 `ring_changes`  decides when partitions move, and when each stage of a move begins.

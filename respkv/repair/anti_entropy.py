@@ -27,9 +27,9 @@ from respkv.cluster import published
 from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH
+from respkv.regions.comparisons import FarComparisons
 from respkv.repair.background import PeerBackoffs
 from respkv.repair.exchange import Exchange, ExchangeStats
-from respkv.repair.far_comparisons import FarComparisons
 from respkv.repair.local_node import LocalNode
 from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Steps

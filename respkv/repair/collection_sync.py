@@ -44,11 +44,11 @@ import msgspec
 
 from respkv.coordinator.replica import KEEP_RECORDS, check_pairs, check_records
 from respkv.coordinator.rpc import ask_one
-from respkv.datatypes.causal_context import CausalContext, context_of
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.comparison import Comparison, Snapshot
-from respkv.datatypes.kinds import KINDS
-from respkv.datatypes.sections import bytes_in
+from respkv.datatypes.elements.causal_context import CausalContext, context_of
+from respkv.datatypes.elements.sections import bytes_in
+from respkv.datatypes.types.kinds import KINDS
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.repair.background import FAR_FACTOR
@@ -374,7 +374,7 @@ class CollectionSyncs:
     ) -> None:
         """`on_entered` is called with keys that were taken from another region.
 
-        None is taken from there while it is `isolated` for a long script (see `coordinator.entrance`).
+        None is taken from there while it is `isolated` for a long script (see `regions.entrance`).
         """
         self._isolated = isolated
         self._local = local

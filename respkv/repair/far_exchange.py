@@ -19,10 +19,10 @@ from functools import partial
 from typing import Any, Final
 
 from respkv.coordinator.comparisons import travels_in_pieces
-from respkv.coordinator.entrance import OnEnd
 from respkv.coordinator.replica import check_pairs
 from respkv.datatypes.packed import outlives
 from respkv.ids import NodeId
+from respkv.regions.entrance import OnEnd
 from respkv.repair.background import FAR_FACTOR, PIECE_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import let_take
 from respkv.repair.differences import Difference, differing, pack_hashes, record_hash, unpack_hashes

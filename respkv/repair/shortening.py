@@ -32,11 +32,11 @@ from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_records
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.rpc import is_error
-from respkv.datatypes.causal_context import FOLDER, context_of
-from respkv.datatypes.cells import replaced_by
 from respkv.datatypes.collection import Collection, identity_of
+from respkv.datatypes.elements.causal_context import FOLDER, context_of
+from respkv.datatypes.elements.cells import replaced_by
+from respkv.datatypes.elements.receipts import RECEIPTS
 from respkv.datatypes.folding import Crowded, Place, Survey, floor_for, fold, totals_count, unused_receipts
-from respkv.datatypes.receipts import RECEIPTS
 from respkv.errors import PeerProtocolError
 from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair.local_node import LocalNode

@@ -10,10 +10,10 @@ from xxhash import xxh64_intdigest
 
 from respkv import formats
 from respkv.databases import database_of, is_linearizable, shown
-from respkv.datatypes.cells import entries_of, take_body
 from respkv.datatypes.collection import merge, open_record, without_flushed
-from respkv.datatypes.deadlines import DEADLINES, TIME_AT
-from respkv.datatypes.sorted_sets import SortedSet
+from respkv.datatypes.elements.cells import entries_of, take_body
+from respkv.datatypes.types.deadlines import DEADLINES, TIME_AT
+from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.node.node import Node
 from respkv.repair.tombstones import KEEP, SETTLE, plan
 from respkv.simulation.clients import Reader

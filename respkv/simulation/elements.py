@@ -16,12 +16,12 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from respkv.datatypes import hyperloglog
 from respkv.datatypes.collection import open_record
-from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID
 from respkv.datatypes.fields import Fields
-from respkv.datatypes.lists import List
-from respkv.datatypes.streams import Stream
+from respkv.datatypes.types import hyperloglog
+from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID
+from respkv.datatypes.types.lists import List
+from respkv.datatypes.types.streams import Stream
 from respkv.resp.replies import blobs_in
 from respkv.simulation.copies import newest_record, value_seen
 from respkv.simulation.history import END, EXPIRING, NEVER, History, Outcome, Request, family_of

@@ -20,7 +20,7 @@ from respkv.cluster.upgrades import UNUSED_MARK_S
 from respkv.coordinator.restamping import SLOW_S
 from respkv.databases import prefix_of
 from respkv.datatypes.collection import open_record
-from respkv.datatypes.sorted_sets import SortedSet
+from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.simulation.copies import held_record, newest_record, value_seen
 from respkv.simulation.history import (
     ADDING,

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import msgspec
 
 from respkv.databases import database_of, shown
-from respkv.datatypes import sections
+from respkv.datatypes.elements import sections
 from respkv.ids import NodeId
 from respkv.placement.layout import Layout
 from respkv.simulation import caches, copies, elements, field_deadlines, groups, promises

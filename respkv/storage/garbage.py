@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from respkv.datatypes.collection import Collection
-from respkv.datatypes.parts import Part
+from respkv.datatypes.elements.parts import Part
 
 FREED_PER_TURN: Final = 4096
 """How many records are freed at once. It takes about half a millisecond."""

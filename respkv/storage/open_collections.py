@@ -13,10 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from respkv.datatypes import sections
 from respkv.datatypes.collection import Collection
+from respkv.datatypes.elements import sections
 from respkv.datatypes.packed import SMALL_CELLS_MAX
-from respkv.datatypes.unions import PACKED_BYTES_MAX
+from respkv.datatypes.types.unions import PACKED_BYTES_MAX
 from respkv.storage.freeze import Row, in_tables
 from respkv.storage.garbage import Garbage
 from respkv.storage.section_rows import delete_sections, write_sections

@@ -18,9 +18,9 @@ from typing import Final
 import msgspec
 
 from respkv.datatypes.collection import Collection, open_record
-from respkv.datatypes.kinds import new_part
-from respkv.datatypes.sections import Section
-from respkv.datatypes.sorted_sets import SortedSet
+from respkv.datatypes.elements.sections import Section
+from respkv.datatypes.types.kinds import new_part
+from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.storage.freeze import SECTIONS_PARTITION, Row
 from respkv.versions.records import SORTED_SET, context_end, is_collection
 

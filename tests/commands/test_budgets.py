@@ -12,11 +12,12 @@ from contextlib import contextmanager
 import pytest
 
 from respkv.commands import internal
-from respkv.datatypes.entry_ids import pack_id
 from respkv.datatypes.rdb import encoding
 from respkv.datatypes.rdb.listpacks import listpack
+from respkv.datatypes.types.entry_ids import pack_id
 from respkv.engine.plans import script
-from respkv.leader import executor, limits
+from respkv.keyspace import limits
+from respkv.leader import executor
 from respkv.node import turns
 from respkv.node.clients import schedule, session
 from respkv.scripting.machine import sha1_of

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from respkv.datatypes.deadlines import DEADLINE_MS_MAX
+from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
 from tests.support.beside_redis import END_TURN, Command, compare, decoded
 from tests.support.database_clients import messages
 from tests.support.harness import World

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from respkv.datatypes.names import REPEATED_MAX
+from respkv.datatypes.elements.names import REPEATED_MAX
 from tests.support.beside_redis import END_TURN, Command, ask, compare, decoded, forms
 from tests.support.keyspace_alone import Leader
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from respkv.datatypes import sections
+from respkv.datatypes.elements import sections
 from respkv.resp.numbers import INTEGER_MAX
 from tests.simulation.scene import Scene
 from tests.support.beside_redis import Command, Words, compare, decoded, forms, mostly, options, sequences

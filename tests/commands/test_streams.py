@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from respkv.datatypes import sections
+from respkv.datatypes.elements import sections
 from tests.support.beside_redis import Command, compare, decoded, forms, mostly, options, sequences
 from tests.support.keyspace_alone import Leader
 from tests.support.replies import without_times

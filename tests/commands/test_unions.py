@@ -6,9 +6,10 @@ import random
 
 import pytest
 
-from respkv.datatypes import sections, unions
 from respkv.datatypes.collection import open_record
-from respkv.datatypes.unions import PIECE_BYTES
+from respkv.datatypes.elements import sections
+from respkv.datatypes.types import unions
+from respkv.datatypes.types.unions import PIECE_BYTES
 from respkv.versions.records import STRING
 from tests.support.beside_redis import END_TURN, compare, decoded
 from tests.support.keyspace_alone import Leader

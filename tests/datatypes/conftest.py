@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.datatypes import sections
+from respkv.datatypes.elements import sections
 
 
 @pytest.fixture

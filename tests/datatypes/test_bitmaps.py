@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.datatypes.bitmaps import bits_between, find_bit, set_bits
+from respkv.datatypes.types.bitmaps import bits_between, find_bit, set_bits
 
 
 def digits(value: bytes | bytearray) -> str:

@@ -8,10 +8,10 @@ from functools import reduce
 
 import pytest
 
-from respkv.datatypes import sections
 from respkv.datatypes.collection import merge, open_record
+from respkv.datatypes.elements import sections
 from respkv.datatypes.validity import is_well_formed
-from respkv.leader.patches import apply, patch_between
+from respkv.keyspace.patches import apply, patch_between
 from respkv.versions.records import SORTED_SET
 from tests.datatypes.twins import repairs
 from tests.support.beside_redis import decoded

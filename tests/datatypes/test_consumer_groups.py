@@ -8,12 +8,13 @@ from collections.abc import Callable
 
 import pytest
 
-from respkv.datatypes import consumer_groups, sections
-from respkv.datatypes.cells import versions_in
 from respkv.datatypes.collection import merge, open_record
-from respkv.datatypes.consumer_groups import Group
-from respkv.datatypes.entry_ids import NO_ID, new_id
-from respkv.datatypes.streams import GROUP, Stream
+from respkv.datatypes.elements import sections
+from respkv.datatypes.elements.cells import versions_in
+from respkv.datatypes.types import consumer_groups
+from respkv.datatypes.types.consumer_groups import Group
+from respkv.datatypes.types.entry_ids import NO_ID, new_id
+from respkv.datatypes.types.streams import GROUP, Stream
 from respkv.datatypes.validity import is_well_formed
 from respkv.resp.writer import bulks
 from respkv.versions.records import STREAM, pack_stamp

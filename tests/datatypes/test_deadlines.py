@@ -6,11 +6,11 @@ import random
 
 import pytest
 
-from respkv.datatypes import sections
 from respkv.datatypes.collection import open_record
-from respkv.datatypes.deadlines import DEADLINES
+from respkv.datatypes.elements import sections
+from respkv.datatypes.types.deadlines import DEADLINES
 from respkv.datatypes.validity import is_well_formed
-from respkv.leader.patches import apply, patch_between
+from respkv.keyspace.patches import apply, patch_between
 from respkv.versions.records import fields_due_ms, identity
 from tests.support.beside_redis import decoded
 from tests.support.leaders import Peer, exchange

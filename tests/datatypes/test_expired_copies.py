@@ -12,8 +12,8 @@ from itertools import permutations
 
 import pytest
 
-from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, merge, open_record
+from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.packed import merged
 from respkv.versions.records import (
     FOREVER,

@@ -8,9 +8,10 @@ from itertools import permutations
 
 import pytest
 
-from respkv.datatypes import comparison, sections
-from respkv.datatypes.causal_context import STAMP_MAX, CausalContext
+from respkv.datatypes import comparison
 from respkv.datatypes.collection import Collection, merge, open_record
+from respkv.datatypes.elements import sections
+from respkv.datatypes.elements.causal_context import STAMP_MAX, CausalContext
 from respkv.datatypes.folding import TOTALS_MAX, Crowded, Survey, floor_for, fold
 from respkv.datatypes.validity import is_well_formed
 from respkv.versions.records import HASH, SORTED_SET, stamped

@@ -7,7 +7,7 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.datatypes.geohash import Area, Place, decode, distance, encode, geohash, is_valid
+from respkv.datatypes.types.geohash import Area, Place, decode, distance, encode, geohash, is_valid
 
 places = st.builds(Place, st.floats(-180, 180), st.floats(-85, 85))
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.datatypes.hyperloglog import EMPTY, REGISTERS, added, estimate, is_dense, packed, united, unpacked
+from respkv.datatypes.types.hyperloglog import EMPTY, REGISTERS, added, estimate, is_dense, packed, united, unpacked
 
 
 def some_registers(seed: int, *, share: float, greatest: int) -> bytes:

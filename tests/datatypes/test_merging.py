@@ -11,11 +11,11 @@ from functools import reduce
 
 import pytest
 
-from respkv.datatypes import sections
-from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, merge, open_record
-from respkv.datatypes.lists import List
-from respkv.datatypes.sorted_sets import SortedSet
+from respkv.datatypes.elements import sections
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.types.lists import List
+from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.versions import records
 from respkv.versions.records import HASH, SET, STRING
 from tests.support.histories import History, contents

@@ -10,9 +10,9 @@ import pytest
 
 from respkv.datatypes import validity
 from respkv.datatypes.collection import merge, open_record
-from respkv.datatypes.lists import List
 from respkv.datatypes.packed import delta_of_expiry, expiring, incremented, merged, value_in
 from respkv.datatypes.packed_totals import incremented_among_others, is_increment
+from respkv.datatypes.types.lists import List
 from respkv.versions import records
 from respkv.versions.records import COLLECTION, FOREVER, HASH, LIST, SORTED_SET, STREAM, STRING, context_end
 from tests.support.histories import contents

@@ -8,8 +8,8 @@ from bisect import bisect_left, insort
 
 import pytest
 
-from respkv.datatypes import ranking
-from respkv.datatypes.ranking import Ranking, ranked
+from respkv.datatypes.types import ranking
+from respkv.datatypes.types.ranking import Ranking, ranked
 
 SCORES = (-math.inf, -2.0, -0.5, 0.0, 1e-300, 2.0, math.inf)
 

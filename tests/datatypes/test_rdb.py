@@ -5,11 +5,11 @@ from __future__ import annotations
 import lzf
 import pytest
 
-from respkv.datatypes.entry_ids import FIRST_ID
 from respkv.datatypes.rdb import encoding
 from respkv.datatypes.rdb.files import Entry, File, Omission
 from respkv.datatypes.rdb.listpacks import listpack, listpack_elements
 from respkv.datatypes.rdb.values import dumped_string, restored, why_incomplete, why_refused
+from respkv.datatypes.types.entry_ids import FIRST_ID
 from respkv.errors import ClientError, MalformedDumpError
 from respkv.versions.records import STREAM
 

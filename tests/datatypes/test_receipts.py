@@ -7,13 +7,13 @@ from functools import reduce
 
 import pytest
 
-from respkv.datatypes import receipts, sections
-from respkv.datatypes.causal_context import context_of
 from respkv.datatypes.collection import merge, open_record
+from respkv.datatypes.elements import receipts, sections
+from respkv.datatypes.elements.causal_context import context_of
+from respkv.datatypes.elements.receipts import RECEIPTS
 from respkv.datatypes.folding import Survey, fold
-from respkv.datatypes.receipts import RECEIPTS
 from respkv.datatypes.validity import is_well_formed
-from respkv.leader import resets
+from respkv.keyspace import resets
 from respkv.storage.freeze import SECTIONS_PARTITION
 from respkv.storage.section_rows import read_sections, refers_to_rows, section_of, write_sections
 from respkv.versions.records import HASH, SORTED_SET, STRING, holds_value, is_collection, is_reapable

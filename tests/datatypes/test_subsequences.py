@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.datatypes.subsequences import common_length, common_matches
+from respkv.datatypes.types.subsequences import common_length, common_matches
 
 text = st.text("abcd", max_size=15).map(str.encode)
 

@@ -7,10 +7,10 @@ from functools import reduce
 
 import pytest
 
-from respkv.datatypes import unions
-from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, merge, open_record
-from respkv.datatypes.unions import PIECE, PIECE_BYTES, PIECES_MAX, PIECES_ON_BASE_MAX, REGISTERS
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.types import unions
+from respkv.datatypes.types.unions import PIECE, PIECE_BYTES, PIECES_MAX, PIECES_ON_BASE_MAX, REGISTERS
 from respkv.datatypes.validity import is_well_formed
 from respkv.versions.records import STRING, stamped
 from tests.datatypes.twins import repairs

@@ -9,15 +9,15 @@ import msgspec
 import pytest
 
 from respkv.datatypes import validity
-from respkv.datatypes.causal_context import CausalContext
-from respkv.datatypes.cells import read_body, take_body
 from respkv.datatypes.collection import Collection, merge, open_record
-from respkv.datatypes.consumer_groups import groups_of
-from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID
-from respkv.datatypes.lists import List, between
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import read_body, take_body
 from respkv.datatypes.packed import incremented, is_counter
-from respkv.datatypes.sorted_sets import SortedSet
-from respkv.datatypes.streams import Stream
+from respkv.datatypes.types.consumer_groups import groups_of
+from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID
+from respkv.datatypes.types.lists import List, between
+from respkv.datatypes.types.sorted_sets import SortedSet
+from respkv.datatypes.types.streams import Stream
 from respkv.datatypes.validity import is_answer, is_well_formed
 from respkv.versions.records import SET, identity, pack_stamp
 from tests.support.histories import History

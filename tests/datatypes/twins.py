@@ -8,12 +8,12 @@ from itertools import combinations, permutations
 
 import pytest
 
-from respkv.datatypes.causal_context import CausalContext, context_of
-from respkv.datatypes.cells import AT_LEAST, AT_MOST
 from respkv.datatypes.collection import Collection, merge, open_record, without_flushed
 from respkv.datatypes.comparison import Comparison, Snapshot
+from respkv.datatypes.elements.causal_context import CausalContext, context_of
+from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST
 from respkv.datatypes.folding import Survey, floor_for, fold
-from respkv.datatypes.sorted_sets import SortedSet
+from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.datatypes.validity import is_well_formed
 from respkv.versions import records
 from respkv.versions.records import HASH, SORTED_SET, STRING, stamped

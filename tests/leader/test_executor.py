@@ -9,9 +9,9 @@ import pytest
 
 from respkv.coordinator.comparisons import Inequality
 from respkv.errors import NoQuorumError, QuorumTimeoutError
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.executor import RUN_BYTES_MAX, Executor
 from respkv.leader.jobs import Job
-from respkv.leader.keyspace import Keyspace
 from respkv.resp.writer import OK
 from respkv.transport import frames
 from respkv.versions.records import identity

@@ -14,8 +14,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from respkv.config import shared_config
-from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection
+from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.engine.forwarding import NOT_KNOWN
 from respkv.engine.plans.cross_partition import joined
 from respkv.leader.internal_names import WAIT

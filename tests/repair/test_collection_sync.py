@@ -16,10 +16,11 @@ import pytest
 
 from respkv.coordinator import replica
 from respkv.coordinator.request_stats import CoordinatorStatistics
-from respkv.datatypes import comparison, sections
-from respkv.datatypes.causal_context import CausalContext
+from respkv.datatypes import comparison
 from respkv.datatypes.collection import Collection, merge, open_record
-from respkv.datatypes.lists import List
+from respkv.datatypes.elements import sections
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.types.lists import List
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.repair.collection_sync import BEGIN, KEPT_S, TAKE, CollectionSyncServer, sync_collection
 from respkv.repair.local_node import LocalNode

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv import formats
-from respkv.datatypes import sections
+from respkv.datatypes.elements import sections
 from tests.simulation.scene import Scene, both_ways
 from tests.support.equal_replicas import check_equal
 

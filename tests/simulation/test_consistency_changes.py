@@ -10,7 +10,7 @@ import pytest
 from respkv.cluster.ring_paxos import VOTE
 from respkv.consensus.ballots import Kind
 from respkv.leader.internal_names import PATCH
-from respkv.node.membership.closings import CLOSE, CLOSED_S, Action
+from respkv.linearizable.closings import CLOSE, CLOSED_S, Action
 from respkv.transport import frames
 from tests.simulation.ballot_scene import BallotScene, Message
 from tests.simulation.scene import Scene

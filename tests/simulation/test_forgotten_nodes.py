@@ -11,7 +11,7 @@ from typing import cast
 import pytest
 
 from respkv.cluster.published import CLEANUP
-from respkv.datatypes import sections
+from respkv.datatypes.elements import sections
 from respkv.simulation.copies import held_record
 from tests.simulation.scene import Scene, both_ways
 

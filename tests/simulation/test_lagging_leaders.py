@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.datatypes import sections
+from respkv.datatypes.elements import sections
 from respkv.repair import collection_sync
 from respkv.simulation.clients import Reader
 from tests.simulation.ballot_scene import PREFIX, BallotScene, Message

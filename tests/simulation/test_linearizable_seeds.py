@@ -2,7 +2,7 @@
 
 import pytest
 
-from respkv.datatypes import sections
+from respkv.datatypes.elements import sections
 from respkv.simulation.linearizable_scenario import draw_linearizable
 from respkv.simulation.verdict import play
 from tests.simulation.scene import Scene

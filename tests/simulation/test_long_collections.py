@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.datatypes import sections
 from respkv.datatypes.collection import open_record
+from respkv.datatypes.elements import sections
 from respkv.simulation.copies import held_record
 from respkv.transport import bounds
 from tests.simulation.scene import Scene

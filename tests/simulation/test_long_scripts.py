@@ -7,9 +7,9 @@ import random
 
 import pytest
 
-from respkv.coordinator import entrance
-from respkv.datatypes import sections
+from respkv.datatypes.elements import sections
 from respkv.node import turns
+from respkv.regions import entrance
 from respkv.simulation.clients import Reader
 from respkv.simulation.process import Process
 from tests.simulation.scene import Scene

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from respkv.datatypes.entry_ids import NO_ID, REPLICAS_MAX, first_range, new_id
+from respkv.datatypes.types.entry_ids import NO_ID, REPLICAS_MAX, first_range, new_id
 from tests.simulation.scene import Scene
 
 

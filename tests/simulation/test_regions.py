@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from respkv.datatypes import sections
+from respkv.datatypes.elements import sections
 from tests.simulation.scene import Scene, both_ways
 
 TWO = "eu eu eu us us us"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv import formats
-from respkv.datatypes import sections
+from respkv.datatypes.elements import sections
 from respkv.simulation.copies import held_record
 from tests.simulation.restarts import formats_in_use, restart
 from tests.simulation.scene import Scene, both_ways

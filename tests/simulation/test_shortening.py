@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.datatypes import sections
-from respkv.datatypes.causal_context import FOLDER
+from respkv.datatypes.elements import sections
+from respkv.datatypes.elements.causal_context import FOLDER
 from respkv.datatypes.folding import TOTALS_MAX
 from respkv.repair.shortening import TOTALS_BEFORE_SWITCH_MAX, Seen, Shortening
 from respkv.simulation.copies import held_record

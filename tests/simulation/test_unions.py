@@ -6,9 +6,9 @@ import pytest
 
 from respkv import formats
 from respkv.datatypes.collection import open_record
-from respkv.datatypes.unions import PIECE_BYTES
+from respkv.datatypes.types.unions import PIECE_BYTES
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader import executor
-from respkv.leader.keyspace import Keyspace
 from respkv.simulation.copies import held_record
 from respkv.versions.records import is_collection
 from tests.simulation.scene import Scene, both_ways

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, open_record
+from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
 from respkv.storage.open_collections import OPEN_BYTES
 from respkv.storage.store import Store

@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from respkv.datatypes import sections
-from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, open_record
+from respkv.datatypes.elements import sections
+from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.node.restore import Restoration
 from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.store import Store

@@ -6,14 +6,14 @@ import random
 from functools import reduce
 from itertools import combinations
 
-from respkv.datatypes.cells import AT_LEAST, AT_MOST
 from respkv.datatypes.collection import Collection, merge, open_record
-from respkv.datatypes.consumer_groups import Consumer, Group
-from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, new_id
-from respkv.datatypes.lists import List
-from respkv.datatypes.parts import Part
-from respkv.datatypes.sorted_sets import SortedSet
-from respkv.datatypes.streams import Stream
+from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST
+from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.types.consumer_groups import Consumer, Group
+from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID, NO_ID, new_id
+from respkv.datatypes.types.lists import List
+from respkv.datatypes.types.sorted_sets import SortedSet
+from respkv.datatypes.types.streams import Stream
 from respkv.resp.writer import bulks
 from respkv.versions import records
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING

@@ -5,14 +5,14 @@ from __future__ import annotations
 import random
 
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
-from respkv.coordinator.actor import LocalActor
 from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.datatypes.collection import merge
 from respkv.engine.table import find
 from respkv.errors import ClientError
-from respkv.leader.keyspace import Keyspace
-from respkv.leader.limits import Limits
-from respkv.leader.rules import Rules
+from respkv.keyspace.actor import LocalActor
+from respkv.keyspace.keyspace import Keyspace
+from respkv.keyspace.limits import Limits
+from respkv.keyspace.rules import Rules
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from respkv.datatypes.collection import open_record
-from respkv.datatypes.receipts import RECEIPTS
+from respkv.datatypes.elements.receipts import RECEIPTS
 from respkv.datatypes.validity import is_well_formed
 from respkv.versions.records import newest_stamp_of
 from tests.support.keyspace_alone import Leader

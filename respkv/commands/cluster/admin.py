@@ -22,15 +22,15 @@ from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.coordinator.batches import ReadBatch, WriteBatch
 from respkv.coordinator.route_table import RouteTable
 from respkv.databases import database_of, is_linearizable, is_together, shown
-from respkv.datatypes.causal_context import CausalContext, context_of
 from respkv.datatypes.collection import merge
+from respkv.datatypes.elements.causal_context import CausalContext, context_of
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container, write_command
 from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.engine.spec import WRITE
 from respkv.errors import ClientError, PeerProtocolError, SyntaxProblemError
 from respkv.ids import NodeId
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT
 from respkv.placement.slots import key_slot
 from respkv.repair.anti_entropy import REPAIR, REPAIR_PROGRESS, Progress, RepairRequest

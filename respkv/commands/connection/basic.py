@@ -16,7 +16,7 @@ from respkv.engine.declare import at_leader, command, keyless_command
 from respkv.engine.read_contexts import CausalContexts
 from respkv.engine.users import DEFAULT
 from respkv.errors import ArgumentCountError, ClientError, RefusalError, SyntaxProblemError, as_text
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, PONG, RESET, bulk, bulks, encode
 from respkv.transport.steps import Steps

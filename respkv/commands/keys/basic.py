@@ -16,7 +16,7 @@ from respkv.commands.shared.expiry import (
 )
 from respkv.engine.declare import read_command, write_command
 from respkv.engine.spec import EITHER, WRITE
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX
 from respkv.resp.writer import ONE, ZERO, integer, simple
 from respkv.versions.records import FOREVER, TYPE_NAMES

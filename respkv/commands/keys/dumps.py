@@ -7,7 +7,7 @@ from respkv.datatypes.rdb.values import ExpiringFields, Value, dumped, dumped_st
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import WRITE
 from respkv.errors import ClientError, SyntaxProblemError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import INTEGER_MAX, parse_integer
 from respkv.resp.writer import OK, bulk

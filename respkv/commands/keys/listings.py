@@ -13,7 +13,7 @@ from typing import Annotated, Final
 import msgspec
 from xxhash import xxh64_intdigest
 
-from respkv.datatypes.causal_context import context_of
+from respkv.datatypes.elements.causal_context import context_of
 from respkv.errors import PeerProtocolError
 from respkv.storage.hash_trees import HASH_MAX
 from respkv.transport.rpc_methods import Codec, RpcMethod, packed

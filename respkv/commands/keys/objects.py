@@ -7,13 +7,13 @@ from typing import Final
 
 from respkv.commands.shared.elements import elements_of
 from respkv.databases import database_of
+from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.fields import Fields
-from respkv.datatypes.parts import Part
-from respkv.datatypes.sections import Cells
 from respkv.engine.declare import container, key_command
 from respkv.engine.spec import EITHER
 from respkv.errors import ClientError, NotAnIntegerError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import ONE, bulk, integer
 from respkv.versions.clock import milliseconds

@@ -9,9 +9,9 @@ from xxhash import xxh64_intdigest
 from respkv.commands.shared.options import parse_mode
 from respkv.commands.shared.scan_options import parse_pattern, parse_scan, scan_reply
 from respkv.databases import shown
-from respkv.datatypes.names import CURSOR_BITS
+from respkv.datatypes.elements.names import CURSOR_BITS
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.key_names import KeyNames
-from respkv.leader.keyspace import Keyspace
 from respkv.resp.glob import matches
 from respkv.resp.numbers import parse_cursor
 from respkv.resp.writer import OK, bulk, bulks, integer

@@ -17,7 +17,7 @@ from respkv.engine.plans.cross_partition import run_across
 from respkv.engine.spec import BOTH, READ, WRITE, Command, KeyPositions, Where
 from respkv.engine.table import INTERNAL
 from respkv.errors import ClientError, CrossSlotError, RefusalError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, ONE, ZERO

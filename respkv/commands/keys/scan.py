@@ -16,7 +16,7 @@ from respkv.commands.shared.options import parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan
 from respkv.coordinator.refusals import in_part, may_have_effect
 from respkv.databases import DATABASES, database_of, is_linearizable, linearizable_prefix, shown
-from respkv.datatypes.names import CURSOR_BITS
+from respkv.datatypes.elements.names import CURSOR_BITS
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command
 from respkv.engine.plans.cross_partition import lead_or_raise

@@ -13,14 +13,14 @@ from typing import Final
 from respkv.commands.shared.elements import elements_of, list_of, sorted_set_of
 from respkv.commands.shared.options import options_in
 from respkv.databases import is_together, prefix_of, stored
-from respkv.datatypes.lists import List
+from respkv.datatypes.types.lists import List
 from respkv.engine.context import Request
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.cross_partition import run_across
 from respkv.engine.spec import READ, WRITE, Command, KeyPositions, Where
 from respkv.engine.uses import with_no_touch
 from respkv.errors import ClientError, NotReadyError, RefusalError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import parse_double, parse_integer

@@ -8,7 +8,7 @@ from respkv.cluster.members import MemberState, MemberView
 from respkv.commands.cluster.admin import describe_seen
 from respkv.commands.cluster.members import members_by_id, ports_for, state_name, yes_or_no
 from respkv.commands.legacy.fields import ring_hash
-from respkv.datatypes.causal_context import context_of
+from respkv.datatypes.elements.causal_context import context_of
 from respkv.engine.context import Request
 from respkv.engine.declare import command
 from respkv.errors import ClientError, as_text

@@ -20,7 +20,7 @@ from respkv.engine.context import Request
 from respkv.engine.declare import command, container, script_command
 from respkv.engine.plans.script import scripts_of
 from respkv.errors import ClientError, as_text
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.script_cache import RUNNING
 from respkv.resp.glob import matches
 from respkv.resp.writer import OK, bulk, encode, status_set

@@ -14,7 +14,7 @@ from respkv.engine.context import Request
 from respkv.engine.declare import command, container, script_command
 from respkv.engine.plans.script import ScriptRun, scripts_of
 from respkv.errors import BusyScriptError, ClientError, NoScriptError, NotBusyError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.script_cache import KILL, OTHERS
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, integer

@@ -8,12 +8,12 @@ from typing import Any, Final
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import WriteBatch
-from respkv.coordinator.far_acks import wait_for_regions
 from respkv.databases import is_linearizable
 from respkv.engine.context import Request
 from respkv.engine.declare import command, container, keyless_command
 from respkv.errors import ClientError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
+from respkv.regions.acks import wait_for_regions
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_milliseconds
 from respkv.resp.writer import EMPTY_ARRAY, OK, array, bulk, bulks, integer
 from respkv.transport.rpc_methods import NOTHING, RAW, RpcMethod

@@ -21,7 +21,7 @@ from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
 from respkv.engine.plans.script import ask_node
 from respkv.engine.table import all_entries
-from respkv.leader.room import policy_of
+from respkv.keyspace.room import policy_of
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from respkv.pubsub.tracking import Mode
 from respkv.resp.writer import verbatim

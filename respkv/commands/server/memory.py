@@ -12,7 +12,7 @@ from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container, key_command
 from respkv.engine.spec import EITHER
 from respkv.errors import SyntaxProblemError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, encode, integer, verbatim
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES

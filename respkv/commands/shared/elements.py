@@ -9,14 +9,14 @@ from collections.abc import Container
 from typing import Final, cast
 
 from respkv.commands.shared.options import parse_mode
-from respkv.datatypes.cells import AT_LEAST, AT_MOST
-from respkv.datatypes.kinds import new_part
-from respkv.datatypes.lists import List
-from respkv.datatypes.names import sample
-from respkv.datatypes.parts import Part
-from respkv.datatypes.sorted_sets import SortedSet
+from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST
+from respkv.datatypes.elements.names import sample
+from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.types.kinds import new_part
+from respkv.datatypes.types.lists import List
+from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.errors import ClientError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, parse_signed
 from respkv.resp.writer import bulk, integer
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET

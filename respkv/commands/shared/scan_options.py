@@ -6,10 +6,10 @@ from typing import Final
 
 from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.options import Options, Parsers, parse_options
-from respkv.datatypes.names import scan
-from respkv.datatypes.parts import Part
+from respkv.datatypes.elements.names import scan
+from respkv.datatypes.elements.parts import Part
 from respkv.errors import SyntaxProblemError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.glob import matches
 from respkv.resp.numbers import parse_cursor, parse_integer
 from respkv.resp.writer import array, bulk, bulks

@@ -14,7 +14,7 @@ from respkv.commands.sorted_sets.basic import Scored, scored, store
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.budget import PART_BYTES
 from respkv.resp.numbers import parse_at_least, parse_double, parse_integer

@@ -10,13 +10,13 @@ from respkv.commands.shared.elements import bound_for, random_name, random_names
 from respkv.commands.shared.options import leading_flags, parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.databases import shown
-from respkv.datatypes.parts import Part
-from respkv.datatypes.sorted_sets import score_of
+from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.types.sorted_sets import score_of
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.blocking import parse_pop, parse_timeout, pop_across
 from respkv.engine.spec import BOTH, EITHER, WRITE
 from respkv.errors import ArgumentCountError, ClientError, NotAFloatError, SyntaxProblemError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import format_double, parse_at_least, parse_double
 from respkv.resp.writer import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulks, double, integer, null_array

@@ -7,12 +7,12 @@ from typing import Final
 from respkv.commands.shared.elements import sorted_set_of
 from respkv.commands.shared.options import leading_flags
 from respkv.commands.sorted_sets.basic import named_scores, zadd
-from respkv.datatypes.geohash import Place, decode, distance, encode, geohash, is_valid
-from respkv.datatypes.sorted_sets import SortedSet
+from respkv.datatypes.types.geohash import Place, decode, distance, encode, geohash, is_valid
+from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import WRITE
 from respkv.errors import ClientError, SyntaxProblemError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_double
 from respkv.resp.writer import array, bulk, null_array

@@ -10,12 +10,12 @@ from respkv.commands.shared.elements import sorted_set_of
 from respkv.commands.shared.options import options_in
 from respkv.commands.sorted_sets.basic import store
 from respkv.commands.sorted_sets.geo import encode_distance, encode_place, parse_place, parse_unit, place_of
-from respkv.datatypes.geohash import Area, Place, decode
-from respkv.datatypes.sorted_sets import SortedSet
+from respkv.datatypes.types.geohash import Area, Place, decode
+from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import READ, WRITE, KeyPositions
 from respkv.errors import ClientError, SyntaxProblemError, as_text
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_double, parse_integer
 from respkv.resp.writer import array, bulk, bulks, integer

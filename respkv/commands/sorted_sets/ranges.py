@@ -8,11 +8,11 @@ from typing import Final
 from respkv.commands.shared.elements import index_range, remove, sorted_set_of
 from respkv.commands.shared.options import options_in
 from respkv.commands.sorted_sets.basic import Scored, scored, store
-from respkv.datatypes.sorted_sets import SortedSet
+from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_bound, parse_integer
 from respkv.resp.writer import bulks, integer

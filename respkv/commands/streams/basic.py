@@ -8,7 +8,8 @@ from typing import Final, cast
 
 from respkv.commands.shared.options import options_in, parse_options
 from respkv.commands.streams.references import KEEPREF, MODE_SYNTAX, MODES, References
-from respkv.datatypes.entry_ids import (
+from respkv.datatypes.rdb.streams import NODE_ENTRIES
+from respkv.datatypes.types.entry_ids import (
     FIRST_ID,
     LAST_ID,
     NO_ID,
@@ -20,12 +21,11 @@ from respkv.datatypes.entry_ids import (
     pack_id,
     unpack_id,
 )
-from respkv.datatypes.rdb.streams import NODE_ENTRIES
-from respkv.datatypes.streams import Stream, StreamState
+from respkv.datatypes.types.streams import Stream, StreamState
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import EITHER, WRITE
 from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, integer, null_array

@@ -7,13 +7,13 @@ from typing import Final
 
 from respkv.commands.streams.basic import parse_id, read_stream, write_stream
 from respkv.commands.streams.references import KEEPREF, MODE_SYNTAX, MODES, References
-from respkv.datatypes.consumer_groups import Group
-from respkv.datatypes.entry_ids import NO_ID
-from respkv.datatypes.streams import Stream
+from respkv.datatypes.types.consumer_groups import Group
+from respkv.datatypes.types.entry_ids import NO_ID
+from respkv.datatypes.types.streams import Stream
 from respkv.engine.declare import write_command
 from respkv.engine.spec import WRITE
 from respkv.errors import ClientError, SyntaxProblemError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT
 from respkv.resp.numbers import parse_at_least
 from respkv.resp.writer import array, integer

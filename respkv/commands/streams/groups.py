@@ -18,14 +18,14 @@ from respkv.commands.streams.basic import (
 )
 from respkv.commands.streams.reads import find_group, note_consumer
 from respkv.databases import shown
-from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group, Pending
-from respkv.datatypes.entry_ids import NO_ID, format_id
-from respkv.datatypes.streams import Stream
+from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, Pending
+from respkv.datatypes.types.entry_ids import NO_ID, format_id
+from respkv.datatypes.types.streams import Stream
 from respkv.engine.declare import container, key_command, write_command
 from respkv.engine.spec import WRITE
 from respkv.engine.table import wrong_subcommand
 from respkv.errors import ClientError, SyntaxProblemError, as_text
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT
 from respkv.resp.numbers import INTEGER_MAX, parse_integer
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, integer, null_array

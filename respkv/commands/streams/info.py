@@ -7,12 +7,12 @@ from itertools import islice
 
 from respkv.commands.streams.basic import encode_entries, existing_stream
 from respkv.commands.streams.groups import group_of
-from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group, groups_of
-from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, format_id
 from respkv.datatypes.rdb.streams import NODE_ENTRIES
+from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, groups_of
+from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID, NO_ID, format_id
 from respkv.engine.declare import container, key_command
 from respkv.engine.table import wrong_subcommand
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import Encoded, array, encode
 

@@ -13,17 +13,17 @@ from typing import Any, Final
 from respkv.commands.shared.options import options_in
 from respkv.commands.streams.basic import encode_entries, parse_id, read_stream, write_stream
 from respkv.databases import shown
-from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group, Pending
-from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, format_id
+from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, Pending
+from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID, NO_ID, format_id
 from respkv.engine.context import Request
 from respkv.engine.declare import internal, key_command
 from respkv.engine.plans.blocking import Blocked, shared_out, take_first
 from respkv.engine.plans.cross_partition import lead_or_raise, new_token, raise_error
 from respkv.engine.spec import READ, Command, KeyPositions
 from respkv.errors import ClientError, SyntaxProblemError, as_text
+from respkv.keyspace.keyspace import Keyspace
+from respkv.keyspace.limits import TOO_MUCH
 from respkv.leader.internal_names import LAST, NOTHING, UNREAD
-from respkv.leader.keyspace import Keyspace
-from respkv.leader.limits import TOO_MUCH
 from respkv.leader.notifications import NO_EVENT
 from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import INTEGER_MAX, parse_integer, parse_milliseconds

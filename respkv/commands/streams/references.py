@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from respkv.datatypes.consumer_groups import groups_of
-from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID
-from respkv.datatypes.streams import Stream
+from respkv.datatypes.types.consumer_groups import groups_of
+from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID
+from respkv.datatypes.types.streams import Stream
 
 KEEPREF, DELREF, ACKED = b"KEEPREF", b"DELREF", b"ACKED"
 MODES: Final = (KEEPREF, DELREF, ACKED)

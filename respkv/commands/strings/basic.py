@@ -25,8 +25,8 @@ from respkv.engine.plans.cross_partition import exclusively
 from respkv.engine.plans.quorum_read import heading
 from respkv.engine.spec import BOTH, EITHER, WRITE, Where
 from respkv.errors import ArgumentCountError, ClientError
-from respkv.leader.events import Event
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.events import Event
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import EMPTY_BULK, OK, ONE, ZERO, bulk, bulks, integer

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from respkv.commands.shared.options import options_in, parse_choice
-from respkv.datatypes.bitmaps import (
+from respkv.datatypes.types.bitmaps import (
     COMBINE,
     FAIL,
     SAT,
@@ -22,11 +22,11 @@ from respkv.datatypes.bitmaps import (
     set_bits,
     set_in_one,
 )
-from respkv.datatypes.unions import StringView
+from respkv.datatypes.types.unions import StringView
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import BOTH, READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import ONE, ZERO, array, integer

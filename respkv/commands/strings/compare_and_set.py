@@ -11,7 +11,7 @@ from respkv.commands.shared.options import parse_choice
 from respkv.engine.declare import read_command, write_command
 from respkv.engine.spec import WRITE
 from respkv.errors import ArgumentCountError, ClientError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.writer import ZERO, bulk, integer
 from respkv.versions.records import STRING
 

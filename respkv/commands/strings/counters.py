@@ -5,7 +5,7 @@ from __future__ import annotations
 from respkv.engine.declare import write_command
 from respkv.engine.spec import BOTH
 from respkv.errors import ClientError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MIN, add_floats, format_float, parse_float, parse_integer
 from respkv.resp.writer import bulk, integer
 

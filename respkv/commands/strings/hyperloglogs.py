@@ -9,14 +9,24 @@ from collections.abc import Iterable
 from functools import reduce
 
 from respkv import formats
-from respkv.datatypes.hyperloglog import EMPTY, added, cached, estimate, is_dense, is_packed, packed, united, unpacked
+from respkv.datatypes.types.hyperloglog import (
+    EMPTY,
+    added,
+    cached,
+    estimate,
+    is_dense,
+    is_packed,
+    packed,
+    united,
+    unpacked,
+)
 from respkv.engine.context import Request
 from respkv.engine.declare import internal, key_command, write_command
 from respkv.engine.plans.cross_partition import lead_or_raise, raise_error, run_across
 from respkv.engine.spec import BOTH, READ, WRITE, Command
 from respkv.errors import ClientError, WrongTypeError
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.internal_names import UNITE
-from respkv.leader.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import OK, ONE, ZERO, integer

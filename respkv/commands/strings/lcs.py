@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from respkv.commands.shared.options import parse_options
-from respkv.datatypes.subsequences import Match, common_length, common_matches
+from respkv.datatypes.types.subsequences import Match, common_length, common_matches
 from respkv.engine.declare import key_command
 from respkv.errors import ClientError, RefusalError, WrongTypeError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import array, bulk, integer, mapping
 

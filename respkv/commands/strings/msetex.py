@@ -13,7 +13,7 @@ from respkv.engine.plans.cross_partition import exclusively, joined
 from respkv.engine.plans.quorum_read import heading
 from respkv.engine.spec import WRITE, Command
 from respkv.errors import ClientError
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_at_least
 from respkv.resp.writer import OK, ONE, ZERO

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from respkv.datatypes.entry_ids import ID_BYTES
 from respkv.datatypes.rdb.encoding import Reader
+from respkv.datatypes.types.entry_ids import ID_BYTES
 from respkv.errors import MalformedDumpError
 
 Layout = Callable[[Reader], object]

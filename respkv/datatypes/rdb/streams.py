@@ -20,14 +20,14 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from respkv.datatypes.causal_context import CausalContext
-from respkv.datatypes.cells import NO_VERSION
-from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group, Pending, groups_of
-from respkv.datatypes.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID, pack_id, unpack_id
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import NO_VERSION
+from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.rdb.encoding import Reader, length, string
 from respkv.datatypes.rdb.listpacks import listpack, listpack_elements
-from respkv.datatypes.sections import Cells
-from respkv.datatypes.streams import Stream, StreamState
+from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, Pending, groups_of
+from respkv.datatypes.types.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID, pack_id, unpack_id
+from respkv.datatypes.types.streams import Stream, StreamState
 from respkv.errors import MalformedDumpError
 from respkv.resp.budget import Budget
 from respkv.resp.numbers import INTEGER_MAX

@@ -15,17 +15,17 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from respkv.datatypes.causal_context import CausalContext
-from respkv.datatypes.deadlines import DEADLINE_MS_MAX
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.fields import Fields
-from respkv.datatypes.lists import List
-from respkv.datatypes.parts import Part
 from respkv.datatypes.rdb.encoding import Reader, length, opened, sealed, string
 from respkv.datatypes.rdb.layouts import MODULE_VALUE, module_name, remembers_producers
 from respkv.datatypes.rdb.listpacks import intset_elements, listpack_elements, ziplist_elements, zipmap_elements
 from respkv.datatypes.rdb.streams import packed_stream, read_stream
-from respkv.datatypes.sorted_sets import pack_score
-from respkv.datatypes.streams import Stream
+from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
+from respkv.datatypes.types.lists import List
+from respkv.datatypes.types.sorted_sets import pack_score
+from respkv.datatypes.types.streams import Stream
 from respkv.errors import MalformedDumpError
 from respkv.resp.budget import Budget
 from respkv.versions.records import FOREVER, HASH, LIST, SET, SORTED_SET, STREAM, STRING
@@ -50,7 +50,7 @@ def with_expiries(values: dict[bytes, bytes], expiries: dict[bytes, int]) -> dic
 
 
 Elements = list[bytes] | dict[bytes, bytes] | Stream
-"""The elements of a list, or the names and values of other collections, as `datatypes.kinds` describes them. A string
+"""The elements of a list, or the names and values of other collections, as `datatypes.types.kinds` describes them. A string
 is a list of one element."""
 
 _TYPES: Final = {STRING: b"\x00", LIST: b"\x01", SET: b"\x02", HASH: b"\x04", SORTED_SET: b"\x05", STREAM: b"\x13"}

@@ -7,14 +7,14 @@ from collections.abc import Collection, Mapping
 from functools import cache, partial
 
 from respkv import formats
-from respkv.coordinator.actor import LocalActor
 from respkv.databases import is_linearizable
 from respkv.engine.context import Context, Request
 from respkv.engine.spec import Command
 from respkv.errors import RefusalError
-from respkv.leader.keyspace import Keyspace
-from respkv.leader.rules import Rules
-from respkv.leader.sample import Sample
+from respkv.keyspace.actor import LocalActor
+from respkv.keyspace.keyspace import Keyspace
+from respkv.keyspace.rules import Rules
+from respkv.keyspace.sample import Sample
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock

@@ -41,13 +41,13 @@ from respkv.errors import (
     ScriptRefusedError,
     error_from,
 )
-from respkv.leader.events import CALLED
+from respkv.keyspace.events import CALLED
+from respkv.keyspace.keyspace import Keyspace, Run
+from respkv.keyspace.limits import WRITTEN_BYTES_MAX
+from respkv.keyspace.undo import Undo
 from respkv.leader.internal_names import AS_READER, AS_WRITER, AT_KEY
 from respkv.leader.key_names import HeldNames, NotListedError
-from respkv.leader.keyspace import Keyspace, Run
-from respkv.leader.limits import WRITTEN_BYTES_MAX
 from respkv.leader.script_cache import FIXED_S_MAX, Host, Scripts
-from respkv.leader.undo import Undo
 from respkv.resp.budget import PART_BYTES
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_ARRAY_2, bulk

@@ -12,12 +12,12 @@ from collections.abc import Callable
 from itertools import chain
 
 from respkv.datatypes.collection import Collection, open_record
+from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.fields import deadlines_of
-from respkv.datatypes.parts import Part
-from respkv.datatypes.sorted_sets import SortedSet
+from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.context import Request
 from respkv.engine.plans.scratch import Scratch
-from respkv.leader.patches import Patch, as_plain_string, patch_between
+from respkv.keyspace.patches import Patch, as_plain_string, patch_between
 from respkv.storage.section_rows import read_sections
 from respkv.transport.turn import Turn
 from respkv.versions.records import ABSENT, SORTED_SET

@@ -2,7 +2,7 @@
 
 The leader of the keys has undone such a script after a moment, and keeps the keys reserved (see `script`). The node of
 the client then copies the keys, large collections in several steps, and runs the script on the copies. At the end the
-leader writes what has changed, in one step: single elements (see `leader.patches`), or before format 6 whole keys.
+leader writes what has changed, in one step: single elements (see `keyspace.patches`), or before format 6 whole keys.
 
 Rule 1: Nobody sees what the script has written before it has ended. So it can be killed at any time.
 Rule 2: Other commands that the leader of its keys runs have to wait. Once the script is older than `lua-time-limit`,

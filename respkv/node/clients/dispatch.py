@@ -19,8 +19,8 @@ from respkv.engine.spec import Command, Queued, Where
 from respkv.engine.table import INTERNAL
 from respkv.engine.uses import note_uses, with_no_touch
 from respkv.errors import ClientError, ConsistencyChangedError, OverloadedError, error_from
+from respkv.keyspace.room import Room
 from respkv.leader.jobs import NO_ITEMS, is_deletion
-from respkv.leader.room import Room
 from respkv.node.clients.client_writes import ClientWrites, written_databases
 from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.redirects import as_cluster_down, is_cut_off

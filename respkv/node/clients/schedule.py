@@ -18,7 +18,7 @@ from respkv.config.settings import Settings
 from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.coordinator.coordinator import Coordinator
 from respkv.engine.pause import ClientPause
-from respkv.leader.limits import Limits
+from respkv.keyspace.limits import Limits
 from respkv.node.clients.session import Session
 
 LONG_BYTES_MAX: Final = 8 << 20

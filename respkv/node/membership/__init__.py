@@ -3,8 +3,6 @@
 `addresses`    decides which addresses are dialled.
 `joining`      finds the cluster of a fresh node, and `newcomers` adds such nodes to the ring.
 `founding`     makes the first ring.
-`regions`      decides to which region a node belongs.
-`consistency`  makes a database linearizable, or available again, and `closings` is the part of each member in that.
 `topology`     follows which nodes can be reached, and updates the routes.
 `handover`     lets only one leader at a time run commands while a node stops or starts.
 `clock_watch`  compares clocks.

@@ -14,7 +14,7 @@ outlast this process.
 Rule 4: A starting node first waits until all nodes see it as the leader. Then it asks them about rule 1.
 Rule 5: No command is held until it would time out. Then the new leader begins as it does after a crash.
 Rule 6: "All nodes" are those of the own region. A linearizable database that spans regions is not held, because the
-other commands would wait with it. Its leaders follow each other as `leader.linearizable` says.
+other commands would wait with it. Its leaders follow each other as `linearizable.leadership` says.
 """
 
 from __future__ import annotations

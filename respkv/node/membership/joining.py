@@ -30,8 +30,8 @@ from respkv.ids import NodeId
 from respkv.node.membership.addresses import GUEST_S, Addresses
 from respkv.node.membership.founding import Application, Founding, NotYetError
 from respkv.node.membership.newcomers import Newcomers
-from respkv.node.membership.regions import Regions
 from respkv.placement.ring import Member
+from respkv.regions.joining import Regions
 from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import Codec, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Steps

@@ -15,7 +15,6 @@ from typing import Final
 from respkv.cluster.detector import NEVER
 from respkv.cluster.gossip import Membership
 from respkv.cluster.state import ClusterState
-from respkv.coordinator.entrance import Entrance
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.errors import PeerProtocolError
@@ -25,6 +24,7 @@ from respkv.node.membership.topology import Topology
 from respkv.node.peers.late_calls import LateCalls
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.tracking import Tracking
+from respkv.regions.entrance import Entrance
 from respkv.repair.handoff import Handoff
 from respkv.transport import codec, frames
 from respkv.transport.bounds import MESSAGE_BYTES_MAX, bytes_in

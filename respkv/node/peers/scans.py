@@ -30,7 +30,7 @@ from respkv.commands.keys.listings import (
     ScanRequest,
 )
 from respkv.databases import shown
-from respkv.datatypes.unions import view_of
+from respkv.datatypes.types.unions import view_of
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.repair.local_node import CHANGES_PER_CHECK, LocalNode
 from respkv.repair.rows import Rows

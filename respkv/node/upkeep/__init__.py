@@ -6,6 +6,5 @@
 `reloading`    brings all records back into memory afterwards.
 `caches`       keeps databases within their limits; `eviction` chooses and deletes keys for it.
 `expiry`       drops expired values; `flush` drops what FLUSHALL removed.
-`far_writes`   finds out up to which time the writes of other regions have arrived.
 `cron`         publishes figures about the node once a second.
 """

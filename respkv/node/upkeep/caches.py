@@ -25,9 +25,9 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.databases import DATABASES
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
-from respkv.leader.keyspace import Keyspace
-from respkv.leader.room import Room
-from respkv.leader.sample import SAMPLE_KEYS_MAX
+from respkv.keyspace.keyspace import Keyspace
+from respkv.keyspace.room import Room
+from respkv.keyspace.sample import SAMPLE_KEYS_MAX
 from respkv.node.upkeep.eviction import Eviction, Quota
 from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK

@@ -14,11 +14,11 @@ from typing import Final
 from respkv.config.settings import Settings
 from respkv.coordinator.operations import Operations
 from respkv.errors import ClientError
+from respkv.keyspace.keyspace import Keyspace
+from respkv.keyspace.usage import Usage
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import EVICT
 from respkv.leader.jobs import Job
-from respkv.leader.keyspace import Keyspace
-from respkv.leader.usage import Usage
 from respkv.metrics import NodeStatistics
 from respkv.repair.rows import RowReader
 from respkv.resp.writer import OK

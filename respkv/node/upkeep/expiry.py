@@ -10,7 +10,7 @@ until a peer has been heard.
 Rule 3: the elements of a collection are removed by its leader only, like by any command. A replica that removed them by
 itself would lose those of which another node has changed the expiry.
 Rule 4: in a linearizable database that also holds for strings, because a key must not return when the leader changes.
-Rule 5: with several regions, only the first live one deletes collections, when `leader.endings` allows it.
+Rule 5: with several regions, only the first live one deletes collections, when `keyspace.endings` allows it.
 Rule 6: rules 2 to 5 also hold for the expired fields of a hash, which are removed some at a time.
 Rule 7: while a replica is away, expired collections wait as `storage.overdue` keys. They come up again when the routes
 allow their deletion, because there may be millions by then.
@@ -31,14 +31,14 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.databases import is_linearizable
 from respkv.errors import ClientError
 from respkv.ids import NodeId
-from respkv.leader.endings import end_of
+from respkv.keyspace.endings import end_of
+from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
-from respkv.leader.keyspace import Keyspace, Run
 from respkv.leader.notifications import EXPIRED, Notifications
 from respkv.metrics import NodeStatistics
-from respkv.node.upkeep.far_writes import FarWrites
 from respkv.pubsub.tracking import Tracking
+from respkv.regions.arrivals import FarWrites
 from respkv.repair.background import Arrears
 from respkv.repair.rows import RowReader, Rows
 from respkv.resp.writer import ONE, ZERO

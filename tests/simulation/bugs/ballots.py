@@ -9,10 +9,11 @@ from respkv.consensus.acceptor import Acceptor, Answer, Question, Verdict
 from respkv.consensus.ballots import Kind, Proposal, Request, Write, ballot_of, new_proposal, writes_in
 from respkv.consensus.proposer import Proposer
 from respkv.consensus.rounds import Rounds
-from respkv.leader import blocked, linearizable
+from respkv.leader import blocked
 from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
-from respkv.leader.linearizable import _Leadership
+from respkv.linearizable import leadership
+from respkv.linearizable.leadership import _Leadership
 from respkv.versions.clock import HybridClock
 from respkv.versions.records import newest_stamp_of
 from tests.simulation.bug import Patch, bug
@@ -176,7 +177,7 @@ def ballot_kept_after_a_timeout() -> list[Patch]:
 @bug("proposed write refused")
 def proposed_write_refused() -> list[Patch]:
     """A write without a majority gets -NOQUORUM, although the next leader may find it."""
-    return [(linearizable, "UNDECIDED", linearizable.NO_MAJORITY)]
+    return [(leadership, "UNDECIDED", leadership.NO_MAJORITY)]
 
 
 @bug("expired key not deleted")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from tests.simulation.bug import Patch, bug
 
 

@@ -9,7 +9,7 @@ from respkv.config.quorums import Quorums
 from respkv.consensus.acceptor import Acceptor
 from respkv.coordinator import routes
 from respkv.datatypes.collection import Collection
-from respkv.leader.keyspace import Keyspace
+from respkv.keyspace.keyspace import Keyspace
 from respkv.repair import reaper
 from respkv.repair.differences import record_hash
 from respkv.repair.partition_transfer import sources_needed

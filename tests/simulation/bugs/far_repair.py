@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from respkv.regions.comparisons import FarComparisons
 from respkv.repair import reaper
-from respkv.repair.far_comparisons import FarComparisons
 from respkv.repair.reaper import Reaper
 from respkv.repair.tombstones import SETTLE
 from tests.simulation.bug import Patch, bug

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from respkv.datatypes import deadlines
-from respkv.datatypes.cells import entries_of
+from respkv.datatypes.elements.cells import entries_of
 from respkv.datatypes.fields import Fields
-from respkv.leader.endings import Endings
+from respkv.datatypes.types import deadlines
+from respkv.keyspace.endings import Endings
 from respkv.leader.executor import Executor
 from respkv.versions.records import FOREVER
 from tests.simulation.bug import Patch, bug

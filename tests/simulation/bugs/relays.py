@@ -12,8 +12,8 @@ from respkv.coordinator.batches import WriteBatch
 from respkv.coordinator.relay import Relay
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.writes import Writes
-from respkv.leader import entered
 from respkv.placement.ring import Ring
+from respkv.regions.waking import Waking
 from respkv.repair.handoff import Handoff
 from respkv.versions import records
 from tests.simulation.bug import Patch, bug
@@ -123,7 +123,7 @@ def hint_stays_with_a_dead_leader() -> list[Patch]:
 @bug("entering write wakes nobody")
 def entering_write_wakes_nobody() -> list[Patch]:
     """Blocked commands do not notice the writes of other regions."""
-    return [(entered.Waking, "wake", lambda self, keys: None)]
+    return [(Waking, "wake", lambda self, keys: None)]
 
 
 @bug("WAIT answered early")

@@ -14,8 +14,8 @@ from respkv.coordinator.writes import Writes
 from respkv.engine.plans import scratch
 from respkv.engine.plans.script import ScriptRun
 from respkv.errors import RefusalError
-from respkv.leader.rules import Rules
-from respkv.node.membership.closings import Closings, Holding
+from respkv.keyspace.rules import Rules
+from respkv.linearizable.closings import Closings, Holding
 from respkv.repair.handoff import Handoff
 from respkv.simulation.features import Feature
 from respkv.storage import copies

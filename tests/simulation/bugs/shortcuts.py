@@ -11,7 +11,7 @@ from respkv.errors import NoMajorityError
 from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
-from respkv.leader.linearizable import NO_MAJORITY, _Leadership
+from respkv.linearizable.leadership import NO_MAJORITY, _Leadership
 from respkv.node.clients import dispatch
 from tests.simulation.bug import Patch, bug
 

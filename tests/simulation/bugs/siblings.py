@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from typing import Any
 
-from respkv.coordinator.actor import LocalActor
+from respkv.keyspace.actor import LocalActor
 from respkv.node.node import Node
 from respkv.simulation.scenario import SIBLINGS_PREFIXES
 from respkv.versions import vectors

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from respkv.coordinator import route_table
 from respkv.datatypes.collection import Collection
-from respkv.leader.endings import Endings
+from respkv.keyspace.endings import Endings
 from respkv.leader.notifications import Notifications
-from respkv.node.upkeep.far_writes import FarWrites
+from respkv.regions.arrivals import FarWrites
 from tests.simulation.bug import Patch, bug
 
 

@@ -7,18 +7,20 @@ from typing import Any
 
 from respkv.coordinator.routes import Route
 from respkv.coordinator.writes import Writes
-from respkv.datatypes import cells, folding, parts, unions
 from respkv.datatypes import collection as collection_module
-from respkv.datatypes.causal_context import CausalContext
-from respkv.datatypes.cells import Cell, with_increment
+from respkv.datatypes import folding
 from respkv.datatypes.collection import Collection
-from respkv.datatypes.consumer_groups import Group
-from respkv.datatypes.parts import Part
-from respkv.datatypes.receipt_part import Receipts
+from respkv.datatypes.elements import cells, parts
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import Cell, with_increment
+from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.types import unions
+from respkv.datatypes.types.consumer_groups import Group
+from respkv.datatypes.types.receipt_part import Receipts
+from respkv.keyspace.keyspace import Keyspace
 from respkv.leader import executor
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
-from respkv.leader.keyspace import Keyspace
 from respkv.leader.renewals import Renewals
 from respkv.storage.store import Store
 from respkv.versions.records import COLLECTION, VERSION_BYTES, identity, is_visible

@@ -1,0 +1,9 @@
+"""The elements of a collection, whatever its type.
+
+`causal_context`  which writes a copy has seen
+`cells`           the entries under one name, and numbers that several leaders have incremented
+`sections`        the cells of one type, which are divided once they are many or long
+`receipts`        how much of each total a deletion has removed
+`names`           random names of one type, and scans through all of them
+`parts`           the elements of one type, and the delta of their changes
+"""

@@ -1,0 +1,234 @@
+"""The elements of one type in a collection, and the delta of their changes. Pure.
+
+Sets and strings are plain parts. `kinds` lists the other classes, and what the cells of each type hold.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import (
+    NO_VERSION,
+    TOTAL_BEGAN_AT,
+    Cell,
+    anchor_of,
+    anchors_in,
+    replaced_by,
+    value_of,
+    versions_in,
+    with_increment,
+    without,
+)
+from respkv.datatypes.elements.receipts import remainder
+from respkv.datatypes.elements.sections import Cells
+from respkv.versions.records import ACTOR_AT, VERSION_BYTES, have_same, stamp_at
+
+SECTIONS_FREED: Final = 16
+
+
+class Changes:
+    """What was done to some cells. None stands for no cell."""
+
+    __slots__ = ("after", "before")
+
+    def __init__(self) -> None:
+        self.after: dict[bytes, Cell | None] = {}
+        """Each cell after its last change."""
+        self.before: list[Cell | None] = []
+        """What they were before their first change, in the same order."""
+
+    def note(self, name: bytes, old: Cell | None, cell: Cell | None) -> None:
+        self.after[name] = cell
+        if len(self.after) > len(self.before):
+            self.before.append(old)
+
+    def undo(self, part: Part) -> None:
+        for name, old in zip(self.after, self.before, strict=True):
+            part.replace(name, old)
+        part.after_undo()
+
+
+class Part:
+    """The elements of one type."""
+
+    __slots__ = ("cells", "context", "kind", "receipts", "reset", "touched", "version")
+
+    def __init__(self, cells: Cells) -> None:
+        self.cells = cells
+        self.kind = 0
+        self.receipts: Cells | None = None
+        """The receipts of the key, if it has any. Set with `kind` by `use_receipts`."""
+        self.reset: list[tuple[bytes, bytes]] | None = None
+        """(name, total) for each total that the present command has removed, and that may need a receipt."""
+        self.touched = Changes()
+        """What the leader has changed since the last delta."""
+        self.version = b""
+        """The version of the present change."""
+        self.context: CausalContext
+        """What this copy has seen. Set by a change."""
+
+    def __len__(self) -> int:
+        return len(self.cells)
+
+    def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
+        """Replace a cell without a new version, and return the old one. None removes it."""
+        return self.cells.remove(name) if cell is None else self.cells.put(name, cell)
+
+    def replace_if(self, name: bytes, cell: Cell | None, versions: bytes, at: int) -> bool:
+        """Replace a cell only if it is the single entry whose version begins at `at`. Returns whether it was.
+
+        It nearly always is, so this looks only once.
+        """
+        old = self.replace(name, cell)
+        if (
+            isinstance(old, bytes)
+            and have_same(old, 0, versions, at)
+            and have_same(old, ACTOR_AT, versions, at + ACTOR_AT)
+        ):
+            return True
+        self.replace(name, old)
+        return False
+
+    def after_undo(self) -> None:
+        """Forget what was concluded from changes that have been taken back."""
+
+    def use_receipts(self, kind: int, cells: Cells | None) -> None:
+        self.kind, self.receipts = kind, cells
+
+    def counted(self, name: bytes, cell: Cell) -> Cell:
+        """Return a cell without the increments that were removed, to read it."""
+        return cell if self.receipts is None else remainder(self.kind, name, cell, self.receipts)
+
+    def note_reset(self, name: bytes, totals: list[bytes]) -> None:
+        """Note that the present change has removed some totals."""
+        for total in totals:
+            if self.receipts is not None or not have_same(total, ACTOR_AT, self.version, ACTOR_AT):
+                if self.reset is None:
+                    self.reset = []
+                self.reset.append((name, total))
+
+    def _note_overridden(self, name: bytes, values: list[bytes], totals: list[bytes]) -> None:
+        """Note that an increment removes the totals that began before the latest value."""
+        written = stamp_at(values[-1], 0)
+        for total in totals:
+            if stamp_at(total, TOTAL_BEGAN_AT) <= written:
+                self.note_reset(name, [total])
+
+    def collapse(self, version: bytes, living: frozenset[bytes]) -> None:
+        """Make a single value of each cell that has several entries, unless a living actor may add to them."""
+        for name, cell in [(name, cell) for name, cell in self.cells.items() if not isinstance(cell, bytes)]:
+            if living.isdisjoint([total[ACTOR_AT:VERSION_BYTES] for total in cell[1]]):
+                self.cells.put(name, version + (self.get(name) or b""))
+
+    def memory_bytes(self) -> int:
+        """Return about how much memory it takes, if it is large."""
+        return self.cells.memory_bytes()
+
+    def free(self) -> bool:
+        """Free some of a large part that nobody needs any more. Returns whether there is more."""
+        return self.cells.free(SECTIONS_FREED)
+
+    def drop_removed(self, theirs: Cells, seen: CausalContext) -> None:
+        """Remove the entries that another copy has seen and does not have any more, given its cells."""
+        changed: list[tuple[bytes, Cell | None]] = []
+        for name, cell in self.cells.items():
+            their_cell = theirs.get(name)
+            if their_cell == cell:
+                continue
+            if isinstance(cell, bytes) and their_cell is None:
+                if seen.has_seen(cell[:VERSION_BYTES]):
+                    changed.append((name, None))
+                continue
+            held = versions_in(their_cell) if their_cell is not None else []
+            # A sum that has overtaken its anchor is removed with it, too.
+            versions = versions_in(cell) + anchors_in(cell)
+            removed = [version for version in versions if version not in held and seen.has_seen(version)]
+            if removed:
+                changed.append((name, without(cell, removed)))
+        for name, left in changed:
+            self.replace(name, left)
+
+    # --- what commands use
+
+    def get(self, name: bytes) -> bytes | None:
+        cell = self.cells.get(name)
+        if cell is None:
+            return None
+        if isinstance(cell, bytes):
+            return cell[VERSION_BYTES:]
+        return value_of(cell if self.receipts is None else self.counted(name, cell))
+
+    def change(self, name: bytes, cell: Cell | None) -> Cell | None:
+        """Replace a cell, and note it for the next delta."""
+        old = self.replace(name, cell)
+        self.touched.note(name, old, cell)
+        return old
+
+    def put(self, name: bytes, value: bytes) -> bool:
+        """Write an element. Returns whether it is new."""
+        old = self.change(name, self.version + value if len(value) else self.version)
+        if old is None:
+            return True
+        if isinstance(old, list):
+            self.note_reset(name, old[1])
+        return False
+
+    def rewrite(self, name: bytes, value: bytes) -> None:
+        """Write an element. A field keeps its expiry."""
+        self.put(name, value)
+
+    def add(self, name: bytes, amount: bytes, result: bytes) -> None:
+        """Add an amount to a number, which gives `result`."""
+        old = self.cells.get(name)
+        if isinstance(old, list) and old[0]:
+            self._note_overridden(name, old[0], old[1])
+        self.change(name, with_increment(old, self.version, amount, result))
+
+    def remove(self, name: bytes) -> bool:
+        old = self.change(name, None)
+        if isinstance(old, list):
+            self.note_reset(name, old[1])
+        return old is not None
+
+    def copy_from(self, other: Part) -> None:
+        """Write all elements of another part of the same type."""
+        for name in other.cells:
+            self.put(name, other.get(name) or b"")
+
+
+def delta_of(kind: int, touched: list[Changes]) -> tuple[dict[bytes, Cell], list[tuple[int, bytes, bytes]]]:
+    """Return what was written to the cells of one type, and what was removed, as in `cells.Body`."""
+    changes = touched[0]
+    if len(touched) > 1:
+        changes = Changes()
+        for each in touched:
+            for place, (name, cell) in enumerate(each.after.items()):
+                changes.note(name, each.before[place], cell)
+    changed = changes.after.copy()
+    gone: list[tuple[int, bytes, bytes]] = []
+    overwritten: list[bytes] = []
+    for place, (name, cell) in enumerate(changes.after.items()):
+        old = changes.before[place]
+        if cell is None:
+            del changed[name]
+        if isinstance(old, bytes) and cell is None:
+            gone.append((kind, name, old[:VERSION_BYTES]))
+        elif isinstance(old, bytes) and isinstance(cell, bytes) and not have_same(old, 0, cell, 0):
+            while len(overwritten) < place - (len(changes.after) - len(changed)):
+                overwritten.append(NO_VERSION)
+            overwritten.append(old[:VERSION_BYTES])
+        elif old is not None:
+            before = versions_in(old)
+            now = versions_in(cell) if cell is not None else []
+            gone += [(kind, name, version) for version in before if version not in now]
+            for total in old[1] if isinstance(old, list) and len(old[1]) > 1 else ():
+                if anchor_of(total) not in now:
+                    # A replica that has missed the fold still holds the totals.
+                    gone += [(kind, name, version) for version in replaced_by(kind, total)]
+            if cell is not None:
+                # The entries that stay are not part of this change.
+                changed[name] = without(cell, before)
+                if changed[name] is None:
+                    del changed[name]
+    return changed, [(-kind, b"", b"".join(overwritten)), *gone] if overwritten else gone

@@ -1,0 +1,125 @@
+"""How much of each total a reset has removed (format 5). Pure.
+
+A *reset* removes or overwrites a number: DEL, GETDEL, HDEL, HSET, ZPOPMIN and so on. Another leader that does not know
+of it yet goes on with its running total (see `cells`), which includes the removed increments. So the reset leaves a
+*receipt*, and a total counts only with what it has beyond its receipt.
+
+Receipts are the cells of a hidden type, `RECEIPTS`. They are merged, repaired and stored like all other cells.
+
+    name    the type of the number (1 byte), the actor of the total (8 bytes), the name of the number
+    value   the stamp of the removed total, the stamp at which it began (8 bytes each), and its amount: digits, or a
+            double in a sorted set
+
+Rule 1: A leader's own total needs no receipt, because that leader begins a new one.
+Rule 2: An actor has one running total in a cell, and begins another only after that one was removed. So the latest
+receipt for an actor includes the earlier ones, and two leaders that reset a number at once subtract nothing twice.
+Rule 3: A receipt is needed as long as any copy has its total, or its actor may not know of the reset. It goes with
+the tombstone of its key, or by a fold (see `folding`). Each reset of its total writes it again, so its version tells
+since when it may be unused.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+from respkv.datatypes.elements.cells import (
+    NO_RESULT,
+    SCORE_TOTAL,
+    TOTAL_BASE_AT,
+    TOTAL_BEGAN_AT,
+    TOTAL_HEADER_BYTES,
+    Cell,
+    difference,
+    entries_of,
+    is_sum,
+)
+from respkv.datatypes.elements.sections import Cells
+from respkv.versions.records import ACTOR_AT, HASH, SORTED_SET, STAMP_BYTES, STRING, VERSION_BYTES, have_same, stamp_at
+
+RECEIPTS: Final = ord("r")
+"""The hidden type. No record has it as its own type: a key with nothing but receipts is a tombstone."""
+COUNTING: Final = (HASH, SORTED_SET, STRING)
+"""The types whose cells can have totals."""
+RECEIPTS_MAX = 100_000
+"""With so many receipts in a key, resets add no further ones. It is not `Final`, because tests change it."""
+NAME_AT: Final = 9
+"""Where the name of the number begins in the name of a receipt."""
+AMOUNT_AT: Final = 16
+"""In the value of a receipt."""
+_DOUBLE: Final = struct.Struct(">d")
+
+
+def name_of(kind: int, name: bytes, total: bytes) -> bytes:
+    """Return the name of the receipt for a total."""
+    return b"%c%b%b" % (kind, total[ACTOR_AT:VERSION_BYTES], name)
+
+
+def latest_in(cell: Cell | None) -> bytes:
+    """Return the value of the receipt that includes the others in a cell, or nothing if there is no cell."""
+    if cell is None:
+        return b""
+    if isinstance(cell, bytes):
+        return cell[VERSION_BYTES:]
+    values: list[bytes] = [entry[VERSION_BYTES:] for entry in cell[0]]
+    return max(values)
+
+
+def receipt_for(kind: int, total: bytes) -> bytes:
+    """Return the value of the receipt for a total."""
+    return total[:STAMP_BYTES] + total[TOTAL_BEGAN_AT:TOTAL_BASE_AT] + _amount_in(kind, total)
+
+
+def _amount_in(kind: int, total: bytes) -> bytes:
+    end = TOTAL_HEADER_BYTES + _DOUBLE.size if kind == SORTED_SET else total.index(b" ", TOTAL_HEADER_BYTES)
+    return total[TOTAL_HEADER_BYTES:end]
+
+
+def applies_to(receipt: bytes, total: bytes) -> bool:
+    """Return whether a receipt covers some of a total of its actor."""
+    return len(receipt) > 0 and stamp_at(total, TOTAL_BEGAN_AT) <= stamp_at(receipt, 0)
+
+
+def remainder(kind: int, name: bytes, cell: Cell, receipts: Cells | dict[bytes, Cell]) -> Cell:
+    """Return a cell whose totals have only what no reset has removed, to read it. That may be the cell itself."""
+    if isinstance(cell, bytes):
+        return cell
+    totals: list[bytes] = cell[1]
+    left = totals
+    for place, total in enumerate(totals):
+        receipt = latest_in(receipts.get(name_of(kind, name, total)))
+        if applies_to(receipt, total):
+            left = totals.copy() if left is totals else left
+            left[place] = total[:TOTAL_BASE_AT] + NO_RESULT + _numbers_beyond(kind, total, receipt)
+    return cell if left is totals else [cell[0], left]
+
+
+def _numbers_beyond(kind: int, total: bytes, receipt: bytes) -> bytes:
+    """Return the numbers of a total without the amount of its receipt."""
+    # A copy that lacks some deltas may hold an earlier total than the removed one.
+    is_later = stamp_at(total, 0) > stamp_at(receipt, 0) and have_same(total, TOTAL_BEGAN_AT, receipt, STAMP_BYTES)
+    if kind == SORTED_SET:
+        amount: float = _DOUBLE.unpack_from(total, TOTAL_HEADER_BYTES)[0] - _DOUBLE.unpack_from(receipt, AMOUNT_AT)[0]
+        # Nothing is known of what was added to an infinite total.
+        return SCORE_TOTAL.pack(amount if is_later and amount == amount else 0.0, 0.0)  # noqa: PLR0124
+    if not is_later:
+        return b"0 "
+    return difference(_amount_in(kind, total), receipt[AMOUNT_AT:]) + b" "
+
+
+def has_other_totals(cells: Cells, actor: bytes) -> bool:
+    """Return whether this actor would have to leave receipts if it removed all these cells."""
+    for _, section in cells.sections():
+        for cell in section.view().values():
+            if isinstance(cell, list):
+                for total in cell[1]:
+                    if not have_same(total, ACTOR_AT, actor, 0) and not is_sum(total):
+                        return True
+    return False
+
+
+def is_in_use(name: bytes, cell: Cell, numbers: Cells | None) -> bool:
+    """Return whether a receipt applies to any total, given its name and cell, and the cells of its type."""
+    totals = entries_of(None if numbers is None else numbers.get(name[NAME_AT:]))[1]
+    receipt = latest_in(cell)
+    return any(have_same(total, ACTOR_AT, name, 1) and applies_to(receipt, total) for total in totals)

@@ -1,0 +1,17 @@
+"""The types, and what only one of them needs.
+
+`kinds`            which part each type has, and which type clients see
+`lists`            the part of a list, and the places of its elements
+`sorted_sets`      the part of a sorted set, and its scores; `ranking` has the members in their order
+`streams`          the part of a stream; `entry_ids` and `consumer_groups` belong to it
+`deadlines`        the part of a hash, and the hidden one that says when its fields expire
+`receipt_part`     the hidden part that holds receipts
+`unions`           the cells of bitmaps and HyperLogLogs, whose concurrent values are united
+
+What strings and scores stand for:
+
+`bitmaps`       the bits of strings, and numbers of any size in them
+`hyperloglog`   estimates of how many different elements were added
+`subsequences`  what two strings have in common
+`geohash`       places as scores, and the ranges of scores for a search
+"""

@@ -1,0 +1,345 @@
+"""Consumer groups of a stream. Pure.
+
+They are cells of the stream like its entries, so they are merged, stored and repaired in the same way. The name of such
+a cell is `STATE`, a letter, and what the table shows. In all but the first kind, the length of the group's name comes
+before it.
+
+    g group             the last ID that was delivered, how many entries were, and which writes the leader had seen then
+    c group, consumer   when it last asked for entries, and when it last got one
+    p group, ID         a pending entry: when it was delivered, how often, and to whom
+    l group, ID         an entry that has arrived late, and has to be delivered
+
+Rule 1: A group gets every entry. Entries of another region, or of the other side of a network cut, may have lower IDs
+than the last one that was delivered. An entry is late if the leader had not seen the write of it at that delivery. Late
+entries are delivered first.
+Rule 2: A search for late entries begins at the lowest ID that has arrived since the last search. Only an open stream
+remembers that ID. Without it, as after a restart, the search covers all entries.
+Rule 3: A short search that finds nothing writes nothing. Otherwise the blocked consumers of two regions would wake each
+other for ever.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final, NamedTuple
+
+from respkv.datatypes.elements.causal_context import CausalContext, unpack_context
+from respkv.datatypes.elements.cells import entries_of, versions_in
+from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.types.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID
+from respkv.datatypes.types.streams import GROUP, LATE, SEEN_AT, STATE, Stream
+from respkv.versions.records import ACTOR_AT, INTERVAL_BYTES, VERSION_BYTES
+
+CONSUMER, PENDING = b"c", b"p"
+UNKNOWN: Final = -1
+"""Stands for an unknown number of delivered entries, as after XGROUP SETID, and for the time of a consumer that has
+never got an entry."""
+SEARCHED_MAX: Final = 50_000
+"""How many entries before the last delivered one may be late. Looking at them takes about 20 milliseconds."""
+SHORT_SEARCH_MAX: Final = 256
+"""Up to so many entries, it is cheap to search again."""
+DELIVERIES_MAX: Final = 2**63 - 1
+_LENGTH: Final = struct.Struct(">I")
+_POSITION: Final = struct.Struct(">16sq")
+_TIMES: Final = struct.Struct(">qq")
+
+
+class Position(NamedTuple):
+    """How far a group has come."""
+
+    last_id: bytes
+    read_count: int
+    seen: CausalContext
+
+
+class Consumer(NamedTuple):
+    """A consumer, when it last asked for entries, and when it last got one."""
+
+    name: bytes
+    seen_ms: int
+    active_ms: int
+
+
+class Pending(NamedTuple):
+    """An entry that was delivered and not acknowledged."""
+
+    entry_id: bytes
+    consumer: bytes
+    delivered_ms: int
+    deliveries_count: int
+
+
+class Group:
+    """A consumer group. It may not exist."""
+
+    __slots__ = ("_prefix", "name", "stream")
+
+    def __init__(self, stream: Stream, name: bytes) -> None:
+        self.stream = stream
+        self.name = name
+        self._prefix = _LENGTH.pack(len(name)) + name
+
+    def _name(self, letter: bytes, rest: bytes = b"") -> bytes:
+        return STATE + letter + self._prefix + rest
+
+    def exists(self) -> bool:
+        return GROUP + self.name in self.stream.cells
+
+    def _cells(self, letter: bytes, first: bytes = b"", last: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        """Yield (name, value) of the cells of one kind.
+
+        For those with an ID, `first` and `last` may limit the range.
+        """
+        prefix = self._name(letter)
+        for names, _ in self.stream.cells.walk(left=True, start=prefix + first, end=FIRST_ID):
+            for name in names:
+                if not name.startswith(prefix) or (last and name > prefix + last):
+                    return
+                yield name, self.stream.get(name) or b""
+
+    def destroy(self) -> None:
+        for letter in (CONSUMER, LATE, PENDING):
+            for name, _ in list(self._cells(letter)):
+                self.stream.remove(name)
+        self.stream.remove(GROUP + self.name)
+
+    # --- positions
+
+    def position(self) -> Position:
+        """Return how far the group has come. Late entries are not counted."""
+        *others, position = self._positions()
+        return position._replace(read_count=UNKNOWN) if others else position
+
+    def _positions(self) -> list[Position]:
+        """Return the position, or one for each side of a cut, the furthest one last."""
+        values = entries_of(self.stream.cells.get(GROUP + self.name))[0]
+        return [_unpack_position(value) for value in sorted([value[VERSION_BYTES:] for value in values])]
+
+    def start(self, last_id: bytes, read_count: int) -> None:
+        """Begin to read after an ID. The group is created if it does not exist."""
+        for name, _ in list(self._cells(LATE)):
+            self.stream.remove(name)
+        self._move(last_id, read_count)
+
+    def skip_to(self, last_id: bytes) -> None:
+        """Go on after an ID if the group has not come so far yet."""
+        position = self.position()
+        if last_id > position.last_id:
+            self._move(last_id, position.read_count)
+
+    def _move(self, last_id: bytes, read_count: int) -> None:
+        """Note how far the group has come. No entry that the leader knows now is late."""
+        self.stream.put(GROUP + self.name, _POSITION.pack(last_id, read_count) + self.stream.seen())
+        self.stream.note_searched(GROUP + self.name, last_id)
+
+    def note_late(self) -> None:
+        """Look for late entries, if anything has been written that the leader did not know at the last delivery."""
+        stream, cell_name = self.stream, GROUP + self.name
+        if not self._may_have_missed(stream.context):
+            return
+        is_long = not stream.was_searched(cell_name) and stream.length() > SHORT_SEARCH_MAX
+        missed, position = list(self._missed_ids()), self.position()
+        for entry_id in missed:
+            self.put_late(entry_id)
+        if missed or is_long:
+            self._move(position.last_id, position.read_count)
+        else:
+            stream.note_searched(cell_name, position.last_id)
+
+    def _may_have_missed(self, known: CausalContext) -> bool:
+        seen, cell = self._positions()[-1].seen, self.stream.cells[GROUP + self.name]
+        if isinstance(cell, bytes) and seen.floor == known.floor:
+            # What the writer of the position has added since then comes after it.
+            writer = cell[ACTOR_AT:VERSION_BYTES]
+            return _without(seen, writer) != _without(known, writer)
+        return True
+
+    def _missed_ids(self) -> Iterator[bytes]:
+        """Yield the late entries that `note_late` has not found yet."""
+        stream, positions = self.stream, self._positions()
+        first_id = stream.first_unsearched(GROUP + self.name)
+        for entry_id, _ in stream.entries(first_id, positions[-1].last_id, count=SEARCHED_MAX, left=False):
+            version = max(versions_in(stream.cells[entry_id]))
+            if not any(entry_id <= position.last_id and position.seen.has_seen(version) for position in positions):
+                yield entry_id
+
+    def put_late(self, entry_id: bytes) -> None:
+        self.stream.put(self._name(LATE, entry_id), b"")
+
+    def late_ids(self, known: CausalContext) -> list[bytes]:
+        """Return all late entries, and change nothing. `known` is what this copy of the stream has seen."""
+        noted = {name[-ID_BYTES:] for name, _ in self._cells(LATE) if name[-ID_BYTES:] in self.stream.cells}
+        return sorted(noted.union(self._missed_ids() if self._may_have_missed(known) else ()))
+
+    def has_new(self) -> bool:
+        self.note_late()
+        return bool(
+            self.stream.entries(self.position().last_id + b"\0", LAST_ID, count=1) or next(self._cells(LATE), None)
+        )
+
+    def deliver(self, consumer: bytes, *, count: int, now_ms: int, is_pending: bool) -> list[tuple[bytes, bytes]]:
+        """Return (ID, fields) of entries that the group has not got yet, and note that they were delivered."""
+        self.note_late()
+        stream, position = self.stream, self.position()
+        late = [name for name, _ in islice(self._cells(LATE), count or None)]
+        found: list[tuple[bytes, bytes]] = []
+        for name in late:
+            stream.remove(name)
+            found += stream.entries(name[-ID_BYTES:], name[-ID_BYTES:])
+        last_id, read_count = (
+            position.last_id,
+            position.read_count + len(found) if position.read_count != UNKNOWN else UNKNOWN,
+        )
+        if not count or len(found) < count:
+            deleted_id, first_id = stream.state().deleted_id, self._first_id()
+            for entry_id, fields in stream.entries(last_id + b"\0", LAST_ID, count=count and count - len(found)):
+                is_counted = read_count != UNKNOWN and entry_id > deleted_id and last_id >= first_id
+                read_count = read_count + 1 if is_counted else self.distance(entry_id)
+                last_id = entry_id
+                found.append((entry_id, fields))
+        if late or found:
+            self._move(last_id, read_count)
+        if is_pending:
+            for entry_id, _ in found:
+                self.put_pending(Pending(entry_id, consumer, now_ms, 1))
+        return found
+
+    def _first_id(self) -> bytes:
+        """Return the ID of the first entry of the stream, or a very late one if it is empty."""
+        return next((entry_id for entry_id, _ in self.stream.entries(FIRST_ID, LAST_ID, count=1)), LAST_ID)
+
+    def distance(self, entry_id: bytes) -> int:
+        """Return how many entries had been added to the stream when this one was the last, or UNKNOWN."""
+        stream = self.stream
+        state, length, last_id = stream.state(), stream.length(), stream.last_id()
+        added_count = state.removed_count + length
+        if entry_id == last_id or not added_count or (not length and entry_id < last_id):
+            return added_count
+        if entry_id > last_id:
+            return UNKNOWN
+        first_id = self._first_id()
+        if entry_id > first_id or state.deleted_id >= first_id:
+            return UNKNOWN
+        return state.removed_count + (entry_id == first_id)
+
+    def lag(self) -> int | None:
+        """Return how many entries are still to be delivered, or None if that is not known.
+
+        XGROUP SETID can make it negative.
+        """
+        stream, position = self.stream, self.position()
+        state, length, read_count = stream.state(), stream.length(), position.read_count
+        if not length:
+            return 0
+        if (
+            read_count == UNKNOWN
+            or position.last_id < self._first_id()
+            or NO_ID != state.deleted_id >= position.last_id
+        ):
+            read_count = self.distance(position.last_id)
+        return None if read_count == UNKNOWN else state.removed_count + length - read_count
+
+    # --- consumers
+
+    def consumers(self) -> list[Consumer]:
+        start = len(self._name(CONSUMER))
+        return [Consumer(name[start:], *_TIMES.unpack(value)) for name, value in self._cells(CONSUMER)]
+
+    def consumer(self, name: bytes) -> Consumer | None:
+        value = self.stream.get(self._name(CONSUMER, name))
+        return None if value is None else Consumer(name, *_TIMES.unpack(value))
+
+    def put_consumer(self, consumer: Consumer) -> None:
+        self.stream.put(self._name(CONSUMER, consumer.name), _TIMES.pack(consumer.seen_ms, consumer.active_ms))
+
+    def remove_consumer(self, name: bytes) -> int:
+        """Remove a consumer and its pending entries. Returns how many there were."""
+        pending = [each for each in self.pending() if each.consumer == name]
+        for each in pending:
+            self.acknowledge(each.entry_id)
+        self.stream.remove(self._name(CONSUMER, name))
+        return len(pending)
+
+    # --- pending entries
+
+    def pending(self, first: bytes = NO_ID, last: bytes = LAST_ID) -> Iterator[Pending]:
+        """Yield the pending entries in a range of IDs."""
+        for name, value in self._cells(PENDING, first, last):
+            yield _unpack_pending(name[-ID_BYTES:], value)
+
+    def pending_count(self) -> int:
+        cells, prefix = self.stream.cells, self._name(PENDING)
+        return cells.rank(prefix + LAST_ID + b"\0") - cells.rank(prefix)
+
+    def find_pending(self, entry_id: bytes) -> Pending | None:
+        value = self.stream.get(self._name(PENDING, entry_id))
+        return None if value is None else _unpack_pending(entry_id, value)
+
+    def is_outstanding(self, entry_id: bytes) -> bool:
+        """Return whether an entry is pending, or is known to be late."""
+        return any(self._name(letter, entry_id) in self.stream.cells for letter in (PENDING, LATE))
+
+    def put_pending(self, pending: Pending) -> None:
+        value = _TIMES.pack(pending.delivered_ms, min(pending.deliveries_count, DELIVERIES_MAX)) + pending.consumer
+        self.stream.put(self._name(PENDING, pending.entry_id), value)
+
+    def may_arrive(self, entry_id: bytes) -> bool:
+        """Return whether a missing entry may be on its way. Its delivery in another region can arrive before it."""
+        stream, state = self.stream, self.stream.state()
+        if not all(position.seen.is_within(stream.context) for position in self._positions()):
+            return True
+        # A later delivery in this region has replaced what the other one had seen.
+        is_trimmed = state.removed_count > 0 and entry_id < self._first_id()
+        return entry_id > state.deleted_id and not is_trimmed
+
+    def acknowledge(self, entry_id: bytes) -> bool:
+        """Remove a pending entry. Returns whether it was one."""
+        return self.stream.remove(self._name(PENDING, entry_id))
+
+
+def groups_of(stream: Stream) -> list[Group]:
+    return [Group(stream, name[len(GROUP) :]) for name in stream.group_names()]
+
+
+def keep_late_entries(original: Part, known: CausalContext, *, copy: Part) -> None:
+    """Note the late entries of a stream in a copy of it.
+
+    There they have new versions, which do not show that they are late.
+    """
+    if isinstance(original, Stream) and isinstance(copy, Stream):
+        for group in groups_of(original):
+            if late_ids := group.late_ids(known):
+                position, copied = group.position(), Group(copy, group.name)
+                copied.start(position.last_id, position.read_count)
+                for entry_id in late_ids:
+                    copied.put_late(entry_id)
+
+
+def is_of_group(name: bytes, value: bytes) -> bool:
+    """Return whether a cell that is not an entry is well-formed."""
+    letter, rest = name[len(STATE) : len(GROUP)], name[len(GROUP) :]
+    if name.startswith(GROUP):
+        return len(value) >= SEEN_AT + VERSION_BYTES and not (len(value) - SEEN_AT - VERSION_BYTES) % INTERVAL_BYTES
+    if len(rest) < _LENGTH.size:
+        return False
+    id_bytes = len(rest) - _LENGTH.size - _LENGTH.unpack_from(rest)[0]
+    if letter == CONSUMER:
+        return id_bytes >= 0 and len(value) == _TIMES.size
+    return id_bytes == ID_BYTES and (len(value) >= _TIMES.size if letter == PENDING else letter == LATE and not value)
+
+
+def _unpack_position(value: bytes) -> Position:
+    start = SEEN_AT + VERSION_BYTES
+    last_id, read_count = _POSITION.unpack_from(value)
+    return Position(last_id, read_count, unpack_context(value[SEEN_AT:start], value[start:]))
+
+
+def _unpack_pending(entry_id: bytes, value: bytes) -> Pending:
+    return Pending(entry_id, value[_TIMES.size :], *_TIMES.unpack_from(value))
+
+
+def _without(seen: CausalContext, actor: bytes) -> dict[bytes, list[int]]:
+    """Return the intervals of all other actors."""
+    return {other: intervals for other, intervals in seen.intervals.items() if other != actor}

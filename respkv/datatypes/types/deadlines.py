@@ -1,0 +1,278 @@
+"""When the fields of a hash expire (format 6). Pure.
+
+Deadlines are the cells of a hidden type, `DEADLINES`. They are merged, repaired and stored like all other cells.
+
+    name    the field
+    value   the stamp at which it was set, its time in unix ms (8 bytes each; FOREVER after HPERSIST), and the version
+            of the field's value at that moment (zeros if it had only increments). A bound, which HEXPIRE has written
+            with GT or LT, ends with a further byte (format 7)
+
+Rule 1: A deadline belongs to the value that its leader has seen. So it spares what another leader writes with HSET, and
+covers the increments that others add to this value.
+Rule 2: A deadline is void if a leader that did not know of it has incremented the field after its time. A leader that
+knows of it, and whose stamps are ahead of its clock, writes it again with the increment.
+Rule 3: The deadlines that are left count in the order in which they were set. Each replaces the one before, but a bound
+only if its condition holds. The one that stays is in force, and the others are stale.
+Rule 4: The identity of the key tells when its first deadline is due, and when its last field expires (see
+`versions.records`). Both follow from the cells alone, so equal copies have equal identities at any time.
+Rule 5: A deadline is early if it has reached a copy before its value. Removing the field or the key spares that value,
+so it spares the deadline as well. Otherwise the field would never expire.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST, NO_VERSION, Cell, counting, entries_of, is_sum, joined
+from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.types.ranking import Ranking, ranked, scored
+from respkv.datatypes.types.sorted_sets import RANKED_BYTES
+from respkv.versions.clock import milliseconds
+from respkv.versions.records import FOREVER, VERSION_BYTES, stamp_at
+
+DEADLINES: Final = ord("t")
+"""The hidden type."""
+DEADLINE_MS_MAX: Final = (1 << 46) - 1
+"""As in Redis. It is in the year 4199."""
+SET_AT: Final = 16
+TIME_AT: Final = 24
+BASE_AT: Final = 32
+ENTRY_BYTES: Final = 48
+"""Where the parts of a deadline begin in its entry, behind the version, and where it ends unless it is a bound."""
+SEARCHED_MAX: Final = 1000
+STALE_MAX: Final = 10_000
+"""A deletion looks for early deadlines among all if there are few, and otherwise among so many stale ones."""
+
+
+def in_force(field: Cell | None, cell: Cell | None) -> bytes:
+    """Return the entry that decides when a field expires, or nothing. `cell` has its deadlines."""
+    if field is None or cell is None:
+        return b""
+    if isinstance(field, bytes) and isinstance(cell, bytes):
+        return cell if field.startswith(cell[BASE_AT:ENTRY_BYTES]) else b""
+    latest, totals = counting(field)
+    incremented = max([stamp_at(total, 0) for total in totals if not is_sum(total)], default=0)
+    found = b""
+    for entry in sorted(entries_of(cell)[0], key=_without_version):
+        is_void = milliseconds(incremented) >= stamp_at(entry, TIME_AT) and incremented > stamp_at(entry, 0)
+        applies = not is_void and (latest is None or latest.startswith(entry[BASE_AT:ENTRY_BYTES]))
+        if applies and _replaces(entry, found):
+            found = entry
+    return found
+
+
+def _without_version(entry: bytes) -> bytes:
+    return entry[SET_AT:]
+
+
+def _replaces(entry: bytes, earlier: bytes) -> bool:
+    if not earlier or len(entry) == ENTRY_BYTES:
+        return True
+    at_ms, earlier_ms = stamp_at(entry, TIME_AT), stamp_at(earlier, TIME_AT)
+    return at_ms > earlier_ms if entry.endswith(AT_LEAST) else at_ms < earlier_ms
+
+
+def due_ms(cell: Cell) -> int:
+    """Return when stale deadlines may be removed. Until then, the value that they belong to may be on its way."""
+    times: list[int] = []
+    for entry in entries_of(cell)[0]:
+        at_ms = stamp_at(entry, TIME_AT)
+        times.append(milliseconds(stamp_at(entry, SET_AT)) if at_ms == FOREVER else at_ms)
+    return min(times)
+
+
+def is_deadline(entry: bytes) -> bool:
+    """Return whether an entry is well formed."""
+    is_whole = len(entry) >= ENTRY_BYTES and entry[ENTRY_BYTES:] in {b"", AT_LEAST, AT_MOST}
+    return is_whole and is_time(stamp_at(entry, TIME_AT))
+
+
+def is_time(at_ms: int) -> bool:
+    return 0 <= at_ms <= DEADLINE_MS_MAX or at_ms == FOREVER
+
+
+class Hash(Part):
+    """All fields of a hash, also those that have expired. Commands see them through `fields.Fields`."""
+
+    __slots__ = ("deadlines",)
+
+    def __init__(self, cells: Cells) -> None:
+        super().__init__(cells)
+        self.deadlines: Deadlines | None = None
+
+    def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
+        old = self.cells.remove(name) if cell is None else self.cells.put(name, cell)
+        if self.deadlines is not None:
+            self.deadlines.follow_field(self, name, old, cell)
+        return old
+
+
+class Times(Ranking):
+    """Names of fields, with times as their scores."""
+
+    __slots__ = ()
+
+    def first_ms(self) -> int:
+        return int(scored(self._blocks[0][0])[0]) if self._blocks else FOREVER
+
+    def last_ms(self) -> int:
+        return int(scored(self._blocks[-1][-1])[0]) if self._blocks else FOREVER
+
+    def count_until(self, now_ms: int) -> int:
+        return 0 if self.first_ms() > now_ms else self.rank(float(now_ms + 1))
+
+    def names_until(self, now_ms: int, count_max: int) -> list[bytes]:
+        count = min(self.count_until(now_ms), count_max)
+        return [name for _, name in self.slice(0, count)] if count else []
+
+
+class Schedule:
+    """The fields with a deadline, in the order of time."""
+
+    __slots__ = ("expiring", "expiring_count", "stale")
+
+    def __init__(self) -> None:
+        self.expiring = Times([])
+        self.expiring_count = 0
+        self.stale = Times([])
+        """Those without a deadline in force, by `due_ms`."""
+
+    def change(self, name: bytes, field: Cell | None, cell: Cell | None, *, adds: bool) -> None:
+        """Add or remove a field, given its cell and that of its deadlines."""
+        if cell is None:
+            return
+        entry = in_force(field, cell)
+        at_ms = stamp_at(entry, TIME_AT) if entry else due_ms(cell)
+        if at_ms == FOREVER:
+            return
+        ranking = self.expiring if entry else self.stale
+        if adds:
+            ranking.add(ranked(float(at_ms), name))
+        else:
+            ranking.remove(ranked(float(at_ms), name))
+        if entry:
+            self.expiring_count += 1 if adds else -1
+
+
+class Deadlines(Part):
+    """The hidden part with the deadlines. Their order is only kept once it was needed."""
+
+    __slots__ = ("_hash", "_schedule")
+
+    def __init__(self, cells: Cells) -> None:
+        super().__init__(cells)
+        self._hash: Hash | None = None
+        self._schedule: Schedule | None = None
+
+    def link(self, fields: Hash | None) -> None:
+        """Take these fields for those of the key."""
+        if fields is not self._hash or (fields is not None and fields.deadlines is not self):
+            self._hash, self._schedule = fields, None
+        if fields is not None:
+            fields.deadlines = self
+
+    def _field(self, name: bytes) -> Cell | None:
+        return None if self._hash is None else self._hash.cells.get(name)
+
+    def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
+        old = super().replace(name, cell)
+        if self._hash is not None and self._hash.deadlines is not self:
+            # This part was removed from its key, and has missed changes of the fields.
+            self._schedule = None
+        if self._schedule is not None:
+            field = self._field(name)
+            self._schedule.change(name, field, old, adds=False)
+            self._schedule.change(name, field, cell, adds=True)
+        return old
+
+    def follow_field(self, fields: Hash, name: bytes, old: Cell | None, field: Cell | None) -> None:
+        if self._schedule is not None and fields is self._hash:
+            cell = self.cells.get(name)
+            self._schedule.change(name, old, cell, adds=False)
+            self._schedule.change(name, field, cell, adds=True)
+
+    def schedule(self) -> Schedule:
+        if self._schedule is None:
+            for _ in self.schedule_gradually():
+                pass
+        assert self._schedule is not None
+        return self._schedule
+
+    def schedule_gradually(self) -> Iterator[None]:
+        """Build the order section by section, so that other threads can run."""
+        schedule = self._schedule = Schedule()
+        for _, section in self.cells.sections():
+            for name, cell in section.view().items():
+                schedule.change(name, self._field(name), cell, adds=True)
+            yield None
+
+    def memory_bytes(self) -> int:
+        return super().memory_bytes() + RANKED_BYTES * len(self.cells)
+
+    def free(self) -> bool:
+        schedule = self._schedule
+        if schedule is not None and (schedule.expiring.free() or schedule.stale.free()):
+            return True
+        return super().free()
+
+    # --- what is asked of it
+
+    def entry_of(self, name: bytes) -> bytes:
+        """Return the entry in force for a field, or nothing."""
+        cell = self.cells.get(name)
+        return b"" if cell is None else in_force(self._field(name), cell)
+
+    def early_entries(self, name: bytes, seen: CausalContext) -> list[bytes]:
+        """Return the early deadlines of a field. One of mere increments counts as early if the field is absent."""
+        found: list[bytes] = []
+        for entry in entries_of(self.cells.get(name))[0]:
+            base = entry[BASE_AT:ENTRY_BYTES]
+            is_early = self._field(name) is None if base == NO_VERSION else not seen.has_seen(base)
+            if is_early and entry[:VERSION_BYTES] > seen.floor:
+                found.append(entry)
+        return found
+
+    def early_cells(self, seen: CausalContext) -> dict[bytes, Cell]:
+        """Return the early deadlines by field."""
+        names = list(self.cells) if len(self.cells) <= SEARCHED_MAX else self.stale(FOREVER, STALE_MAX)
+        found: dict[bytes, Cell] = {}
+        for name in names:
+            if (cell := joined(self.early_entries(name, seen), [])) is not None:
+                found[name] = cell
+        return found
+
+    def time_of(self, name: bytes) -> int:
+        """Return when a field expires, or FOREVER."""
+        entry = self.entry_of(name)
+        return stamp_at(entry, TIME_AT) if entry else FOREVER
+
+    def first_due_ms(self) -> int:
+        """Return when the first field or stale deadline is to be removed, or FOREVER."""
+        schedule = self.schedule()
+        return min(schedule.expiring.first_ms(), schedule.stale.first_ms())
+
+    def last_expiry_ms(self) -> int:
+        """Return when the last field expires, or FOREVER if one never does."""
+        schedule = self.schedule()
+        are_all = self._hash is not None and schedule.expiring_count == len(self._hash.cells)
+        return schedule.expiring.last_ms() if are_all else FOREVER
+
+    def next_expiry_ms(self, now_ms: int) -> int:
+        """Return when the next field expires after a time, or FOREVER."""
+        start = self.expired_count(now_ms)
+        found = self.schedule().expiring.slice(start, start + 1)
+        return int(found[0][0]) if found else FOREVER
+
+    def expired_count(self, now_ms: int) -> int:
+        return self.schedule().expiring.count_until(now_ms)
+
+    def expired(self, now_ms: int, count_max: int) -> list[bytes]:
+        """Return the fields that have expired first."""
+        return self.schedule().expiring.names_until(now_ms, count_max)
+
+    def stale(self, now_ms: int, count_max: int) -> list[bytes]:
+        """Return fields whose stale deadlines may be removed."""
+        return self.schedule().stale.names_until(now_ms, count_max)

@@ -1,0 +1,111 @@
+"""The elements of a list, and the places that give their order. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.datatypes.elements.cells import value_of
+from respkv.datatypes.elements.parts import Part
+from respkv.versions.records import ACTOR_AT, VERSION_BYTES, stamp_at
+
+_MIDDLE: Final = 1 << 63
+DIGIT_BYTES: Final = 4
+STEP_MAX: Final = 1 << 16
+
+
+class List(Part):
+    """Elements in the order of their places.
+
+    The place of a pushed element comes from its version, so concurrent pushes stand in the order of their time. Between
+    two places there is always a free one, because places may become longer.
+    """
+
+    __slots__ = ()
+
+    # --- what commands use
+
+    def place(self, index: int) -> bytes:
+        """Return the place of the element with an index that exists. Negative indexes count from the end."""
+        index %= len(self.cells)
+        return self.cells.ranges(index, index + 1)[0][0][0]
+
+    def push(self, values: list[bytes], *, left: bool) -> None:
+        """Add elements at one end, one after the other."""
+        version, cells = self.version, self.cells
+        stamp = stamp_at(version, 0)
+        start = (_MIDDLE - stamp if left else _MIDDLE + stamp).to_bytes(8, "big") + version[ACTOR_AT:]
+        if len(cells):
+            end = cells.first() if left else cells.last()
+            if start >= end if left else start <= end:
+                # A clock that was set back has left places beyond this one.
+                start = (between(b"", end) if left else between(end, b"")) + version
+        for number, value in enumerate(values):
+            place = start
+            if len(values) > 1:
+                place += ((1 << 32) - 1 - number if left else number).to_bytes(4, "big")
+            self.change(place, version + value)
+
+    def copy_from(self, other: Part) -> None:
+        assert isinstance(other, List)
+        self.push(other.slice(0, len(other.cells)), left=False)
+
+    def pop(self, *, left: bool) -> bytes:
+        """Remove the first or the last element, and return it."""
+        cell = self.change(self.cells.first() if left else self.cells.last(), None)
+        return cell[VERSION_BYTES:] if isinstance(cell, bytes) else value_of(cell)
+
+    def insert(self, index: int, value: bytes) -> None:
+        if 0 < index < len(self.cells):
+            self.put(between(self.place(index - 1), self.place(index)) + self.version, value)
+        else:
+            # A place beyond those of later pushes would make their places longer and longer.
+            self.push([value], left=not index)
+
+    def slice(self, start: int, stop: int) -> list[bytes]:
+        """Return the elements from the index `start` up to `stop`, which is not included."""
+        values: list[bytes] = []
+        for names, cells in self.cells.ranges(start, stop):
+            for name in names:
+                cell = cells[name]
+                values.append(cell[VERSION_BYTES:] if isinstance(cell, bytes) else value_of(cell))
+        return values
+
+    def find(self, value: bytes, *, left: bool, matches_max: int, elements_max: int = 0) -> list[tuple[int, bytes]]:
+        """Return (index, place) of the elements with this value, searching from one end. A maximum of 0 means none."""
+        last, size = len(self.cells) - 1, VERSION_BYTES + len(value)
+        elements_max = elements_max or last + 1
+        found: list[tuple[int, bytes]] = []
+        number = 0
+        for names, cells in self.cells.walk(left=left):
+            for place in names:
+                if number == elements_max:
+                    return found
+                cell = cells[place]
+                if (len(cell) == size and cell.endswith(value)) if isinstance(cell, bytes) else value_of(cell) == value:
+                    found.append((number if left else last - number, place))
+                    if len(found) == matches_max:
+                        return found
+                number += 1
+        return found
+
+
+def between(before: bytes, after: bytes) -> bytes:
+    """Return bytes that stand between two places, whatever is appended to them. An empty place stands for no limit.
+
+    Many insertions at the same place should not make places long. So this takes a small step from one of the two
+    neighbours and leaves the rest of the gap to the next insertions. It changes between the two from digit to digit,
+    because insertions may go either way.
+    """
+    found = b""
+    has_limit = bool(after)
+    while True:
+        start = len(found)
+        end = start + DIGIT_BYTES
+        low = int.from_bytes(before[start:end].ljust(DIGIT_BYTES, b"\0"), "big")
+        high = int.from_bytes(after[start:end].ljust(DIGIT_BYTES, b"\0"), "big") if has_limit else 1 << 8 * DIGIT_BYTES
+        if high - low > 1:
+            step = min((high - low) // 2, STEP_MAX)
+            return found + (high - step if start // DIGIT_BYTES % 2 else low + step).to_bytes(DIGIT_BYTES, "big")
+        found += low.to_bytes(DIGIT_BYTES, "big")
+        # Only a malformed place leaves no gap. Its end must not be looked for without end.
+        has_limit = has_limit and low == high and end < len(after)

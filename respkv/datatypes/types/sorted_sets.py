@@ -1,0 +1,220 @@
+"""The members of a sorted set, and their scores, which several leaders may write and increment. Pure.
+
+A value is a double. One that `ZADD GT` or `LT` has written is a *bound*, and ends with a byte that says which (format
+7). Bounds merge like all entries of a cell. Only reading differs:
+
+Rule 1: Concurrent values count as if they had been written in the order of their versions. So a plain value replaces
+all earlier ones, and a bound only one that it exceeds.
+Rule 2: Only a plain value overrides totals. The leader of a bound has removed the increments that it had seen, and the
+others add to it.
+Rule 3: An increment keeps all values from the latest plain one on. Which of them wins depends on what a leader has
+seen, so two leaders could remove each other's winner.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from math import isinf
+from typing import Final
+
+from respkv.datatypes.elements.cells import (
+    AT_LEAST,
+    NO_RESULT,
+    SCORE_TOTAL,
+    TOTAL_HEADER_BYTES,
+    Cell,
+    counting,
+    entries_of,
+    is_result_current,
+    joined,
+    next_total,
+)
+from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.elements.receipts import NAME_AT
+from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.types.ranking import Ranking, ranked_as
+from respkv.versions.records import STAMP_BYTES, VERSION_BYTES
+
+_SCORE: Final = struct.Struct(">d")
+SCORE_END: Final = VERSION_BYTES + 8
+"""Where the score ends in a value."""
+RANKED_BYTES: Final = 75
+"""The memory that the order of a sorted set takes for each member."""
+
+
+class SortedSet(Part):
+    """Members and their scores. The order is only kept once a command has needed it."""
+
+    __slots__ = ("_ranking", "_reduced")
+
+    def __init__(self, cells: Cells) -> None:
+        super().__init__(cells)
+        self._ranking: Ranking | None = None
+        self._reduced: dict[bytes, bytes] | None = None
+        """The scores in the ranking that receipts have changed. A cell alone does not tell where its member is."""
+
+    def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
+        old, ranking = super().replace(name, cell), self._ranking
+        if ranking is not None:
+            self._move(ranking, name, old, cell)
+        elif self.cells.is_divided:
+            # Later this would take too long.
+            self.ranking()
+        return old
+
+    def _move(self, ranking: Ranking, name: bytes, old: Cell | None, cell: Cell | None) -> None:
+        before = None if old is None else _packed_score_of(old)
+        if self._reduced is not None and name in self._reduced:
+            before = self._reduced.pop(name)
+        score = None if cell is None else self._score_to_rank(name, cell)
+        if score != before:
+            if before is not None:
+                ranking.remove(ranked_as(before, name))
+            if score is not None:
+                ranking.add(ranked_as(score, name))
+
+    def _score_to_rank(self, name: bytes, cell: Cell) -> bytes:
+        if isinstance(cell, bytes):
+            return cell[VERSION_BYTES:SCORE_END]
+        counted = self.counted(name, cell)
+        score = _packed_score_of(counted)
+        if counted is not cell:
+            if self._reduced is None:
+                self._reduced = {}
+            self._reduced[name] = score
+        return score
+
+    def rank_again(self, name: bytes) -> None:
+        """Follow a change of the receipts for a member."""
+        cell = None if self._ranking is None else self.cells.get(name)
+        if self._ranking is not None and isinstance(cell, list):
+            self._move(self._ranking, name, cell, cell)
+
+    def use_receipts(self, kind: int, cells: Cells | None) -> None:
+        is_other = cells is not self.receipts
+        super().use_receipts(kind, cells)
+        if is_other and self._ranking is not None:
+            for name in [*(self._reduced or ()), *([] if cells is None else [each[NAME_AT:] for each in cells])]:
+                self.rank_again(name)
+
+    def memory_bytes(self) -> int:
+        return super().memory_bytes() + (RANKED_BYTES * len(self.cells) if self._ranking is not None else 0)
+
+    def free(self) -> bool:
+        if self._ranking is not None and self._ranking.free():
+            return True
+        return super().free()
+
+    def get(self, name: bytes) -> bytes | None:
+        score = self.score(name)
+        return None if score is None else _SCORE.pack(score)
+
+    def score(self, name: bytes) -> float | None:
+        cell = self.cells.get(name)
+        return None if cell is None else score_of(cell if self.receipts is None else self.counted(name, cell))
+
+    def put_score(self, name: bytes, score: float) -> bool:
+        """Write a member. Returns whether it is new."""
+        return self.put(name, pack_score(score))
+
+    def put_bound(self, name: bytes, score: float, bound: bytes) -> None:
+        """Write a member. With AT_LEAST or AT_MOST as `bound`, a concurrent score beyond this one stays."""
+        self.put(name, pack_score(score) + bound)
+
+    def increase(self, name: bytes, amount: float, result: float | None = None) -> float:
+        """Add to a score, and return the new one. The caller has checked that it is a number.
+
+        An amount that stands for several increments comes with their `result`, which may be rounded differently.
+        """
+        old = self.cells.get(name)
+        counted = old if old is None or self.receipts is None else self.counted(name, old)
+        score = amount + (0.0 if counted is None else score_of(counted)) if result is None else result
+        values, totals = scoring(old)
+        if isinstance(old, list) and values and len(values[0]) == SCORE_END:
+            self._note_overridden(name, values[:1], old[1])
+        others, header, before = next_total(winner_of(values), totals, self.version)
+        if before:
+            total: float = SCORE_TOTAL.unpack(before)[0]
+            if counted is not old and amount and (isinf(total) or total + amount == total):
+                # What was removed is so large that it would swallow this increment. So a new total takes the rest.
+                total = SCORE_TOTAL.unpack(next_total(None, scoring(counted)[1], self.version)[2])[0]
+                header = self.version + self.version[:STAMP_BYTES] + NO_RESULT
+            amount += total
+        self.change(name, joined(values, [*others, header + SCORE_TOTAL.pack(amount, score)]))
+        return score
+
+    def pop(self, count: int, *, is_last: bool) -> list[tuple[float, bytes]]:
+        """Remove the first or the last members, and return them."""
+        found = self.ranking().pop(count, is_last=is_last)
+        for _, name in found:
+            old = self.cells.remove(name)
+            self.touched.note(name, old, None)
+            if isinstance(old, list):
+                self.note_reset(name, old[1])
+                if self._reduced is not None:
+                    self._reduced.pop(name, None)
+        return found
+
+    def scores(self) -> dict[bytes, float]:
+        return {name: score_of(self.counted(name, cell)) for name, cell in self.cells.items()}
+
+    def rank_gradually(self) -> Iterator[None]:
+        """Build the order section by section. A single sort would keep other threads from running until its end."""
+        ranking = self._ranking = Ranking([])
+        for _, section in self.cells.sections():
+            for name, cell in section.view().items():
+                ranking.add(ranked_as(self._score_to_rank(name, cell), name))
+            yield None
+
+    def ranking(self) -> Ranking:
+        if self._ranking is None:
+            self._ranking = Ranking(
+                [ranked_as(self._score_to_rank(name, cell), name) for name, cell in self.cells.items()]
+            )
+        return self._ranking
+
+
+def pack_score(score: float) -> bytes:
+    """Return the value of a member. -0.0 becomes 0.0."""
+    return _SCORE.pack(score + 0.0)
+
+
+def _packed_score_of(cell: Cell) -> bytes:
+    return cell[VERSION_BYTES:SCORE_END] if isinstance(cell, bytes) else pack_score(score_of(cell))
+
+
+def scoring(cell: Cell) -> tuple[list[bytes], list[bytes]]:
+    """Return the values from the latest plain one on, in their order, and the totals that add to them."""
+    values, totals = entries_of(cell)
+    first = len(values) - 1
+    while first >= 0 and len(values[first]) > SCORE_END:
+        first -= 1
+    if first < 0:
+        return values, counting([[], totals])[1]
+    return values[first:], counting([[values[first]], totals])[1]
+
+
+def winner_of(values: list[bytes]) -> bytes | None:
+    """Return the value that stays of those that `scoring` has returned."""
+    if not values:
+        return None
+    winner = values[0]
+    for value in values[1:]:
+        score, held = score_of(value), score_of(winner)
+        if score > held if value.endswith(AT_LEAST) else score < held:
+            winner = value
+    return winner
+
+
+def score_of(cell: Cell) -> float:
+    if isinstance(cell, bytes):
+        return float(_SCORE.unpack_from(cell, VERSION_BYTES)[0])
+    values, totals = scoring(cell)
+    winner = winner_of(values)
+    sums = [SCORE_TOTAL.unpack_from(total, TOTAL_HEADER_BYTES) for total in totals]
+    if is_result_current(winner, totals):
+        return float(sums[0][1])
+    score = _SCORE.unpack_from(winner, VERSION_BYTES)[0] if winner is not None else 0.0
+    total = float(score + sum(amount for amount, _ in sums))
+    return total if total == total else 0.0  # noqa: PLR0124 - infinities of two leaders may give NaN

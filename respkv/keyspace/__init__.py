@@ -1,0 +1,14 @@
+"""The keys as commands read and change them. Pure, and it knows no cluster.
+
+`keyspace`     is what a command sees and changes; `limits` bounds its values and replies.
+`key_changes`  is its base: it versions and stores the changes, and collects them for the replicas.
+`actor`        has this node's actor, and makes the new records of keys that keep siblings.
+`rules`        are what it has to know about its cluster and its database.
+`endings`      decides how expired collections end while there are several regions.
+`resets`       decides when a removal of numbers leaves receipts.
+`undo`         measures what a script or a transaction has changed, and can take it back.
+`patches`      are the changes that a long script has made in copies of keys.
+`events`       defines what commands publish.
+`room`         knows the limits of the databases and which are full.
+`sample`       counts the keys that clients use; `usage` ranks keys for eviction by that.
+"""

@@ -1,0 +1,70 @@
+"""How an expired collection or counter ends if its key has a leader in each of several regions. Pure.
+
+With one leader, the expiry is removed by a change with a new version. With two, that change could win over the EXPIRE
+of the key's next life in the other region, and the key would never expire again.
+
+Rule 1: It ends as if by a SET at the time of its expiry: the floor rises to that time, and no expiry is written.
+Rule 2: The floor also removes earlier writes that have not arrived. So it does not rise while a region is away, or is
+still sending what it wrote then. A command ends the key as with one leader in that case.
+Rule 3: Nothing is deleted unasked before all that other regions wrote until its expiry has arrived.
+Rule 4: That deletion gets the earliest possible version. It must not look like a write after the key's next life.
+Rule 5: Rules 3 and 4 also hold for the expired fields of a hash. No floor rises for them, because the key lives on.
+"""
+
+from __future__ import annotations
+
+from respkv.datatypes.collection import Collection
+from respkv.keyspace.resets import Resets
+from respkv.versions.clock import LOGIC_BITS, milliseconds
+from respkv.versions.records import ACTOR_AT, NEVER, STAMP_IN_EXPIRY_AT, TIME_IN_EXPIRY_AT, stamp_at, stamped
+
+
+def end_of(expiry: bytes) -> int:
+    """Return the last stamp of a key's life, given a finite expiry as `Collection.expiry` has it.
+
+    If the expiry was already past when it was set, as in an eviction, the life ends at the stamp of that change.
+    """
+    end = stamp_at(expiry, TIME_IN_EXPIRY_AT) << LOGIC_BITS
+    return end if stamp_at(expiry, STAMP_IN_EXPIRY_AT) < end else stamp_at(expiry, 0)
+
+
+def earliest_version(collection: Collection, end: int, version: bytes) -> bytes:
+    """Return the first possible version after the stamp `end`, by the actor of another version."""
+    return stamped(max(end, stamp_at(collection.context.newest(), 0)) + 1, version[ACTOR_AT:])
+
+
+class Endings:
+    """What a `Keyspace` knows of other regions. Only `regions.arrivals` changes it.
+
+    That of copies is never in step. Their leader ends the key when it writes what has changed.
+    """
+
+    def __init__(self, resets: Resets) -> None:
+        self._resets = resets
+        self.is_in_step = False
+        """Whether there are other regions, and they lag only by the writes on their way."""
+        self.arrived_ms = 0
+        """All that other regions wrote before this time, by their clocks, has arrived."""
+
+    def end_before_write(self, collection: Collection, version: bytes, *, now_ms: int) -> bool:
+        """End a collection by rule 1 if it has expired, unless rule 2 forbids it. Returns whether it did."""
+        if not self.is_in_step or collection.expiry[TIME_IN_EXPIRY_AT:] in NEVER or collection.expire_at_ms() > now_ms:
+            return False
+        self._resets.end_at(collection, end_of(collection.expiry), version)
+        return True
+
+    def may_delete(self, expiry: bytes) -> bool:
+        """Return whether a collection that has expired may be deleted unasked."""
+        return self.is_in_step and self.arrived_ms > milliseconds(end_of(expiry))
+
+    def delete(self, collection: Collection, version: bytes) -> bool:
+        """Delete a collection that has expired, if it may. Only the actor of the version is used (rule 4)."""
+        if not self.may_delete(collection.expiry):
+            return False
+        end = end_of(collection.expiry)
+        self._resets.end_at(collection, end, earliest_version(collection, end, version))
+        return True
+
+    def fields_until_ms(self) -> int:
+        """Return the time up to which expired fields may be removed unasked."""
+        return self.arrived_ms - 1 if self.is_in_step else -1

@@ -1,0 +1,22 @@
+"""What commands publish: messages, and events that tell `notifications` what has happened to keys.
+
+While clients use MONITOR, the calls of scripts are events, too. So those of a script that was undone are not shown.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Protocol
+
+if TYPE_CHECKING:
+    from respkv.keyspace.keyspace import Keyspace, Run
+
+Event = tuple[str, bytes]
+"""What has happened, such as "del", and the key. Or CALLED, and the line for MONITOR."""
+CALLED: Final = "called"
+
+
+class Observer(Protocol):
+    """Finds the events of commands."""
+
+    def watch(self, run: Run, db: Keyspace, words: list[bytes], names: list[bytes]) -> bytes:
+        """Run a command on the keys that it names, and add its events to those of the keyspace. Returns the reply."""

@@ -1,0 +1,225 @@
+"""Gives versions to the changes of commands, brings them into the store, and collects them for the replicas. Pure.
+
+A plain record is stored at once. A collection is changed in place: its record in the store follows at the `end` of the
+command if the next one would see a difference, and otherwise at the next `take`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+from respkv.datatypes.collection import Collection
+from respkv.datatypes.elements.parts import Part
+from respkv.keyspace.actor import LocalActor
+from respkv.keyspace.endings import Endings
+from respkv.keyspace.events import Event, Observer
+from respkv.keyspace.resets import Resets
+from respkv.keyspace.rules import Rules
+from respkv.keyspace.undo import Undo
+from respkv.pubsub.messages import Message
+from respkv.storage.store import Store
+from respkv.transport.turn import Turn
+from respkv.versions import records
+from respkv.versions.clock import HybridClock
+from respkv.versions.records import ABSENT, COLLECTION, FOREVER, FORM_AT, NEVER, TIME_IN_EXPIRY_AT, stamped
+
+
+class UnionWrites:
+    """The writes to the cells of bitmaps and HyperLogLogs (see `datatypes.types.unions`)."""
+
+    def __init__(self) -> None:
+        self.unsent_bytes = 0
+        """About how much was written since the last `KeyChanges.take`. A short command writes a whole cell."""
+
+
+class KeyChanges:
+    """What commands have changed since the last `take`. `Keyspace` adds the operations that they call."""
+
+    def __init__(self, *, store: Store, clock: HybridClock, turn: Turn, local_actor: LocalActor, rules: Rules) -> None:
+        self._store, self._clock, self._turn, self._local_actor = store, clock, turn, local_actor
+        self.rules = rules
+        self.resets, self.unions = Resets(rules), UnionWrites()
+        self.endings = Endings(self.resets)
+        self.pairs: list[bytes] = []
+        """[key, record, ...] that the other replicas need."""
+        self.collections: dict[bytes, Collection] = {}
+        """Collections with changes that the other replicas need."""
+        self._changed: list[tuple[int, bytes, Collection]] = []
+        """(partition, key, collection): those that the current command has changed."""
+        self._key = b""
+        self._part: Part | None = None
+        """One more collection that it has changed, under `_key`. Its stored record stays valid unless it is empty."""
+        self._outdated: dict[bytes, None] = {}
+        """Keys in `collections` whose records in the store lack the latest changes. Commands see no difference."""
+        self._taken = 0
+        """The latest stamp at the last `take`. Records with later ones were written since."""
+        self.located, self.located_in = b"", 0
+        """The key that was looked up last, and its partition. A command asks for the same one several times."""
+        self.rehearsal: Undo | None = None
+        """Set while commands of a linearizable database run. It is told of each key before that changes."""
+        self.known: Container[bytes] = ()
+        """During a rehearsal: keys that need no version check."""
+        self.observer: Observer | None = None
+        """Set while keyspace notifications are on."""
+        self.events: list[Event | Message] = []
+        """What the observer has found and scripts have published. The caller of a command takes it from here."""
+
+    @property
+    def now_ms(self) -> int:
+        return self._turn.wall_ms
+
+    def changed_since(self, pairs_count: int) -> set[bytes]:
+        """Return the keys that the current command has changed. `pairs_count` is the length of `pairs` before it."""
+        return {
+            *self.pairs[pairs_count::2],
+            *(key for _, key, _ in self._changed),
+            *([] if self._part is None else [self._key]),
+        }
+
+    def new_undo(self) -> Undo:
+        """Return what can undo later changes until the next `take`.
+
+        It has to be told of each key before it is changed.
+        """
+        return Undo(
+            self._store, pairs=self.pairs, events=self.events, collections=self.collections, outdated=self._outdated
+        )
+
+    # --- writing
+
+    def _locate(self, key: bytes) -> tuple[int, bytes]:
+        """Return the partition of a key, and what the store holds."""
+        partition = self.partition(key)
+        return partition, self._store.held(partition, key)
+
+    def partition(self, key: bytes) -> int:
+        if key != self.located:
+            self.located, self.located_in = key, self._store.partition(key)
+        return self.located_in
+
+    def _keep(self, partition: int, key: bytes) -> None:
+        if self.rehearsal is not None:
+            self.rehearsal.keep(partition, key)
+
+    def _write(self, key: bytes, record: bytes) -> None:
+        partition = self.partition(key)
+        self._keep(partition, key)
+        self._store.merge(partition, key, record)
+        pairs = self.pairs
+        if (
+            pairs
+            and pairs[-2] == key
+            and self.observer is None
+            and records.is_plain(record)
+            and records.is_plain(pairs[-1])
+        ):
+            del pairs[-2:]  # It is newer. A pipeline of SETBIT would send a long string again and again.
+        pairs += (key, record)
+
+    def _write_again(self, key: bytes, kind: int) -> Part | None:
+        """Return the elements of a collection that was changed since the last `take`, if nothing has to be checked."""
+        collection = self.collections.get(key)
+        if collection is None or self._part is not None:
+            return None
+        stamp = self._clock.next()
+        part = collection.again(kind, self._local_actor.actor, stamp=stamp)
+        if part is not None:
+            self._key, self._part = key, part
+            self._outdated[key] = None
+        return part
+
+    def _write_part(self, partition: int, key: bytes, record: bytes, *, kind: int, is_new: bool) -> Part:
+        """Return the elements of a key to change them. If it is new, remove first what was there."""
+        self._keep(partition, key)
+        collection = self._store.open(partition, key)
+        # The clock is already past the stamps of a key that was changed since the last `take`.
+        version = self._version(partition, ABSENT if key in self.collections else record)
+        if is_new and (
+            collection.parts_count() or collection.has_deadlines() or collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER
+        ):
+            # An expired value may be gone already, but not its expiry.
+            if self.rehearsal is not None or not self.endings.end_before_write(collection, version, now_ms=self.now_ms):
+                self.resets.clear(collection, version)
+            version = self._version(partition, record)
+        part = collection.part(kind, version)
+        self._changed.append((partition, key, collection))
+        return part
+
+    def _version(self, partition: int, record: bytes) -> bytes:
+        """Return the version of a change, which is later than everything that this node has seen of the key."""
+        if self._store.needs_new_actor(partition):
+            self._local_actor.renew_actor()
+        clock = self._clock
+        if record and (record[FORM_AT] != COLLECTION or records.stamp_of(record) > self._taken):
+            clock.last = max(clock.last, records.newest_stamp_of(record))
+        clock.last += 1
+        return stamped(clock.last, self._local_actor.actor)
+
+    # --- after commands
+
+    def end(self) -> None:
+        """End a command: update those records in the store that the next command needs."""
+        part = self._part
+        if part is not None:
+            self._part = None
+            if not part.cells or part.reset is not None:
+                self._changed.append((self.partition(self._key), self._key, self.collections[self._key]))
+        if self._changed:
+            self._end_changes()
+
+    def _end_changes(self) -> None:
+        for partition, key, collection in self._changed:
+            self.resets.end_command(collection)
+            kind = collection.kind()
+            if not kind and collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER:
+                collection.set_expiry(self._version(partition, ABSENT), FOREVER)
+            record = self._store.held(partition, key)
+            is_alike = records.is_collection_of(record, kind) and records.has_collection_expiry(
+                record, collection.expiry
+            )
+            if is_alike and not (collection.has_deadlines() or records.has_timer(record)):
+                self._outdated[key] = None
+            else:
+                self._store.update(partition, key, collection)
+            self.collections[key] = collection
+        self._changed.clear()
+
+    def take(self) -> list[bytes]:
+        """Return [key, record, ...] for everything that was changed since the last call."""
+        pairs, self.pairs = self.pairs, []
+        self._taken = self._clock.last
+        self.unions.unsent_bytes = 0
+        if self.collections:
+            store = self._store
+            for key, collection in self.collections.items():
+                for delta in collection.take_deltas():
+                    pairs += (key, delta)
+            for key in self._outdated:
+                partition = store.partition(key)
+                # A plain record has replaced the collection if the key was overwritten.
+                if records.is_collection(store.held(partition, key)):
+                    store.update(partition, key, self.collections[key])
+            self._outdated.clear()
+            for key in self.collections:
+                store.elements.close(key, store.add_packed)
+            self.collections.clear()
+        return pairs
+
+    # --- linearizable databases
+
+    def begin_rehearsal(self, known: Container[bytes]) -> None:
+        """Let the next commands change nothing for good. Call `take` before."""
+        self.known = known
+        self.rehearsal = Undo(self._store, pairs=[], events=[], collections=self.collections, outdated=self._outdated)
+
+    def end_rehearsal(self) -> list[bytes]:
+        """Return [key, record, ...] for everything that was changed since `begin_rehearsal`, and undo it."""
+        undo, self.rehearsal, self.known = self.rehearsal, None, ()
+        assert undo is not None
+        pairs, self.pairs = self.pairs, []
+        self._taken = self._clock.last
+        for key, collection in self.collections.items():
+            for delta in collection.peek_deltas():
+                pairs += (key, delta)
+        undo.run()
+        return pairs

@@ -1,0 +1,294 @@
+"""What a script has changed in the copy of a key, and how the leader repeats that (format 6). Pure.
+
+A script that takes long runs on copies (see `engine.plans.script_thread`). The versions that it gives there are old by
+the time it ends, so its deltas cannot be sent. A patch has the changed elements without versions, and the leader writes
+them as its own change.
+
+Rule 1: A patch applies only to the state of the key that was copied. The caller checks that.
+Rule 2: It leaves other elements alone, and an increment stays an increment. So it merges with the writes of other
+leaders as the commands of the script would.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from typing import Annotated, Final
+
+import msgspec
+
+from respkv.datatypes.collection import Collection
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import (
+    AT_LEAST,
+    AT_MOST,
+    SCORE_TOTAL,
+    TOTAL_BASE_AT,
+    Cell,
+    difference,
+    entries_of,
+    versions_in,
+)
+from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.fields import deadlines_of
+from respkv.datatypes.types.deadlines import DEADLINES, ENTRY_BYTES, is_time
+from respkv.datatypes.types.kinds import ORDER, new_part
+from respkv.datatypes.types.sorted_sets import SCORE_END, SortedSet
+from respkv.datatypes.types.streams import Stream
+from respkv.datatypes.types.unions import BASE
+from respkv.datatypes.validity import are_increments, are_values
+from respkv.keyspace.keyspace import Keyspace
+from respkv.leader.internal_names import INSIDE, PATCH
+from respkv.leader.jobs import Job
+from respkv.transport.bounds import LONG_BYTES
+from respkv.versions.records import ACTOR_AT, FOREVER, HASH, STREAM, STRING, VERSION_BYTES
+
+LONG_PATCH_S: Final = 10.0
+"""A script may have changed hundreds of thousands of elements. Its leader and each replica write them in one turn."""
+_NOTHING: Final = Collection(CausalContext())
+"""A key that does not exist."""
+
+
+class Patch(msgspec.Struct, array_like=True):
+    """The changes of one key, in the order in which they are made."""
+
+    key: bytes
+    kind: int
+    """The type of the key afterwards, or 0 if it is gone."""
+    deletes: bool = False
+    """Whether the key is deleted first, as a collection is: without what other leaders write meanwhile."""
+    overwrites: bool = False
+    """Whether that deletion removes all older writes instead, as a SET does."""
+    removed: list[bytes] = []
+    written: dict[bytes, bytes] = {}
+    increments: dict[bytes, bytes] = {}
+    """The amount and the result, as they stand in a total (see `datatypes.elements.cells`)."""
+    expire_at_ms: Annotated[int, msgspec.Meta(ge=0)] | None = None
+    """None if the expiry stays."""
+    field_expiries: dict[bytes, int] = {}
+    """When fields of a hash expire after these changes, or FOREVER for those that have lost their expiry."""
+    field_bounds: dict[bytes, bytes] = {}
+    """AT_LEAST or AT_MOST for those of these expiries that GT or LT has set (format 7)."""
+    allows_oom: bool = False
+    """Whether it may add elements although memory is full. A leader of release 0.5.0 ignores this."""
+
+    def is_well_formed(self) -> bool:
+        if not self.kind:
+            return self == Patch(self.key, 0, deletes=self.deletes, overwrites=self.overwrites)
+        if self.field_expiries and (self.kind != HASH or not all(map(is_time, self.field_expiries.values()))):
+            return False
+        if not {AT_LEAST, AT_MOST}.issuperset(self.field_bounds.values()):
+            return False
+        return self.kind in ORDER and are_values(self.kind, self.written) and are_increments(self.kind, self.increments)
+
+    def changes_elements(self) -> bool:
+        return bool(self.removed or self.written or self.increments)
+
+    def adds_elements(self) -> bool:
+        """Return whether the key may grow. A stream also writes its state when entries are removed."""
+        if self.deletes:
+            return False
+        if self.kind == STREAM:
+            return len(self.written) > len(self.removed)
+        return bool(self.written or self.increments)
+
+
+# --- making a patch
+
+
+def patch_between(key: bytes, old: Collection, new: Collection, *, was_cleared: bool, now_ms: int) -> Patch:
+    """Return the patch that turns one state of a key into a later one.
+
+    `was_cleared` says that all elements of a large collection were removed at once. Then none of them is looked at.
+    """
+    patch = Patch(
+        key, new.kind() if new.expire_at_ms() > now_ms else 0, overwrites=new.context.floor > old.context.floor
+    )
+    if not old.kind() or old.expire_at_ms() <= now_ms:
+        old = _NOTHING
+    if was_cleared or patch.overwrites or not patch.kind or _kinds(old) != _kinds(new) or _is_counted_anew(old, new):
+        patch.deletes, old = old is not _NOTHING, _NOTHING
+    if patch.kind:
+        _compare(patch, old.parts.get(patch.kind) or new_part(patch.kind), new.parts[patch.kind])
+        if patch.kind == HASH and (old.has_deadlines() or new.has_deadlines()):
+            _compare_deadlines(patch, old, new)
+        is_new = old is _NOTHING or (patch.kind == STRING and BASE in patch.written)
+        if new.expire_at_ms() != FOREVER if is_new else new.expiry != old.expiry:
+            patch.expire_at_ms = new.expire_at_ms()
+    return patch
+
+
+def as_plain_string(patch: Patch, new: Collection) -> Patch:
+    """Return a patch that sets the whole value, for a key that can be neither a counter nor a union."""
+    if patch.kind != STRING or not patch.changes_elements():
+        return patch
+    at_ms = new.expire_at_ms()
+    return Patch(
+        patch.key, STRING, written={BASE: new.string() or b""}, expire_at_ms=None if at_ms == FOREVER else at_ms
+    )
+
+
+def _kinds(collection: Collection) -> list[int]:
+    return [kind for kind in ORDER if collection.parts.get(kind)]
+
+
+def _is_counted_anew(old: Collection, new: Collection) -> bool:
+    """Return whether a string was deleted, and then incremented."""
+    if new.kind() != STRING or old.kind() != STRING:
+        return False
+    before, cell = old.parts[STRING].cells.get(BASE), new.parts[STRING].cells.get(BASE)
+    return isinstance(cell, list) and not cell[0] and not _continues(before, cell)
+
+
+def _continues(before: Cell | None, cell: Cell) -> bool:
+    """Return whether an incremented cell still has a value or a total of its former state."""
+    values, totals = entries_of(cell)
+    began = {total[ACTOR_AT:TOTAL_BASE_AT] for total in entries_of(before)[1]}
+    return bool(values) or any(total[ACTOR_AT:TOTAL_BASE_AT] in began for total in totals)
+
+
+def _differences(old: Part, new: Part) -> Iterator[tuple[bytes, Cell | None]]:
+    """Yield the cells that have changed, and None for removed ones. A section that has kept its row has none."""
+    kept = {section.row for _, section in new.cells.sections()} & {section.row for _, section in old.cells.sections()}
+    kept.discard(0)
+    before: dict[bytes, Cell] = {}
+    for _, section in old.cells.sections():
+        if section.row not in kept:
+            before |= section.view()
+    for _, section in new.cells.sections():
+        for name, cell in () if section.row in kept else section.view().items():
+            if cell != before.pop(name, None):
+                yield name, cell
+    for name in before:
+        yield name, None
+
+
+def _compare(patch: Patch, old: Part, new: Part) -> None:
+    """Add the differences between two parts."""
+    for name, cell in _differences(old, new):
+        if cell is None:
+            patch.removed.append(name)
+        elif isinstance(cell, bytes):
+            patch.written[name] = cell[VERSION_BYTES:]
+        else:
+            _add_number(patch, name, old=old, new=new)
+
+
+def _compare_deadlines(patch: Patch, old: Collection, new: Collection) -> None:
+    """Add the expiry of the fields that the patch writes, and of those whose deadlines have changed."""
+    before, after, empty = deadlines_of(old), deadlines_of(new), new_part(DEADLINES)
+    changed = [name for name, _ in _differences(before or empty, after or empty)]
+    for name in [*changed, *patch.written, *patch.increments]:
+        at_ms = FOREVER if after is None else after.time_of(name)
+        if name in new.parts[HASH].cells and (at_ms != FOREVER or (before is not None and name in before.cells)):
+            patch.field_expiries[name] = at_ms
+            if after is not None and (bound := after.entry_of(name)[ENTRY_BYTES:]):
+                patch.field_bounds[name] = bound
+
+
+def _add_number(patch: Patch, name: bytes, *, old: Part, new: Part) -> None:
+    """Add a cell that was incremented last."""
+    before, cell = old.cells.get(name), new.cells[name]
+    known = [] if before is None else versions_in(before)
+    is_continued = _continues(before, cell)
+    numbers = _increment(name, old if is_continued else new_part(patch.kind), new)
+    written = [value for value in cell[0] if value[:VERSION_BYTES] not in known]
+    if numbers is None or written:
+        bound = written[0][SCORE_END:] if written and isinstance(new, SortedSet) else b""
+        patch.written[name] = (new.get(name) or b"") + bound
+        return
+    if before is not None and not is_continued:
+        patch.removed.append(name)
+    patch.increments[name] = numbers
+
+
+def _increment(name: bytes, old: Part, new: Part) -> bytes | None:
+    """Return the amount and the result of the increment between two numbers, or None if there is no such amount."""
+    if isinstance(old, SortedSet) and isinstance(new, SortedSet):
+        score = new.score(name) or 0.0
+        amount = score - (old.score(name) or 0.0)
+        return SCORE_TOTAL.pack(amount, score) if math.isfinite(amount) else None
+    result = new.get(name) or b"0"
+    numbers = b"%b %b" % (difference(result, old.get(name) or b"0"), result)
+    return numbers if are_increments(STRING, {BASE: numbers}) else None
+
+
+# --- on the leader
+
+
+def extra_time_s(jobs: list[Job]) -> float:
+    """Return by how much the timeouts of some commands and of their write are longer than usual."""
+    has_long_patch = any(
+        job.words[0] == INSIDE and job.words[2] == PATCH and len(job.words[-1]) > LONG_BYTES for job in jobs
+    )
+    return LONG_PATCH_S if has_long_patch else 0.0
+
+
+def apply(db: Keyspace, patch: Patch) -> None:
+    """Make the changes of a well-formed patch."""
+    key, written, at_ms = patch.key, patch.written, patch.expire_at_ms
+    if patch.kind == STRING and BASE in written:
+        written = {name: value for name, value in written.items() if name != BASE}
+        db.set_string(key, patch.written[BASE], None if written or at_ms == FOREVER else at_ms)
+        if not written:
+            return
+    elif patch.deletes or patch.overwrites:
+        _delete(db, key, overwrites=patch.overwrites)
+    if patch.kind == HASH and (patch.changes_elements() or patch.field_expiries):
+        _change_hash(db, patch)
+    elif patch.removed or written or patch.increments:
+        part = db.write_string(key) if patch.kind == STRING else db.write(key, patch.kind)
+        _change(part, removed=patch.removed, written=written, increments=patch.increments, adds=not db.has_one_order)
+        db.end()
+    if at_ms is not None:
+        db.set_expiry(key, at_ms)
+        db.end()
+
+
+def _delete(db: Keyspace, key: bytes, *, overwrites: bool) -> None:
+    """Delete a key. What that does to concurrent writes depends on its form, so it first gets that of the copy."""
+    if overwrites:
+        db.set_string(key, b"")
+    elif db.kind(key) == STRING and not db.keeps_siblings(key):
+        db.write_string(key)
+        db.end()
+    db.delete(key)
+    db.end()
+
+
+def _change_hash(db: Keyspace, patch: Patch) -> None:
+    """Change the fields as the script has seen them, even if some have expired since."""
+    fields, adds = db.write_fields(patch.key, hides_expired=False), not db.has_one_order
+    _change(fields, removed=patch.removed, written=patch.written, increments=patch.increments, adds=adds)
+    for name, at_ms in patch.field_expiries.items():
+        if name not in fields.cells or at_ms == (fields.expire_at_ms(name) or FOREVER):
+            continue
+        if at_ms == FOREVER:
+            fields.persist(name, has_one_order=db.has_one_order)
+        else:
+            fields.set_expiry(name, at_ms, patch.field_bounds.get(name, b""))
+    db.end()
+
+
+def _change(
+    part: Part, *, removed: list[bytes], written: dict[bytes, bytes], increments: dict[bytes, bytes], adds: bool
+) -> None:
+    """Without `adds`, the result of each increment is written as a value."""
+    for name in removed:
+        part.remove(name)
+    put = part.put_copied if isinstance(part, Stream) else part.put
+    for name, value in written.items():
+        put(name, value)
+    for name, numbers in increments.items():
+        if isinstance(part, SortedSet):
+            amount, score = SCORE_TOTAL.unpack(numbers)
+            if adds:
+                part.increase(name, amount, score)
+            else:
+                part.put_score(name, score)
+        else:
+            digits, _, result = numbers.partition(b" ")
+            if adds:
+                part.add(name, digits, result)
+            else:
+                part.put(name, result)

@@ -1,0 +1,75 @@
+"""Decide when a command that removes numbers leaves receipts for them (see `datatypes.elements.receipts`). Pure.
+
+Rule 1: Receipts need format 5. The first one that is due begins the switch, and is not written.
+Rule 2: Deleting a key takes no time that grows without limit. So a large collection is deleted without receipts.
+"""
+
+from __future__ import annotations
+
+from respkv.datatypes.collection import Collection
+from respkv.datatypes.elements import sections
+from respkv.datatypes.elements.cells import anchors_in, entries_of, without
+from respkv.datatypes.elements.receipts import RECEIPTS
+from respkv.datatypes.types.deadlines import DEADLINES
+from respkv.datatypes.types.kinds import ORDER
+from respkv.keyspace.rules import Rules
+from respkv.versions.records import ACTOR_AT
+
+CELLS_MAX = 10_000
+"""While there may be a second leader, a deletion looks at so many elements. Otherwise at one section. It is not
+`Final`, because tests change it."""
+
+
+class Resets:
+    """Removes elements for a `Keyspace`."""
+
+    def __init__(self, rules: Rules) -> None:
+        self._rules = rules
+
+    def clear(self, collection: Collection, version: bytes) -> None:
+        """Remove all elements."""
+        if self._leaves_receipts(collection, version):
+            collection.remove_each(version)
+        else:
+            collection.clear(version)
+
+    def end_at(self, collection: Collection, stamp: int, version: bytes) -> None:
+        """End a collection that has expired. A leader that does not know of the expiry may still add to its totals."""
+        if self._leaves_receipts(collection, version):
+            collection.remove_each(version)
+        collection.end_at(stamp, version)
+
+    def _leaves_receipts(self, collection: Collection, version: bytes) -> bool:
+        count = sum([len(part) for kind, part in collection.parts.items() if kind in ORDER])
+        is_small = count <= sections.CELLS_MAX or (count <= CELLS_MAX and self._rules.expects_other_leaders())
+        return is_small and collection.needs_receipts(version[ACTOR_AT:]) and self._rules.want_receipts()
+
+    def end_command(self, collection: Collection) -> None:
+        """Leave the receipts for what a command has removed."""
+        for part in collection.parts.values():
+            if part.reset is not None:
+                if self._rules.want_receipts():
+                    collection.leave_receipts()
+                    return
+                part.reset = None
+
+    def remove_seen(self, collection: Collection, seen: Collection, version: bytes) -> None:
+        """Remove what an earlier copy held. An element that was written since stays, a number with what was added."""
+        early = collection.early_deadlines()
+        for kind in [kind for kind in collection.parts if kind != RECEIPTS]:
+            part = collection.part(kind, version)
+            for name, cell in list(part.cells.items()):
+                anchors = anchors_in(cell)
+                known = [anchor for anchor in anchors if seen.context.has_seen(anchor)]
+                if len(known) == len(anchors) and kind == DEADLINES and name in early:
+                    part.change(name, early[name])
+                elif len(known) == len(anchors):
+                    part.remove(name)
+                elif entries_of(cell)[1] and kind in seen.parts and name in seen.parts[kind].cells:
+                    if not self._rules.want_receipts():
+                        continue
+                    if known:
+                        part.change(name, without(cell, known))
+                    for total in entries_of(seen.parts[kind].cells[name])[1]:
+                        # This leader may have continued its own total, too.
+                        collection.receipts().write(kind, name, total, may_continue=True)

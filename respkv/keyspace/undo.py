@@ -1,0 +1,134 @@
+"""Undo what a script or a transaction has changed, and measure the memory that these changes take. Pure.
+
+This is possible because nothing is sent or logged before it has ended. A script is undone if it uses a key that the
+other replicas were not asked about, or takes long. Both are undone if they write too much.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from respkv.datatypes.collection import Collection, Mark
+from respkv.datatypes.elements.parts import Changes
+from respkv.keyspace.events import Event
+from respkv.pubsub.messages import Message
+from respkv.resp.budget import PART_BYTES
+from respkv.storage.store import Store
+from respkv.versions.records import is_collection
+
+
+class Undo:
+    """The keys that a script or a transaction changes, as they were before."""
+
+    __slots__ = (
+        "_collections",
+        "_counted_bytes",
+        "_counted_cells",
+        "_counted_pairs",
+        "_events",
+        "_events_count",
+        "_kept",
+        "_last_record",
+        "_outdated",
+        "_pairs",
+        "_pairs_count",
+        "_store",
+    )
+
+    def __init__(
+        self,
+        store: Store,
+        *,
+        pairs: list[bytes],
+        events: list[Event | Message],
+        collections: dict[bytes, Collection],
+        outdated: dict[bytes, None],
+    ) -> None:
+        """All but the store are fields of a `Keyspace`."""
+        self._store = store
+        self._pairs = pairs
+        self._pairs_count = len(pairs)
+        self._last_record = pairs[-1:]
+        """Later changes of the same key may have replaced it."""
+        self._events = events
+        self._events_count = len(events)
+        self._collections = collections
+        self._outdated = outdated
+        self._kept: dict[bytes, tuple[bytes, tuple[Collection, Mark] | None, Collection | None]] = {}
+        """For each key: its record, its open collection with a mark, and its entry in `collections`."""
+        self._counted_pairs = max(len(pairs) - 2, 0)
+        self._counted_cells: dict[bytes, tuple[Changes, int]] = {}
+        self._counted_bytes = -len(pairs[-1]) if pairs else 0
+        """What `written_bytes` has seen: so many items of `pairs`, so many changes of each collection, and the size of
+        both."""
+
+    def keep(self, partition: int, key: bytes) -> None:
+        """Remember a key before a command changes it."""
+        if key in self._kept:
+            return
+        store, opened = self._store, None
+        record = store.held(partition, key)
+        if is_collection(record) and not store.is_packed(partition, record):
+            collection = store.open(partition, key)
+            opened = collection, collection.mark()
+        self._kept[key] = record, opened, self._collections.get(key)
+
+    def written_bytes(self, keys: list[bytes]) -> int:
+        """Return about how much memory all changes and messages take.
+
+        Call it after each command that writes, with its keys.
+        """
+        for key in keys:
+            collection = self._collections.get(key)
+            if collection is not None:
+                self._count_cells(key, collection)
+        pairs = self._pairs
+        # The last record may still be replaced.
+        for place in range(self._counted_pairs, len(pairs) - 2, 2):
+            self._counted_bytes += len(pairs[place]) + len(pairs[place + 1]) + PART_BYTES
+        self._counted_pairs = max(len(pairs) - 2, 0)
+        return (
+            self._counted_bytes
+            + (len(pairs[-1]) if pairs else 0)
+            + (len(self._events) - self._events_count) * PART_BYTES
+        )
+
+    def _count_cells(self, key: bytes, collection: Collection) -> None:
+        part = collection.parts.get(collection.kind())
+        if part is None:
+            return
+        changes, counted = part.touched, self._counted_cells.get(key)
+        new_count = len(changes.after) - (counted[1] if counted is not None and counted[0] is changes else 0)
+        if new_count:
+            self._counted_cells[key] = changes, len(changes.after)
+            for name in islice(reversed(changes.after), new_count):
+                cell = changes.after[name]
+                if cell is not None:
+                    self._counted_bytes += len(name) + len(cell) + PART_BYTES
+
+    def run(self) -> None:
+        """Restore all keys."""
+        self._pairs[max(self._pairs_count - 1, 0) :] = self._last_record
+        del self._events[self._events_count :]
+        for key, (record, opened, unsent) in self._kept.items():
+            self._outdated.pop(key, None)
+            if unsent is None:
+                self._collections.pop(key, None)
+            else:
+                self._collections[key] = unsent
+            self._restore(key, record, opened)
+
+    def _restore(self, key: bytes, record: bytes, opened: tuple[Collection, Mark] | None) -> None:
+        store = self._store
+        partition = store.partition(key)
+        if opened is not None:
+            collection, mark = opened
+            collection.go_back(mark)
+            store.garbage.take_back(collection)
+            store.update(partition, key, collection)
+            return
+        store.elements.forget(key)
+        if record:
+            store.replace(partition, key, record)
+        else:
+            store.forget(partition, key, by_all=True)

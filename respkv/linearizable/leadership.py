@@ -1,0 +1,496 @@
+"""Runs the batches of a linearizable database on its leader, one at a time. Pure.
+
+    take over   unless this node has a ballot, or finish a round that was late (see `consensus.proposer`)
+    ask         a majority about the keys that were not used under this ballot (see also `lagging`)
+    rehearse    run the commands, take what they have changed, and undo it in the same turn
+    decide      have a majority hold that write, and merge it. Without a write, have the ballot confirmed
+    reply
+
+Rule 1: A write enters the store when it is decided, never before.
+Rule 2: Commands whose write was proposed and not decided get -TIMEOUT. All others have done nothing. They are tried
+again, here or at the next leader, and get -NOQUORUM when their time is up, or at once if they came before such a write.
+Rule 3: A leader with nothing to do proposes empty writes, until its last write is in the stores and no proposal names a
+key. Only then are tombstones reaped.
+Rule 4: A new leader lets the former one finish its batch, if it can reach it. So a move or a return causes no error.
+Rule 5: A node that sees itself as the leader, while the replicas follow another, passes its commands to one of them.
+Rule 6: A node that reaches a leader which is cut off from the other replicas sends its commands to the next one.
+Rule 7: A round that is only late fails its commands, but goes on with the next batch. Dropping the ballot would cost
+four further rounds, each of which may be late too.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Callable, Generator
+from functools import partial
+from itertools import takewhile
+from typing import Any, Final
+
+from respkv.cluster.published import ABSTAINS, REFUSES, STOPPING
+from respkv.consensus.ballots import Request, Write, ballot_of, node_of
+from respkv.consensus.leaders import leader_with_majority
+from respkv.consensus.proposer import Learning, Proposer
+from respkv.consensus.rounds import Rounds
+from respkv.databases import linearizable_prefix
+from respkv.errors import ClientError, NoMajorityError, NoQuorumError, OverloadedError, QuorumTimeoutError
+from respkv.ids import NodeId
+from respkv.keyspace.patches import extra_time_s
+from respkv.leader.batching import CommandBatch
+from respkv.leader.executor import Executor
+from respkv.leader.internal_names import ELSEWHERE, SETTLE, WAIT
+from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, is_deletion
+from respkv.linearizable.abstention import WRONG_CLOCK, Abstention
+from respkv.linearizable.lagging import Lagging
+from respkv.linearizable.majority_read import ask_majority
+from respkv.repair.collection_sync import CollectionSyncs
+from respkv.repair.local_node import LocalNode
+from respkv.resp.writer import INTERNAL_ERROR, OK
+from respkv.transport.backoff import Backoff
+from respkv.transport.bounds import bytes_in
+from respkv.transport.rpc_methods import RAW, RpcHandler, RpcMethod, packed
+from respkv.transport.steps import Pause, RpcRequest, Step, Steps
+from respkv.versions.records import holds_value
+
+RESIGN: Final = RpcMethod("resign", argument=packed(int), answer=RAW)
+"""The leader of a database answers OK once it has no batch under way, and has dropped its ballot."""
+IDLE_S: Final = 0.05
+"""How long a leader has nothing to do before it proposes an empty write, or takes over unasked."""
+IDLE_ROUND_TRIPS: Final = 1.5
+"""With several regions, an empty write waits so much longer. A far client's next command would have to wait for it."""
+LOOK_S: Final = 0.25
+PAUSE_MIN_S, PAUSE_MAX_S = 0.02, 0.25
+"""The pauses of a leader whose rounds fail."""
+OUTVOTED_S: Final = 0.3
+"""Replicas that follow another leader for so long do not just lag behind this node's view."""
+WRITES_PER_PROPOSAL: Final = 2
+SYNCS_MAX: Final = 3
+"""No leader writes meanwhile, so one sync is enough unless other replicas answer the next time."""
+
+NO_MAJORITY: Final = NoQuorumError("no majority of the replicas of this database follows its leader; nothing was done")
+UNDECIDED: Final = QuorumTimeoutError(
+    "no majority of the replicas has confirmed the write in time; all of it or none of it takes effect"
+)
+_NOT_SENT: Final = NoQuorumError("the leader has not got a large collection from the others yet; nothing was done")
+_TOO_LONG: Final = ClientError(
+    "the write is too long for a linearizable database (proto-max-bulk-len, peer-queue-limit); nothing was done"
+)
+
+
+class _Upkeep(Job):
+    """The command of a leader that has nothing to do. It is never passed on."""
+
+    def __init__(self, database: int) -> None:
+        key = linearizable_prefix(database)
+        super().__init__(lambda *_: OK, [SETTLE, key], [key], is_write=False, is_blind=False, resp=2, quorum=None)
+        self.hops_count, self.write_by = HOPS_MAX, math.inf
+
+    def finish(self) -> None:
+        """Nobody waits for it."""
+
+
+class _Leadership:
+    """This node as the leader of one database."""
+
+    def __init__(self, database: int, owner: Linearizable) -> None:
+        local = self._local = owner.local
+        self._owner = owner
+        self._executor = owner.executor
+        self._turn = local.turn
+        self._database = database
+        self._home = local.store.layout.first(database)
+        self.proposer = Proposer(local.me, local.coordinator.clock, lambda: local.coordinator.actor)
+        self._rounds = Rounds(database, local.operations, local.acceptor)
+        self._abstention = Abstention(database, local, announce=owner.announce)
+        self._lagging = Lagging(database, local, owner.collection_syncs, self._abstention)
+        self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
+        self._open: tuple[Learning, Request | None] | None = None
+        """What the proposer has not finished, and its open request. Between batches, that was late (rule 7)."""
+        self._is_busy = False
+        self._idle_since = local.turn.now
+        self._resigning: list[RpcRequest] = []
+        self._follower: NodeId = ""
+        self._outvoted_since = math.inf
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether it has a ballot, and no round to finish."""
+        return bool(self.proposer.ballot) and self._open is None
+
+    def _leads(self) -> bool:
+        """Return whether this node is the leader in its own view, and a present replica with all its data."""
+        table, me = self._local.table, self._local.me
+        route = table.routes[self._home]
+        is_whole = route.local_confirms and me in table.primaries(self._home)
+        return route.is_linearizable and is_whole and table.first_live[self._home] == me
+
+    def _give_up(self) -> None:
+        """Drop the ballot. Waits and reservations belong to it."""
+        if self.proposer.ballot:
+            self._executor.waits.end_all(linearizable_prefix(self._database))
+        self.proposer.give_up()
+        self._open = None
+
+    # --- While no batch runs.
+
+    def upkeep_at(self) -> float:
+        is_needed = not self.is_ready or not self.proposer.is_at_rest
+        if not is_needed or self._is_busy or not self._leads():
+            return math.inf
+        is_far = self.is_ready and self._local.table.has_regions
+        round_trip_s = max(self._local.membership.far_peers.values(), default=0.0) if is_far else 0.0
+        return self._idle_since + IDLE_S + IDLE_ROUND_TRIPS * round_trip_s
+
+    def tick(self) -> None:
+        # Such a leader would refuse all writes, and let keys expire at the wrong time.
+        self._abstention.follow(WRONG_CLOCK, applies=self._local.coordinator.writes.is_clock_wrong)
+        if self._is_busy:
+            return
+        if not self._leads() or self._is_outbid():
+            self._give_up()
+        if self.upkeep_at() <= self._turn.now:
+            self._idle_since = self._turn.now + LOOK_S
+            try:
+                self._executor.submit(_Upkeep(self._database))
+            except ClientError:
+                self._give_up()
+
+    def _is_outbid(self) -> bool:
+        """Return whether any replica has a higher promise. It would refuse all proposals, even if the others do not."""
+        promised = max(self._local.acceptor.ballot(self._database), ballot_of(self._rounds.highest_refusal))
+        return bool(self.proposer.ballot) and promised > self.proposer.ballot
+
+    def resign(self, request: RpcRequest) -> None:
+        self._resigning.append(request)
+        if not self._is_busy:
+            self._answer_resigning()
+
+    def _answer_resigning(self) -> None:
+        if self._resigning:
+            self._give_up()
+        while self._resigning:
+            self._resigning.pop().answer(OK)
+
+    # --- A batch.
+
+    def begin(self, batch: CommandBatch) -> None:
+        self._is_busy = True
+        self._local.operations.start(self._run(batch), on_done=partial(self._ended, batch))
+
+    def _ended(self, batch: CommandBatch, reply: bytes) -> None:
+        if reply == INTERNAL_ERROR:
+            self._give_up()
+            batch.failed(UNDECIDED)
+        self._is_busy = False
+        self._idle_since = max(self._idle_since, self._turn.now)
+        self._answer_resigning()
+        self._executor.go_on(batch)
+
+    def _run(self, batch: CommandBatch) -> Steps:
+        if not self._leads() or self._is_outbid():
+            self._give_up()
+        if not self._leads():
+            jobs, batch.jobs = batch.jobs, []
+            self._executor.redirect(jobs)
+            return b""
+        self._pass_on(batch)
+        if not batch.jobs:
+            return b""
+        try:
+            if not self.is_ready:
+                yield from self._get_ready()
+                self._refill(batch)
+            yield from self._ask(batch)
+            if self.proposer.ballot:
+                yield from self._decide(batch)
+        except NoMajorityError as failure:
+            follower, is_late = failure.follower, failure.is_late
+        else:
+            self._backoff.reset()
+            self._idle_since = self._turn.now
+            return b""
+        # If compiled code pauses inside `except`, the error stays current, and each later one keeps it in memory.
+        yield from self._try_again(batch, follower=follower, is_late=is_late)
+        return b""
+
+    def _refill(self, batch: CommandBatch) -> None:
+        """Exchange the commands that are late by now for those that have arrived meanwhile.
+
+        Otherwise a slow leader spends its rounds on commands whose clients have given up, and the next ones grow old.
+        """
+        queue = batch.queues[0]
+        arrived = list(takewhile(lambda job: not job.script, queue.waiting))
+        del queue.waiting[: len(arrived)]
+        batch.keep_only(batch.jobs + arrived)
+        self._end_late(batch, self._turn.now)
+
+    def _pass_on(self, batch: CommandBatch) -> None:
+        """Let a replica that follows another leader bring the commands there (rule 5). Upkeep goes on asking."""
+        if self._turn.now >= self._outvoted_since + OUTVOTED_S and self._follower in self._local.live.links:
+            passed = [job for job in batch.jobs if job.hops_count < HOPS_MAX - 1]
+            batch.keep_only([job for job in batch.jobs if job.hops_count >= HOPS_MAX - 1])
+            for job in passed:
+                self._owner.pass_on(job, self._follower)
+
+    def _get_ready(self) -> Generator[Step, Any, None]:
+        had_ballot, late = bool(self.proposer.ballot), self._open
+        self._open = None
+        yield from self._take_over() if late is None else self._learn(late[0], late=late[1])
+        if not had_ballot:
+            self._follower, self._outvoted_since = "", math.inf
+            self._owner.takeovers_total += 1
+            self._turn.events.append(("verbose", f"this node leads the linearizable database {self._database} now"))
+
+    def _take_over(self) -> Generator[Step, Any, None]:
+        local, acceptor, database = self._local, self._local.acceptor, self._database
+        former = yield from local.when_loaded(
+            acceptor.hidden_keys(database), lambda: node_of(acceptor.promise(database))
+        )
+        if former != local.me and former in local.table.usable - local.table.suspects:
+            yield RESIGN.to([former], database, timeout_s=local.coordinator.request_timeout_s / 2)
+        highest = yield from local.when_loaded(acceptor.hidden_keys(database), lambda: acceptor.ballot(database))
+        yield from self._learn(self.proposer.take_over(highest))
+
+    def _learn(self, learning: Learning, *, late: Request | None = None) -> Generator[Step, Any, None]:
+        """Carry out the requests of the proposer, and merge the writes that are decided. `late` comes first."""
+        step = next(learning, None) if late is None else late
+        while step is not None:
+            answers: list[bytes] = []
+            if isinstance(step, Request):
+                self._open = learning, step
+                answers = yield from self._rounds.run(step)
+                self._open = None
+            elif step:
+                yield from self._local.when_loaded(step[::2], partial(self._merge, step))
+            try:
+                step = learning.send(answers)
+            except StopIteration:
+                return
+
+    def _merge(self, write: Write) -> None:
+        # It is logged with the next proposal. Until then, the last one has it.
+        if self._local.replica.holds[self._home]:
+            self._local.store.merge_pairs(write)
+
+    def _ask(self, batch: CommandBatch) -> Generator[Step, Any, None]:
+        """Get the keys that were not used under this ballot. The batch keeps the commands that can run then."""
+        lacking = yield from self._ask_about(self.proposer.unknown(batch.keys))
+        for _ in range(SYNCS_MAX):
+            is_complete = bool(lacking) and (yield from self._lagging.complete(lacking))
+            # Even without a sync, the last proposals of the former leader may have arrived by now.
+            lacking = yield from self._ask_about(list(lacking))
+            if not is_complete:
+                break
+        if lacking and self._lagging.has_deputy(lacking):
+            yield Pause(self._turn.now)
+            self._lagging.abstain(lacking)
+        if lacking and self._local.table.first_live[self._home] != self._local.me:
+            self._pass_all(batch)
+        elif lacking:
+            failed = [job for job in batch.jobs if not lacking.keys().isdisjoint(job.keys)]
+            batch.keep_only([job for job in batch.jobs if lacking.keys().isdisjoint(job.keys)])
+            for job in failed:
+                job.fail(_NOT_SENT)
+
+    def _ask_about(self, keys: list[bytes]) -> Generator[Step, Any, dict[bytes, set[NodeId]]]:
+        """Return the large collections of which this node lacks something, with the replicas that have it."""
+        if not keys:
+            return {}
+        differing = yield from ask_majority(self._local, keys)
+        for key, inequality in differing.items():
+            for peer in sorted(inequality.behind):
+                self._owner.collection_syncs.repair(peer, key)
+        lacking = {key: inequality.ahead for key, inequality in differing.items() if inequality.ahead}
+        self.proposer.note_asked([key for key in keys if key not in lacking])
+        return lacking
+
+    def _pass_all(self, batch: CommandBatch) -> None:
+        """Send all commands to the next leader, also those that have been passed on as often as they may."""
+        self._give_up()
+        queue = batch.queues[0]
+        jobs, batch.jobs, queue.waiting = batch.jobs + queue.waiting, [], []
+        for job in jobs:
+            if not isinstance(job, _Upkeep):
+                job.hops_count = HOPS_MAX - 1
+                self._owner.pass_on(job, self._local.table.first_live[self._home])
+
+    def _decide(self, batch: CommandBatch) -> Generator[Step, Any, None]:
+        proposer = self.proposer
+        write = yield from self._local.when_loaded(batch.keys, partial(self._rehearse, batch))
+        if write is None:
+            raise NoMajorityError(was_stored=False)
+        self._check_length(batch, write)
+        self._check_room(batch, write)
+        if extra_s := extra_time_s(batch.jobs):
+            self._rounds.not_late_before = self._turn.now + extra_s
+        if write or (not proposer.is_at_rest and any(job.words[0] == SETTLE for job in batch.jobs)):
+            try:
+                yield from self._learn(proposer.propose(write))
+            except NoMajorityError as failure:
+                if failure.was_stored and write:
+                    self._fail_earlier_reads(batch)
+                    self._fail_writes(batch, UNDECIDED)
+                raise
+            self._owner.proposals_total += 1
+        elif batch.jobs:
+            yield from self._learn(proposer.confirm())
+        batch.written()
+
+    def _check_length(self, batch: CommandBatch, write: Write) -> None:
+        """If a write is too long for a proposal, run its commands again one by one, and refuse only the long ones."""
+        queue = batch.queues[0]
+        is_single, queue.singles_count = queue.singles_count > 0, max(queue.singles_count - 1, 0)
+        if bytes_in(write) <= self._turn.record_bytes_max // WRITES_PER_PROPOSAL:
+            return
+        self._give_up()
+        if is_single:
+            self._fail_writes(batch, _TOO_LONG)
+        else:
+            queue.singles_count = sum(job.count() for job in batch.jobs)
+        raise NoMajorityError(was_stored=False)
+
+    def _check_room(self, batch: CommandBatch, write: Write) -> None:
+        """Refuse a write that too few replicas would store. Once it is proposed, its clients can only get -TIMEOUT."""
+        route, value = self._local.table.routes[self._home], self._local.membership.application_value
+        # A node that stops still takes proposals.
+        reasons = [why for node in route.counting if (why := value(node, REFUSES)) and why != STOPPING]
+        if not reasons or len(route.counting) - len(reasons) >= route.quorum.pw:
+            return
+        adding = [job for job in batch.jobs if job.is_write and not is_deletion(job.words)]
+        if adding and any(map(holds_value, write[1::2])):
+            batch.keep_only([job for job in batch.jobs if not job.is_write or is_deletion(job.words)])
+            for job in adding:
+                job.has_replaced = False
+                job.fail(OverloadedError(f"too few replicas store writes: {min(reasons)}; nothing was done"))
+            raise NoMajorityError(was_stored=False)
+
+    def _rehearse(self, batch: CommandBatch) -> Write | None:
+        """Return what the commands would change, or None if this node may have lost its copy meanwhile."""
+        if not self._leads():
+            return None
+        self._end_late(batch, self._turn.now)
+        return self._executor.rehearse(batch, known=self.proposer.known)
+
+    @staticmethod
+    def _fail_earlier_reads(batch: CommandBatch) -> None:
+        """If a read were tried again, it could see a write that its connection has sent after it."""
+        last = max([place for place, job in enumerate(batch.jobs) if job.is_write], default=0)
+        failed = [job for job in batch.jobs[:last] if not job.is_write]
+        batch.keep_only([job for place, job in enumerate(batch.jobs) if job.is_write or place >= last])
+        for job in failed:
+            job.fail(NO_MAJORITY)
+
+    @staticmethod
+    def _fail_writes(batch: CommandBatch, error: ClientError) -> None:
+        failed = [job for job in batch.jobs if job.is_write]
+        batch.keep_only([job for job in batch.jobs if not job.is_write])
+        for job in failed:
+            job.has_replaced = False
+            job.fail(error)
+
+    def _end_late(self, batch: CommandBatch, now: float) -> None:
+        for job in batch.take_late(now):
+            job.fail(NO_MAJORITY)
+
+    def _try_again(self, batch: CommandBatch, *, follower: NodeId, is_late: bool) -> Generator[Step, Any, None]:
+        """Let the commands that have done nothing run again after a pause. The ballot survives only a late round."""
+        turn = self._turn
+        if not is_late:
+            self._give_up()
+        elif self.proposer.ballot:
+            self._executor.waits.end_all(linearizable_prefix(self._database))
+            # Only a write that is proposed can get -TIMEOUT, so none is until a majority has answered again.
+            self._open = self._open or (self.proposer.confirm(), None)
+        self._owner.failed_rounds_total += 1
+        self._follower = follower
+        self._outvoted_since = min(self._outvoted_since, turn.now) if follower else math.inf
+        self._answer_resigning()
+        batch.keep_only([job for job in batch.jobs if not isinstance(job, _Upkeep)])
+        if follower and not batch.jobs:
+            # Commands that are only passed on (rule 5) must not wait. Upkeep has its own pace.
+            return
+        for job in batch.jobs:
+            job.reply, job.events = b"", NO_ITEMS
+        yield Pause(turn.now + self._backoff.failed() * self._owner.rng.uniform(0.5, 1.0))
+        # The node of the client must not give up first, because it could only say -TIMEOUT.
+        self._end_late(batch, turn.now + self._local.coordinator.request_timeout_s / 2)
+        jobs, batch.jobs = batch.jobs, []
+        self._executor.resume([job for job in jobs if job.write_by < math.inf])
+        for job in [job for job in jobs if job.write_by == math.inf]:
+            # It was a wait that had been served.
+            job.reply = ELSEWHERE if job.words[0] == WAIT else NO_MAJORITY.reply()
+            job.finish()
+
+
+class Linearizable:
+    """The linearizable databases, as far as this node leads them."""
+
+    def __init__(
+        self,
+        local: LocalNode,
+        executor: Executor,
+        collection_syncs: CollectionSyncs,
+        *,
+        pass_on: Callable[[Job, NodeId], None],
+        announce: Callable[[], None],
+        detours: dict[int, NodeId],
+        rng: random.Random,
+    ) -> None:
+        """`pass_on` sends a command to another node, which brings it to the leader that it sees.
+
+        `announce` is for `Abstention`. `detours` is kept up to date: for each database to which rule 6 applies, where
+        its commands go.
+        """
+        self.local = local
+        self.executor = executor
+        self.collection_syncs = collection_syncs
+        self.pass_on = pass_on
+        self.announce = announce
+        self.rng = rng
+        self._detours = detours
+        self._leaderships: dict[int, _Leadership] = {}
+        self._look_at = 0.0
+        local.membership.publish(ABSTAINS, 0)
+        self.takeovers_total = self.proposals_total = self.failed_rounds_total = 0
+
+    def _of(self, database: int) -> _Leadership:
+        if database not in self._leaderships:
+            self._leaderships[database] = _Leadership(database, self)
+        return self._leaderships[database]
+
+    def begin(self, batch: CommandBatch) -> None:
+        """Run a batch of one database, and end it."""
+        self._of(self.local.store.layout.database(batch.queues[0].partition)).begin(batch)
+
+    def led(self) -> list[int]:
+        """Return the databases for which this node has a ballot."""
+        return sorted(database for database, each in self._leaderships.items() if each.proposer.ballot)
+
+    def next_due(self) -> float:
+        if not self.local.table.ring.linearizable:
+            return self._look_at if self._detours or (self._leaderships and self.led()) else math.inf
+        return min([self._look_at, *(each.upkeep_at() for each in self._leaderships.values())])
+
+    def tick(self) -> None:
+        self._look_at = self.local.turn.now + LOOK_S
+        for database in sorted({*self.local.table.ring.linearizable, *self._leaderships}):
+            self._of(database).tick()
+        self._find_detours()
+
+    def _find_detours(self) -> None:
+        local, table = self.local, self.local.table
+        self._detours.clear()
+        for database in table.ring.linearizable:
+            routed = table.first_live[table.ring.layout.first(database)]
+            leader = leader_with_majority(database, table, local.membership, me=local.me)
+            if leader and leader not in {routed, local.me}:
+                self._detours[database] = leader
+
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [RESIGN.served_by(self._serve_resign)]
+
+    def _serve_resign(self, request: RpcRequest, database: int) -> None:
+        if database in self._leaderships:
+            self._leaderships[database].resign(request)
+        else:
+            request.answer(OK)

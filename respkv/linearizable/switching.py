@@ -1,0 +1,178 @@
+"""Makes a database linearizable, or available again. Pure.
+
+The ring says which databases are linearizable, so all nodes agree on it, and it cannot change during a vote on members.
+The keys of the two kinds have different prefixes, so a key that is there at the change could not be reached any more.
+
+    close    all members refuse new writes of their clients to the database (see `closings`)
+    drain    wait until no member has a command or a write under way, and none has a key
+    seal     each member checks that once more, and stays closed until the next ring
+    choose   the next ring, and wait until all members use it
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from respkv import formats
+from respkv.cluster.ring_paxos import CHANGES_MAX, RingChangedError, RingPaxos
+from respkv.errors import ClientError, QuorumTimeoutError
+from respkv.ids import NodeId
+from respkv.linearizable.closings import CLOSE, CLOSED_S, Action, Closing, Holding
+from respkv.repair.local_node import LocalNode
+from respkv.resp.writer import OK
+from respkv.transport.steps import Pause, Step, Steps
+
+POLL_S: Final = 0.01
+AGAIN_S: Final = 0.1
+"""The pause after another ring was chosen, in which this node learns it."""
+DRAIN_TIMEOUTS: Final = 3
+"""How long to wait for the writes under way, in units of `request-timeout`. New writes are refused meanwhile."""
+EMPTY_ROUNDS: Final = 2
+"""Members count at different moments. The first round shows that all writes have ended. The second one can still miss
+a key that a fallback is handing over, but then its replica has it when it is asked to seal."""
+
+
+class ConsistencyChanges:
+    """Coordinates the changes that clients of this node ask for."""
+
+    def __init__(self, local: LocalNode, ring_paxos: RingPaxos) -> None:
+        self._local = local
+        self._ring_paxos = ring_paxos
+
+    def change(self, wanted: Mapping[int, bool]) -> Steps:
+        """Make databases linearizable (true) or available, in one ring. Raises a ClientError that says why not."""
+        for _ in range(CHANGES_MAX - 1):
+            # Nodes also change the ring by themselves, for instance to name a copied directory.
+            with suppress(RingChangedError):
+                return (yield from self._attempt(wanted))
+            yield Pause(self._local.turn.now + AGAIN_S)
+        return (yield from self._attempt(wanted))
+
+    def _attempt(self, wanted: Mapping[int, bool]) -> Steps:
+        local = self._local
+        if any(wanted.values()):
+            yield from local.upgrades.require(formats.DATABASES, "a linearizable database")
+        ring = local.cluster.ring
+        switched = [each for each, is_linearizable in wanted.items() if (each in ring.linearizable) != is_linearizable]
+        if not switched:
+            return OK
+        # A node that has left may be gone. While it runs, it still serves clients.
+        members = sorted(ring.active | (ring.places.keys() & local.membership.prompt()))
+        changes = [Change(local, members, database=each, epoch=ring.epoch) for each in switched]
+        try:
+            for change in changes:
+                yield from change.ask(Action.CLOSE)
+            for change in changes:
+                yield from change.drain()
+            for change in changes:
+                yield from change.seal()
+            yield from self._ring_paxos.choose(ring.with_consistency(switched))
+        except QuorumTimeoutError as error:
+            # The ring was proposed, so the members stay closed until they know which one follows.
+            return error.reply()
+        except ClientError:
+            for change in changes:
+                yield from change.cancel()
+            raise
+        return (yield from changes[0].confirm())
+
+
+class Change:
+    """The requests to all members about one database."""
+
+    def __init__(self, local: LocalNode, members: list[NodeId], *, database: int, epoch: int) -> None:
+        self._local = local
+        self._turn = local.turn
+        self._members = members
+        self._database = database
+        self._epoch = epoch
+        self._number = local.coordinator.clock.next()
+
+    def _request(self, action: Action) -> Closing:
+        return Closing(self._database, self._epoch, action != Action.OPEN, action=action, number=self._number)
+
+    def _live(self) -> list[NodeId]:
+        return [node for node in self._members if node in self._local.live.usable()]
+
+    def ask(self, action: Action) -> Generator[Step, Any, dict[NodeId, Holding]]:
+        """Return the answers of all members. Raises a ClientError unless each of them keeps the database closed."""
+        answers: dict[NodeId, Any] = dict.fromkeys(self._members)
+        if self._live() == self._members:
+            answers |= yield CLOSE.to(self._members, self._request(action))
+            away = [node for node, answer in answers.items() if not isinstance(answer, Holding)]
+        else:
+            away = sorted(answers.keys() - self._live())
+        if away:
+            raise _unchanged(
+                f"all members must be up to change the consistency of a database, but {_names(away)} did not answer"
+            )
+        if old := [node for node, each in answers.items() if each.is_closed is None]:
+            raise _unchanged(
+                f"{_names(old)} must be upgraded before the consistency of a database can change, because earlier "
+                "releases can lose a write that is under way"
+            )
+        if any(each.epoch > self._epoch for each in answers.values()):
+            raise RingChangedError("the ring has changed meanwhile, so try again; nothing was changed")
+        if opened := [node for node, each in answers.items() if not each.is_closed]:
+            raise _unchanged(f"{_names(opened)} restarted meanwhile, or waited too long for this node, so try again")
+        return answers
+
+    def drain(self) -> Generator[Step, Any, None]:
+        """Wait until the database is empty and no write is under way. Raises a ClientError if it has keys."""
+        turn = self._turn
+        deadline = turn.now + DRAIN_TIMEOUTS * self._local.coordinator.request_timeout_s
+        action, empty_rounds, had_writes = Action.LOOK, 0, True
+        while empty_rounds < EMPTY_ROUNDS:
+            # Sessions notice a closing in the next turn.
+            yield Pause(turn.now + POLL_S)
+            held = yield from self.ask(action)
+            is_empty = all(each.is_empty_at(self._epoch) for each in held.values())
+            has_keys = any(each.keys_count for each in held.values())
+            has_writes = any(each.has_writes for each in held.values())
+            # A replica may have counted just before the last deletion has reached it.
+            if (has_keys and not (had_writes or has_writes)) or (not is_empty and turn.now >= deadline):
+                raise self._refusal(held)
+            empty_rounds, had_writes = empty_rounds + 1 if is_empty else 0, has_writes
+            action = Action.LOOK if has_keys or has_writes else Action.UNBLOCK
+
+    def seal(self) -> Generator[Step, Any, None]:
+        held = yield from self.ask(Action.SEAL)
+        if not all(each.is_empty_at(self._epoch) for each in held.values()):
+            raise self._refusal(held)
+
+    def _refusal(self, held: Mapping[NodeId, Holding]) -> ClientError:
+        if holders := [node for node, each in held.items() if each.keys_count]:
+            return ClientError(
+                f"database {self._database} has keys on {_names(holders)}, and its consistency can only change "
+                "while it is empty. Copy it to another database with `respkv import --into`, or use FLUSHDB"
+            )
+        busy = [node for node, each in held.items() if not each.is_empty_at(self._epoch)]
+        return _unchanged(
+            f"writes to database {self._database} are still under way on {_names(busy)}, perhaps of a long script"
+        )
+
+    def cancel(self) -> Generator[Step, Any, None]:
+        """Open the database. No ring with the change may have been proposed, unless another one was chosen."""
+        yield CLOSE.to(self._live(), self._request(Action.OPEN))
+
+    def confirm(self) -> Steps:
+        """Wait until all members use the next ring."""
+        turn, members = self._turn, self._members
+        deadline = turn.now + CLOSED_S / 2
+        while members and turn.now < deadline:
+            yield Pause(turn.now + POLL_S)
+            answers = yield CLOSE.to(members, self._request(Action.LOOK))
+            members = [node for node, each in answers.items() if getattr(each, "epoch", 0) <= self._epoch]
+        if members:
+            return b"-TIMEOUT the change is decided, but not confirmed by %b\r\n" % _names(members).encode()
+        return OK
+
+
+def _names(nodes: Iterable[NodeId]) -> str:
+    return ", ".join(node[:8] for node in nodes)
+
+
+def _unchanged(reason: str) -> ClientError:
+    return ClientError(f"{reason}; nothing was changed")
