@@ -48,9 +48,10 @@ _HOT_BY_PACKAGE: Final = {
     "consensus": "ballots proposer acceptor rounds",
     "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
     "pubsub": "subscriptions messages tracking",
-    "keyspace": "keyspace key_changes undo events limits resets endings room usage sample rules actor",
+    "keyspace": "host strings hashes copying "
+    "keyspace key_changes undo events limits resets endings room usage sample rules actor",
     "linearizable": "leadership majority_read",
-    "leader": "script_cache jobs batching executor notifications takeovers internal_names",
+    "leader": "host reservations script_cache jobs batching executor notifications takeovers internal_names",
     "engine": "spec client context forwarding catching_up",
     "engine.plans": "script_thread script",
     "commands": "hashes hash_fields lists sets",

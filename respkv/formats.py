@@ -6,10 +6,11 @@ One number covers the data directory and the messages between nodes. A release r
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from typing import Final, NamedTuple
 
 from respkv import __version__
-from respkv.errors import ConfigurationError
+from respkv.errors import ConfigurationError, RefusalError
 
 
 class Format(NamedTuple):
@@ -52,6 +53,32 @@ POOLED_POLICIES: Final = 7
 """Leaders that read this format evict from a database with its own policy for the `maxmemory` of a node."""
 NO_TOUCH: Final = 7
 """The first format in which the leader of a script or a SORT learns of CLIENT NO-TOUCH."""
+
+
+class Features(ABC):
+    """Tells commands what the format in use lets them write."""
+
+    @abstractmethod
+    def want(self, number: int) -> bool:
+        """Return whether a feature may use a format. If not, the switch may begin."""
+
+    @abstractmethod
+    def check(self, number: int, feature: str) -> None:
+        """Raise RefusalError, or NotReadyError during the switch, unless a feature may use a format."""
+
+
+class FixedFeatures(Features):
+    """Those of one format. They do not change, so a thread may use them."""
+
+    def __init__(self, in_use: int) -> None:
+        self._in_use = in_use
+
+    def want(self, number: int) -> bool:
+        return self._in_use >= number
+
+    def check(self, number: int, feature: str) -> None:
+        if not self.want(number):
+            raise RefusalError(f"{feature} needs format {number}. Send RESPKV FORMAT {number}, and try again")
 
 
 def check_readable(number: int, *, where: str, newest: int = NEWEST) -> None:

@@ -18,6 +18,17 @@ INTERNAL_ERROR_KINDS_MAX: Final = 32
 FURTHER_KINDS: Final = "further kinds of errors"
 
 
+class KeyStatistics:
+    """Counters of what has happened to keys since the start of the process."""
+
+    def __init__(self) -> None:
+        self.hits_total = 0
+        """Plain GETs, and reads by commands on their leader, that have found a key."""
+        self.misses_total = 0
+        self.expired_fields_total = 0
+        """Fields of hashes that this node has removed as their leader, because they had expired."""
+
+
 class LatencyHistogram:
     """Counts durations in microseconds."""
 

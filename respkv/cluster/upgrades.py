@@ -76,7 +76,7 @@ def _some(texts: list[str]) -> str:
     return ", ".join(texts[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
-class Upgrades:
+class Upgrades(formats.Features):
     """The format in use, and the switch to a newer one."""
 
     def __init__(

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Final
 
+from respkv import formats
 from respkv.commands.shared.elements import bound_for, elements_of, remove
 from respkv.commands.shared.expiry import (
     EXPIRY_SYNTAX,
@@ -26,6 +27,7 @@ from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import BOTH, WRITE
 from respkv.errors import ArgumentCountError, ClientError, NotAnIntegerError, as_text
+from respkv.keyspace import hashes
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import INTEGER_MAX, parse_integer
@@ -206,8 +208,8 @@ def _expire(
     if at_ms <= db.now_ms:
         _delete(db, key, fields, names)
         return
-    db.rules.require_field_expiry()
-    written, bound = db.write_fields(key), bound_for(db, conditions)
+    db.features.check(formats.FIELD_EXPIRY, "the expiry of fields")
+    written, bound = hashes.write_fields(db, key), bound_for(db, conditions)
     for name in names:
         written.set_expiry(name, at_ms, bound)
     _publish(db, key, ["hexpire"])
@@ -217,9 +219,9 @@ def _persist(db: Keyspace, key: bytes, fields: Part, names: list[bytes]) -> list
     """Remove the expiry of fields, and return those that had one."""
     expiring = [name for name in _existing(fields, names) if _expire_at_ms(fields, name) is not None]
     if expiring:
-        written = db.write_fields(key)
+        written = hashes.write_fields(db, key)
         for name in expiring:
-            written.persist(name, has_one_order=db.has_one_order)
+            written.persist(name, is_merged=db.rules.merges_writes)
         _publish(db, key, ["hpersist"])
     return expiring
 
@@ -377,8 +379,8 @@ def hsetex(db: Keyspace, words: list[bytes]) -> bytes:
         _delete(db, key, held, _existing(held, list(values)))
         return ONE
     if at_ms is not None:
-        db.rules.require_field_expiry()
-    fields = db.write_fields(key)
+        db.features.check(formats.FIELD_EXPIRY, "the expiry of fields")
+    fields = hashes.write_fields(db, key)
     for name, value in values.items():
         if arguments.expiry == b"KEEPTTL":
             fields.rewrite(name, value)

@@ -141,10 +141,10 @@ def hincrby(db: Keyspace, words: list[bytes]) -> bytes:
 
 def _add(db: Keyspace, words: list[bytes], *, amount: bytes, result: bytes) -> None:
     fields = db.write(words[1], HASH)
-    if db.has_one_order:
-        fields.rewrite(words[2], result)
-    else:
+    if db.rules.merges_writes:
         fields.add(words[2], amount, result)
+    else:
+        fields.rewrite(words[2], result)
 
 
 @write_command(

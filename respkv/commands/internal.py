@@ -31,10 +31,12 @@ from respkv.errors import (
     TransactionAbortedError,
     WrongTypeError,
 )
+from respkv.keyspace import copying
 from respkv.keyspace.events import CALLED
 from respkv.keyspace.keyspace import Keyspace
 from respkv.keyspace.limits import WRITTEN_BYTES_MAX
 from respkv.keyspace.patches import Patch, apply
+from respkv.leader.host import reservations_in, scripts_in
 from respkv.leader.internal_names import (
     APART,
     AS_READER,
@@ -115,7 +117,7 @@ def put(db: Keyspace, words: list[bytes]) -> bytes:
         raise ClientError("malformed record")
     if existed == b"0" and db.exists(key):
         return ZERO
-    db.put(key, open_record(record))
+    copying.put(db, key, open_record(record))
     return ONE
 
 
@@ -137,7 +139,7 @@ def list_end(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the name, the version and the value of the first or the last element of a list."""
     elements = list_of(db, words[1])
     # Other commands may be moving the first ones.
-    moving = _moving(db, words[1])
+    moving = reservations_in(db).moving(words[1])
     for index in range(min(len(moving) + 1, len(elements))):
         name = elements.place(index if words[2] == b"LEFT" else -1 - index)
         if name not in moving:
@@ -149,14 +151,9 @@ def list_end(db: Keyspace, words: list[bytes]) -> bytes:
 def member(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the name, the version and an empty value for a member of a set."""
     members = elements_of(db, words[1], SET)
-    if words[2] not in members.cells or words[2] in _moving(db, words[1]):
+    if words[2] not in members.cells or words[2] in reservations_in(db).moving(words[1]):
         return db.nil
     return bulks([words[2], _version(members, words[2]), b""])
-
-
-def _moving(db: Keyspace, key: bytes) -> set[bytes | None]:
-    """Return the names of the elements that other commands move out of a key."""
-    return {name for _, name in db.reserved.get(key, {}).values()}
 
 
 @internal(LAST)
@@ -210,11 +207,11 @@ def _keys_behind_caller(words: list[bytes]) -> list[bytes]:
 @internal(AS_READER, keys=KeyPositions(find=_keys_behind_caller), flags="readonly")
 def as_caller(db: Keyspace, words: list[bytes]) -> bytes:
     """Run a script or a transaction for a user who may not do everything."""
-    db.scripts.caller = words[1]
+    scripts_in(db).caller = words[1]
     try:
         return _run(db, words[2:])
     finally:
-        db.scripts.caller = b""
+        scripts_in(db).caller = b""
 
 
 def _keys_behind_name(words: list[bytes]) -> list[bytes]:
@@ -226,13 +223,13 @@ def _keys_behind_name(words: list[bytes]) -> list[bytes]:
 @internal(MONITORED_READER, keys=KeyPositions(find=_keys_behind_name), flags="readonly")
 def monitored(db: Keyspace, words: list[bytes]) -> bytes:
     """Run a script or a transaction, and return the lines for MONITOR with its reply instead of showing them here."""
-    start, db.scripts.is_monitored = len(db.events), True
+    start, scripts_in(db).is_monitored = len(db.events), True
     try:
         reply = _run(db, words[1:])
     except ClientError as error:
         reply = error.reply()
     finally:
-        db.scripts.is_monitored = False
+        scripts_in(db).is_monitored = False
     lines = [event[1] for event in db.events[start:] if event[0] == CALLED]
     db.events[start:] = [event for event in db.events[start:] if event[0] != CALLED]
     return WITH_CALLS + array(lines) + reply if lines else reply
@@ -266,7 +263,7 @@ def execute(db: Keyspace, words: list[bytes]) -> bytes:
     watched, lines = _decode_transaction(words[-1])
     if _has_any_changed(db, watched):
         return NULL_2
-    scripts, db.prefix = db.scripts, prefix_of(words[2])
+    scripts, db.prefix = scripts_in(db), prefix_of(words[2])
     for line in lines:
         command = find(line[0])
         if command is not None and command.load_script is not None:
@@ -278,7 +275,7 @@ def execute(db: Keyspace, words: list[bytes]) -> bytes:
             except NotListedError:
                 return APART
     # Plain writes take no more memory than they did in the request, and only full memory refuses them.
-    undo = None if words[0] == EXECUTE_BLINDLY and not scripts.host.elements.is_full else db.new_undo()
+    undo = None if words[0] == EXECUTE_BLINDLY and not scripts.node.elements.is_full else db.new_undo()
     asked = db.asked or []
     asked_count = len(asked)
     scripts.may_restart, scripts.transaction = False, undo
@@ -306,7 +303,7 @@ def execute(db: Keyspace, words: list[bytes]) -> bytes:
 
 def _starts_again(db: Keyspace, asked_count: int) -> bool:
     """Return whether scripts or SORT have used keys in a transaction that the other replicas were not asked about."""
-    return bool(db.prefix) and len(db.asked or ()) > asked_count and not db.scripts.has_restarted
+    return bool(db.prefix) and len(db.asked or ()) > asked_count and not scripts_in(db).has_restarted
 
 
 def _has_any_changed(db: Keyspace, watched: Watched) -> bool:
@@ -332,7 +329,7 @@ def _ends_transaction(error: ClientError) -> bool:
 
 def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max: int, writes: bool) -> bytes:
     """Raises RefusalError if the caller has to undo all commands, and ClientError after undoing them itself."""
-    scripts, resp, undo = db.scripts, db.resp, db.scripts.transaction
+    scripts, resp, undo = scripts_in(db), db.resp, scripts_in(db).transaction
     replies, asked_count = [], len(db.asked or ())
     left, end = db.limits.reply_bytes_max, scripts.clock() + ABANDONED_S
     for line in lines:
@@ -343,7 +340,7 @@ def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max:
             continue
         try:
             if command is not None and command.run is not None:
-                scripts.host.check_room(command.run, named)
+                scripts.node.check_room(command.run, named)
                 if command.group == "scripting" and scripts.clock() > end:
                     raise RefusalError(f"the scripts of this transaction have run for {ABANDONED_S:.0f} s")
                 if undo is not None and command.is_write and command.group != "scripting":
@@ -389,7 +386,9 @@ def reserve(db: Keyspace, words: list[bytes]) -> bytes:
     name, key, token, milliseconds, *inner = words
     reply = _run(db, inner) if inner else bulk(key)
     if reply not in NOTHING:
-        db.reserve(key, token, seconds=int(milliseconds) / 1000, moving=blobs_in(reply)[0] if name == MOVE else None)
+        reservations_in(db).reserve(
+            key, token, seconds=int(milliseconds) / 1000, moving=blobs_in(reply)[0] if name == MOVE else None
+        )
     return reply
 
 
@@ -398,18 +397,16 @@ def isolate(db: Keyspace, words: list[bytes]) -> bytes:
     """Reserve the keys of a script that takes long. The last word says what else to do."""
     end = 2 + int(words[1])
     token, milliseconds, step = words[end:]
-    for key in words[2:end]:
-        db.reserve(key, token, seconds=int(milliseconds) / 1000)
-    db.isolated.update(words[2:end])
+    reservations_in(db).isolate(words[2:end], token, seconds=int(milliseconds) / 1000)
     if step in {BUSY, BUSY_FUNCTION}:
-        db.busy |= dict.fromkeys(words[2:end], step == BUSY_FUNCTION)
+        reservations_in(db).make_busy(words[2:end], is_function=step == BUSY_FUNCTION)
     return bulks([_copy_of(db, key) for key in words[2:end]]) if step == COPY else OK
 
 
 def _copy_of(db: Keyspace, key: bytes) -> bytes:
     """Return the record of a key. That of a large collection only refers to its sections."""
-    host = db.scripts.host
-    if host.elements.is_divided(key) and host.want_patches() and db.collection(key).is_divided():
+    node = scripts_in(db).node
+    if node.elements.is_divided(key) and node.want_patches() and db.collection(key).is_divided():
         return outline_of(db.collection(key))[0]
     return db.whole(key)
 
@@ -437,7 +434,7 @@ def copy_sections(db: Keyspace, words: list[bytes]) -> bytes:
 def patch_keys(db: Keyspace, words: list[bytes]) -> bytes:
     """Write what a script has changed in copies of keys. Do nothing and return nil if one of them has changed."""
     watched, patches = _decode_watched(words[-2]), _decode_patches(words[-1])
-    keys, elements = set(words[2:-2]), db.scripts.host.elements
+    keys, elements = set(words[2:-2]), scripts_in(db).node.elements
     if not all(patch.key in keys and patch.is_well_formed() for patch in patches):
         raise ClientError("malformed patch")
     if _has_any_changed(db, watched):

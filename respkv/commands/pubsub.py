@@ -9,6 +9,7 @@ from respkv.engine.spec import ALL, FIRST
 from respkv.engine.table import wrong_subcommand
 from respkv.errors import ClientError
 from respkv.keyspace.keyspace import Keyspace
+from respkv.leader.host import scripts_in
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from respkv.resp.glob import PATTERN_BYTES_MAX, matches
 from respkv.resp.writer import array, bulk, bulks, integer
@@ -135,7 +136,7 @@ def publish_led(db: Keyspace, words: list[bytes]) -> bytes:
     name, channel, message = words
     kind = _kind_to_publish(name, channel)
     db.events.append((kind, channel, message))
-    return integer(db.scripts.host.receivers(kind, channel))
+    return integer(scripts_in(db).node.receivers(kind, channel))
 
 
 def _kind_to_publish(name: bytes, channel: bytes) -> int:

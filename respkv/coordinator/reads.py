@@ -104,7 +104,7 @@ class Reads:
                 if len(record) > LONG_VALUE_BYTES:
                     self._tell_long(record)
                 if record and record[FORM_AT] == VALUE:
-                    self._request_stats.statistics.hits_total += 1
+                    self._request_stats.statistics.keys.hits_total += 1
                     return bulk(record[HEADER_BYTES:])
                 if (
                     record
@@ -112,7 +112,7 @@ class Reads:
                     and record[TYPE_AT] == STRING
                     and is_visible(record, self._turn.wall_ms)
                 ):
-                    self._request_stats.statistics.hits_total += 1
+                    self._request_stats.statistics.keys.hits_total += 1
                     elements = store.packed(partition, record)
                     reply = bulk(store.open(partition, key).string() if elements is None else value_in(elements))
                     if len(reply) > LONG_VALUE_BYTES >= len(record):
@@ -449,7 +449,7 @@ class Reads:
                 last = conn
         if last is not None:
             last.drain()
-        self._request_stats.statistics.hits_total += hits_count
+        self._request_stats.statistics.keys.hits_total += hits_count
         if others_count and batch.sequence:
             self._request_stats.end_other_reads(batch.asked_at, others_count)
         self._let_go(batch)

@@ -10,7 +10,7 @@ from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import NOBODY, ReplyQueue, ReplySlot, WriteBatch
 from respkv.errors import WrongTypeError
 from respkv.ids import NodeId
-from respkv.metrics import LatencyHistogram
+from respkv.metrics import KeyStatistics, LatencyHistogram
 from respkv.resp.writer import NULL_2, bulk
 from respkv.transport.turn import Turn
 from respkv.versions.records import STRING, is_collection, is_collection_of, is_visible, value_of
@@ -32,11 +32,7 @@ class CoordinatorStatistics:
     blocking_repairs_total: int = 0
     blocking_repair_timeouts_total: int = 0
     speculative_reads_total: int = 0
-    hits_total: int = 0
-    """Plain GETs, and reads by commands on their leader, that have found a key."""
-    misses_total: int = 0
-    expired_fields_total: int = 0
-    """Fields of hashes that this node has removed as their leader, because they had expired."""
+    keys: KeyStatistics = field(default_factory=KeyStatistics)
     writes_total: int = 0
     writes_refused_total: int = 0
     write_timeouts_total: int = 0
@@ -109,13 +105,13 @@ class RequestStats:
     def reply(self, record: bytes, conn: ReplyQueue) -> bytes:
         """Return the reply to a plain GET, and count a hit or a miss."""
         if is_collection(record) and is_visible(record, self._turn.wall_ms):
-            self.statistics.hits_total += conn is not NOBODY
+            self.statistics.keys.hits_total += conn is not NOBODY
             return WrongTypeError().reply()
         value = value_of(record, self._turn.wall_ms)
         if value is not None:
-            self.statistics.hits_total += conn is not NOBODY
+            self.statistics.keys.hits_total += conn is not NOBODY
             return bulk(value)
-        self.statistics.misses_total += conn is not NOBODY
+        self.statistics.keys.misses_total += conn is not NOBODY
         return conn.nil
 
     def begin(self, count: int) -> None:

@@ -168,12 +168,12 @@ class Fields(Part):
         entry = deadlines.version + deadlines.version[:STAMP_BYTES] + pack_stamp(at_ms) + base + bound
         deadlines.change(name, joined([*early, entry], []))
 
-    def persist(self, name: bytes, *, has_one_order: bool) -> None:
-        """Remove the expiry of a field. Unless there is one leader, that has to win over earlier, unseen deadlines."""
-        if has_one_order:
-            self._remove_deadlines(name)
-        else:
+    def persist(self, name: bytes, *, is_merged: bool) -> None:
+        """Remove the expiry of a field. If that `is_merged`, it has to win over earlier, unseen deadlines."""
+        if is_merged:
             self.set_expiry(name, FOREVER)
+        else:
+            self._remove_deadlines(name)
 
     def _keep_latest_value(self, name: bytes) -> bytes:
         """Remove the concurrent values of a field that the latest one hides, and return the version of that one.

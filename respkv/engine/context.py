@@ -157,7 +157,7 @@ class Context:
 
     @property
     def limits(self) -> Limits:
-        return self.executor.keyspace.limits
+        return self.executor.limits
 
     def logs_all(self) -> bool:
         """Return whether the slow log is to get every command. Then all take the general path, which times them."""

@@ -28,11 +28,10 @@ from respkv.engine.spec import Command
 from respkv.engine.table import find_forwarded
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
-from respkv.keyspace.patches import extra_time_s
 from respkv.leader.blocked import WAIT_MAX_S
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import RELEASE, WAIT
-from respkv.leader.jobs import HOPS_MAX, Job, Sender
+from respkv.leader.jobs import HOPS_MAX, Job, Sender, extra_time_s
 from respkv.leader.wait_list import decode_wait
 from respkv.resp.replies import are_replies
 from respkv.transport.bounds import LONG_BYTES
@@ -100,7 +99,7 @@ class Forwarding:
         if self._held:
             # Commands that wait for their leader come first.
             self.tick()
-        job.partition = self._executor.keyspace.partition(job.keys[0])
+        job.partition = self._executor.partition(job.keys[0])
         leader = coordinator.table.first_live[job.partition]
         if self.detours:
             detour = self.detours.get(coordinator.store.layout.database(job.partition), leader)

@@ -2,8 +2,10 @@
 
 `keyspace`     is what a command sees and changes; `limits` bounds its values and replies.
 `key_changes`  is its base: it versions and stores the changes, and collects them for the replicas.
+`strings`      has what only strings need, and `hashes` the expiry of fields. `copying` copies a key of any type.
+`host`         is where a keyspace is used.
 `actor`        has this node's actor, and makes the new records of keys that keep siblings.
-`rules`        are what it has to know about its cluster and its database.
+`rules`        say how keys are changed, given who else writes them.
 `endings`      decides how expired collections end while there are several regions.
 `resets`       decides when a removal of numbers leaves receipts.
 `undo`         measures what a script or a transaction has changed, and can take it back.

@@ -12,7 +12,6 @@ from __future__ import annotations
 import random
 
 from respkv.config.settings import Settings
-from respkv.coordinator.routes import Route
 from respkv.errors import NoQuorumError, RefusalError
 from respkv.ids import new_actor
 from respkv.storage.store import Store
@@ -38,7 +37,8 @@ class LocalActor:
         self.actor = actor
         self.string_tail = string_tail(actor)
         """What stands between the stamp and the value in the record of a plain SET."""
-        self.routes: list[Route] = []
+        self.is_written_here: list[bool] = []
+        """For each partition: whether this node holds a copy that gets its writes."""
         self.policy = ConflictPolicy()
         self.siblings_max = 100
         self.bytes_max = siblings_bytes_max(64 << 20)
@@ -65,7 +65,7 @@ class LocalActor:
         """
         store, clock = self._store, self._clock
         partition = store.partition(key)
-        if not self.routes[partition].local_write:
+        if not self.is_written_here[partition]:
             raise NoQuorumError("this node holds no copy of the key, as it sees the cluster now; nothing was done")
         if store.needs_new_actor(partition):
             self.renew_actor()

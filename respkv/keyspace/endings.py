@@ -14,7 +14,6 @@ Rule 5: Rules 3 and 4 also hold for the expired fields of a hash. No floor rises
 from __future__ import annotations
 
 from respkv.datatypes.collection import Collection
-from respkv.keyspace.resets import Resets
 from respkv.versions.clock import LOGIC_BITS, milliseconds
 from respkv.versions.records import ACTOR_AT, NEVER, STAMP_IN_EXPIRY_AT, TIME_IN_EXPIRY_AT, stamp_at, stamped
 
@@ -34,36 +33,25 @@ def earliest_version(collection: Collection, end: int, version: bytes) -> bytes:
 
 
 class Endings:
-    """What a `Keyspace` knows of other regions. Only `regions.arrivals` changes it.
+    """What a leader knows of the writes of other regions. Only `regions.arrivals` changes it.
 
     That of copies is never in step. Their leader ends the key when it writes what has changed.
     """
 
-    def __init__(self, resets: Resets) -> None:
-        self._resets = resets
+    def __init__(self) -> None:
         self.is_in_step = False
         """Whether there are other regions, and they lag only by the writes on their way."""
         self.arrived_ms = 0
         """All that other regions wrote before this time, by their clocks, has arrived."""
 
-    def end_before_write(self, collection: Collection, version: bytes, *, now_ms: int) -> bool:
-        """End a collection by rule 1 if it has expired, unless rule 2 forbids it. Returns whether it did."""
-        if not self.is_in_step or collection.expiry[TIME_IN_EXPIRY_AT:] in NEVER or collection.expire_at_ms() > now_ms:
-            return False
-        self._resets.end_at(collection, end_of(collection.expiry), version)
-        return True
+    def may_raise_floor(self, collection: Collection, now_ms: int) -> bool:
+        """Return whether a collection has expired, and rule 2 lets it end by rule 1."""
+        has_expiry = collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER
+        return self.is_in_step and has_expiry and collection.expire_at_ms() <= now_ms
 
     def may_delete(self, expiry: bytes) -> bool:
         """Return whether a collection that has expired may be deleted unasked."""
         return self.is_in_step and self.arrived_ms > milliseconds(end_of(expiry))
-
-    def delete(self, collection: Collection, version: bytes) -> bool:
-        """Delete a collection that has expired, if it may. Only the actor of the version is used (rule 4)."""
-        if not self.may_delete(collection.expiry):
-            return False
-        end = end_of(collection.expiry)
-        self._resets.end_at(collection, end, earliest_version(collection, end, version))
-        return True
 
     def fields_until_ms(self) -> int:
         """Return the time up to which expired fields may be removed unasked."""

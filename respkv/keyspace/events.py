@@ -12,6 +12,8 @@ if TYPE_CHECKING:
 
 Event = tuple[str, bytes]
 """What has happened, such as "del", and the key. Or CALLED, and the line for MONITOR."""
+Message = tuple[int, bytes, bytes]
+"""What a script or a transaction has published: the kind of channel, its name, and the text."""
 CALLED: Final = "called"
 
 

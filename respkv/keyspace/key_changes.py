@@ -10,18 +10,17 @@ from collections.abc import Container
 
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements.parts import Part
+from respkv.errors import WrongTypeError
 from respkv.keyspace.actor import LocalActor
-from respkv.keyspace.endings import Endings
-from respkv.keyspace.events import Event, Observer
-from respkv.keyspace.resets import Resets
+from respkv.keyspace.events import Event, Message, Observer
 from respkv.keyspace.rules import Rules
 from respkv.keyspace.undo import Undo
-from respkv.pubsub.messages import Message
+from respkv.metrics import KeyStatistics
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions import records
 from respkv.versions.clock import HybridClock
-from respkv.versions.records import ABSENT, COLLECTION, FOREVER, FORM_AT, NEVER, TIME_IN_EXPIRY_AT, stamped
+from respkv.versions.records import ABSENT, COLLECTION, FOREVER, FORM_AT, NEVER, TIME_IN_EXPIRY_AT, VALUE, stamped
 
 
 class UnionWrites:
@@ -33,13 +32,28 @@ class UnionWrites:
 
 
 class KeyChanges:
-    """What commands have changed since the last `take`. `Keyspace` adds the operations that they call."""
+    """What commands have changed since the last `take`. `Keyspace` adds the operations that they call.
 
-    def __init__(self, *, store: Store, clock: HybridClock, turn: Turn, local_actor: LocalActor, rules: Rules) -> None:
-        self._store, self._clock, self._turn, self._local_actor = store, clock, turn, local_actor
+    Only the files of this package may write through `store`, `write_record` and `write_part`.
+    """
+
+    def __init__(
+        self,
+        *,
+        store: Store,
+        clock: HybridClock,
+        turn: Turn,
+        local_actor: LocalActor,
+        statistics: KeyStatistics,
+        rules: Rules,
+    ) -> None:
+        self.store, self.clock, self._turn, self.local_actor = store, clock, turn, local_actor
+        self.statistics = statistics
         self.rules = rules
-        self.resets, self.unions = Resets(rules), UnionWrites()
-        self.endings = Endings(self.resets)
+        """Those of the keys that commands use now. A leader changes them with the kind of database that it serves."""
+        self.unions = UnionWrites()
+        self.missing: set[bytes] | None = None
+        """On copies (see `engine.plans.scratch`): the keys that a command has looked for in vain."""
         self.pairs: list[bytes] = []
         """[key, record, ...] that the other replicas need."""
         self.collections: dict[bytes, Collection] = {}
@@ -55,8 +69,8 @@ class KeyChanges:
         """The latest stamp at the last `take`. Records with later ones were written since."""
         self.located, self.located_in = b"", 0
         """The key that was looked up last, and its partition. A command asks for the same one several times."""
-        self.rehearsal: Undo | None = None
-        """Set while commands of a linearizable database run. It is told of each key before that changes."""
+        self._rehearsal: Undo | None = None
+        """Undoes the commands since `begin_rehearsal`. It is told of each key before that changes."""
         self.known: Container[bytes] = ()
         """During a rehearsal: keys that need no version check."""
         self.observer: Observer | None = None
@@ -82,29 +96,57 @@ class KeyChanges:
         It has to be told of each key before it is changed.
         """
         return Undo(
-            self._store, pairs=self.pairs, events=self.events, collections=self.collections, outdated=self._outdated
+            self.store, pairs=self.pairs, events=self.events, collections=self.collections, outdated=self._outdated
         )
+
+    # --- reading
+
+    def visible(self, key: bytes) -> bytes:
+        """Return the record of a key, or ABSENT if clients do not see it."""
+        record = self.store.get(key)
+        if record and (record[FORM_AT] == VALUE or records.is_visible(record, self._turn.wall_ms)):
+            return record
+        if self.missing is not None:
+            self.missing.add(key)
+        return ABSENT
+
+    def has_expired(self, key: bytes) -> bool:
+        """Return whether a key still holds a value, and its own expiry has passed."""
+        record = self.store.get(key)
+        is_hidden = records.holds_value(record) and not self.visible(key)
+        return is_hidden and not records.has_only_expired_fields(record, self.now_ms)
+
+    def holds(self, record: bytes, kind: int) -> bool:
+        """Return whether clients see the record of a collection.
+
+        Raises WrongTypeError if they see one of another type.
+        """
+        if not record or not records.is_visible(record, self._turn.wall_ms):
+            return False
+        if not records.is_collection_of(record, kind):
+            raise WrongTypeError
+        return True
 
     # --- writing
 
-    def _locate(self, key: bytes) -> tuple[int, bytes]:
+    def locate(self, key: bytes) -> tuple[int, bytes]:
         """Return the partition of a key, and what the store holds."""
         partition = self.partition(key)
-        return partition, self._store.held(partition, key)
+        return partition, self.store.held(partition, key)
 
     def partition(self, key: bytes) -> int:
         if key != self.located:
-            self.located, self.located_in = key, self._store.partition(key)
+            self.located, self.located_in = key, self.store.partition(key)
         return self.located_in
 
-    def _keep(self, partition: int, key: bytes) -> None:
-        if self.rehearsal is not None:
-            self.rehearsal.keep(partition, key)
+    def keep(self, partition: int, key: bytes) -> None:
+        if self._rehearsal is not None:
+            self._rehearsal.keep(partition, key)
 
-    def _write(self, key: bytes, record: bytes) -> None:
+    def write_record(self, key: bytes, record: bytes) -> None:
         partition = self.partition(key)
-        self._keep(partition, key)
-        self._store.merge(partition, key, record)
+        self.keep(partition, key)
+        self.store.merge(partition, key, record)
         pairs = self.pairs
         if (
             pairs
@@ -116,44 +158,55 @@ class KeyChanges:
             del pairs[-2:]  # It is newer. A pipeline of SETBIT would send a long string again and again.
         pairs += (key, record)
 
-    def _write_again(self, key: bytes, kind: int) -> Part | None:
+    def write_again(self, key: bytes, kind: int) -> Part | None:
         """Return the elements of a collection that was changed since the last `take`, if nothing has to be checked."""
         collection = self.collections.get(key)
         if collection is None or self._part is not None:
             return None
-        stamp = self._clock.next()
-        part = collection.again(kind, self._local_actor.actor, stamp=stamp)
+        stamp = self.clock.next()
+        part = collection.again(kind, self.local_actor.actor, stamp=stamp)
         if part is not None:
             self._key, self._part = key, part
             self._outdated[key] = None
         return part
 
-    def _write_part(self, partition: int, key: bytes, record: bytes, *, kind: int, is_new: bool) -> Part:
+    def write_part(self, partition: int, key: bytes, record: bytes, *, kind: int, is_new: bool) -> Part:
         """Return the elements of a key to change them. If it is new, remove first what was there."""
-        self._keep(partition, key)
-        collection = self._store.open(partition, key)
+        self.keep(partition, key)
+        collection = self.store.open(partition, key)
         # The clock is already past the stamps of a key that was changed since the last `take`.
-        version = self._version(partition, ABSENT if key in self.collections else record)
+        version = self.next_version(partition, ABSENT if key in self.collections else record)
         if is_new and (
             collection.parts_count() or collection.has_deadlines() or collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER
         ):
             # An expired value may be gone already, but not its expiry.
-            if self.rehearsal is not None or not self.endings.end_before_write(collection, version, now_ms=self.now_ms):
-                self.resets.clear(collection, version)
-            version = self._version(partition, record)
+            self.rules.end_before_write(collection, version, now_ms=self.now_ms)
+            version = self.next_version(partition, record)
         part = collection.part(kind, version)
         self._changed.append((partition, key, collection))
         return part
 
-    def _version(self, partition: int, record: bytes) -> bytes:
+    def overwrite(self, key: bytes, kind: int, expire_at_ms: int = FOREVER) -> Part:
+        """Return an empty collection in place of whatever the key holds."""
+        partition, record = self.locate(key)
+        part = self.write_part(partition, key, record, kind=kind, is_new=True)
+        if expire_at_ms != FOREVER:
+            self.last_changed().set_expiry(self.next_version(partition, ABSENT), expire_at_ms)
+        return part
+
+    def last_changed(self) -> Collection:
+        """Return the collection of the part that `write_part` has returned last."""
+        return self._changed[-1][2]
+
+    def next_version(self, partition: int, record: bytes) -> bytes:
         """Return the version of a change, which is later than everything that this node has seen of the key."""
-        if self._store.needs_new_actor(partition):
-            self._local_actor.renew_actor()
-        clock = self._clock
+        if self.store.needs_new_actor(partition):
+            self.local_actor.renew_actor()
+        clock = self.clock
         if record and (record[FORM_AT] != COLLECTION or records.stamp_of(record) > self._taken):
             clock.last = max(clock.last, records.newest_stamp_of(record))
         clock.last += 1
-        return stamped(clock.last, self._local_actor.actor)
+        return stamped(clock.last, self.local_actor.actor)
 
     # --- after commands
 
@@ -169,28 +222,28 @@ class KeyChanges:
 
     def _end_changes(self) -> None:
         for partition, key, collection in self._changed:
-            self.resets.end_command(collection)
+            self.rules.resets.end_command(collection)
             kind = collection.kind()
             if not kind and collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER:
-                collection.set_expiry(self._version(partition, ABSENT), FOREVER)
-            record = self._store.held(partition, key)
+                collection.set_expiry(self.next_version(partition, ABSENT), FOREVER)
+            record = self.store.held(partition, key)
             is_alike = records.is_collection_of(record, kind) and records.has_collection_expiry(
                 record, collection.expiry
             )
             if is_alike and not (collection.has_deadlines() or records.has_timer(record)):
                 self._outdated[key] = None
             else:
-                self._store.update(partition, key, collection)
+                self.store.update(partition, key, collection)
             self.collections[key] = collection
         self._changed.clear()
 
     def take(self) -> list[bytes]:
         """Return [key, record, ...] for everything that was changed since the last call."""
         pairs, self.pairs = self.pairs, []
-        self._taken = self._clock.last
+        self._taken = self.clock.last
         self.unions.unsent_bytes = 0
         if self.collections:
-            store = self._store
+            store = self.store
             for key, collection in self.collections.items():
                 for delta in collection.take_deltas():
                     pairs += (key, delta)
@@ -209,15 +262,16 @@ class KeyChanges:
 
     def begin_rehearsal(self, known: Container[bytes]) -> None:
         """Let the next commands change nothing for good. Call `take` before."""
+        assert not self.pairs
         self.known = known
-        self.rehearsal = Undo(self._store, pairs=[], events=[], collections=self.collections, outdated=self._outdated)
+        self._rehearsal = Undo(self.store, pairs=[], events=[], collections=self.collections, outdated=self._outdated)
 
     def end_rehearsal(self) -> list[bytes]:
         """Return [key, record, ...] for everything that was changed since `begin_rehearsal`, and undo it."""
-        undo, self.rehearsal, self.known = self.rehearsal, None, ()
+        undo, self._rehearsal, self.known = self._rehearsal, None, ()
         assert undo is not None
         pairs, self.pairs = self.pairs, []
-        self._taken = self._clock.last
+        self._taken = self.clock.last
         for key, collection in self.collections.items():
             for delta in collection.peek_deltas():
                 pairs += (key, delta)

@@ -37,14 +37,10 @@ from respkv.datatypes.types.sorted_sets import SCORE_END, SortedSet
 from respkv.datatypes.types.streams import Stream
 from respkv.datatypes.types.unions import BASE
 from respkv.datatypes.validity import are_increments, are_values
+from respkv.keyspace import hashes, strings
 from respkv.keyspace.keyspace import Keyspace
-from respkv.leader.internal_names import INSIDE, PATCH
-from respkv.leader.jobs import Job
-from respkv.transport.bounds import LONG_BYTES
 from respkv.versions.records import ACTOR_AT, FOREVER, HASH, STREAM, STRING, VERSION_BYTES
 
-LONG_PATCH_S: Final = 10.0
-"""A script may have changed hundreds of thousands of elements. Its leader and each replica write them in one turn."""
 _NOTHING: Final = Collection(CausalContext())
 """A key that does not exist."""
 
@@ -216,14 +212,6 @@ def _increment(name: bytes, old: Part, new: Part) -> bytes | None:
 # --- on the leader
 
 
-def extra_time_s(jobs: list[Job]) -> float:
-    """Return by how much the timeouts of some commands and of their write are longer than usual."""
-    has_long_patch = any(
-        job.words[0] == INSIDE and job.words[2] == PATCH and len(job.words[-1]) > LONG_BYTES for job in jobs
-    )
-    return LONG_PATCH_S if has_long_patch else 0.0
-
-
 def apply(db: Keyspace, patch: Patch) -> None:
     """Make the changes of a well-formed patch."""
     key, written, at_ms = patch.key, patch.written, patch.expire_at_ms
@@ -237,8 +225,8 @@ def apply(db: Keyspace, patch: Patch) -> None:
     if patch.kind == HASH and (patch.changes_elements() or patch.field_expiries):
         _change_hash(db, patch)
     elif patch.removed or written or patch.increments:
-        part = db.write_string(key) if patch.kind == STRING else db.write(key, patch.kind)
-        _change(part, removed=patch.removed, written=written, increments=patch.increments, adds=not db.has_one_order)
+        part = strings.write_string(db, key) if patch.kind == STRING else db.write(key, patch.kind)
+        _change(part, removed=patch.removed, written=written, increments=patch.increments, adds=db.rules.merges_writes)
         db.end()
     if at_ms is not None:
         db.set_expiry(key, at_ms)
@@ -250,7 +238,7 @@ def _delete(db: Keyspace, key: bytes, *, overwrites: bool) -> None:
     if overwrites:
         db.set_string(key, b"")
     elif db.kind(key) == STRING and not db.keeps_siblings(key):
-        db.write_string(key)
+        strings.write_string(db, key)
         db.end()
     db.delete(key)
     db.end()
@@ -258,13 +246,13 @@ def _delete(db: Keyspace, key: bytes, *, overwrites: bool) -> None:
 
 def _change_hash(db: Keyspace, patch: Patch) -> None:
     """Change the fields as the script has seen them, even if some have expired since."""
-    fields, adds = db.write_fields(patch.key, hides_expired=False), not db.has_one_order
+    fields, adds = hashes.write_fields(db, patch.key, hides_expired=False), db.rules.merges_writes
     _change(fields, removed=patch.removed, written=patch.written, increments=patch.increments, adds=adds)
     for name, at_ms in patch.field_expiries.items():
         if name not in fields.cells or at_ms == (fields.expire_at_ms(name) or FOREVER):
             continue
         if at_ms == FOREVER:
-            fields.persist(name, has_one_order=db.has_one_order)
+            fields.persist(name, is_merged=db.rules.merges_writes)
         else:
             fields.set_expiry(name, at_ms, patch.field_bounds.get(name, b""))
     db.end()

@@ -6,13 +6,14 @@ Rule 2: Deleting a key takes no time that grows without limit. So a large collec
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.cells import anchors_in, entries_of, without
 from respkv.datatypes.elements.receipts import RECEIPTS
 from respkv.datatypes.types.deadlines import DEADLINES
 from respkv.datatypes.types.kinds import ORDER
-from respkv.keyspace.rules import Rules
 from respkv.versions.records import ACTOR_AT
 
 CELLS_MAX = 10_000
@@ -21,10 +22,12 @@ CELLS_MAX = 10_000
 
 
 class Resets:
-    """Removes elements for a `Keyspace`."""
+    """Removes elements under all `Rules`."""
 
-    def __init__(self, rules: Rules) -> None:
-        self._rules = rules
+    def __init__(self, *, want_receipts: Callable[[], bool], expects_other_leaders: Callable[[], bool]) -> None:
+        self.want_receipts = want_receipts
+        self.expects_other_leaders = expects_other_leaders
+        """Returns whether another node may lead the same keys at present."""
 
     def clear(self, collection: Collection, version: bytes) -> None:
         """Remove all elements."""
@@ -41,14 +44,14 @@ class Resets:
 
     def _leaves_receipts(self, collection: Collection, version: bytes) -> bool:
         count = sum([len(part) for kind, part in collection.parts.items() if kind in ORDER])
-        is_small = count <= sections.CELLS_MAX or (count <= CELLS_MAX and self._rules.expects_other_leaders())
-        return is_small and collection.needs_receipts(version[ACTOR_AT:]) and self._rules.want_receipts()
+        is_small = count <= sections.CELLS_MAX or (count <= CELLS_MAX and self.expects_other_leaders())
+        return is_small and collection.needs_receipts(version[ACTOR_AT:]) and self.want_receipts()
 
     def end_command(self, collection: Collection) -> None:
         """Leave the receipts for what a command has removed."""
         for part in collection.parts.values():
             if part.reset is not None:
-                if self._rules.want_receipts():
+                if self.want_receipts():
                     collection.leave_receipts()
                     return
                 part.reset = None
@@ -66,7 +69,7 @@ class Resets:
                 elif len(known) == len(anchors):
                     part.remove(name)
                 elif entries_of(cell)[1] and kind in seen.parts and name in seen.parts[kind].cells:
-                    if not self._rules.want_receipts():
+                    if not self.want_receipts():
                         continue
                     if known:
                         part.change(name, without(cell, known))

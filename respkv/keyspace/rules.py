@@ -1,41 +1,133 @@
-"""What commands have to know about their cluster and their database. Pure.
+"""The rules by which a leader changes the keys of a database. They depend on who else writes these keys. Pure.
 
-Rule: Each such fact is an argument here, and none has a default. Commands also run on copies of keys (see
-`engine.plans.scratch`), where a fact that was set later would be missing, and they would silently do something else.
+rules                   OneLeader                LeaderInEachRegion            Decided
+who else writes         others, in a cut         other regions, all the time   nobody
+an increment writes     a total for each actor   a total for each actor        its result
+an expired collection   is cleared               ends as `endings` says        is cleared, before any command on it
+an evicted collection   loses its expiry         keeps it                      loses it
+a missing entry         was deleted              may be on its way             was deleted
+
+Rule: Only `rules_for` chooses among them, for the leader and for copies of keys (see `engine.plans.scratch`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from abc import ABC, abstractmethod
+
+from respkv.datatypes.collection import Collection
+from respkv.datatypes.fields import Fields
+from respkv.keyspace.endings import Endings, earliest_version, end_of
+from respkv.keyspace.resets import Resets
+from respkv.versions.clock import LOGIC_BITS
+from respkv.versions.records import FOREVER, HASH, fields_due_ms, has_only_expired_fields
 
 
-class Rules:
-    """The rules by which a `Keyspace` changes keys."""
+class Rules(ABC):
+    """What all three answer."""
 
-    def __init__(
-        self,
-        *,
-        has_regions: Callable[[], bool],
-        has_one_order: bool,
-        place_in: Callable[[int], int],
-        want_unions: Callable[[], bool],
-        want_receipts: Callable[[], bool],
-        want_bounds: Callable[[], bool],
-        expects_other_leaders: Callable[[], bool],
-        require_field_expiry: Callable[[], None],
-    ) -> None:
-        self.has_regions = has_regions
-        self.has_one_order = has_one_order
-        """Whether all keys belong to a linearizable database. A leader has keys of both kinds, and rehearses those."""
-        self.place_in = place_in
-        """Returns the place of the leader among the replicas of a partition."""
-        self.want_unions = want_unions
-        """Returns whether the format in use has the cells of `datatypes.types.unions`."""
-        self.want_receipts = want_receipts
-        """Returns whether removals may leave receipts (see `resets`)."""
-        self.want_bounds = want_bounds
-        """Returns whether the format in use has bounds (see `datatypes.elements.cells`)."""
-        self.expects_other_leaders = expects_other_leaders
-        """Returns whether another node may lead the same keys at present."""
-        self.require_field_expiry = require_field_expiry
-        """Raises RefusalError or NotReadyError unless the format in use lets fields expire."""
+    def __init__(self, resets: Resets, *, merges_writes: bool, expects_late_writes: bool, is_decided: bool) -> None:
+        self.resets = resets
+        self.merges_writes = merges_writes
+        """Whether a write may have to be merged with a concurrent one. Only then are totals, unions and bounds used."""
+        self.expects_late_writes = expects_late_writes
+        """Whether earlier writes of the keys may be on their way even if nothing has failed."""
+        self.is_decided = is_decided
+        """Whether every outcome needs a majority, even that a key has expired or holds nothing."""
+
+    @abstractmethod
+    def end_before_write(self, collection: Collection, version: bytes, *, now_ms: int) -> None:
+        """Remove what a key held in its former life."""
+
+    @abstractmethod
+    def may_delete(self, expiry: bytes) -> bool:
+        """Return whether a collection that has expired may be deleted unasked."""
+
+    @abstractmethod
+    def delete_expired(self, collection: Collection, version: bytes) -> None:
+        """Delete a collection for which `may_delete` holds."""
+
+    @abstractmethod
+    def fields_until_ms(self, now_ms: int) -> int:
+        """Return the time up to which expired fields may be deleted unasked."""
+
+    @abstractmethod
+    def delete_expired_fields(self, collection: Collection, version: bytes, *, record: bytes, until_ms: int) -> int:
+        """Delete some of the fields that have expired by a time. Returns how many. `record` is that of the key."""
+
+    def _remove_fields(self, collection: Collection, until_ms: int) -> int:
+        count = Fields(collection, until_ms).remove_expired()
+        self.resets.end_command(collection)
+        return count
+
+
+class OneLeader(Rules):
+    """An available database in one region."""
+
+    def __init__(self, resets: Resets) -> None:
+        super().__init__(resets, merges_writes=True, expects_late_writes=False, is_decided=False)
+
+    def end_before_write(self, collection: Collection, version: bytes, *, now_ms: int) -> None:
+        self.resets.clear(collection, version)
+
+    def may_delete(self, expiry: bytes) -> bool:
+        return True
+
+    def delete_expired(self, collection: Collection, version: bytes) -> None:
+        self.resets.clear(collection, version)
+
+    def fields_until_ms(self, now_ms: int) -> int:
+        return now_ms
+
+    def delete_expired_fields(self, collection: Collection, version: bytes, *, record: bytes, until_ms: int) -> int:
+        count = len(collection.part(HASH, version))
+        if collection.is_divided() and has_only_expired_fields(record, until_ms):
+            self.resets.clear(collection, version)
+        else:
+            count = self._remove_fields(collection, until_ms)
+        if not collection.kind() and collection.expire_at_ms() != FOREVER:
+            collection.set_expiry(version, FOREVER)
+        return count
+
+
+class LeaderInEachRegion(Rules):
+    """An available database in several regions. The numbered rules are those of `endings`."""
+
+    def __init__(self, resets: Resets, endings: Endings) -> None:
+        super().__init__(resets, merges_writes=True, expects_late_writes=True, is_decided=False)
+        self._endings = endings
+
+    def end_before_write(self, collection: Collection, version: bytes, *, now_ms: int) -> None:
+        if self._endings.may_raise_floor(collection, now_ms):
+            self.resets.end_at(collection, end_of(collection.expiry), version)  # Rule 1.
+        else:
+            self.resets.clear(collection, version)  # Rule 2.
+
+    def may_delete(self, expiry: bytes) -> bool:
+        return self._endings.may_delete(expiry)
+
+    def delete_expired(self, collection: Collection, version: bytes) -> None:
+        end = end_of(collection.expiry)
+        self.resets.end_at(collection, end, earliest_version(collection, end, version))  # Rule 4.
+
+    def fields_until_ms(self, now_ms: int) -> int:
+        return min(now_ms, self._endings.fields_until_ms())
+
+    def delete_expired_fields(self, collection: Collection, version: bytes, *, record: bytes, until_ms: int) -> int:
+        # Rule 5. The expiry of the key stays, because another leader may have given it to the key's next life.
+        collection.part(HASH, min(version, earliest_version(collection, fields_due_ms(record) << LOGIC_BITS, version)))
+        return self._remove_fields(collection, until_ms)
+
+
+class Decided(OneLeader):
+    """A linearizable database, in any number of regions. Its keys end like those of `OneLeader`."""
+
+    def __init__(self, resets: Resets) -> None:
+        super().__init__(resets)
+        self.merges_writes, self.is_decided = False, True
+
+
+def rules_for(*, is_linearizable: bool, has_regions: bool, resets: Resets, endings: Endings) -> Rules:
+    """Return the rules for the keys of a database."""
+    if is_linearizable:
+        return Decided(resets)
+    return LeaderInEachRegion(resets, endings) if has_regions else OneLeader(resets)

@@ -10,8 +10,7 @@ from itertools import islice
 
 from respkv.datatypes.collection import Collection, Mark
 from respkv.datatypes.elements.parts import Changes
-from respkv.keyspace.events import Event
-from respkv.pubsub.messages import Message
+from respkv.keyspace.events import Event, Message
 from respkv.resp.budget import PART_BYTES
 from respkv.storage.store import Store
 from respkv.versions.records import is_collection

@@ -5,6 +5,8 @@
 `jobs`            are commands on their way to the leader and back.
 `renewals`        begins new totals before a flush, and when other leaders are lost.
 `blocked`         has the commands that wait until their key holds something, or is released.
+`reservations`    has the keys that only some commands may use.
+`host`            is how the handlers of commands reach these and the scripts.
 `wait_list`       keeps those that wait for a key, by age and by deadline.
 `takeovers`       keeps blocked clients in order while the leader of their keys changes.
 `script_cache`    has the texts of Lua scripts and libraries, and gets those of other nodes.

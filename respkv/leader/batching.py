@@ -12,10 +12,9 @@ from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import WriteBatch
 from respkv.coordinator.routes import Route
 from respkv.errors import ClientError, QuorumTimeoutError
-from respkv.keyspace.events import Event
+from respkv.keyspace.events import Event, Message
 from respkv.leader.jobs import NO_ITEMS, Job
 from respkv.placement.layout import Layout
-from respkv.pubsub.messages import Message
 from respkv.versions.records import is_identity
 
 

@@ -48,6 +48,7 @@ from respkv.leader.internal_names import (
     WAIT,
 )
 from respkv.leader.jobs import Job
+from respkv.leader.reservations import Reservations
 from respkv.leader.wait_list import Waiting, WaitList, decode_wait
 from respkv.resp.writer import NULL_2
 from respkv.transport.turn import Turn
@@ -82,6 +83,7 @@ class BlockedCommands:
         *,
         turn: Turn,
         keyspace: Keyspace,
+        reservations: Reservations,
         execute: Callable[[Job], None],
         resume: Callable[[list[Job]], None],
         taking: frozenset[bytes],
@@ -94,6 +96,7 @@ class BlockedCommands:
         self._taking = taking
         self._turn = turn
         self._keyspace = keyspace
+        self._reservations = reservations
         self._execute = execute
         self._resume = resume
         self._waits = WaitList()
@@ -125,7 +128,7 @@ class BlockedCommands:
 
     def concern(self, key: bytes) -> bool:
         """Return whether commands wait for this key, or it is reserved."""
-        return bool(self._waits.on(key)) or key in self._keyspace.reserved or key in self._held_keys
+        return bool(self._waits.on(key)) or key in self._reservations.reserved or key in self._held_keys
 
     def dispute(self, partitions: frozenset[int]) -> None:
         """Collect the waits for these partitions, and no longer those for others (rule 1)."""
@@ -152,7 +155,7 @@ class BlockedCommands:
         """
         for job in jobs:
             if job.words[0] == WAIT and isinstance(error, QuorumTimeoutError):
-                self._keyspace.is_followed = True
+                self._reservations.follow(has_waits=True)
                 for key in decode_wait(job.words[1]).commands:
                     self._collecting[key] = max(self._collecting.get(key, 0.0), self._turn.now + COLLECT_S)
                 job.reply = ELSEWHERE
@@ -164,11 +167,11 @@ class BlockedCommands:
         """Keep a command here if it has to wait for a reservation or for older waits. Returns whether it has to."""
         if job.words[0] == WAIT and self._is_queued(job):
             return True
-        reserved, held_keys = self._keyspace.reserved, self._held_keys
+        reserved, held_keys = self._reservations.reserved, self._held_keys
         if job.words[0] in {INSIDE, RELEASE, SETTLE} or not (reserved or held_keys):
             return False
-        keys, busy = job.keys, self._keyspace.busy
-        if self._keyspace.rehearsal is not None:
+        keys, busy = job.keys, self._reservations.busy
+        if self._keyspace.rules.is_decided:
             keys = [key for each in (reserved, held_keys, busy) for key in _first_behind(prefix_of(keys[0]), each)]
         if not any(key in reserved or key in held_keys for key in keys) or self._may_join(job):
             return False
@@ -186,11 +189,11 @@ class BlockedCommands:
 
         Returns whether they may.
         """
-        self._keyspace.is_followed = True
+        self._reservations.follow(has_waits=True)
         wait = decode_wait(job.words[1])
         # It may be listed already, if it was renewed or the link was broken.
         self._waits.discard(wait.token)
-        if self._keyspace.rehearsal is not None and not wait.milliseconds and not wait.is_renewed:
+        if self._keyspace.rules.is_decided and not wait.milliseconds and not wait.is_renewed:
             return False  # Its nil has to be confirmed now.
         is_disputed = job.partition in self._disputed
         if wait.has_lost_leader or is_disputed:
@@ -213,13 +216,13 @@ class BlockedCommands:
         """Return whether a command may use reserved keys: it has reserved them itself, or all of them move elements."""
         words, key = job.words, job.keys[0]
         if words[0] == ISOLATE:
-            keys, reserved = job.keys, self._keyspace.reserved
-            if self._keyspace.rehearsal is not None:
+            keys, reserved = job.keys, self._reservations.reserved
+            if self._keyspace.rules.is_decided:
                 keys = _first_behind(prefix_of(key), reserved) or keys  # Rule 6.
             return all(reserved.get(each, {}).keys() == {words[-3]} for each in keys)
         if words[0] == WAIT:
             words = next(iter(decode_wait(words[1]).commands.values()))
-        moving = [element for _, element in self._keyspace.reserved.get(key, {}).values()]
+        moving = self._reservations.moving(key)
         return words[:1] == [MOVE] and key not in self._held_keys and None not in moving
 
     def after(self, job: Job) -> list[Job]:
@@ -251,7 +254,7 @@ class BlockedCommands:
         for key in ready:
             for waiting in [] if key in self._collecting else list(self._waits.on(key)):
                 kind, wait = self._keyspace.kind(key), waiting.wait
-                is_reserved = key in self._keyspace.reserved
+                is_reserved = key in self._reservations.reserved
                 if (
                     (not kind and wait.kind != STREAM)
                     or (is_reserved and not self._may_join(waiting.job))
@@ -268,13 +271,12 @@ class BlockedCommands:
 
     def _follow_claims(self, job: Job) -> None:
         """Note that a long script has reserved its keys, or that its node has claimed them (rule 7)."""
-        keyspace = self._keyspace
-        if keyspace.offered:
-            self._unclaimed[keyspace.offered], keyspace.offered = job, b""
+        if offered := self._reservations.take_offered():
+            self._unclaimed[offered] = job
         elif job.words[0] == ISOLATE:
             token = job.words[-3]
             self._unclaimed.pop(token, None)
-            if job.hops_count == 1 and token in keyspace.reserved.get(job.keys[0], {}):
+            if job.hops_count == 1 and token in self._reservations.reserved.get(job.keys[0], {}):
                 self._script_nodes[token] = job.source()
 
     def after_deputy(self, jobs: list[Job]) -> list[Job]:
@@ -284,7 +286,7 @@ class BlockedCommands:
         """
         for job in jobs:
             if job.words[0] == WAIT and job.reply == AGAIN:
-                self._keyspace.is_followed = True
+                self._reservations.follow(has_waits=True)
                 job.reply = NULL_2
                 self.after(job)
         ended = [job for job in jobs if job.reply]
@@ -294,37 +296,19 @@ class BlockedCommands:
         self._run_again_on({key for job in writes for key in job.keys} - self._collecting.keys())
         return ended
 
-    def shorten_reservations(self, is_orphaned: Callable[[bytes, bytes], bool], *, until: float) -> None:
-        """Let the reservations end by this time whose release will not arrive here (rule 4).
-
-        `is_orphaned` gets the key and the token.
-        """
-        for key, owners in self._keyspace.reserved.items():
-            for token, (end, element) in owners.items():
-                if end > until and is_orphaned(key, token):
-                    owners[token] = until, element
-
     def end_reservations_of(self, node: NodeId) -> None:
         """End the reservations of a node whose process has ended. The tokens that it has made begin with its id."""
-        self.shorten_reservations(
+        self._reservations.shorten(
             lambda _, token: token.startswith(node.encode()) or self._script_nodes.get(token) == node,
             until=self._turn.now,
         )
 
     def _release(self, is_over: Callable[[bytes, float], bool]) -> list[bytes]:
         """End some reservations, given their tokens and ends. Returns the keys that nobody has reserved any more."""
-        reserved = self._keyspace.reserved
-        freed = []
-        for key, owners in list(reserved.items()):
-            for token in [token for token, (until, _) in owners.items() if is_over(token, until)]:
-                del owners[token]
-                self._unclaimed.pop(token, None)
-                self._script_nodes.pop(token, None)
-            if not owners:
-                del reserved[key]
-                self._keyspace.busy.pop(key, None)
-                self._keyspace.isolated.discard(key)
-                freed.append(key)
+        tokens, freed = self._reservations.release(is_over)
+        for token in tokens:
+            self._unclaimed.pop(token, None)
+            self._script_nodes.pop(token, None)
         self._is_released = self._is_released or bool(freed)
         return freed
 
@@ -346,7 +330,7 @@ class BlockedCommands:
             # BLMOVE writes another list, too.
             self._run_again([waiting])
             return False
-        words, reserved = job.words, self._keyspace.reserved
+        words, reserved = job.words, self._reservations.reserved
         if wait.kind != STREAM and not reserved.keys().isdisjoint(wait.commands):
             usable = {other: inner for other, inner in wait.commands.items() if other == key or other not in reserved}
             job.words = msgspec.structs.replace(wait, commands=usable).words()
@@ -378,15 +362,13 @@ class BlockedCommands:
                 sorted([job for job in held if job.words[0] == WAIT], key=lambda job: decode_wait(job.words[1]).since)
             )
             self._resume([next(waits) if job.words[0] == WAIT else job for job in held])
-        keyspace = self._keyspace
-        keyspace.is_followed = bool(self._waits or self._held or self._collecting or keyspace.reserved)
+        self._reservations.follow(has_waits=bool(self._waits or self._held or self._collecting))
 
     # --- time
 
     def next_due(self) -> float:
         """Return when `expire` has to be called again."""
-        ends = [until for owners in self._keyspace.reserved.values() for until, _ in owners.values()]
-        ends += [self._claim_by(job) for job in self._unclaimed.values()]
+        ends = [self._reservations.next_end(), *map(self._claim_by, self._unclaimed.values())]
         return min([self._look_at, self._held_due, *ends, *self._collecting.values(), self._waits.next_due()])
 
     def _claim_by(self, job: Job) -> float:
@@ -471,7 +453,7 @@ class BlockedCommands:
 
     def end_all(self, *prefixes: bytes) -> None:
         """End the waits and reservations for the keys with these prefixes. Their clients repeat the waits."""
-        self.shorten_reservations(lambda key, _: key.startswith(prefixes), until=self._turn.now)
+        self._reservations.shorten(lambda key, _: key.startswith(prefixes), until=self._turn.now)
         self.follow_leaders(lambda key: not key.startswith(prefixes))
 
     def follow_leaders(self, leads: Callable[[bytes], bool]) -> None:

@@ -46,18 +46,22 @@ from respkv.errors import (
     OverloadedError,
     QuorumTimeoutError,
 )
+from respkv.formats import Features
 from respkv.ids import NodeId
-from respkv.keyspace.events import Event
+from respkv.keyspace import hashes
+from respkv.keyspace.endings import Endings
+from respkv.keyspace.events import Event, Message
 from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.keyspace.limits import Limits
-from respkv.keyspace.patches import extra_time_s
-from respkv.keyspace.rules import Rules
+from respkv.keyspace.resets import Resets
+from respkv.keyspace.rules import Rules, rules_for
 from respkv.leader.batching import CommandBatch, PartitionQueue, VersionCheck, queues_of
 from respkv.leader.blocked import BlockedCommands
+from respkv.leader.host import CommandHost
 from respkv.leader.internal_names import ELSEWHERE, WAIT
-from respkv.leader.jobs import HOPS_MAX, Job, is_deletion
+from respkv.leader.jobs import HOPS_MAX, Job, extra_time_s, is_deletion
 from respkv.leader.notifications import EXPIRED
-from respkv.pubsub.messages import Message
+from respkv.leader.reservations import Reservations
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.transport.bounds import LONG_BYTES, bytes_in
 from respkv.versions.records import identity, is_collection
@@ -79,17 +83,25 @@ SYNCS_MAX: Final = 5
 might never agree."""
 
 
-def _keyspace_of(coordinator: Coordinator, rules: Rules) -> Keyspace:
-    return Keyspace(
-        store=coordinator.store,
-        clock=coordinator.clock,
-        turn=coordinator.turn,
-        local_actor=coordinator.local_actor,
-        statistics=coordinator.statistics,
-        rng=coordinator.local_actor.rng,
-        rules=rules,
-        limits=Limits(),
-    )
+class OtherWays:
+    """What takes over the batches that an executor cannot run by itself."""
+
+    def __init__(
+        self,
+        *,
+        redirect: Callable[[list[Job]], None],
+        decide: Callable[[CommandBatch], None],
+        hold: Callable[[CommandBatch, dict[bytes, Inequality]], None],
+        repair: Callable[[dict[bytes, Inequality]], None],
+    ) -> None:
+        self.redirect = redirect
+        """Brings commands to another leader."""
+        self.decide = decide
+        """Runs a batch of a linearizable database (see `linearizable.leadership`)."""
+        self.hold = hold
+        """Keeps a batch that cannot run because copies of large collections differ (see `engine.catching_up`)."""
+        self.repair = repair
+        """Makes such copies equal while commands go on."""
 
 
 class Executor:
@@ -104,7 +116,8 @@ class Executor:
         fetch: Callable[[list[bytes], Route, Callable[[], None]], None],
         growing: frozenset[Run],
         taking: frozenset[bytes],
-        rules: Rules,
+        features: Features,
+        resets: Resets,
         internal_error: Callable[[Exception], object],
     ) -> None:
         """`fetch` gets the scripts for a route from other nodes. `growing` run commands that may add elements."""
@@ -112,20 +125,20 @@ class Executor:
         self._coordinator, self._replica, self._me = coordinator, replica, coordinator.me
         self._store, self._load_queue, self._turn = store, coordinator.load_queue, turn
         self._reads, self._writes = coordinator.reads, coordinator.writes
-        keyspace = self.keyspace = _keyspace_of(coordinator, rules)
+        self.limits, self.endings, self._resets = Limits(), Endings(), resets
+        self.reservations = Reservations(turn)
+        self.host = CommandHost(
+            place_in=lambda partition: coordinator.table.places[partition], reservations=self.reservations
+        )
+        self._rules = self._rules_by_kind(has_regions=False)
+        """Those of available databases, and of linearizable ones. No command runs before `use_routes` has set them."""
+        keyspace = self.keyspace = self._build_keyspace(features)
         self.publish = publish
         self.fetch = fetch
         self.growing = growing
         self.internal_error = internal_error
-        self.redirect: Callable[[list[Job]], None]
-        """Brings commands to another leader. Set by the owner."""
-        self.hold: Callable[[CommandBatch, dict[bytes, Inequality]], None]
-        """Takes over a batch that cannot run because copies of large collections differ (see `engine.catching_up`). Set
-        by the owner."""
-        self.repair: Callable[[dict[bytes, Inequality]], None] = lambda _: None
-        """Makes such copies equal while commands go on. Set by the owner."""
-        self.decide: Callable[[CommandBatch], None]
-        """Takes over a batch of a linearizable database (see `linearizable`). Set by the owner."""
+        self.others: OtherWays
+        """Set by the owner, because they call back into this executor."""
         self._queues = queues_of(store.layout)
         self._routes: list[Route] = []
         self._epoch = 0
@@ -135,7 +148,12 @@ class Executor:
         self._leaders: list[NodeId] = []
         """The leader of each partition."""
         self.waits = BlockedCommands(
-            turn=turn, keyspace=keyspace, execute=self.execute, resume=self.resume, taking=taking
+            turn=turn,
+            keyspace=keyspace,
+            reservations=self.reservations,
+            execute=self.execute,
+            resume=self.resume,
+            taking=taking,
         )
         self.crowded = Crowded()
         self.caught_up_total = 0
@@ -150,6 +168,33 @@ class Executor:
         self._ready: list[PartitionQueue] = []
         """The queues that start their next version check at the end of this turn."""
 
+    def _build_keyspace(self, features: Features) -> Keyspace:
+        coordinator = self._coordinator
+        return Keyspace(
+            store=coordinator.store,
+            clock=coordinator.clock,
+            turn=coordinator.turn,
+            local_actor=coordinator.local_actor,
+            statistics=coordinator.statistics.keys,
+            rng=coordinator.local_actor.rng,
+            rules=self._rules[False],
+            features=features,
+            host=self.host,
+            limits=self.limits,
+        )
+
+    def _rules_by_kind(self, *, has_regions: bool) -> list[Rules]:
+        return [
+            rules_for(is_linearizable=each, has_regions=has_regions, resets=self._resets, endings=self.endings)
+            for each in (False, True)
+        ]
+
+    def rules_of(self, key: bytes) -> Rules:
+        return self._rules[is_linearizable(key)]
+
+    def partition(self, key: bytes) -> int:
+        return self.keyspace.partition(key)
+
     def __len__(self) -> int:
         """Return the number of partitions on which commands wait."""
         return sum(bool(queue.waiting or queue.batch) for queue in set(self._queues))
@@ -162,6 +207,8 @@ class Executor:
         """Call this before `Coordinator.use_routes`, because requests that are sent again there can run commands."""
         self._routes, self._leaders, self._epoch = table.routes, table.first_live, table.ring.epoch
         self._has_new_routes = True
+        self._rules = self._rules_by_kind(has_regions=table.has_regions)
+        self.keyspace.rules = self._rules[False]
         for database in sorted(set(self._linearizable) ^ set(table.ring.linearizable)):
             queue = self._queues[table.ring.layout.first(database)]
             jobs, queue.waiting = queue.waiting, []
@@ -172,7 +219,7 @@ class Executor:
 
     def apply_settings(self, settings: Settings) -> None:
         self._coordinator.apply_settings(settings)
-        self.keyspace.limits.apply_settings(settings)
+        self.limits.apply_settings(settings)
 
     def leader_of(self, key: bytes) -> NodeId:
         """Return the first live replica of a key, which runs its commands."""
@@ -193,14 +240,14 @@ class Executor:
         if self.is_resting():
             return self._turn.now
         due = self._coordinator.next_due()
-        if self.keyspace.is_followed:
+        if self.reservations.is_followed:
             due = min(due, self._turn.now if self._has_new_routes else self.waits.next_due())
         return due
 
     def expire(self) -> None:
         """End the requests and waits that are over, and the waits for keys that another node leads now."""
         self._coordinator.expire()
-        if self.keyspace.is_followed:
+        if self.reservations.is_followed:
             if self._has_new_routes:
                 self._has_new_routes = False
                 self.waits.follow_leaders(lambda key: self.leader_of(key) == self._me)
@@ -241,7 +288,7 @@ class Executor:
         if (
             not route.instant_read
             or not self._queues[partition].is_idle()
-            or (keyspace.is_followed and self.waits.concern(key))
+            or (self.reservations.is_followed and self.waits.concern(key))
         ):
             return None
         if is_write:
@@ -327,7 +374,7 @@ class Executor:
         for batch, is_confirmed in batches:
             scripts = [job.script for job in batch.jobs if job.script]
             route = self._routes[batch.queues[0].partition]
-            begin = self.decide if route.is_linearizable else self.load_and_ask
+            begin = self.others.decide if route.is_linearizable else self.load_and_ask
             if is_confirmed:
                 self._run(batch, [])
             elif scripts:
@@ -419,9 +466,9 @@ class Executor:
                     self._ask_alone(batch)
                 else:
                     batch.syncs_count += 1
-                    self.hold(batch, unequal)
+                    self.others.hold(batch, unequal)
                 return
-            self.repair(unequal)
+            self.others.repair(unequal)
         self._load_queue.when_loaded(batch.keys, lambda: self._run(batch, found))
 
     def _run(self, batch: CommandBatch, found: list[bytes]) -> None:
@@ -436,7 +483,7 @@ class Executor:
         if not route.local_write:
             # Nobody would remove what this node took in now.
             self.go_on(batch)
-            self.redirect(batch.jobs)
+            self.others.redirect(batch.jobs)
             return
         self._end_late(batch)
         keyspace.has_fragments = self._me not in route.primary_set
@@ -467,12 +514,14 @@ class Executor:
         self.flush()
         self.keyspace.has_fragments = False
         batch.events = self._expired = []
+        self.keyspace.rules = self._rules[True]
         self.keyspace.begin_rehearsal(known)
         try:
             queue = batch.queues[0]
             self._run_jobs(batch, queue.partition, bytes_max=1 if queue.singles_count else RUN_BYTES_MAX)
         finally:
             write = self.keyspace.end_rehearsal()
+            self.keyspace.rules = self._rules[False]
         return write
 
     def _run_jobs(self, batch: CommandBatch, partition: int, *, bytes_max: int) -> None:
@@ -487,7 +536,7 @@ class Executor:
             job = batch.jobs[place]
             if keyspace.unions.unsent_bytes > RUN_BYTES_MAX * WRITTEN_RATIO:
                 left_bytes = 0
-            if keyspace.rehearsal is not None and left_bytes > 0 and not self._delete_expired_fields(job):
+            if keyspace.rules.is_decided and left_bytes > 0 and not self._delete_expired_fields(job):
                 left_bytes = 0
             if job.is_write and write_error is not None and (deletion_error is not None or not self._is_exempt(job)):
                 job.refuse(write_error)
@@ -506,7 +555,7 @@ class Executor:
             place += 1
         if left_bytes <= 0:
             self._resting_turn = self._turn.number
-        if keyspace.is_followed:
+        if self.reservations.is_followed:
             # A command that began to wait in this batch may have been served in it, too.
             batch.jobs = [job for job in dict.fromkeys(batch.jobs + served) if job.reply]
             self.waits.end_run()
@@ -521,20 +570,20 @@ class Executor:
             job.refuse(NoQuorumError(NO_REPLICA))
         elif job.words[0] == WAIT and self._leaders[job.partition] != self._me and job.hops_count < HOPS_MAX:
             job.reply = ELSEWHERE
-        elif not ((keyspace.is_followed or job.words[0] == WAIT) and self.waits.holds(job)):
+        elif not ((self.reservations.is_followed or job.words[0] == WAIT) and self.waits.holds(job)):
             try:
                 self.execute(job)
             except NotReadyError as needed:
                 job.keys = list(dict.fromkeys(job.keys + needed.keys))
                 job.script = needed.script
                 job.restarts_left -= bool(needed.keys)
-                if keyspace.rehearsal is not None and job.restarts_left <= -FURTHER_RESTARTS:
+                if keyspace.rules.is_decided and job.restarts_left <= -FURTHER_RESTARTS:
                     job.refuse(ClientError("each time the command ran, it used further keys; nothing was done"))
                     return True
                 if not needed.keys and not needed.script:
                     self._resting_turn = self._turn.number
                 return False
-            if keyspace.is_followed:
+            if self.reservations.is_followed:
                 served += self.waits.after(job)
         return True
 
@@ -542,7 +591,7 @@ class Executor:
         """Run all calls of a job. Returns it, or a job for each call if some of them have to wait."""
         keyspace, words = self.keyspace, job.words
         replies: list[bytes] = []
-        if not (keyspace.has_fragments or keyspace.is_followed or keyspace.observer is not None):
+        if not (keyspace.has_fragments or self.reservations.is_followed or keyspace.observer is not None):
             for call in job.calls():
                 job.words = call
                 try:
@@ -555,7 +604,7 @@ class Executor:
                     break
             job.words = words
         if len(replies) < len(job.joined):
-            return job.split(replies, bytes_max=keyspace.limits.reply_bytes_max)
+            return job.split(replies, bytes_max=self.limits.reply_bytes_max)
         job.reply = b"".join(replies)
         return [job]
 
@@ -595,10 +644,10 @@ class Executor:
         try:
             if self._store.elements.is_full:
                 self.check_room(job.run, job.keys)
-            if keyspace.rehearsal is not None:
+            if keyspace.rules.is_decided:
                 self._delete_expired(job)
             elif not job.restarts_left:
-                keyspace.scripts.has_restarted = True
+                self.host.scripts.has_restarted = True
             job.reply = keyspace.call(job.run, job.words, job.keys)
         except ClientError as error:
             job.reply = error.reply()
@@ -612,7 +661,7 @@ class Executor:
             job.reply = INTERNAL_ERROR
         finally:
             if not job.restarts_left:
-                keyspace.scripts.has_restarted = False
+                self.host.scripts.has_restarted = False
         keyspace.end()
         job.has_replaced = keyspace.has_replaced
         if keyspace.events:
@@ -635,11 +684,11 @@ class Executor:
         """
         keyspace = self.keyspace
         for key in job.keys if job.words[0] != EXPIRED else ():
-            if keyspace.has_expired_fields(key) and key not in keyspace.reserved:
-                keyspace.delete_expired_fields(key, until_ms=keyspace.now_ms)
+            if hashes.has_expired_fields(keyspace, key) and key not in self.reservations.reserved:
+                hashes.delete_expired_fields(keyspace, key, until_ms=keyspace.now_ms)
                 self._expired += keyspace.events
                 keyspace.events.clear()
-                if keyspace.has_expired_fields(key):
+                if hashes.has_expired_fields(keyspace, key):
                     return False
         return True
 

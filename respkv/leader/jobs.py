@@ -8,9 +8,10 @@ from typing import Any, Final
 from respkv.config.quorums import Quorums
 from respkv.errors import ClientError
 from respkv.ids import NodeId
-from respkv.keyspace.events import Event
+from respkv.keyspace.events import Event, Message
 from respkv.keyspace.keyspace import Run
-from respkv.pubsub.messages import Message
+from respkv.leader.internal_names import INSIDE, PATCH
+from respkv.transport.bounds import LONG_BYTES
 
 RESTARTS_MAX: Final = 10
 """How often a script starts again because it uses further keys. It might invent new names for ever. Then it sees what
@@ -20,6 +21,8 @@ JOINED_MAX: Final = 64
 NO_ITEMS: Final[list[Any]] = []
 """Stands for a list that most jobs do not need. Nobody changes it. Three new lists for each command would take
 longer."""
+LONG_PATCH_S: Final = 10.0
+"""A script may have changed hundreds of thousands of elements. Its leader and each replica write them in one turn."""
 HOPS_MAX: Final = 3
 """How often a command is passed on while nodes disagree about the leader. The last one runs it or refuses it."""
 _TOO_LONG: Final = ClientError(
@@ -218,3 +221,11 @@ class _Call(Job):
 
     def source(self) -> NodeId:
         return self._whole.source()
+
+
+def extra_time_s(jobs: list[Job]) -> float:
+    """Return by how much the timeouts of some commands and of their write are longer than usual."""
+    has_long_patch = any(
+        job.words[0] == INSIDE and job.words[2] == PATCH and len(job.words[-1]) > LONG_BYTES for job in jobs
+    )
+    return LONG_PATCH_S if has_long_patch else 0.0

@@ -16,9 +16,10 @@ from respkv.config.directive import USUAL_EVENTS
 from respkv.config.settings import Settings
 from respkv.coordinator.route_table import RouteTable
 from respkv.databases import database_of, is_linearizable, shown
-from respkv.keyspace.events import CALLED, Event
+from respkv.keyspace import hashes
+from respkv.keyspace.events import CALLED, Event, Message
 from respkv.keyspace.keyspace import Keyspace, Run
-from respkv.pubsub.messages import Message, Messages
+from respkv.pubsub.messages import Messages
 from respkv.pubsub.subscriptions import CHANNEL
 
 EXPIRED: Final = b"@EXPIRED"
@@ -167,7 +168,7 @@ def _end_of(db: Keyspace, key: bytes) -> list[Event | Message]:
     """Return the events that are still due for a key that does not exist."""
     if db.has_expired(key):
         return [("expired", key)]
-    return [("hexpired", key), ("del", key)] if db.has_only_expired_fields(key) else []
+    return [("hexpired", key), ("del", key)] if hashes.has_only_expired_fields(db, key) else []
 
 
 def _events_on(declared: KeyEvents, key: bytes, event: str, *, exists: bool) -> Iterator[Event]:

@@ -1,6 +1,6 @@
 """Begin new totals where a FLUSHALL could otherwise bring back old ones. Pure.
 
-A flush raises a floor, and leaves no receipts (see `datatypes.elements.receipts`). It removes each total whose last increment is
+A flush raises a floor, and leaves no receipts (see `elements.receipts`). It removes each total whose last increment is
 older. A leader that learns of it late goes on with its total, and so keeps all of that. Therefore leaders end their
 totals before: they continue as new actors, as after a restart.
 

@@ -114,7 +114,7 @@ class ScriptThread:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Host:
+class ScriptNode:
     """What scripts use of their node."""
 
     redis_version: str
@@ -328,9 +328,9 @@ class Texts:
 class Scripts:
     """The interpreter of one node or one thread, with its scripts and functions."""
 
-    def __init__(self, *, turn: Turn, texts: Texts, host: Host) -> None:
-        self._turn, self.texts, self.host = turn, texts, host
-        self.names = host.names
+    def __init__(self, *, turn: Turn, texts: Texts, node: ScriptNode) -> None:
+        self._turn, self.texts, self.node = turn, texts, node
+        self.names = node.names
         self._machine: Machine | None = None
         self.caller = b""
         """The name and the rights of the user for whom scripts run now. Empty if there is nothing that the user may not
@@ -368,7 +368,7 @@ class Scripts:
         """Return the interpreter. Most nodes never need one."""
         if self._machine is None:
             self._machine = Machine(
-                memory_bytes_max=LUA_BYTES_MAX, redis_version=self.host.redis_version, log=self._log
+                memory_bytes_max=LUA_BYTES_MAX, redis_version=self.node.redis_version, log=self._log
             )
         return self._machine
 
@@ -380,7 +380,7 @@ class Scripts:
 
     def seconds_for(self, keys: list[bytes]) -> float:
         """Return how long a script may run here. Copying a large collection for a thread takes long, too."""
-        is_cheap_to_move = self.may_restart and not any(self.host.elements.is_divided(key) for key in keys)
+        is_cheap_to_move = self.may_restart and not any(self.node.elements.is_divided(key) for key in keys)
         return SCRIPT_S_MAX if is_cheap_to_move else FIXED_S_MAX
 
     def note_time(self, script: Script, seconds: float) -> None:
@@ -426,8 +426,8 @@ class Scripts:
 
         It must not use what the node changes.
         """
-        host = replace(self.host, ask_node=_refuse, elements=OpenCollections(Garbage()))
-        others = Scripts(turn=turn, texts=self.texts.copy(), host=host)
+        node = replace(self.node, ask_node=_refuse, elements=OpenCollections(Garbage()))
+        others = Scripts(turn=turn, texts=self.texts.copy(), node=node)
         others.clock, others.may_restart, others._is_in_thread = clock, False, True
         return others
 

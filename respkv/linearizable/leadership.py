@@ -35,11 +35,10 @@ from respkv.consensus.rounds import Rounds
 from respkv.databases import linearizable_prefix
 from respkv.errors import ClientError, NoMajorityError, NoQuorumError, OverloadedError, QuorumTimeoutError
 from respkv.ids import NodeId
-from respkv.keyspace.patches import extra_time_s
 from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import ELSEWHERE, SETTLE, WAIT
-from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, is_deletion
+from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, extra_time_s, is_deletion
 from respkv.linearizable.abstention import WRONG_CLOCK, Abstention
 from respkv.linearizable.lagging import Lagging
 from respkv.linearizable.majority_read import ask_majority
@@ -191,7 +190,7 @@ class _Leadership:
             self._give_up()
         if not self._leads():
             jobs, batch.jobs = batch.jobs, []
-            self._executor.redirect(jobs)
+            self._executor.others.redirect(jobs)
             return b""
         self._pass_on(batch)
         if not batch.jobs:

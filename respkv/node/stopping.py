@@ -125,7 +125,7 @@ class Stopping:
         yield from self._close_clients()
         self._handover.needs_replicas = False
         if has_peers:
-            yield from self._executor.keyspace.scripts.texts.hand_on()
+            yield from self._executor.host.scripts.texts.hand_on()
             yield from self._await(lambda: not self._has_undelivered(), until=self._deadline - LAST_COMMANDS_S)
             yield from self._answer_peers()
         return b""
@@ -176,7 +176,7 @@ class Stopping:
         self._kill_scripts(older_than_s=self._settings.lua_time_limit / 1000)
 
     def _kill_scripts(self, *, older_than_s: float) -> None:
-        for run in list(self._executor.keyspace.scripts.running):
+        for run in list(self._executor.host.scripts.running):
             if self._turn.now - run.started >= older_than_s:
                 run.kill(reason="the script was ended because its node is stopping; nothing was done")
 

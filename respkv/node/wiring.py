@@ -30,13 +30,13 @@ from respkv.engine.catching_up import CatchingUp
 from respkv.engine.context import Context
 from respkv.engine.forwarding import Forwarding
 from respkv.engine.monitor import show_line
-from respkv.engine.plans.script import host_of
+from respkv.engine.plans.script import script_node_of
 from respkv.engine.renames import Renames
 from respkv.engine.snapshots import Snapshots
 from respkv.engine.table import COMMANDS, events_of
+from respkv.keyspace.resets import Resets
 from respkv.keyspace.room import Room
-from respkv.keyspace.rules import Rules
-from respkv.leader.executor import Executor
+from respkv.leader.executor import Executor, OtherWays
 from respkv.leader.notifications import Notifications
 from respkv.leader.renewals import Renewals
 from respkv.leader.script_cache import Peers, Scripts, Texts
@@ -304,33 +304,25 @@ class Wiring:
                 each.run for each in COMMANDS.values() if "denyoom" in each.flags and each.run is not None
             ),
             taking=frozenset(name.encode() for name, command in COMMANDS.items() if command.only_takes),
-            rules=self._leader_rules(),
+            features=self.upgrades,
+            resets=Resets(
+                want_receipts=lambda: self.upgrades.want(formats.REGIONS),
+                expects_other_leaders=self._expects_other_leaders,
+            ),
             internal_error=self.operations.internal_error,
         )
         self.renewals = Renewals(self.local)
 
-    def _leader_rules(self) -> Rules:
-        """Return the rules for the keys that this node leads. They follow the ring."""
-        coordinator, cluster = self.coordinator, self.cluster
-        return Rules(
-            has_regions=lambda: coordinator.table.has_regions,
-            has_one_order=False,
-            place_in=lambda partition: coordinator.table.places[partition],
-            want_unions=lambda: self.upgrades.want(formats.REGIONS),
-            want_receipts=lambda: self.upgrades.want(formats.REGIONS),
-            want_bounds=lambda: self.upgrades.want(formats.BOUNDS),
-            expects_other_leaders=lambda: (
-                cluster.ring.has_regions or not self.live.usable().issuperset(cluster.ring.places)
-            ),
-            require_field_expiry=lambda: self.upgrades.check(formats.FIELD_EXPIRY, "the expiry of fields"),
-        )
+    def _expects_other_leaders(self) -> bool:
+        ring = self.cluster.ring
+        return ring.has_regions or not self.live.usable().issuperset(ring.places)
 
     def _build_repair(self, rng: random.Random) -> None:
         """Build what makes replicas equal, deletes tombstones, and moves partitions between nodes."""
         self.collection_syncs = CollectionSyncs(
             self.local,
             on_entered=lambda keys: self.entrance.on_entered(keys),  # noqa: PLW0108 - it is set later
-            isolated=self.executor.keyspace.isolated,
+            isolated=self.executor.reservations.isolated,
         )
         self.handoff = Handoff(
             me=self.me,
@@ -494,11 +486,11 @@ class Wiring:
 
     def _build_service(self) -> None:
         context = self.context
-        self.scripts = Scripts(turn=self._turn, texts=self._texts, host=host_of(context))
+        self.scripts = Scripts(turn=self._turn, texts=self._texts, node=script_node_of(context))
         self.waking = Waking(self.executor)
         self.command_stats = CommandStats(context)
         self.master_switches = MasterSwitches(context)
-        self.schedule = Schedule(self.coordinator, self.executor.keyspace.limits, self.clients, context.pause)
+        self.schedule = Schedule(self.coordinator, self.executor.limits, self.clients, context.pause)
         self.forwarding = Forwarding(self.operations, self.executor, self.live)
         self.linearizable = Linearizable(
             self.local,
@@ -556,7 +548,7 @@ class Wiring:
         self.pressure = Pressure(
             coordinator=self.coordinator, replica=self.replica, settings=self.settings, freeze_soon=self.freeze_soon
         )
-        self.far_writes = FarWrites(self.local, self.executor.keyspace.endings)
+        self.far_writes = FarWrites(self.local, self.executor.endings)
         self.expiry = Expiry(
             executor=self.executor,
             operations=self.operations,
@@ -591,14 +583,17 @@ class Wiring:
     def _connect(self, rng: random.Random) -> None:
         """Set the fields that cannot be arguments of constructors, because what they refer to is built later."""
         self.operations.lead = self.coordinator.request_stats.lead = self.forwarding.run_words
-        self.executor.keyspace.scripts = self.scripts
-        self.executor.redirect = self.forwarding.redirect
+        self.executor.host.scripts = self.scripts
         self.coordinator.writes.relay.owed_since = self.anti_entropy.far.owed_since
-        self.executor.decide = self.linearizable.begin
         catching_up = CatchingUp(self.local, self.executor, self.collection_syncs, self.forwarding)
-        self.executor.hold, self.executor.repair = catching_up.hold, catching_up.repair
+        self.executor.others = OtherWays(
+            redirect=self.forwarding.redirect,
+            decide=self.linearizable.begin,
+            hold=catching_up.hold,
+            repair=catching_up.repair,
+        )
         self.entrance.on_entering, self.entrance.on_entered = self._on_entering, self._on_entered
-        self.entrance.isolated = self.executor.keyspace.isolated
+        self.entrance.isolated = self.executor.reservations.isolated
         self.coordinator.writes.late_repairs.takes_fallback_repairs = partial(
             self.upgrades.is_read_by, number=formats.FALLBACK_REPAIRS
         )

@@ -16,6 +16,7 @@ from typing import Final, Literal
 import msgspec
 
 from respkv.ids import NodeId
+from respkv.keyspace.events import Message
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL, Subscriber, Subscriptions
 from respkv.resp.glob import matches
 from respkv.resp.writer import bulk
@@ -29,8 +30,6 @@ SHARED_BYTES_MIN: Final = 1024
 _decode: Final = codec.decoder(list[tuple[Literal[0, 2], bytes, bytes]])
 _WORDS: Final = {CHANNEL: bulk(b"message"), SHARD_CHANNEL: bulk(b"smessage")}
 _PATTERN_WORD: Final = bulk(b"pmessage")
-Message = tuple[int, bytes, bytes]
-"""What a script or a transaction has published: the kind of channel, its name, and the text."""
 
 
 class Messages:

@@ -248,8 +248,8 @@ def check_idle(world: World) -> Iterator[str]:
 
 
 def _unfinished(node: Node) -> Iterator[str]:
-    if node.executor.keyspace.reserved:
-        yield f"{len(node.executor.keyspace.reserved)} keys are still reserved"
+    if node.executor.reservations.reserved:
+        yield f"{len(node.executor.reservations.reserved)} keys are still reserved"
     if node.coordinator.request_stats.waiting_count:
         yield f"{node.coordinator.request_stats.waiting_count} requests are still counted as waiting"
     for number, session in node.clients.items():

@@ -194,7 +194,9 @@ class ShortRun:
         if unrest := world.wait(self._unrest, REST_S):
             return f"not at rest {REST_S} s after everything was healed: {unrest}"
         # The keys of a long script whose client has lost its leader stay reserved for a while.
-        world.wait(lambda: "reserved" * any(node.executor.keyspace.reserved for _, node in world.nodes()), RESERVED_S)
+        world.wait(
+            lambda: "reserved" * any(node.executor.reservations.reserved for _, node in world.nodes()), RESERVED_S
+        )
         world.schedule.run_until(world.schedule.now + copies.last_expiry_s(world))
         left = world.wait(self._why_not_equal, EQUAL_S, step_s=EQUAL_STEP_S)
         if left and not any(copies.check_replicas(world)):

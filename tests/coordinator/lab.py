@@ -34,6 +34,7 @@ import random
 from typing import Any
 
 import msgspec
+import pytest
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import ReplyQueue
@@ -42,8 +43,9 @@ from respkv.coordinator.replica import Replica
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import View
 from respkv.errors import ClientError
+from respkv.formats import NEWEST, FixedFeatures
 from respkv.ids import NO_CLUSTER
-from respkv.leader.executor import Executor
+from respkv.leader.executor import Executor, OtherWays
 from respkv.placement.ring import BOTH, COPY, Member, Ring
 from respkv.placement.slots import key_slot
 from respkv.storage.hints import HintBook
@@ -53,7 +55,7 @@ from respkv.transport import frames
 from respkv.transport.turn import Turn
 from respkv.versions import records
 from respkv.versions.clock import HybridClock
-from tests.support.keyspace_alone import rules_alone
+from tests.support.keyspace_alone import resets_alone
 
 PARTITIONS = 16
 STAGES = {"": 0, "copy": COPY, "both": BOTH}
@@ -207,8 +209,12 @@ class Bench:
             fetch=lambda _, __, then: then(),
             growing=frozenset(),
             taking=frozenset(),
-            rules=rules_alone(),
+            features=FixedFeatures(NEWEST),
+            resets=resets_alone(),
             internal_error=lambda _: None,
+        )
+        self.executor.others = OtherWays(
+            redirect=pytest.fail, decide=pytest.fail, hold=pytest.fail, repair=lambda _: None
         )
 
     def use_routes(self, table: RouteTable) -> None:

@@ -10,7 +10,9 @@ from respkv.datatypes.collection import open_record
 from respkv.datatypes.elements import sections
 from respkv.datatypes.types.deadlines import DEADLINES
 from respkv.datatypes.validity import is_well_formed
+from respkv.keyspace import hashes
 from respkv.keyspace.patches import apply, patch_between
+from respkv.keyspace.rules import Decided
 from respkv.versions.records import fields_due_ms, identity
 from tests.support.beside_redis import decoded
 from tests.support.leaders import Peer, exchange
@@ -24,7 +26,7 @@ def at(ms: int, *peers: Peer) -> None:
 
 
 def remove_expired(peer: Peer) -> None:
-    peer.db.delete_expired_fields(b"k", until_ms=peer.turn.wall_ms)
+    hashes.delete_expired_fields(peer.db, b"k", until_ms=peer.turn.wall_ms)
     peer.do()
 
 
@@ -125,10 +127,13 @@ def test_copies_become_equal_whatever_is_undone_or_late(seed: int, cells_max: in
                 remove_expired(peer)
             case 3:
                 before = identity(peer.store.get(b"k"))
+                rules = peer.db.rules
+                peer.db.rules = Decided(rules.resets)
                 peer.db.begin_rehearsal(())
                 for _ in range(4):
                     peer(*draw().split())
                 peer.db.end_rehearsal()
+                peer.db.rules = rules
                 assert identity(peer.store.get(b"k")) == before
             case _:
                 peer.do(draw(), draw())

@@ -274,7 +274,7 @@ def test_one_leader_leaves_no_receipt(kind: int) -> None:
 def test_nothing_is_left_before_format_5() -> None:
     first, second = after_a_cut(["HINCRBY k f 1", "HINCRBY k g 1"], [], [])
     asked: list[None] = []
-    second.db.rules.want_receipts = lambda: bool(asked.append(None))
+    second.db.rules.resets.want_receipts = lambda: bool(asked.append(None))
     second.do("HDEL k f", "DEL k")
     assert (len(asked), second.receipts_count(), first.receipts_count()) == (2, 0, 0)
     assert not any(receipts_in(record) for _, record in second.sent)

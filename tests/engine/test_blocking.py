@@ -330,7 +330,7 @@ def test_the_next_client_is_served_when_a_reservation_times_out() -> None:
     blocked(world, "BLPOP p q 0", node=(index + 1) % 3)
     (second,) = blocked(world, "BLPOP q 0", node=index)
     world.connect(index).post("RPUSH q 1")
-    world.run_until(lambda: bool(world.nodes[index].executor.keyspace.reserved))
+    world.run_until(lambda: bool(world.nodes[index].executor.reservations.reserved))
     world.crash((index + 1) % 3)
     world.run(WAIT_MAX_S - 1)
     assert second.take() == bulks("q", "1")
@@ -353,7 +353,7 @@ class Reserved:
         leader_of = world.nodes[leader].executor.leader_of
         target = next(key for key in ascii_lowercase if leader_of(key.encode()) == world.nodes[self.far].me)
         world.connect(self.mover).post(f"COPY q {target}")
-        assert world.run_until(lambda: bool(world.nodes[leader].executor.keyspace.reserved))
+        assert world.run_until(lambda: bool(world.nodes[leader].executor.reservations.reserved))
         world.slow_s[self.mover, self.far] = seconds
 
 
@@ -391,7 +391,7 @@ def test_a_wait_for_several_leaders_leaves_no_wait_or_reservation_at_the_others(
     world.connect(0).ask("RPUSH q 1")
     assert client.replies(1) == bulks("q", "1")
     world.run(0.1)
-    assert not any(len(node.executor.waits) or node.executor.keyspace.reserved for node in world.nodes)
+    assert not any(len(node.executor.waits) or node.executor.reservations.reserved for node in world.nodes)
 
 
 def test_a_wait_for_several_leaders_releases_a_reservation_whose_reply_was_lost() -> None:
@@ -402,7 +402,7 @@ def test_a_wait_for_several_leaders_releases_a_reservation_whose_reply_was_lost(
     (client,) = blocked(world, "BLPOP p q 0", node=(index + 1) % 3)
     world.slow_s[index, client.index] = 0.1
     world.connect(index).post("RPUSH q 1")
-    assert world.run_until(lambda: bool(leader.executor.keyspace.reserved))
+    assert world.run_until(lambda: bool(leader.executor.reservations.reserved))
     world.arrive(client.index, (turns.PEER_CLOSED, leader.me, "reset"), (turns.PEER_OPENED, leader.me))
     world.run(1.5)
     assert client.take() == bulks("q", "1")

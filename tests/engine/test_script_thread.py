@@ -187,7 +187,7 @@ def test_a_long_script_is_ended_if_its_collections_cannot_be_copied(monkeypatch:
 def test_before_format_6_a_long_script_writes_whole_keys_and_has_no_large_ones() -> None:
     world = with_slow_scripts(3)
     for node in world.nodes:
-        node.scripts.host = replace(node.scripts.host, want_patches=lambda: False)
+        node.scripts.node = replace(node.scripts.node, want_patches=lambda: False)
     client = with_backlog(world)
     assert "on a large collection more time needs format 6" in str(client("EVAL", MOVE_DUE, 1, "{q}"))
     client.ask("SET {k}old 1", "HSET {k}h a 1")

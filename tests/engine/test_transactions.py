@@ -235,7 +235,7 @@ class Holding:
             self.world.arrive(self.client.index, *arrivals)
 
     def is_free(self) -> bool:
-        return not any(node.executor.keyspace.reserved for node in self.world.nodes)
+        return not any(node.executor.reservations.reserved for node in self.world.nodes)
 
 
 def test_the_place_is_free_at_once_after_the_process_of_its_holder_has_ended() -> None:

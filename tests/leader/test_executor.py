@@ -9,6 +9,7 @@ import pytest
 
 from respkv.coordinator.comparisons import Inequality
 from respkv.errors import NoQuorumError, QuorumTimeoutError
+from respkv.keyspace import strings
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.executor import RUN_BYTES_MAX, Executor
 from respkv.leader.jobs import Job
@@ -91,7 +92,7 @@ def test_leader_of_a_counter_is_asked_once_if_a_replica_is_behind() -> None:
     """
     key = wire_key("k2")
     keyspace = Lab().executor.keyspace
-    keyspace.add_integer(key, 1)
+    strings.add_integer(keyspace, key, 1)
     keyspace.end()
     _, counter = keyspace.take()
     lab = Lab(sloppy="no")
@@ -213,7 +214,7 @@ def test_commands_follow_their_key_to_another_leader(monkeypatch: pytest.MonkeyP
     """Clients got errors when their key moved while a command waited for the replicas."""
     executor, checks, jobs = _asked_together(monkeypatch, writes="a")
     redirected: list[Any] = []
-    executor.redirect = redirected.extend
+    executor.others.redirect = redirected.extend
     for route in executor._routes:
         route.local_write = False
     for check, keys in checks:
@@ -232,7 +233,7 @@ def test_a_key_that_has_left_memory_during_a_sync_is_loaded_before_it_is_written
     checks: list[Any] = []
     ended: list[Any] = []
     monkeypatch.setattr(executor._reads, "compare", lambda check, *_: checks.append(check))
-    executor.hold = lambda batch, _: ended.append(batch)
+    executor.others.hold = lambda batch, _: ended.append(batch)
     large, other = b"large{k}", b"other{k}"
 
     def write(keyspace: Keyspace, words: list[bytes]) -> bytes:
@@ -259,13 +260,13 @@ def test_replicas_are_not_asked_again_about_a_command_that_has_timed_out(*, is_s
     """Its large collection was compared up to five more times, and the commands behind it were answered late."""
     large, other = wire_key("k"), wire_key("m")
     keyspace = Lab().executor.keyspace
-    keyspace.add_integer(large, 1)
+    strings.add_integer(keyspace, large, 1)
     keyspace.end()
     _, collection = keyspace.take()
     lab = Lab("abc")
     executor = lab.executor
     syncing: list[Any] = []
-    executor.hold = lambda batch, _: syncing.append(batch)
+    executor.others.hold = lambda batch, _: syncing.append(batch)
     late, behind = (
         _Count(lambda *_: OK, [key], [key], is_write=False, is_blind=False, resp=2, quorum=None)
         for key in (large, other)
@@ -311,7 +312,7 @@ def test_a_command_fails_if_it_has_seen_a_write_that_has_too_few_copies() -> Non
     key, other = wire_key("k"), b"other{%b}" % wire_key("k")
 
     def write(keyspace: Keyspace, words: list[bytes]) -> bytes:
-        keyspace.add_integer(words[0], 1)
+        strings.add_integer(keyspace, words[0], 1)
         return OK
 
     jobs = [
@@ -335,7 +336,7 @@ def test_a_command_fails_if_it_has_seen_a_failed_write_that_a_new_ring_has_sent_
     key = next(name for name in names if lab.executor.leader_of(name) == node_id("a"))
 
     def write(keyspace: Keyspace, words: list[bytes]) -> bytes:
-        keyspace.add_integer(words[0], 1)
+        strings.add_integer(keyspace, words[0], 1)
         return OK
 
     jobs = [_Count(write, [key], [key], is_write=True, is_blind=False, resp=2, quorum=None) for _ in range(2)]

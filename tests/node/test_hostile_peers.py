@@ -343,7 +343,7 @@ def test_wait_without_a_command_for_its_key_does_not_stop_a_node() -> None:
     key = next(key for key in KEYS if process.node.executor.leader_of(key) == process.address.node)
     # After a silence, this node would ask whether the call is still wanted. So let the peer send something first.
     world.connect(1)("INCR", key)
-    process.node.executor.keyspace.reserve(key, b"token", seconds=1.0)
+    process.node.executor.reservations.reserve(key, b"token", seconds=1.0)
     wait = msgspec.msgpack.encode(Wait({key: []}, SET, b"other", 1, 100))
     passed = msgspec.msgpack.encode((0, [([WAIT, wait], [], 2, None, None, 1, None)]))
     assert not feed(world, frames.REQUEST, msgspec.msgpack.encode([b"commands", passed]))

@@ -41,7 +41,7 @@ def test_replies_wait_for_each_other_only_if_their_commands_have_arrived_togethe
         next(key for key in (b"k%d" % number for number in range(99)) if world.leader_of(key) == index)
         for index in (1, 2)
     )
-    world.processes[2].node.executor.keyspace.reserve(second, b"token", seconds=0.5)
+    world.processes[2].node.executor.reservations.reserve(second, b"token", seconds=0.5)
     packets = [bulks([b"INCR", key]) for key in (first, second)]
     for packet in [b"".join(packets)] if is_one_packet else packets:
         client.process.arrivals.append((turns.CLIENT_DATA, client.client_id, packet))

@@ -266,7 +266,7 @@ def test_a_fallback_without_the_collection_is_not_synced_with() -> None:
     scene.run(5.0)
     executor = scene.node(first.index).executor
     synced: list[object] = []
-    executor.hold = lambda _, unequal: synced.append(unequal)
+    executor.others.hold = lambda _, unequal: synced.append(unequal)
     assert scene.ask(first.index, "HGET large f5", "HSET large new 1", "HLEN large") == [b"5", 1, 601]
     assert scene.ask(first.index, "HDEL large new", "HLEN large") == [1, 600]
     assert synced == []

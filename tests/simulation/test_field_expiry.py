@@ -166,7 +166,7 @@ def test_a_large_hash_is_repaired_restarted_and_emptied(monkeypatch: pytest.Monk
     scene.wait_until(lambda: scene.node(0).store.open(scene.node(0).store.partition(b"k"), b"k").count() == 60)
     assert scene.ask(2, "HLEN k") == [30]
     scene.wait_until(lambda: not any(holds(scene, b"k")))
-    assert sum(node.coordinator.statistics.expired_fields_total for _, node in scene.world.nodes()) == 120
+    assert sum(node.coordinator.statistics.keys.expired_fields_total for _, node in scene.world.nodes()) == 120
 
 
 def test_fields_expire_in_keys_that_have_left_memory() -> None:
@@ -273,7 +273,7 @@ def test_a_long_script_begins_the_switch_during_a_change_of_the_ring_but_backgro
     assert not scene.node(0).upgrades.want(formats.PATCHES)
     scene.run(0.5)
     assert formats_in_use(scene) == {formats.REGIONS}
-    scene.node(0).scripts.host.want_patches()
+    scene.node(0).scripts.node.want_patches()
     scene.run(0.5)
     assert formats_in_use(scene) == {formats.PATCHES}
     assert scene.node(0).cluster.ring.stage

@@ -316,7 +316,7 @@ def test_a_key_is_free_once_the_process_that_reserved_it_has_ended():
     source, target = scene.key_of(primary=1), scene.key_of(primary=2)
     scene.ask(1, f"RPUSH {source} a b")
     scene.send(0, f"LMOVE {source} {target} LEFT LEFT")
-    scene.wait_until(lambda: scene.node(1).executor.keyspace.reserved, step_s=0.001)
+    scene.wait_until(lambda: scene.node(1).executor.reservations.reserved, step_s=0.001)
     scene.process(0).kill()
     assert scene.ask(2, f"RPOP {source}") == [b"b"]
 

@@ -182,7 +182,7 @@ def test_busy_consumers_of_several_queues_leave_no_key_reserved() -> None:
         scene.run(rng.uniform(0.0, 0.008))
     scene.run(1.0)
     assert not any(consumer.waiting for consumer in consumers)
-    assert not any(node.executor.keyspace.reserved for _, node in scene.world.nodes())
+    assert not any(node.executor.reservations.reserved for _, node in scene.world.nodes())
 
 
 def successor_of(scene: Scene, key: str) -> int:

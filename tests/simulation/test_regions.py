@@ -170,7 +170,7 @@ def test_regions_get_in_step_after_the_clocks_were_set_back():
     for index in (0, 1):
         scene.skew(index, -3_600_000)
     scene.run(5.0)
-    assert [scene.node(index).executor.keyspace.endings.is_in_step for index in (0, 1)] == [True, True]
+    assert [scene.node(index).executor.endings.is_in_step for index in (0, 1)] == [True, True]
     assert [scene.node(index).far_writes.next_due() for index in (0, 1)] == [math.inf] * 2
 
 

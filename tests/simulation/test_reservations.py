@@ -40,7 +40,7 @@ def test_keys_are_free_once_the_batch_of_a_long_script_has_failed() -> None:
     """The error replaces the reply that has the token."""
     scene = Scene(nodes=3)
     key, reader = send_long_script(scene, node=0, before="INCR")
-    run_until(scene, lambda: scene.node(0).executor.keyspace.reserved)
+    run_until(scene, lambda: scene.node(0).executor.reservations.reserved)
     scene.cut((1, 0), (2, 0))
     scene.wait_until(lambda: not reader.waiting, step_s=0.01)
     assert "TIMEOUT" in str(reader.replies[1])
@@ -52,7 +52,7 @@ def test_keys_are_free_once_the_batch_of_a_long_script_has_failed() -> None:
 def test_keys_are_free_if_the_token_does_not_arrive() -> None:
     scene = Scene(nodes=3)
     key, _ = send_long_script(scene, node=1)
-    run_until(scene, lambda: scene.node(0).executor.keyspace.reserved)
+    run_until(scene, lambda: scene.node(0).executor.reservations.reserved)
     scene.cut((0, 1), (1, 0))
     scene.run(3.0)
     replies, seconds = scene.timed(0, f"INCR {key}")

@@ -5,14 +5,17 @@ from __future__ import annotations
 import random
 
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
-from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.datatypes.collection import merge
 from respkv.engine.table import find
 from respkv.errors import ClientError
+from respkv.formats import NEWEST, FixedFeatures
 from respkv.keyspace.actor import LocalActor
+from respkv.keyspace.host import Host
 from respkv.keyspace.keyspace import Keyspace
 from respkv.keyspace.limits import Limits
-from respkv.keyspace.rules import Rules
+from respkv.keyspace.resets import Resets
+from respkv.keyspace.rules import OneLeader
+from respkv.metrics import KeyStatistics
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
@@ -21,18 +24,14 @@ from respkv.versions.records import identity
 ACTOR = b"actor--1"
 
 
-def rules_alone() -> Rules:
-    """Return the rules of the only leader, which needs no receipts."""
-    return Rules(
-        has_regions=lambda: False,
-        has_one_order=False,
-        place_in=lambda _: 0,
-        want_unions=lambda: True,
-        want_receipts=lambda: False,
-        want_bounds=lambda: True,
-        expects_other_leaders=lambda: False,
-        require_field_expiry=lambda: None,
-    )
+class Alone(Host):
+    def place_in(self, partition: int) -> int:
+        return 0
+
+
+def resets_alone() -> Resets:
+    """Return those of the only leader, which needs no receipts."""
+    return Resets(want_receipts=lambda: False, expects_other_leaders=lambda: False)
 
 
 class Leader:
@@ -49,9 +48,11 @@ class Leader:
             clock=self.clock,
             turn=self.turn,
             local_actor=local_actor,
-            statistics=CoordinatorStatistics(),
+            statistics=KeyStatistics(),
             rng=random.Random(1),
-            rules=rules_alone(),
+            rules=OneLeader(resets_alone()),
+            features=FixedFeatures(NEWEST),
+            host=Alone(),
             limits=Limits(),
         )
         self.at(wall_ms)

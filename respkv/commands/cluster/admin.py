@@ -30,6 +30,7 @@ from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.engine.spec import WRITE
 from respkv.errors import ClientError, PeerProtocolError, SyntaxProblemError
 from respkv.ids import NodeId
+from respkv.keyspace import strings
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT
 from respkv.placement.slots import key_slot
@@ -201,7 +202,7 @@ def respkv_siblings(request: Request) -> Steps:
 def respkv_resolve(db: Keyspace, words: list[bytes]) -> bytes:
     """Replaces the siblings that came with a context by a value."""
     key, context, value = words[2:]
-    db.resolve(key, value, decode_context(key, context))
+    strings.resolve(db, key, value, decode_context(key, context))
     return OK
 
 

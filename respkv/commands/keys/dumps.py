@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from respkv import formats
 from respkv.commands.shared.options import options_in
 from respkv.datatypes.rdb.values import ExpiringFields, Value, dumped, dumped_string, restored
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import WRITE
 from respkv.errors import ClientError, SyntaxProblemError
+from respkv.keyspace import hashes
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import INTEGER_MAX, parse_integer
@@ -57,8 +59,8 @@ def restore(db: Keyspace, words: list[bytes]) -> bytes:
     if expire_at_ms <= db.now_ms or not elements:
         db.delete(key)
     elif isinstance(elements, ExpiringFields):
-        db.rules.require_field_expiry()
-        Value(kind, elements).fill(db.overwrite_fields(key, expire_at_ms))
+        db.features.check(formats.FIELD_EXPIRY, "the expiry of fields")
+        Value(kind, elements).fill(hashes.overwrite_fields(db, key, expire_at_ms))
     elif kind == STRING:
         assert isinstance(elements, list)
         (text,) = elements

@@ -13,6 +13,7 @@ from respkv.datatypes.fields import Fields
 from respkv.engine.declare import container, key_command
 from respkv.engine.spec import EITHER
 from respkv.errors import ClientError, NotAnIntegerError
+from respkv.keyspace import strings
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import ONE, bulk, integer
@@ -77,7 +78,7 @@ def freq(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _encoding_of_string(db: Keyspace, key: bytes) -> bytes:
-    view = db.view(key)
+    view = strings.view(db, key)
     assert view is not None
     if view.length > EMBSTR_BYTES_MAX or view.is_union:
         return b"raw"

@@ -11,6 +11,7 @@ from respkv.commands.shared.scan_options import parse_pattern, parse_scan, scan_
 from respkv.databases import shown
 from respkv.datatypes.elements.names import CURSOR_BITS
 from respkv.keyspace.keyspace import Keyspace
+from respkv.leader.host import scripts_in
 from respkv.leader.key_names import KeyNames
 from respkv.resp.glob import matches
 from respkv.resp.numbers import parse_cursor
@@ -22,7 +23,7 @@ SCANNED_MAX: Final = 10_000
 
 def _open(db: Keyspace, *, lists_all: bool = False) -> tuple[KeyNames, range]:
     """Return the names and the partitions of the database."""
-    names = db.scripts.names
+    names = scripts_in(db).names
     names.check(db, lists_all=lists_all)
     return names, names.layout.partitions_behind(db.prefix)
 

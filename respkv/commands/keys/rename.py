@@ -17,6 +17,7 @@ from respkv.engine.plans.cross_partition import run_across
 from respkv.engine.spec import BOTH, READ, WRITE, Command, KeyPositions, Where
 from respkv.engine.table import INTERNAL
 from respkv.errors import ClientError, CrossSlotError, RefusalError
+from respkv.keyspace import copying
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import parse_integer
@@ -96,7 +97,7 @@ def copy(db: Keyspace, words: list[bytes]) -> bytes:
         raise ClientError(_SAME)
     if not db.exists(source) or (db.exists(destination) and not replaces):
         return ZERO
-    db.copy(source, destination)
+    copying.copy(db, source, destination)
     return ONE
 
 
@@ -180,5 +181,5 @@ def _rename(db: Keyspace, words: list[bytes]) -> None:
     if not db.exists(source):
         raise ClientError("no such key")
     if source != destination:
-        db.copy(source, destination)
+        copying.copy(db, source, destination)
         db.delete(source)

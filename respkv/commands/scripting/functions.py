@@ -21,6 +21,7 @@ from respkv.engine.declare import command, container, script_command
 from respkv.engine.plans.script import scripts_of
 from respkv.errors import ClientError, as_text
 from respkv.keyspace.keyspace import Keyspace
+from respkv.leader.host import scripts_in
 from respkv.leader.script_cache import RUNNING
 from respkv.resp.glob import matches
 from respkv.resp.writer import OK, bulk, encode, status_set
@@ -35,14 +36,14 @@ LIBRARY: Final = b"\xf5"
 
 def _load(db: Keyspace, words: list[bytes]) -> None:
     with suppress(ClientError):
-        db.scripts.function(words[1])
+        scripts_in(db).function(words[1])
 
 
 @script_command("FCALL_RO function numkeys:integer [key ...] [arg ...]", since="7.0.0", load_script=_load)
 @script_command("FCALL function numkeys:integer [key ...] [arg ...]", since="7.0.0", load_script=_load)
 def fcall(db: Keyspace, words: list[bytes]) -> bytes:
     """Invokes a function."""
-    function = db.scripts.function(words[1])
+    function = scripts_in(db).function(words[1])
     return run_script(db, function, words, keys_count(words, "Bad number of keys provided"))
 
 

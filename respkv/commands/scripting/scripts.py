@@ -15,6 +15,7 @@ from respkv.engine.declare import command, container, script_command
 from respkv.engine.plans.script import ScriptRun, scripts_of
 from respkv.errors import BusyScriptError, ClientError, NoScriptError, NotBusyError
 from respkv.keyspace.keyspace import Keyspace
+from respkv.leader.host import scripts_in
 from respkv.leader.script_cache import KILL, OTHERS
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, integer
@@ -45,7 +46,7 @@ def run_script(db: Keyspace, script: Script, words: list[bytes], count: int) -> 
             raise ClientError("Can not execute a script with write flag using *_ro command.")
         is_read_only = b"no-writes" in flags
     run = ScriptRun(db, declared, is_read_only=is_read_only)
-    db.scripts.allows_oom = flags is not None and b"allow-oom" in flags
+    scripts_in(db).allows_oom = flags is not None and b"allow-oom" in flags
     return run.run(script, declared, words[3 + count :])
 
 
@@ -54,12 +55,12 @@ def run_script(db: Keyspace, script: Script, words: list[bytes], count: int) -> 
 def eval_(db: Keyspace, words: list[bytes]) -> bytes:
     """Executes a server-side Lua script."""
     count = keys_count(words)
-    return run_script(db, db.scripts.compile(words[1]), words, count)
+    return run_script(db, scripts_in(db).compile(words[1]), words, count)
 
 
 def _load(db: Keyspace, words: list[bytes]) -> None:
     if len(words[1]) == SHA1_DIGITS:
-        db.scripts.script(words[1])
+        scripts_in(db).script(words[1])
 
 
 @script_command("EVALSHA_RO sha1 numkeys:integer [key ...] [arg ...]", since="7.0.0", load_script=_load)
@@ -69,7 +70,7 @@ def evalsha(db: Keyspace, words: list[bytes]) -> bytes:
     if len(words[1]) != SHA1_DIGITS:
         raise NoScriptError
     count = keys_count(words)
-    return run_script(db, db.scripts.script(words[1]), words, count)
+    return run_script(db, scripts_in(db).script(words[1]), words, count)
 
 
 # --- SCRIPT

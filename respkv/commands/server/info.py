@@ -147,7 +147,7 @@ def memory_fields(context: Context, database: int = 0) -> Fields:
     facts, limit = context.facts, context.settings.maxmemory
     used, peak = context.store.used_bytes, context.store.measure_peak()
     rss, total = facts.get("rss_bytes", 0), facts.get("total_system_memory", 0)
-    scripts = context.executor.keyspace.scripts
+    scripts = context.executor.host.scripts
     lua, libraries = scripts.used_bytes(), scripts.loaded_libraries()
     return {
         "used_memory": used,
@@ -211,12 +211,12 @@ def _stats(context: Context) -> Fields:
         "instantaneous_input_kbps": float(facts.get("instantaneous_input_kbps", 0)),
         "instantaneous_output_kbps": float(facts.get("instantaneous_output_kbps", 0)),
         "rejected_connections": statistics.connections_rejected_total,
-        "expired_subkeys": context.coordinator.statistics.expired_fields_total,
+        "expired_subkeys": context.coordinator.statistics.keys.expired_fields_total,
         "expired_keys": statistics.expired_keys,
         "evicted_keys": statistics.evicted_keys,
         "evicted_clients": statistics.output_limit_closes_total,
-        "keyspace_hits": statistics.keyspace_hits + coordinator.hits_total,
-        "keyspace_misses": statistics.keyspace_misses + coordinator.misses_total,
+        "keyspace_hits": statistics.keyspace_hits + coordinator.keys.hits_total,
+        "keyspace_misses": statistics.keyspace_misses + coordinator.keys.misses_total,
         "total_error_replies": statistics.error_replies_total,
         "total_reads_processed": context.turn.number,
         "total_writes_processed": context.turn.number,

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Final, cast
 
+from respkv import formats
 from respkv.commands.shared.options import parse_mode
 from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST
 from respkv.datatypes.elements.names import sample
@@ -45,7 +46,7 @@ def bound_for(db: Keyspace, options: Container[bytes]) -> bytes:
     It may begin the switch of the format, so call it only for a write that is made.
     """
     bound = AT_LEAST if b"GT" in options else AT_MOST if b"LT" in options else b""
-    return bound if bound and not db.has_one_order and db.rules.want_bounds() else b""
+    return bound if bound and db.rules.merges_writes and db.features.want(formats.BOUNDS) else b""
 
 
 def index_range(first: int, last: int, size: int) -> tuple[int, int]:

@@ -139,7 +139,7 @@ def _increase(db: Keyspace, key: bytes, name: bytes, amount: float, options: fro
         raise ClientError("resulting score is not a number (NaN)")
     if not _may_change(options, before=before, score=score):
         return db.nil
-    if db.has_one_order:
+    if not db.rules.merges_writes:
         db.write_sorted_set(key).put_score(name, score)
         return double(score + 0.0, db.resp)
     return double(db.write_sorted_set(key).increase(name, amount), db.resp)

@@ -294,7 +294,7 @@ def xclaim(db: Keyspace, words: list[bytes]) -> bytes:
 
 def _forget_deleted(db: Keyspace, group: Group, entry_id: bytes) -> bool:
     """Remove a pending entry that the stream lacks, unless it is on its way from another region. Says if it did."""
-    return not (db.has_leader_in_each_region and group.may_arrive(entry_id)) and group.acknowledge(entry_id)
+    return not (db.rules.expects_late_writes and group.may_arrive(entry_id)) and group.acknowledge(entry_id)
 
 
 def _parse_count(word: bytes) -> int:

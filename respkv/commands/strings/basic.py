@@ -25,6 +25,7 @@ from respkv.engine.plans.cross_partition import exclusively
 from respkv.engine.plans.quorum_read import heading
 from respkv.engine.spec import BOTH, EITHER, WRITE, Where
 from respkv.errors import ArgumentCountError, ClientError
+from respkv.keyspace import strings
 from respkv.keyspace.events import Event
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
@@ -317,7 +318,7 @@ def _write_all(request: Request) -> Write:
 @read_command("STRLEN key", flags="readonly fast", group="string", since="2.2.0", access=EITHER)
 def strlen(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the length of a string value."""
-    view = db.view(words[1])
+    view = strings.view(db, words[1])
     return ZERO if view is None else integer(view.length)
 
 
@@ -328,7 +329,7 @@ def strlen(db: Keyspace, words: list[bytes]) -> bytes:
 def getrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a substring of the string stored at a key."""
     start, end = parse_integer(words[2]), parse_integer(words[3])
-    view = db.view(words[1])
+    view = strings.view(db, words[1])
     if view is None or (start < 0 and end < 0 and start > end):
         return EMPTY_BULK
     # As in Redis, a position before the beginning counts as the first one, even as the end.

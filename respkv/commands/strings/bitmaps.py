@@ -26,6 +26,7 @@ from respkv.datatypes.types.unions import StringView
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import BOTH, READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
+from respkv.keyspace import strings
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import parse_integer
@@ -63,11 +64,11 @@ def setbit(db: Keyspace, words: list[bytes]) -> bytes:
     key, offset, bit = words[1], _offset(db, words[2]), words[3]
     if bit not in {b"0", b"1"}:
         raise ClientError(_BIT_ERROR)
-    view = db.view(key) or _EMPTY
+    view = strings.view(db, key) or _EMPTY
     before, after = view.bit(offset), int(bit)
     if before != after or offset >> 3 >= view.length:
-        if db.unites(key):
-            db.set_bit(key, offset, after)
+        if strings.unites(db, key):
+            strings.set_bit(db, key, offset, after)
         else:
             buffer = bytearray(view.whole().ljust((offset >> 3) + 1, b"\0"))
             set_bits(buffer, offset, 1, after)
@@ -79,7 +80,7 @@ def setbit(db: Keyspace, words: list[bytes]) -> bytes:
 def getbit(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a bit value by offset."""
     offset = _offset(db, words[2])
-    return ONE if (db.view_read(words[1]) or _EMPTY).bit(offset) else ZERO
+    return ONE if (strings.view_read(db, words[1]) or _EMPTY).bit(offset) else ZERO
 
 
 # --- counting and finding
@@ -109,7 +110,7 @@ def _count(view: StringView, first: int, last: int) -> int:
 @key_command("BITCOUNT key [start:integer end:integer [BYTE | BIT]]", flags="readonly", group="bitmap", since="2.6.0")
 def bitcount(db: Keyspace, words: list[bytes]) -> bytes:
     """Counts the number of set bits (population counting) in a string."""
-    view = db.view_read(words[1])
+    view = strings.view_read(db, words[1])
     if view is None:
         # Like Redis, do not check the range if the key does not exist.
         return ZERO
@@ -134,7 +135,7 @@ def bitpos(db: Keyspace, words: list[bytes]) -> bytes:
     bit = parse_integer(words[2])
     if bit not in {0, 1}:
         raise ClientError("The bit argument must be 1 or 0.")
-    view = db.view_read(words[1])
+    view = strings.view_read(db, words[1])
     if view is None:
         return integer(-1 if bit else 0)
     if len(words) > 6:
@@ -275,7 +276,7 @@ def _change(buffer: bytearray, operation: _Operation) -> int | None:
 
 
 def _read_fields(db: Keyspace, key: bytes, operations: list[_Operation]) -> bytes:
-    view = db.view_read(key) or _EMPTY
+    view = strings.view_read(db, key) or _EMPTY
     replies = []
     for _, kind, offset, _, _ in operations:
         around = view.read(offset >> 3, (offset + kind.size + 7) >> 3)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from respkv.engine.declare import write_command
 from respkv.engine.spec import BOTH
 from respkv.errors import ClientError
+from respkv.keyspace import strings
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MIN, add_floats, format_float, parse_float, parse_integer
 from respkv.resp.writer import bulk, integer
@@ -15,19 +16,19 @@ _FLAGS = "write denyoom fast"
 @write_command("INCR key", flags=_FLAGS, group="string", access=BOTH, event="incrby")
 def incr(db: Keyspace, words: list[bytes]) -> bytes:
     """Increments the integer value of a key by one. Uses 0 as initial value if the key doesn't exist."""
-    return integer(db.add_integer(words[1], 1))
+    return integer(strings.add_integer(db, words[1], 1))
 
 
 @write_command("DECR key", flags=_FLAGS, group="string", access=BOTH, event="incrby")
 def decr(db: Keyspace, words: list[bytes]) -> bytes:
     """Decrements the integer value of a key by one. Uses 0 as initial value if the key doesn't exist."""
-    return integer(db.add_integer(words[1], -1))
+    return integer(strings.add_integer(db, words[1], -1))
 
 
 @write_command("INCRBY key increment:integer", flags=_FLAGS, group="string", access=BOTH, event="incrby")
 def incrby(db: Keyspace, words: list[bytes]) -> bytes:
     """Increments the integer value of a key by a number. Uses 0 as initial value if the key doesn't exist."""
-    return integer(db.add_integer(words[1], parse_integer(words[2])))
+    return integer(strings.add_integer(db, words[1], parse_integer(words[2])))
 
 
 @write_command("DECRBY key decrement:integer", flags=_FLAGS, group="string", access=BOTH, event="incrby")
@@ -36,7 +37,7 @@ def decrby(db: Keyspace, words: list[bytes]) -> bytes:
     decrement = parse_integer(words[2])
     if decrement == INTEGER_MIN:
         raise ClientError("decrement would overflow")
-    return integer(db.add_integer(words[1], -decrement))
+    return integer(strings.add_integer(db, words[1], -decrement))
 
 
 @write_command(
@@ -47,5 +48,5 @@ def incrbyfloat(db: Keyspace, words: list[bytes]) -> bytes:
     value = db.string(words[1])
     before = parse_float(b"0" if value is None else value)
     total = format_float(add_floats(before, parse_float(words[2])))
-    db.add_to_string(words[1], words[2], total)
+    strings.add_to_string(db, words[1], words[2], total)
     return bulk(total)

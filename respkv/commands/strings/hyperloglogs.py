@@ -25,6 +25,7 @@ from respkv.engine.declare import internal, key_command, write_command
 from respkv.engine.plans.cross_partition import lead_or_raise, raise_error, run_across
 from respkv.engine.spec import BOTH, READ, WRITE, Command
 from respkv.errors import ClientError, WrongTypeError
+from respkv.keyspace import strings
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.internal_names import UNITE
 from respkv.leader.notifications import KeyEvents
@@ -64,7 +65,7 @@ def pfadd(db: Keyspace, words: list[bytes]) -> bytes:
     after = added(before, words[2:])
     if value is not None and after == before:
         return ZERO
-    db.set_registers(words[1], packed(after, dense=value is not None and is_dense(value)))
+    strings.set_registers(db, words[1], packed(after, dense=value is not None and is_dense(value)))
     return ONE
 
 
@@ -111,7 +112,7 @@ def _merge_across(request: Request, command: Command) -> Steps:
 @internal(UNITE, event=KeyEvents("pfadd"))
 def unite(db: Keyspace, words: list[bytes]) -> bytes:
     """Merge packed HyperLogLogs into that of a key."""
-    db.set_registers(words[1], _merged([db.string(words[1]), *words[2:]]))
+    strings.set_registers(db, words[1], _merged([db.string(words[1]), *words[2:]]))
     return OK
 
 
@@ -127,5 +128,5 @@ def unite(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def pfmerge(db: Keyspace, words: list[bytes]) -> bytes:
     """Merges one or more HyperLogLog values into a single key."""
-    db.set_registers(words[1], _merged(map(db.string, dict.fromkeys(words[1:]))))
+    strings.set_registers(db, words[1], _merged(map(db.string, dict.fromkeys(words[1:]))))
     return OK

@@ -50,7 +50,7 @@ def with_expiries(values: dict[bytes, bytes], expiries: dict[bytes, int]) -> dic
 
 
 Elements = list[bytes] | dict[bytes, bytes] | Stream
-"""The elements of a list, or the names and values of other collections, as `datatypes.types.kinds` describes them. A string
+"""The elements of a list, or the names and values of other collections, as `types.kinds` describes them. A string
 is a list of one element."""
 
 _TYPES: Final = {STRING: b"\x00", LIST: b"\x01", SET: b"\x02", HASH: b"\x04", SORTED_SET: b"\x05", STREAM: b"\x13"}

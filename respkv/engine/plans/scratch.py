@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import random
 from collections.abc import Collection, Mapping
-from functools import cache, partial
+from functools import cache
 
 from respkv import formats
 from respkv.databases import is_linearizable
 from respkv.engine.context import Context, Request
 from respkv.engine.spec import Command
-from respkv.errors import RefusalError
 from respkv.keyspace.actor import LocalActor
+from respkv.keyspace.endings import Endings
 from respkv.keyspace.keyspace import Keyspace
-from respkv.keyspace.rules import Rules
+from respkv.keyspace.resets import Resets
+from respkv.keyspace.rules import Rules, rules_for
 from respkv.keyspace.sample import Sample
+from respkv.leader.host import CommandHost
+from respkv.leader.reservations import Reservations
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
@@ -33,14 +36,17 @@ class Scratch:
         if thread_turn is not None:
             turn, clock, rng = thread_turn, HybridClock(clock.last), random.Random(rng.random())
         store = self._store = Store(ring_size=1)
+        self.host = _host_for_copies(context, records, turn)
         db = self.db = Keyspace(
             store=store,
             clock=clock,
             turn=turn,
             local_actor=LocalActor(actor=coordinator.actor, store=store, clock=clock, turn=turn),
-            statistics=coordinator.statistics,
+            statistics=coordinator.statistics.keys,
             rng=rng,
             rules=rules_for_copies(context, records),
+            features=formats.FixedFeatures(context.upgrades.in_use),
+            host=self.host,
             limits=context.limits,
         )
         db.observer = context.executor.keyspace.observer
@@ -69,26 +75,21 @@ class Scratch:
 
 def rules_for_copies(context: Context, keys: Collection[bytes]) -> Rules:
     """Return the rules that the leader of some keys has now. They do not change, so a thread may use them."""
-    table, in_use = context.coordinator.table, context.upgrades.in_use
-    partition = context.store.partition(next(iter(keys))) if keys else 0
-    return Rules(
-        has_regions=lambda: table.has_regions,
-        has_one_order=bool(keys) and all(map(is_linearizable, keys)),
-        # Only new entries of streams need it, and only scripts add them to copies. Their keys have one leader.
-        place_in=cache(lambda _: table.places_of(table.first_live[partition])[partition]),
-        want_unions=lambda: in_use >= formats.REGIONS,
-        # The leader leaves the receipts when it repeats the removals.
-        want_receipts=lambda: False,
-        want_bounds=lambda: in_use >= formats.BOUNDS,
-        expects_other_leaders=lambda: False,
-        require_field_expiry=partial(_require_field_expiry, in_use),
+    return rules_for(
+        is_linearizable=bool(keys) and all(map(is_linearizable, keys)),
+        has_regions=context.coordinator.table.has_regions,
+        # The leader leaves the receipts when it repeats the removals, and ends the key when it writes the changes.
+        resets=Resets(want_receipts=lambda: False, expects_other_leaders=lambda: False),
+        endings=Endings(),
     )
 
 
-def _require_field_expiry(in_use: int) -> None:
-    if in_use < formats.FIELD_EXPIRY:
-        number = formats.FIELD_EXPIRY
-        raise RefusalError(f"the expiry of fields needs format {number}. Send RESPKV FORMAT {number}, and try again")
+def _host_for_copies(context: Context, keys: Collection[bytes], turn: Turn) -> CommandHost:
+    table = context.coordinator.table
+    partition = context.store.partition(next(iter(keys))) if keys else 0
+    # Only new entries of streams need the place, and only scripts add them to copies. Their keys have one leader.
+    place_in = cache(lambda _: table.places_of(table.first_live[partition])[partition])
+    return CommandHost(place_in=place_in, reservations=Reservations(turn))
 
 
 def read_records(request: Request, command: Command, records: dict[bytes, bytes]) -> bytes:

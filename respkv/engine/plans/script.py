@@ -41,13 +41,15 @@ from respkv.errors import (
     ScriptRefusedError,
     error_from,
 )
+from respkv.keyspace import hashes
 from respkv.keyspace.events import CALLED
 from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.keyspace.limits import WRITTEN_BYTES_MAX
 from respkv.keyspace.undo import Undo
+from respkv.leader.host import reservations_in, scripts_in
 from respkv.leader.internal_names import AS_READER, AS_WRITER, AT_KEY
 from respkv.leader.key_names import HeldNames, NotListedError
-from respkv.leader.script_cache import FIXED_S_MAX, Host, Scripts
+from respkv.leader.script_cache import FIXED_S_MAX, ScriptNode, Scripts
 from respkv.resp.budget import PART_BYTES
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_ARRAY_2, bulk
@@ -91,9 +93,9 @@ class _Allowed:
         self.has_one_key = command.keys == FIRST
 
 
-def host_of(context: Context) -> Host:
+def script_node_of(context: Context) -> ScriptNode:
     """Return what scripts use of this node."""
-    return Host(
+    return ScriptNode(
         redis_version=REDIS_VERSION,
         settings=context.settings,
         elements=context.store.elements,
@@ -111,7 +113,7 @@ def host_of(context: Context) -> Host:
 
 def ask_node(db: Keyspace, words: list[bytes]) -> bytes:
     """Run the handler of a command that only asks about the node, such as INFO, for a script."""
-    return db.scripts.host.ask_node(words, db.resp, db.prefix)
+    return scripts_in(db).node.ask_node(words, db.resp, db.prefix)
 
 
 def _answer(context: Context, words: list[bytes], resp: int, prefix: bytes) -> bytes:
@@ -171,13 +173,13 @@ class ScriptRun(Caller):
 
     def __init__(self, db: Keyspace, declared: list[bytes], *, is_read_only: bool) -> None:
         """Raises CrossSlotError if the declared keys are in several partitions."""
-        scripts, asked = db.scripts, db.asked
+        scripts, asked = scripts_in(db), db.asked
         super().__init__(scripts.clock, scripts.seconds_for(declared))
         self._db = db
         self._scripts = scripts
         self._is_read_only = is_read_only
         self._may_restart = scripts.may_restart and not scripts.has_restarted
-        self._showable_bytes = SHOWN_BYTES_MAX if scripts.host.monitors or scripts.is_monitored else 0
+        self._showable_bytes = SHOWN_BYTES_MAX if scripts.node.monitors or scripts.is_monitored else 0
         self._undo: Undo | None = db.new_undo() if self._showable_bytes else None
         """Knows what was written, and the events. Set before the first of them."""
         self._written_bytes = 0
@@ -193,7 +195,7 @@ class ScriptRun(Caller):
         if scripts.has_used_turn() and scripts.may_restart:
             raise NotReadyError
         if asked is None:
-            if db.is_followed:
+            if reservations_in(db).is_followed:
                 # Other commands may wait for one of the keys.
                 raise NotReadyError
             asked = declared[:1]
@@ -240,11 +242,11 @@ class ScriptRun(Caller):
 
     def _obstacle_to_copies(self) -> str:
         """Return why the keys cannot be copied for a thread, as the end of a sentence, or nothing."""
-        host = self._scripts.host
-        large = [self._db.collection(key) for key in set(self._ready) if host.elements.is_divided(key)]
+        node = self._scripts.node
+        large = [self._db.collection(key) for key in set(self._ready) if node.elements.is_divided(key)]
         if sum([part.cells.packed_bytes() for each in large for part in each.parts.values()]) > COPIED_BYTES_MAX:
             return f", and its collections have more than {COPIED_BYTES_MAX >> 20} MiB"
-        if large and not host.want_patches():
+        if large and not node.want_patches():
             return f", and on a large collection more time needs format {formats.PATCHES} (see respkv status)"
         return ""
 
@@ -257,9 +259,8 @@ class ScriptRun(Caller):
         if db.asked is None:
             # Commands that run at once have no leader that could let others wait.
             raise NotReadyError
-        token = db.offered = db.rng.randbytes(16)
-        for key in self._ready:
-            db.reserve(key, token, seconds=RESERVED_S)
+        token = db.rng.randbytes(16)
+        reservations_in(db).offer(self._ready, token, seconds=RESERVED_S)
         return TAKES_LONG + bulk(token)
 
     def _take_back(self) -> None:
@@ -267,7 +268,7 @@ class ScriptRun(Caller):
             self._undo.run()
 
     def call(self, words: list[bytes], resp: int) -> bytes:
-        true_words = self._scripts.host.true_words
+        true_words = self._scripts.node.true_words
         if true_words is not None:
             translated = true_words(words)
             if translated is None:
@@ -280,7 +281,7 @@ class ScriptRun(Caller):
             if allowed.refusal and not self._prefix:
                 raise RefusalError(allowed.refusal)
             if self._scripts.caller:
-                self._scripts.host.check_caller(self._scripts.caller, allowed.command, words)
+                self._scripts.node.check_caller(self._scripts.caller, allowed.command, words)
             return self._call(allowed, words, resp)
         except NotListedError as error:
             raise ScriptEndedError(str(error)) from None
@@ -295,7 +296,7 @@ class ScriptRun(Caller):
         raise RefusalError(str(refusal), code=refusal.code) from None
 
     def allows(self, words: list[bytes]) -> bool:
-        true_words, caller = self._scripts.host.true_words, self._scripts.caller
+        true_words, caller = self._scripts.node.true_words, self._scripts.caller
         translated = words if true_words is None else true_words(words)
         command = None if translated is None else find_with_subcommand(translated)
         if translated is None or command is None:
@@ -348,8 +349,8 @@ class ScriptRun(Caller):
                 room.check(named)
             elif scripts.is_database_full:
                 raise OutOfMemoryError
-        if scripts.host.elements.is_full:
-            scripts.host.check_room(allowed.run, named)
+        if scripts.node.elements.is_full:
+            scripts.node.check_room(allowed.run, named)
 
     def _show(self, words: list[bytes]) -> None:
         """Add a line for MONITOR. The last one says that there are further calls."""
@@ -376,20 +377,20 @@ class ScriptRun(Caller):
             # It has declared no keys. The first one decides where it runs.
             self._needed.append(key)
             raise NotReadyError
-        if self._scripts.host.home_of(key) != self._scripts.host.home_of(ready[0]):
+        if self._scripts.node.home_of(key) != self._scripts.node.home_of(ready[0]):
             raise CrossSlotError
         self._admitted_bytes += len(key) + PART_BYTES
         if self._admitted_bytes > WRITTEN_BYTES_MAX:
             raise ScriptEndedError(f"the names of its keys take more than {WRITTEN_BYTES_MAX >> 20} MiB")
         is_cold = not db.has_loaded([key])
         is_current = key in db.known and not (
-            is_cold or key in db.reserved or db.has_expired(key) or db.has_expired_fields(key)
+            is_cold or key in reservations_in(db).reserved or db.has_expired(key) or hashes.has_expired_fields(db, key)
         )
         if (db.asked is not None or is_cold) and not is_current:
             if self._may_restart:
                 self._needed.append(key)
                 self._is_cold = self._is_cold or is_cold
-            elif is_cold or key in db.reserved or db.has_fragments:
+            elif is_cold or key in reservations_in(db).reserved or db.has_fragments:
                 if self._prefix and not self._scripts.may_restart:
                     ready.append(key)  # The transaction starts again with it.
                 name = shown(key).decode("utf-8", "replace")
@@ -419,7 +420,7 @@ class ScriptRun(Caller):
 
 
 def scripts_of(request: Request) -> Scripts:
-    return request.context.executor.keyspace.scripts
+    return request.context.executor.host.scripts
 
 
 def for_caller(client: Client | None, *, is_write: bool) -> list[bytes]:
@@ -460,7 +461,7 @@ def run_without_leader(request: Request, command: Command) -> Steps:
                 return (yield from _run_at(request, needed.keys[0], words))
             wanted = needed.script
         if wanted:
-            yield from db.scripts.texts.require(wanted)
+            yield from scripts_in(db).texts.require(wanted)
         else:
             yield Pause(request.context.turn.now)
 

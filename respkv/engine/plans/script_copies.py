@@ -18,6 +18,7 @@ from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.context import Request
 from respkv.engine.plans.scratch import Scratch
 from respkv.keyspace.patches import Patch, as_plain_string, patch_between
+from respkv.leader.host import scripts_in
 from respkv.storage.section_rows import read_sections
 from respkv.transport.turn import Turn
 from respkv.versions.records import ABSENT, SORTED_SET
@@ -67,7 +68,7 @@ class ScriptCopies(Scratch):
             old, new = self._original(key), db.collection(key)
             was_cleared = key in self._large_parts and self._large_parts[key] is not new.parts.get(new.kind())
             patch = patch_between(key, old, new, was_cleared=was_cleared, now_ms=db.now_ms)
-            patch.allows_oom = db.scripts.allows_oom and patch.adds_elements()
+            patch.allows_oom = scripts_in(db).allows_oom and patch.adds_elements()
             is_plain = self._policy.is_used and self._policy.keeps_siblings(key)
             found.append(as_plain_string(patch, new) if is_plain else patch)
         return found

@@ -282,7 +282,7 @@ def _check_threads(running: list[ScriptThread]) -> None:
 def _end(running: list[ScriptThread], run: _Run) -> None:
     """The thread has ended, perhaps long after the script was killed."""
     running.remove(run)
-    run.keyspace.scripts.close()
+    run.scripts.close()
     if not run.ended.is_set:
         run.ended.set(None)
 
@@ -307,12 +307,12 @@ class _Run(ScriptThread):
         self.copies = ScriptCopies(request, records, sections, turn=self.turn)
         self.keyspace = self.copies.db
         # A leader that sends sections may have heard of the format before this node.
-        self.makes_patches = bool(sections) or scripts_of(request).host.want_patches()
+        self.makes_patches = bool(sections) or scripts_of(request).node.want_patches()
         self.patches = b""
-        self.keyspace.scripts = scripts_of(request).in_thread(self.turn, self.clock)
+        self.scripts = self.copies.host.scripts = scripts_of(request).in_thread(self.turn, self.clock)
         room = request.context.executor.keyspace.room
-        self.keyspace.scripts.is_database_full = room is not None and room.is_full(list(records))
-        self.names = self.keyspace.scripts.names = ListedNames(request.context.store.layout, listing)
+        self.scripts.is_database_full = room is not None and room.is_full(list(records))
+        self.names = self.scripts.names = ListedNames(request.context.store.layout, listing)
         self.used = list(records)
         """The keys that the script has used so far."""
         self.keyspace.begin(self.used, resp=request.resp)

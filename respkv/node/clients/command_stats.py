@@ -89,12 +89,12 @@ class CommandStats:
 
     def start_timing(self) -> float | None:
         """Return the time before a command of the general path, or None if it is not timed."""
-        return self._context.executor.keyspace.scripts.clock() if self._context.logs_all() else None
+        return self._context.executor.host.scripts.clock() if self._context.logs_all() else None
 
     def end_timing(self, command: Command, words: list[bytes], client: Client, started: float) -> None:
         """Report a command that was answered at once."""
         if self._context.logs_all():
-            took_s = self._context.executor.keyspace.scripts.clock() - started
+            took_s = self._context.executor.host.scripts.clock() - started
             self._note_each(command, [words], client, int(took_s * 1_000_000))
 
     def _note_each(self, command: Command, lines: list[list[bytes]], client: Client | None, microseconds: int) -> None:
@@ -106,7 +106,7 @@ class CommandStats:
     def script_ended(self, words: list[bytes], client: Client) -> None:
         """Report a script that has run at once, if it was slow. Other commands that run at once are not timed."""
         context = self._context
-        microseconds = int(context.executor.keyspace.scripts.take_last_s() * 1_000_000)
+        microseconds = int(context.executor.host.scripts.take_last_s() * 1_000_000)
         if microseconds >= context.coordinator.request_stats.slow_us:
             if 0 < context.settings.slowlog_log_slower_than <= microseconds:
                 note_slow_command(context, words, client, microseconds)

@@ -301,7 +301,7 @@ class Handover:
     def _unfinished(self, leader: NodeId) -> Unfinished:
         """Return what this node still does in the partitions of a leader."""
         executor, partitions = self._executor, self._led_by(leader)
-        has_reservations = any(executor.keyspace.partition(key) in partitions for key in executor.keyspace.reserved)
+        has_reservations = any(executor.partition(key) in partitions for key in executor.reservations.reserved)
         return Unfinished(not all(map(executor.is_idle, partitions)), has_reservations, self.needs_replicas)
 
 

@@ -307,7 +307,7 @@ class Topology:
         coordinator.use_routes(table)
         self._takeovers.use_routes(table, view, self._turn.now, far=cluster.far_members)
         # Only a new leader that takes over in order (see `handover`) passes releases on to this node.
-        self._waits.shorten_reservations(
+        self._executor.reservations.shorten(
             lambda key, _: self._executor.leader_of(key) != view.me,
             until=self._turn.now + coordinator.request_timeout_s,
         )

@@ -180,7 +180,7 @@ class Eviction:
 
     def _consider(self, quota: Quota, partition: int, rows: list[tuple[bytes, bytes]]) -> int:
         """Add those records to the candidates that the policy allows. Returns how many."""
-        store, reserved = self._store, self._executor.keyspace.reserved
+        store, reserved = self._store, self._executor.reservations.reserved
         wanted, floor, count = quota.wanted_traits, store.floors[partition], 0
         for key, record in rows:
             if traits(record) & wanted == wanted and record >= floor and not (key in self._chosen or key in reserved):

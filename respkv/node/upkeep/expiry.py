@@ -31,6 +31,7 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.databases import is_linearizable
 from respkv.errors import ClientError
 from respkv.ids import NodeId
+from respkv.keyspace import hashes
 from respkv.keyspace.endings import end_of
 from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.leader.executor import Executor
@@ -306,7 +307,7 @@ class Expiry:
             # The other side of a network cut may have changed the expiry. Clients do not see the key meanwhile, nor may
             # they cache it.
             self._tracking.expired([key])
-            return self._executor.keyspace.next_field_expiry_ms(key)
+            return hashes.next_field_expiry_ms(self._executor.keyspace, key)
         # After an error it is tried again when the key comes up next.
         with suppress(ClientError):
             self._executor.submit(_Deletion(self._delete, key, self._deleted))
@@ -316,7 +317,7 @@ class Expiry:
     def _delete(self, db: Keyspace, words: list[bytes]) -> bytes:
         if self._has_own_expiry_passed(self._store.get(words[1])):
             return ONE if db.delete_expired(words[1]) else ZERO
-        return _FIELDS_DELETED if db.delete_expired_fields(words[1], until_ms=self._wall_ms()) else ZERO
+        return _FIELDS_DELETED if hashes.delete_expired_fields(db, words[1], until_ms=self._wall_ms()) else ZERO
 
     def _has_own_expiry_passed(self, record: bytes) -> bool:
         """Return whether a key has expired as a whole, and not only some of its fields."""
@@ -342,13 +343,14 @@ class Expiry:
 
     def _has_far_writes(self, key: bytes, record: bytes) -> bool:
         """Return whether all has arrived that other regions wrote before a collection expired. If not, ask them."""
-        endings, expiry = self._executor.keyspace.endings, record[EXPIRY_AT:INTERVALS_COUNT_AT]
-        if not self._executor.keyspace.rules.has_regions() or is_linearizable(key):
+        rules, expiry = self._executor.rules_of(key), record[EXPIRY_AT:INTERVALS_COUNT_AT]
+        if not rules.expects_late_writes:
             return True
         if self._has_own_expiry_passed(record):
-            is_known, until_ms = endings.may_delete(expiry), milliseconds(end_of(expiry))
+            is_known, until_ms = rules.may_delete(expiry), milliseconds(end_of(expiry))
         else:
-            is_known, until_ms = fields_due_ms(record) <= endings.fields_until_ms(), fields_due_ms(record)
+            until_ms = fields_due_ms(record)
+            is_known = rules.fields_until_ms(until_ms) == until_ms
         if not is_known:
             self._far_writes.want(until_ms)
         return is_known

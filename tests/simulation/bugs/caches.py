@@ -9,4 +9,4 @@ from tests.simulation.bug import Patch, bug
 @bug("evicted key returns")
 def evicted_key_returns() -> list[Patch]:
     """The leader only drops its own copy of a key, and the other replicas repair it."""
-    return [(Keyspace, "evict", lambda self, key: self._store.forget(self.partition(key), key))]
+    return [(Keyspace, "evict", lambda self, key: self.store.forget(self.partition(key), key))]

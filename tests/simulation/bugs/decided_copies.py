@@ -9,7 +9,8 @@ from respkv.config.quorums import Quorums
 from respkv.consensus.acceptor import Acceptor
 from respkv.coordinator import routes
 from respkv.datatypes.collection import Collection
-from respkv.keyspace.keyspace import Keyspace
+from respkv.keyspace.resets import Resets
+from respkv.keyspace.rules import Decided
 from respkv.repair import reaper
 from respkv.repair.differences import record_hash
 from respkv.repair.partition_transfer import sources_needed
@@ -57,10 +58,15 @@ def decided_collection_settled() -> list[Patch]:
                 self._found.append(reaper.Candidate(key, self._hash(key, record), reaper.SETTLE))
                 self._keys_under_way.add(key)
 
+    def with_totals(self: Decided, resets: Resets) -> None:
+        build(self, resets)
+        self.merges_writes = True
+
+    build = Decided.__init__
     return [
         (Reaper, "_select", all_kinds),
         (key_counts, "is_linearizable", lambda key: False),
-        (Keyspace, "has_one_order", False),
+        (Decided, "__init__", with_totals),
         (Collection, "settle", lambda self: self.collapse(frozenset())),
     ]
 

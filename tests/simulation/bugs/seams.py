@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from msgspec.structs import replace
 
 from respkv.cluster.ring_paxos import Electorate
 from respkv.commands import internal
+from respkv.commands.sorted_sets import basic as sorted_sets
 from respkv.coordinator import operations
 from respkv.coordinator.late_repairs import LateRepairs
 from respkv.coordinator.writes import Writes
 from respkv.engine.plans import scratch
 from respkv.engine.plans.script import ScriptRun
 from respkv.errors import RefusalError
-from respkv.keyspace.rules import Rules
+from respkv.keyspace.rules import rules_for
 from respkv.linearizable.closings import Closings, Holding
 from respkv.repair.handoff import Handoff
 from respkv.simulation.features import Feature
@@ -64,21 +63,13 @@ def change_of_kind_waits_for_no_write() -> list[Patch]:
 @bug("long script knows no regions", features={Feature.LONG_SCRIPTS, Feature.REGIONS}, kind="groups")
 def long_script_knows_no_regions() -> list[Patch]:
     """The keyspace of a thread takes a missing entry of a stream for a deleted one."""
-    rules_for_copies = scratch.rules_for_copies
-
-    def without_regions(*arguments: Any) -> Rules:
-        rules = rules_for_copies(*arguments)
-        rules.has_regions = lambda: False
-        return rules
-
-    return [(scratch, "rules_for_copies", without_regions)]
+    return [(scratch, "rules_for", lambda **facts: rules_for(**facts | {"has_regions": False}))]
 
 
 @bug("later score beats a better one", features={Feature.REGIONS}, kind="scores")
 def later_score_beats_a_better_one() -> list[Patch]:
     """The result of ZADD GT or LT is merged like a plain write."""
-    build = Rules.__init__
-    return [(Rules, "__init__", lambda self, **rules: build(self, **rules | {"want_bounds": lambda: False}))]
+    return [(sorted_sets, "bound_for", lambda *_: b"")]
 
 
 @bug("refusal denies earlier steps", features={Feature.LINEARIZABLE})

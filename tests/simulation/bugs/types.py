@@ -170,7 +170,7 @@ def totals_folded() -> list[Patch]:
     def add(self: Part, name: bytes, amount: bytes, result: bytes) -> None:
         self.put(name, result)
 
-    return [(Part, "add", add), (Keyspace, "_packed", lambda self, key, record: None)]
+    return [(Part, "add", add), (Keyspace, "packed_elements", lambda self, key, record: None)]
 
 
 @bug("fold is an ordinary write", faults=("cut", "stop"), directives=SLOPPY, **BUSY)

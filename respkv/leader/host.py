@@ -1,0 +1,37 @@
+"""What the handlers of commands reach through their keyspace, apart from keys. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from respkv.keyspace.host import Host
+from respkv.keyspace.keyspace import Keyspace
+from respkv.leader.reservations import Reservations
+from respkv.leader.script_cache import Scripts
+
+
+class CommandHost(Host):
+    """The leader, or the node that runs a command on copies."""
+
+    def __init__(self, *, place_in: Callable[[int], int], reservations: Reservations) -> None:
+        self._place_in = place_in
+        self.reservations = reservations
+        self.scripts: Scripts
+        """Set by the owner, because scripts call back into the node. Copies have none unless a thread uses them."""
+
+    def place_in(self, partition: int) -> int:
+        return self._place_in(partition)
+
+
+def host_of(db: Keyspace) -> CommandHost:
+    host = db.host
+    assert isinstance(host, CommandHost)
+    return host
+
+
+def scripts_in(db: Keyspace) -> Scripts:
+    return host_of(db).scripts
+
+
+def reservations_in(db: Keyspace) -> Reservations:
+    return host_of(db).reservations

@@ -1,0 +1,89 @@
+"""Keys that only some commands may use for a while. `blocked` has the rules, and holds the other commands. Pure.
+
+Rule: Others only read the fields of this class.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+
+from respkv.transport.turn import Turn
+
+
+class Reservations:
+    """The reserved keys of a leader."""
+
+    def __init__(self, turn: Turn) -> None:
+        self._turn = turn
+        self.reserved: dict[bytes, dict[bytes, tuple[float, bytes | None]]] = {}
+        """For each key and token: until when, and the element that is moved."""
+        self.busy: dict[bytes, bool] = {}
+        """Reserved keys on which commands get -BUSY, because a script, or a function (true), has used them for long."""
+        self.isolated: set[bytes] = set()
+        """Reserved keys that a long script has copied. The writes of other regions wait for them, too."""
+        self._offered = b""
+        self.is_followed = False
+        """Whether keys are reserved, or commands wait, so that `blocked` has to follow each command."""
+
+    def follow(self, *, has_waits: bool) -> None:
+        """Note whether commands wait."""
+        self.is_followed = has_waits or bool(self.reserved)
+
+    def reserve(self, key: bytes, token: bytes, *, seconds: float, moving: bytes | None = None) -> None:
+        """Let other commands on a key wait until this token is released, except those that move other elements."""
+        self.reserved.setdefault(key, {})[token] = self._turn.now + seconds, moving
+        self.is_followed = True
+
+    def offer(self, keys: Iterable[bytes], token: bytes, *, seconds: float) -> None:
+        """Reserve the keys of the present command, a long script, until its node claims them (`blocked`, rule 7)."""
+        self._offered = token
+        for key in keys:
+            self.reserve(key, token, seconds=seconds)
+
+    def take_offered(self) -> bytes:
+        """Return the token that the last command has offered, if any."""
+        token, self._offered = self._offered, b""
+        return token
+
+    def isolate(self, keys: list[bytes], token: bytes, *, seconds: float) -> None:
+        """Reserve the keys that a long script copies."""
+        for key in keys:
+            self.reserve(key, token, seconds=seconds)
+        self.isolated.update(keys)
+
+    def make_busy(self, keys: list[bytes], *, is_function: bool) -> None:
+        """Let commands on reserved keys get -BUSY instead of waiting."""
+        assert all(key in self.reserved for key in keys)
+        self.busy.update(dict.fromkeys(keys, is_function))
+
+    def moving(self, key: bytes) -> set[bytes | None]:
+        """Return the names of the elements that are moved out of a key, and None if the whole key is reserved."""
+        return {name for _, name in self.reserved.get(key, {}).values()}
+
+    def shorten(self, is_orphaned: Callable[[bytes, bytes], bool], *, until: float) -> None:
+        """Let the reservations end by this time whose release will not arrive here.
+
+        `is_orphaned` gets the key and the token.
+        """
+        for key, owners in self.reserved.items():
+            for token, (end, element) in owners.items():
+                if end > until and is_orphaned(key, token):
+                    owners[token] = until, element
+
+    def release(self, is_over: Callable[[bytes, float], bool]) -> tuple[list[bytes], list[bytes]]:
+        """End some reservations, given their tokens and ends. Returns these tokens, and the keys that are free now."""
+        tokens, freed = [], []
+        for key, owners in list(self.reserved.items()):
+            for token in [token for token, (until, _) in owners.items() if is_over(token, until)]:
+                del owners[token]
+                tokens.append(token)
+            if not owners:
+                del self.reserved[key]
+                self.busy.pop(key, None)
+                self.isolated.discard(key)
+                freed.append(key)
+        return tokens, freed
+
+    def next_end(self) -> float:
+        return min([until for owners in self.reserved.values() for until, _ in owners.values()], default=math.inf)
