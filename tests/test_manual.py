@@ -377,7 +377,11 @@ def test_paths_exist(page: Path) -> None:
 
 
 def test_functions_in_tables_exist() -> None:
-    rows = re.findall(r"^\| `([\w/]+\.py)` \| `(\w+)` \|", (ROOT / "docs/code.md").read_text(), re.MULTILINE)
+    rows = re.findall(
+        r"^\| `([\w/]+\.py)` \| `(\w+)` \|",
+        "".join(map(Path.read_text, ROOT.glob("docs/internals/*.md"))),
+        re.MULTILINE,
+    )
     assert rows
     assert [row for row in rows if f"def {row[1]}(" not in (ROOT / "respkv" / row[0]).read_text()] == []
 

@@ -50,7 +50,7 @@ def load_targets() -> dict[str, Target]:
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("targets", nargs="*", metavar="TARGET", help="see docs/testing.md (default: all)")
+    parser.add_argument("targets", nargs="*", metavar="TARGET", help="see docs/internals/testing.md (default: all)")
     parser.add_argument("--seconds", type=int, default=90, help="for each target (default: %(default)s)")
     parser.add_argument(
         "--input-seconds", type=int, default=20, help="an input that takes longer fails (default: %(default)s)"

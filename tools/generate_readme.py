@@ -24,7 +24,7 @@ from respkv.engine.table import COMMANDS  # noqa: E402
 from tools.generate_conf import database_documentation, documentation, range_of, title_of  # noqa: E402
 
 README = ROOT / "README.md"
-MANUAL = [README, *sorted((ROOT / "docs").glob("*.md"))]
+MANUAL = [README, *sorted((ROOT / "docs").rglob("*.md"))]
 PAGES = [
     *MANUAL,
     ROOT / "CHANGELOG.md",
