@@ -63,7 +63,7 @@ CHANGES_ITS_ANSWER = re.compile(r"\b(?:INCR|INCRBY|NX|DELUSER)\b")
 
 README_LINES_MAX = 150
 POINTER_LINES_MAX = 10
-"""For a README in a folder, which only points to the manual."""
+"""For a page that only points to others: a README in a folder, or a page that has moved."""
 
 FOLDERS = (".ci", "conf", "docs", "respkv", "tests", "tools")
 PATH_FROM_THE_TOP = re.compile(rf"(?:(?<![\w./-])|(?<=\./))((?:{'|'.join(map(re.escape, FOLDERS))})/[\w./*@-]*[\w*])")
@@ -301,6 +301,11 @@ def blocks_to_run(page: Path) -> list[Block]:
     return [block for block in blocks_of(page) if block.reason is None and block.language not in {"conf", "text"}]
 
 
+def is_pointer(page: Path) -> bool:
+    """Whether a page only says where its subject has moved."""
+    return len(page.read_text().splitlines()) <= POINTER_LINES_MAX and "](" in page.read_text()
+
+
 def anchors_of(page: Path) -> set[str]:
     titles = re.findall(r"^#+ (.+)$", prose_of(page), re.MULTILINE)
     return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
@@ -398,7 +403,8 @@ def test_comments_and_messages_point_to_pages_of_the_manual() -> None:
 def test_the_readme_is_short_and_lists_every_page() -> None:
     text = README.read_text()
     assert len(text.splitlines()) <= README_LINES_MAX
-    assert [name_of(page) for page in MANUAL if page != README and f"]({name_of(page)})" not in text] == []
+    pages = [page for page in MANUAL if page != README and not is_pointer(page)]
+    assert [name_of(page) for page in pages if f"]({name_of(page)})" not in text] == []
 
 
 def test_a_readme_in_a_folder_only_points_to_the_manual() -> None:
