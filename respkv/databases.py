@@ -2,12 +2,12 @@
 
 The keys of a database are either *spread* over the ring by their slots, or *together*: they have the same replicas and
 the same leader. Only database 0 can be spread, and its keys are stored as clients name them. A key of a database that
-is together is stored behind a prefix: `MARK`, and the number of the database. That byte also
+is together is stored behind a prefix: `PREFIX_START`, and the number of the database. That byte also
 tells the keys of a linearizable database, and its two hidden records (see `consensus.ballots`).
 
 Rule 1: Sessions and scripts add the prefix once, after the check of rights. All code behind them sees stored names, and
 calls `shown` for each one that it gives to a client.
-Rule 2: A key of the spread database that begins with `MARK` is escaped, so that no bytes reach another database.
+Rule 2: A key of the spread database that begins with `PREFIX_START` is escaped, so that it reaches no other database.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import Final
 
 DATABASES: Final = 16
-MARK: Final = b"\xf7\x9c\x1e\xd4\x83\xb6\x0b\xe9"
+PREFIX_START: Final = b"\xf7\x9c\x1e\xd4\x83\xb6\x0b\xe9"
 """Random bytes. No text in UTF-8 has the first one, so comparing it is nearly always enough."""
 _FIRST_BYTE: Final = 0xF7
 NUMBER_AT: Final = 8
@@ -28,43 +28,43 @@ ESCAPED: Final = 0xFF
 """Stands in the place of the number in an escaped key."""
 SPREAD: Final = b""
 """The prefix of the spread database."""
-_ESCAPE: Final = MARK + bytes((ESCAPED,))
+_ESCAPE: Final = PREFIX_START + bytes((ESCAPED,))
 
 
 def prefix_for(database: int, *, is_spread: bool) -> bytes:
     """Return the prefix of a database. `is_spread` tells how the cluster keeps database 0."""
-    return SPREAD if is_spread and not database else MARK + bytes((database,))
+    return SPREAD if is_spread and not database else PREFIX_START + bytes((database,))
 
 
 def linearizable_prefix(database: int) -> bytes:
     """Return the prefix of a database while it is linearizable."""
-    return MARK + bytes((_LINEARIZABLE + database,))
+    return PREFIX_START + bytes((_LINEARIZABLE + database,))
 
 
 def hidden_key(database: int, name: bytes) -> bytes:
     """Return the stored name of a record about a database, which no client can name."""
-    return MARK + bytes((HIDDEN + database,)) + name
+    return PREFIX_START + bytes((HIDDEN + database,)) + name
 
 
-def is_marked(key: bytes) -> bool:
-    return len(key) >= NUMBER_AT and key[0] == _FIRST_BYTE and key.startswith(MARK)
+def has_prefix(key: bytes) -> bool:
+    return len(key) >= NUMBER_AT and key[0] == _FIRST_BYTE and key.startswith(PREFIX_START)
 
 
 def stored(prefix: bytes, key: bytes) -> bytes:
     """Return the name under which a client's key is stored."""
     if len(prefix):
         return prefix + key
-    return _ESCAPE + key if is_marked(key) else key
+    return _ESCAPE + key if has_prefix(key) else key
 
 
 def shown(key: bytes) -> bytes:
     """Return the name by which clients know a stored key."""
-    return key[PREFIX_BYTES:] if is_marked(key) else key
+    return key[PREFIX_BYTES:] if has_prefix(key) else key
 
 
 def is_together(key: bytes) -> bool:
     """Return whether a stored key belongs to a database that is together."""
-    return is_marked(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] < _KINDS_END
+    return has_prefix(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] < _KINDS_END
 
 
 def is_linearizable(key: bytes) -> bool:

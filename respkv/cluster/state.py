@@ -54,7 +54,7 @@ SAVE_S = 5.0
 RING_PEERS_MAX = 32
 """How many peers are sent a new ring at once. The others learn of it by the epoch in the next frame."""
 FLUSH_LEAD_MS = 20
-"""How far ahead of the clock FLUSHALL sets its floor. Most nodes learn of it in time, so that all drop their data
+"""How far ahead of the clock FLUSHALL sets its flush stamp. Most nodes learn of it in time, so that all drop their data
 together."""
 SPREAD_CONFIG: Final = RpcMethod(
     "value", argument=Codec(encode=shared_config.encode, decode=shared_config.decode), answer=RAW
@@ -197,7 +197,7 @@ class ClusterState:
             return False
         self.config = merged
         self.config_hash = shared_config.fingerprint(merged)
-        # The floor of FLUSHALL is ahead of the clock. Writes after it must not lie below it.
+        # The stamp of FLUSHALL is ahead of the clock. Writes after it must not lie below it.
         self.clock.absorb(shared_config.newest_stamp(merged))
         if merged.settings:
             self.settings.update(shared_config.shared_settings(merged))
@@ -287,7 +287,7 @@ class ClusterState:
                 )
             )
             if reply == OK and self.config.transition:
-                reply = yield from self.settle()
+                reply = yield from self.end_transition()
             if reply != OK:
                 return reply
         if staged.node:
@@ -295,24 +295,24 @@ class ClusterState:
             self._on_change()
         return OK
 
-    def settle(self) -> Steps:
+    def end_transition(self) -> Steps:
         """End a change of quorums, because all live nodes have the new config.
 
         The new config is only just greater. It must not replace a change that this node has missed.
         """
         return (
             yield from self.spread(
-                lambda config: shared_config.settled(config, stamp=config.stamp + 1, actor=self.actor)
+                lambda config: shared_config.after_transition(config, stamp=config.stamp + 1, actor=self.actor)
             )
         )
 
     def flush(self, databases: Sequence[int]) -> Steps:
         """Raise the timestamp below which the records of some databases count as deleted, on all live nodes."""
-        floor = self.clock.next() + (FLUSH_LEAD_MS << 16)
+        flush_stamp = self.clock.next() + (FLUSH_LEAD_MS << 16)
         return (
             yield from self.spread(
                 lambda config: shared_config.flushed(
-                    config, databases, floor, stamp=self.clock.next(), actor=self.actor
+                    config, databases, flush_stamp, stamp=self.clock.next(), actor=self.actor
                 )
             )
         )

@@ -42,6 +42,7 @@ from respkv.leader.internal_names import (
     AS_READER,
     AS_WRITER,
     AT_KEY,
+    BARRIER,
     BUSY,
     BUSY_FUNCTION,
     COPY,
@@ -66,7 +67,6 @@ from respkv.leader.internal_names import (
     REMOVE,
     RESERVE,
     SECTIONS,
-    SETTLE,
     TAKE,
     UNREAD,
     VERSIONS,
@@ -316,8 +316,8 @@ def versions(db: Keyspace, words: list[bytes]) -> bytes:
     return bulks([b"%d%b" % (db.exists(key), db.version(key)) for key in words[2:]])
 
 
-@internal(SETTLE, flags="readonly")
-def settle(_: Keyspace, __: list[bytes]) -> bytes:
+@internal(BARRIER, flags="readonly")
+def barrier(_: Keyspace, __: list[bytes]) -> bytes:
     """Do nothing. `linearizable.leadership` proposes a write for it, even if that is empty."""
     return OK
 

@@ -17,7 +17,7 @@ from respkv.config.settings import Settings
 from respkv.errors import ClientError
 
 
-class RefusalError(ClientError):
+class WrongValueError(ClientError):
     """A directive cannot have a value."""
 
     reason = ""
@@ -71,8 +71,8 @@ def _problems(settings: Settings, *, members: int | None) -> list[str]:
     return [problem for problem in problems if problem]
 
 
-def refusal(name: str, reason: str) -> RefusalError:
-    error = RefusalError(f"CONFIG SET failed (possibly related to argument '{name}') - {reason}")
+def refusal(name: str, reason: str) -> WrongValueError:
+    error = WrongValueError(f"CONFIG SET failed (possibly related to argument '{name}') - {reason}")
     error.reason = reason
     return error
 

@@ -2,7 +2,7 @@
 
 Rule 1: Configs are totally ordered, and merging takes the greater one. But a directive that the other one has set later
 is carried over, into a config that is greater than both. Releases before 0.6.0 only compare, and so take that one too.
-Rule 2: The flush floors, the marks for rebuilding, the libraries and the users are merged, whichever config wins.
+Rule 2: The flush stamps, the marks for rebuilding, the libraries and the users are merged, whichever config wins.
 Rule 3: Until all nodes have confirmed a new quorum, the stricter of the old and the new one is in force.
 Rule 4: Earlier releases refuse a config with a directive that they lack. So those of databases are left out while they
 are unset, and `write-regions` while it is 1. They get other values only in a format that has them.
@@ -53,7 +53,7 @@ class SharedConfig(msgspec.Struct, frozen=True, array_like=True):
     actor: bytes
     settings: dict[str, str]
     """By name, as CONFIG GET shows them. Names that this release does not know are kept for nodes that know them."""
-    flush_floor: int = 0
+    flush_stamp: int = 0
     """Records of database 0 with a smaller stamp do not exist."""
     transition: tuple[dict[str, str], ...] = ()
     """Earlier quorums that some nodes may still use, oldest first."""
@@ -66,8 +66,8 @@ class SharedConfig(msgspec.Struct, frozen=True, array_like=True):
     users: dict[str, tuple[int, bytes]] = {}
     """For each user: the stamp of the last change, and the rules (see `engine.users`), or nothing if the user was
     deleted."""
-    floors: tuple[int, ...] = ()
-    """The flush floors of databases 1, 2 and so on. It is left out while it is empty, as in earlier formats."""
+    flush_stamps: tuple[int, ...] = ()
+    """The flush stamps of databases 1, 2 and so on. It is left out while it is empty, as in earlier formats."""
 
 
 _Versions = dict[str, tuple[int, bytes]]
@@ -118,7 +118,7 @@ def config_before_joining() -> SharedConfig:
 
 def encode(config: SharedConfig) -> bytes:
     """Return the config as bytes. Equal configs give equal bytes."""
-    return _encoder.encode(config if config.floors else msgspec.structs.astuple(config)[:-1])
+    return _encoder.encode(config if config.flush_stamps else msgspec.structs.astuple(config)[:-1])
 
 
 def decode(data: bytes) -> SharedConfig:
@@ -138,24 +138,24 @@ def decode(data: bytes) -> SharedConfig:
 def fingerprint(config: SharedConfig) -> int:
     """Return 64 bits for the header of each frame. Nodes with different fingerprints exchange their configs.
 
-    The stamp is not enough: after concurrent changes two configs can have the same stamp and different flush floors.
+    The stamp is not enough: after concurrent changes two configs can have the same stamp and different flush stamps.
     """
     return xxhash.xxh64_intdigest(encode(config))
 
 
 def merge(left: SharedConfig, right: SharedConfig) -> SharedConfig:
-    """Return the greater config with the higher floors, and the later version of each directive, mark and so on."""
+    """Return the greater config with the higher flush stamps, and the later version of each directive and so on."""
     lesser, greater = sorted((left, right), key=_rank)
     greater = _with_later_directives(greater, lesser=lesser)
-    floor = max(left.flush_floor, right.flush_floor)
+    flush_stamp = max(left.flush_stamp, right.flush_stamp)
     rebuilds = dict(left.rebuilds)
     for node, stamps in right.rebuilds.items():
         held = rebuilds.get(node, (0, 0))
         rebuilds[node] = max(stamps[0], held[0]), max(stamps[1], held[1])
     libraries, users = _latest(left.libraries, right.libraries), _latest(left.users, right.users)
-    floors = tuple(map(max, zip_longest(left.floors, right.floors, fillvalue=0)))
+    flush_stamps = tuple(map(max, zip_longest(left.flush_stamps, right.flush_stamps, fillvalue=0)))
     merged = msgspec.structs.replace(
-        greater, flush_floor=floor, rebuilds=rebuilds, libraries=libraries, users=users, floors=floors
+        greater, flush_stamp=flush_stamp, rebuilds=rebuilds, libraries=libraries, users=users, flush_stamps=flush_stamps
     )
     return greater if merged == greater else merged
 
@@ -200,7 +200,7 @@ def newest_stamp(config: SharedConfig) -> int:
     """Return the stamp that the next change has to exceed."""
     stamps = [stamp for marks in config.rebuilds.values() for stamp in marks]
     stamps += [stamp for versions in (config.libraries, config.users) for stamp, _ in versions.values()]
-    return max(config.stamp, highest_floor(config) - 1, *stamps, *_stamps_of_directives(config).values())
+    return max(config.stamp, highest_flush_stamp(config) - 1, *stamps, *_stamps_of_directives(config).values())
 
 
 def _latest(left: _Versions, right: _Versions) -> _Versions:
@@ -275,7 +275,7 @@ def marked_nodes(config: SharedConfig) -> frozenset[NodeId]:
 def successor(config: SharedConfig, changed: Mapping[str, str], *, stamp: int, actor: bytes) -> SharedConfig:
     """Return the config after CONFIG SET. Raises `OverloadedError` if earlier changes must be finished first.
 
-    A change of the quorum begins a transition, which `settled` ends.
+    A change of the quorum begins a transition, which `after_transition` ends.
     """
     assert stamp > config.stamp
     return msgspec.structs.replace(edited(config, changed, stamp=stamp), stamp=stamp, actor=actor)
@@ -298,31 +298,33 @@ def edited(config: SharedConfig, changed: Mapping[str, str], *, stamp: int) -> S
     return msgspec.structs.replace(config, stamp=config.stamp + 1, settings=settings, transition=transition)
 
 
-def settled(config: SharedConfig, *, stamp: int, actor: bytes) -> SharedConfig:
+def after_transition(config: SharedConfig, *, stamp: int, actor: bytes) -> SharedConfig:
     """Return the config after all live nodes have confirmed the new quorum."""
     assert stamp > config.stamp
     return msgspec.structs.replace(config, stamp=stamp, actor=actor, transition=())
 
 
-def flushed(config: SharedConfig, databases: Collection[int], floor: int, *, stamp: int, actor: bytes) -> SharedConfig:
-    """Return the config after a flush, which deletes all records of some databases with a stamp below `floor`."""
+def flushed(
+    config: SharedConfig, databases: Collection[int], flush_stamp: int, *, stamp: int, actor: bytes
+) -> SharedConfig:
+    """Return the config after a flush, which deletes all records of some databases with a stamp below `flush_stamp`."""
     assert stamp > config.stamp
-    first, *others = [floor if number in databases else 0 for number in range(max(databases) + 1)]
-    raised = msgspec.structs.replace(config, stamp=stamp, actor=actor, flush_floor=first, floors=tuple(others))
+    first, *others = [flush_stamp if number in databases else 0 for number in range(max(databases) + 1)]
+    raised = msgspec.structs.replace(config, stamp=stamp, actor=actor, flush_stamp=first, flush_stamps=tuple(others))
     return merge(config, raised)
 
 
-def _floors(config: SharedConfig) -> dict[int, int]:
-    return dict(enumerate((config.flush_floor, *config.floors)))
+def _flush_stamps(config: SharedConfig) -> dict[int, int]:
+    return dict(enumerate((config.flush_stamp, *config.flush_stamps)))
 
 
-def floors_in(config: SharedConfig) -> dict[int, bytes]:
-    """Return the floor of each database that was flushed, as the first bytes of records."""
-    return {database: floor.to_bytes(8) for database, floor in _floors(config).items() if floor}
+def flush_stamps_in(config: SharedConfig) -> dict[int, bytes]:
+    """Return the flush stamp of each database that was flushed, as the first bytes of records."""
+    return {database: flush_stamp.to_bytes(8) for database, flush_stamp in _flush_stamps(config).items() if flush_stamp}
 
 
-def highest_floor(config: SharedConfig) -> int:
-    return max(_floors(config).values())
+def highest_flush_stamp(config: SharedConfig) -> int:
+    return max(_flush_stamps(config).values())
 
 
 def shared_settings(config: SharedConfig) -> dict[str, str]:
@@ -351,7 +353,7 @@ def effective_sloppy(config: SharedConfig) -> bool:
 
 def _rank(config: SharedConfig) -> tuple[int, bytes, bytes]:
     # Nodes with different configuration files have founding configs of the same stamp. The bytes decide between those.
-    # Flush floors, marks, libraries and users are left out, because merging changes them.
+    # Flush stamps, marks, libraries and users are left out, because merging changes them.
     return config.stamp, config.actor, _encoder.encode((config.settings, config.transition))
 
 
@@ -371,9 +373,11 @@ def _resolve(settings: Mapping[str, str], n: int, database: int | None) -> Quoru
 
 
 def _problem(config: SharedConfig) -> str:
-    if not 0 <= config.stamp <= _STAMP_MAX or not all(0 <= floor <= _STAMP_MAX for floor in _floors(config).values()):
+    if not 0 <= config.stamp <= _STAMP_MAX or not all(
+        0 <= flush_stamp <= _STAMP_MAX for flush_stamp in _flush_stamps(config).values()
+    ):
         return "stamp out of range"
-    if len(config.floors) >= DATABASES:
+    if len(config.flush_stamps) >= DATABASES:
         return "flush floor of no database"
     if len(config.actor) != ACTOR_BYTES:
         return "actor of the wrong length"

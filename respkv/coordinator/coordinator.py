@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
 from respkv.coordinator.batches import Batch, ReadBatch, ReplyQueue, ReplySlot, WriteBatch
-from respkv.coordinator.deadlines import Deadlines
+from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.reads import Reads
 from respkv.coordinator.request_stats import NEVER_SLOW, RequestStats
@@ -43,7 +43,7 @@ class Coordinator:
         far_peers: Mapping[NodeId, float],
         on_late: Callable[[NodeId], None],
     ) -> None:
-        """`use_routes` has to follow before the first request. See `Deadlines` for `far_peers` and `on_late`."""
+        """`use_routes` has to follow before the first request. See `RequestTimeouts` for `far_peers` and `on_late`."""
         self.me = me
         self.store = store
         self.clock = clock
@@ -56,7 +56,9 @@ class Coordinator:
         """The epoch of the ring from which the present routes were computed."""
         self.request_stats = request_stats = RequestStats(turn)
         self.statistics = request_stats.statistics
-        self.deadlines = deadlines = Deadlines(turn, request_stats.statistics, far_peers=far_peers, on_late=on_late)
+        self.deadlines = deadlines = RequestTimeouts(
+            turn, request_stats.statistics, far_peers=far_peers, on_late=on_late
+        )
         self.repairs = ReadRepairs(
             me=me, store=store, turn=turn, request_stats=request_stats, deadlines=deadlines, take_in=self.take_in
         )

@@ -25,7 +25,7 @@ SPECULATION_RATIO: Final = 0.05
 """At most this part of all keys is asked for a second time, so that a slow cluster is not slowed further."""
 
 
-class Deadlines:
+class RequestTimeouts:
     """The batches in flight, by the time when something has to be done about them."""
 
     def __init__(

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from respkv.coordinator.batches import FallbackSet, Share, WriteBatch
-from respkv.coordinator.deadlines import Deadlines
+from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import Route
 from respkv.ids import NodeId
@@ -41,7 +41,7 @@ class Fallbacks:
         store: Store,
         hints: HintBook,
         turn: Turn,
-        deadlines: Deadlines,
+        deadlines: RequestTimeouts,
         take_in: TakeIn,
         finish: Callable[[WriteBatch], None],
     ) -> None:

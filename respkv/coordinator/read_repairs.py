@@ -19,7 +19,7 @@ from itertools import chain
 import msgspec
 
 from respkv.coordinator.batches import NOBODY, ReadBatch, Repair, fail_reader
-from respkv.coordinator.deadlines import Deadlines
+from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.fallbacks import TakeIn
 from respkv.coordinator.request_stats import RequestStats
 from respkv.coordinator.route_table import RouteTable
@@ -48,7 +48,7 @@ class ReadRepairs:
         store: Store,
         turn: Turn,
         request_stats: RequestStats,
-        deadlines: Deadlines,
+        deadlines: RequestTimeouts,
         take_in: TakeIn,
     ) -> None:
         self._me = me

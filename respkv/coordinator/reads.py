@@ -17,7 +17,7 @@ from respkv.coordinator.batches import (
     fail_reader,
 )
 from respkv.coordinator.comparisons import Inequality, completed
-from respkv.coordinator.deadlines import Deadlines
+from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.replica import check_records, decode_keys
 from respkv.coordinator.request_stats import RequestStats
@@ -60,7 +60,7 @@ class Reads:
         load_queue: LoadQueue,
         turn: Turn,
         request_stats: RequestStats,
-        deadlines: Deadlines,
+        deadlines: RequestTimeouts,
         repairs: ReadRepairs,
     ) -> None:
         self._me = me
@@ -98,7 +98,7 @@ class Reads:
             store = self._store
             shard: dict[bytes, bytes] = store.shards[partition]
             record = shard.get(key, ABSENT)
-            if store.has_floor and record < store.floors[partition]:
+            if store.has_flush_stamp and record < store.flush_stamps[partition]:
                 record = ABSENT
             if route.instant_read:
                 if len(record) > LONG_VALUE_BYTES:

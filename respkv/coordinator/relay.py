@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from respkv.coordinator.batches import WriteBatch
-from respkv.coordinator.deadlines import Deadlines
+from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.fallbacks import Fallbacks
 from respkv.coordinator.route_table import RouteTable
 from respkv.errors import NoQuorumError
@@ -65,7 +65,7 @@ class Relay:
         store: Store,
         turn: Turn,
         hints: HintBook,
-        deadlines: Deadlines,
+        deadlines: RequestTimeouts,
         fallbacks: Fallbacks,
         finish: Callable[[WriteBatch], None],
     ) -> None:

@@ -198,7 +198,7 @@ class Replica:
         """Acknowledge what is in the log."""
         self._acks[peer].append(sequence)
 
-    def flush_acks(self) -> None:
+    def send_acks(self) -> None:
         if self._acks:
             for peer, sequences in self._acks.items():
                 self._turn.post(peer, frames.WRITE_ACK, 0, _encode(sequences))

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from respkv.coordinator.batches import Share, WriteBatch
-from respkv.coordinator.deadlines import Deadlines
+from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.datatypes.collection import merge
 from respkv.transport import frames
 from respkv.transport.turn import Turn
@@ -24,7 +24,7 @@ SLOW_S: Final = 0.05
 class Restamping:
     """Judges records that lost to a newer version."""
 
-    def __init__(self, *, turn: Turn, clock: HybridClock, deadlines: Deadlines) -> None:
+    def __init__(self, *, turn: Turn, clock: HybridClock, deadlines: RequestTimeouts) -> None:
         self._turn = turn
         self._clock = clock
         self._deadlines = deadlines
@@ -44,7 +44,7 @@ class Restamping:
         keys = sent.items[::2]
         last = {key: index for index, key in enumerate(keys)}
         successors = _successors(batch, others, {keys[index] for index in newer})
-        settled: set[int] = set()
+        finished: set[int] = set()
         pairs: list[bytes] = []
         for index, stamp in newer.items():
             key, record = keys[index], sent.items[2 * index + 1]
@@ -53,18 +53,18 @@ class Restamping:
             successor = successors.get(key)
             if last[key] != index:
                 # The same batch writes the key again further on. With a new stamp, this record would win over that one.
-                settled.add(index)
+                finished.add(index)
             elif successor is not None and merge(successor[0], record) != record:
                 # A later batch has written the key again. Until that has its quorum, a reader might still find the
                 # version that won here.
-                settled.add(index)
+                finished.add(index)
                 if not successor[1].tally.is_reached():
                     batch.wait_for(successor[1])
             elif newest_stamp_of(record) == stamp_of(record) and self._was_earlier(sent, stamp_of(record), stamp):
                 # Not an EXPIRE that lost to another value: it would bring its own value back.
-                settled.add(index)
+                finished.add(index)
                 pairs += (key, restamped(record, self._clock.next()))
-        return settled, pairs
+        return finished, pairs
 
     def _was_earlier(self, sent: WriteBatch | Share, stamp: int, winner: int) -> bool:
         """Return whether a version that won over one of our records counts as written before it.

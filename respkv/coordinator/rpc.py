@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.coordinator.deadlines import Deadlines
+from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.request_stats import RequestStats
 from respkv.errors import OverloadedError, PeerProtocolError, QuorumTimeoutError, RpcFailedError
 from respkv.ids import NodeId
@@ -56,7 +56,7 @@ class RpcClient:
         me: NodeId,
         turn: Turn,
         request_stats: RequestStats,
-        deadlines: Deadlines,
+        deadlines: RequestTimeouts,
         serve: Callable[[RpcRequest], None],
     ) -> None:
         """`serve` carries out an RPC that was sent to this node."""

@@ -16,7 +16,7 @@ import msgspec
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import BLIND_WRITES, ReplyQueue, Share, WriteBatch, Writing
-from respkv.coordinator.deadlines import Deadlines
+from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.fallbacks import Fallbacks, TakeIn
 from respkv.coordinator.late_repairs import LateRepairs
 from respkv.coordinator.relay import Relay
@@ -61,7 +61,7 @@ class Writes:
         clock: HybridClock,
         turn: Turn,
         request_stats: RequestStats,
-        deadlines: Deadlines,
+        deadlines: RequestTimeouts,
         hints: HintBook,
         take_in: TakeIn,
     ) -> None:
@@ -438,7 +438,7 @@ class Writes:
     def _send_again(self, sent: WriteBatch | Share, batch: WriteBatch, newer: dict[int, int]) -> set[int]:
         """Send records that lost to an earlier write again. Returns the indices that need no further care."""
         others = [*self._sent(), *((other.items, other) for other in self._opened)]
-        settled, pairs = self._restamping.judge(sent, batch, newer, others)
+        finished, pairs = self._restamping.judge(sent, batch, newer, others)
         if pairs:
             again = WriteBatch(batch.route, batch.tally.quorum)
             again.original = batch
@@ -446,7 +446,7 @@ class Writes:
             batch.wait_for(again)
             self._request_stats.statistics.resends_total += len(pairs) >> 1
             self._load_queue.when_loaded(pairs[::2] if batch.route.local_write else [], partial(self._merge, again))
-        return settled
+        return finished
 
     def _sent(self) -> list[tuple[list[bytes], WriteBatch]]:
         """Return all records on their way, in lists, each with its batch."""

@@ -80,8 +80,8 @@ from respkv.versions.records import (
     stamped,
 )
 
-Fields = tuple[CausalContext, bytes, dict[tuple[int, bytes], list[bytes]], bytes, int, bool]
-Mark = tuple[dict[int, Part], Cell | None, Fields, tuple[int, int, int]]
+UndoState = tuple[CausalContext, bytes, dict[tuple[int, bytes], list[bytes]], bytes, int, bool]
+Savepoint = tuple[dict[int, Part], Cell | None, UndoState, tuple[int, int, int]]
 """What a collection was: its parts, the string among them, the fields that `go_back` names, and the lengths of its
 lists."""
 DELTA_TIMER: Final = pack_timer(first_due_ms=0, last_expiry_ms=FOREVER)
@@ -129,7 +129,7 @@ class Collection:
         self._is_cleared = False
         self._deltas: list[bytes] = []
         self._replaced: list[tuple[Part, Changes]] = []
-        """The cells that were replaced since the last `take_deltas`. Each `mark` begins new items."""
+        """The cells that were replaced since the last `take_deltas`. Each `savepoint` begins new items."""
         self._told = 0
         """How many items of this list the deltas have told."""
         self.bytes = 0
@@ -309,17 +309,17 @@ class Collection:
         self._end_change()
         return self._deltas.copy()
 
-    def mark(self) -> Mark:
+    def savepoint(self) -> Savepoint:
         """Return what `go_back` needs to undo later changes, until the next `take_deltas`."""
         self._keep_touched()
         string = self.parts[STRING].cells.get(b"") if STRING in self.parts else None
         fields = self.context.copy(), self.expiry, self.gone, self._changing, self._after, self._is_cleared
         return dict(self.parts), string, fields, (len(self._deltas), len(self._replaced), self._told)
 
-    def go_back(self, mark: Mark) -> None:
-        """Undo what was changed since `mark`."""
+    def go_back(self, savepoint: Savepoint) -> None:
+        """Undo what was changed since `savepoint`."""
         self._keep_touched()
-        self.parts, string, fields, (deltas_count, replaced_count, self._told) = mark
+        self.parts, string, fields, (deltas_count, replaced_count, self._told) = savepoint
         self.context, self.expiry, self.gone, self._changing, self._after, self._is_cleared = fields
         self.link_parts()
         for part, changes in reversed(self._replaced[replaced_count:]):

@@ -333,7 +333,7 @@ class Forwarding:
         """Answer a command of another node."""
         self._answers[request].append((place, has_replaced, reply))
 
-    def flush(self) -> None:
+    def send_collected(self) -> None:
         """Send the replies of this turn to other nodes."""
         if self._answers:
             answers, self._answers = self._answers, defaultdict(list)

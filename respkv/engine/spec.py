@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from respkv.databases import is_marked, shown, stored
+from respkv.databases import has_prefix, shown, stored
 from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.leader.notifications import KeyEvents
 from respkv.metrics import LatencyHistogram
@@ -225,11 +225,11 @@ class Command:
 
     def with_stored_names(self, prefix: bytes, words: list[bytes]) -> list[bytes]:
         """Return a client's words with the stored names of its keys. Shard channels belong to all databases."""
-        if self.keys is FIRST and not len(prefix) and not is_marked(words[1]):
+        if self.keys is FIRST and not len(prefix) and not has_prefix(words[1]):
             return words
         named = words
         for place in self.keys.places(words) if self.group != "pubsub" else ():
-            if len(prefix) or is_marked(words[place]):
+            if len(prefix) or has_prefix(words[place]):
                 named = words.copy() if named is words else named
                 named[place] = stored(prefix, words[place])
         return named

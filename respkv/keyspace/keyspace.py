@@ -29,7 +29,7 @@ from respkv.keyspace.hashes import write_fields
 from respkv.keyspace.host import Host
 from respkv.keyspace.key_changes import KeyChanges
 from respkv.keyspace.limits import Limits
-from respkv.keyspace.room import Room
+from respkv.keyspace.room import DatabaseLimits
 from respkv.keyspace.rules import Rules
 from respkv.keyspace.sample import Sample
 from respkv.metrics import KeyStatistics
@@ -90,7 +90,7 @@ class Keyspace(KeyChanges):
         self.resp, self.has_replaced = 2, False
         self.seen: bytes | None = None
         """What the client has read of a key that keeps siblings. Its SET replaces only that."""
-        self.room: Room | None = None
+        self.room: DatabaseLimits | None = None
         """Set while a database has a limit, or its uses are counted."""
         self.sample: Sample | None = None
         """Set while the uses of a database are counted."""
@@ -222,7 +222,7 @@ class Keyspace(KeyChanges):
         """
         if key in self._outdated and records.is_collection(self.store.get(key)):
             self.store.update(self.partition(key), key, self.collections[key])
-        return max(records.identity(self.store.get(key)), self.store.floors[self.partition(key)])
+        return max(records.identity(self.store.get(key)), self.store.flush_stamps[self.partition(key)])
 
     def replica(self, key: bytes) -> int:
         """Return the place of this node among the replicas of a key. The first one usually leads."""

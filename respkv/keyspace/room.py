@@ -35,7 +35,7 @@ def policy_of(settings: Settings, database: int) -> str:
     return settings.of_database(Databases.maxmemory_policy, database) or settings.maxmemory_policy
 
 
-class Room:
+class DatabaseLimits:
     """What this node knows about the room in each database."""
 
     def __init__(self, store: Store, *, settings: Settings, rng: random.Random) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from itertools import islice
 
-from respkv.datatypes.collection import Collection, Mark
+from respkv.datatypes.collection import Collection, Savepoint
 from respkv.datatypes.elements.parts import Changes
 from respkv.keyspace.events import Event, Message
 from respkv.resp.budget import PART_BYTES
@@ -53,8 +53,8 @@ class Undo:
         self._events_count = len(events)
         self._collections = collections
         self._outdated = outdated
-        self._kept: dict[bytes, tuple[bytes, tuple[Collection, Mark] | None, Collection | None]] = {}
-        """For each key: its record, its open collection with a mark, and its entry in `collections`."""
+        self._kept: dict[bytes, tuple[bytes, tuple[Collection, Savepoint] | None, Collection | None]] = {}
+        """For each key: its record, its open collection with a savepoint, and its entry in `collections`."""
         self._counted_pairs = max(len(pairs) - 2, 0)
         self._counted_cells: dict[bytes, tuple[Changes, int]] = {}
         self._counted_bytes = -len(pairs[-1]) if pairs else 0
@@ -69,7 +69,7 @@ class Undo:
         record = store.held(partition, key)
         if is_collection(record) and not store.is_packed(partition, record):
             collection = store.open(partition, key)
-            opened = collection, collection.mark()
+            opened = collection, collection.savepoint()
         self._kept[key] = record, opened, self._collections.get(key)
 
     def written_bytes(self, keys: list[bytes]) -> int:
@@ -117,12 +117,12 @@ class Undo:
                 self._collections[key] = unsent
             self._restore(key, record, opened)
 
-    def _restore(self, key: bytes, record: bytes, opened: tuple[Collection, Mark] | None) -> None:
+    def _restore(self, key: bytes, record: bytes, opened: tuple[Collection, Savepoint] | None) -> None:
         store = self._store
         partition = store.partition(key)
         if opened is not None:
-            collection, mark = opened
-            collection.go_back(mark)
+            collection, savepoint = opened
+            collection.go_back(savepoint)
             store.garbage.take_back(collection)
             store.update(partition, key, collection)
             return

@@ -36,6 +36,7 @@ from respkv.ids import NodeId
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.internal_names import (
     AGAIN,
+    BARRIER,
     BUSY,
     BUSY_FUNCTION,
     ELSEWHERE,
@@ -44,12 +45,11 @@ from respkv.leader.internal_names import (
     MOVE,
     NOTHING,
     RELEASE,
-    SETTLE,
     WAIT,
 )
 from respkv.leader.jobs import Job
 from respkv.leader.reservations import Reservations
-from respkv.leader.wait_list import Waiting, WaitList, decode_wait
+from respkv.leader.wait_list import Waiter, WaitList, decode_wait
 from respkv.resp.writer import NULL_2
 from respkv.transport.turn import Turn
 from respkv.versions.records import STREAM
@@ -168,7 +168,7 @@ class BlockedCommands:
         if job.words[0] == WAIT and self._is_queued(job):
             return True
         reserved, held_keys = self._reservations.reserved, self._held_keys
-        if job.words[0] in {INSIDE, RELEASE, SETTLE} or not (reserved or held_keys):
+        if job.words[0] in {INSIDE, RELEASE, BARRIER} or not (reserved or held_keys):
             return False
         keys, busy = job.keys, self._reservations.busy
         if self._keyspace.rules.is_decided:
@@ -316,11 +316,11 @@ class BlockedCommands:
         wait = decode_wait(job.words[1])
         job.reply = b""
         job.write_by = math.inf
-        self._waits.add(Waiting(job, wait), due=self._turn.now + wait.milliseconds / 1000)
+        self._waits.add(Waiter(job, wait), due=self._turn.now + wait.milliseconds / 1000)
         if wait.needs_keys:
             self._look_at = min(self._look_at, self._turn.now + LOOK_S)
 
-    def _serve(self, waiting: Waiting, key: bytes) -> bool:
+    def _serve(self, waiting: Waiter, key: bytes) -> bool:
         """Run a waiting command on a key that holds something now. Returns whether that has ended the wait."""
         job, wait = waiting.job, waiting.wait
         if not job.is_wanted():
@@ -342,7 +342,7 @@ class BlockedCommands:
         self._waits.discard(waiting.wait.token)
         return True
 
-    def _end(self, waiting: Waiting, reply: bytes) -> list[Job]:
+    def _end(self, waiting: Waiter, reply: bytes) -> list[Job]:
         """End a wait. Returns its job, unless that has been answered."""
         self._waits.discard(waiting.wait.token)
         if waiting.is_away:
@@ -404,7 +404,7 @@ class BlockedCommands:
             self._is_released = True
         self.give_up(jobs, _RESERVED)
 
-    def _time_out(self, waiting: Waiting) -> None:
+    def _time_out(self, waiting: Waiter) -> None:
         if waiting.is_away:
             self._waits.discard(waiting.wait.token)
             self._run_again_on({key for key in waiting.wait.commands if self._keyspace.kind(key)})
@@ -422,7 +422,7 @@ class BlockedCommands:
         waiting.job.reply = AGAIN
         waiting.job.finish()
 
-    def _let_go(self, waiting: Waiting, *, comes_back: bool) -> None:
+    def _let_go(self, waiting: Waiter, *, comes_back: bool) -> None:
         # All readers of a stream get its entries, so none has to wait for another.
         if comes_back and waiting.wait.kind != STREAM:
             waiting.is_away = True
@@ -443,7 +443,7 @@ class BlockedCommands:
     def _run_again_on(self, keys: set[bytes]) -> None:
         self._run_again(list({each: None for key in sorted(keys) for each in self._waits.on(key) if not each.is_away}))
 
-    def _run_again(self, waiting: list[Waiting]) -> None:
+    def _run_again(self, waiting: list[Waiter]) -> None:
         """Run commands as if they had just arrived, the one that has waited longest first."""
         for each in waiting:
             milliseconds = max(math.ceil((each.due - self._turn.now) * 1000), 0)

@@ -159,7 +159,7 @@ class Executor:
         self.caught_up_total = 0
         """Keys of which a replica knew more than this node, their leader."""
         self._route: Route | None = None
-        """Where the last change goes of those commands that have run at once since the last `flush`."""
+        """Where the last change goes of those commands that have run at once since the last `send_changes`."""
         self._routes_count = 0
         self._resting_turn = -1
         """The last turn in which scripts took too long, or a batch made too many bytes."""
@@ -230,7 +230,7 @@ class Executor:
 
         Answers that come at once may cause more. Call this until it returns False.
         """
-        self.flush()
+        self.send_changes()
         has_sent = self._coordinator.seal()
         # After the writes, because version checks compare what the replicas have with what was written in this turn.
         return self.ask() or has_sent
@@ -315,7 +315,7 @@ class Executor:
         finally:
             keyspace.end()
 
-    def flush(self) -> None:
+    def send_changes(self) -> None:
         """Send what commands have changed and published that ran at once."""
         if self.keyspace.events:
             events, self.keyspace.events = self.keyspace.events, []
@@ -473,7 +473,7 @@ class Executor:
 
     def _run(self, batch: CommandBatch, found: list[bytes]) -> None:
         """Merge what the replicas knew, then run the commands in order, and send what they have changed."""
-        self.flush()
+        self.send_changes()
         if len(batch.queues) > 1 and batch.routes is not self._routes:
             # They may go to different replicas now.
             self._ask_alone(batch)
@@ -511,7 +511,7 @@ class Executor:
 
         Scripts may also use the `known` keys without starting again.
         """
-        self.flush()
+        self.send_changes()
         self.keyspace.has_fragments = False
         batch.events = self._expired = []
         self.keyspace.rules = self._rules[True]

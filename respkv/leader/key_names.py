@@ -62,9 +62,11 @@ class HeldNames:
             raise NotListedError(f"the database has more than {LISTED_MAX} keys, which only SCAN can list here")
 
     def names(self, db: Keyspace, partition: int) -> list[bytes]:
-        floor, now_ms = self._store.floors[partition], db.now_ms
+        flush_stamp, now_ms = self._store.flush_stamps[partition], db.now_ms
         records = self._store.records(partition)
-        return [key for key, record in records.items() if record and record >= floor and is_visible(record, now_ms)]
+        return [
+            key for key, record in records.items() if record and record >= flush_stamp and is_visible(record, now_ms)
+        ]
 
     def count(self, _: Keyspace, partition: int) -> int:
         return self._store.key_counts.size(partition)

@@ -1,10 +1,10 @@
 """Begin new totals where a FLUSHALL could otherwise bring back old ones. Pure.
 
-A flush raises a floor, and leaves no receipts (see `elements.receipts`). It removes each total whose last increment is
+A flush only sets a stamp, and leaves no receipts (`elements.receipts`). It removes each total whose last increment is
 older. A leader that learns of it late goes on with its total, and so keeps all of that. Therefore leaders end their
 totals before: they continue as new actors, as after a restart.
 
-Rule 1: With several regions, a flush first asks all nodes to do so. Its floor is later than their answers.
+Rule 1: With several regions, a flush first asks all nodes to do so. Its flush stamp is later than their answers.
 Rule 2: A node also does so when it loses a region, or enough members for a quorum. They may flush without it.
 Rule 3: Each new actor adds a total to the numbers that stay, until a fold. So renewals have a minimum pause, except for
 a flush that leaves nothing on this node.
@@ -45,7 +45,7 @@ def end_totals(coordinator: Coordinator, databases: Sequence[int]) -> Generator[
                 coordinator.clock.absorb(stamp)
 
 
-class Renewals:
+class ActorRenewal:
     """Lets this node continue as a new actor."""
 
     def __init__(self, local: LocalNode) -> None:

@@ -47,7 +47,7 @@ class Wait(msgspec.Struct, array_like=True, frozen=True):
 decode_wait: Final = codec.decoder(Wait)
 
 
-class Waiting:
+class Waiter:
     """A command that has found nothing yet."""
 
     __slots__ = ("due", "is_away", "job", "wait")
@@ -61,7 +61,7 @@ class Waiting:
         """Whether this only keeps the place for a job that runs again, or for the repetition of one that has ended with
         AGAIN."""
 
-    def __lt__(self, other: Waiting) -> bool:
+    def __lt__(self, other: Waiter) -> bool:
         return self.wait.since < other.wait.since
 
 
@@ -69,8 +69,8 @@ class WaitList:
     """All waits at this node."""
 
     def __init__(self) -> None:
-        self._by_token: dict[bytes, Waiting] = {}
-        self._by_key: dict[bytes, list[Waiting]] = {}
+        self._by_token: dict[bytes, Waiter] = {}
+        self._by_key: dict[bytes, list[Waiter]] = {}
         """The oldest wait is first. No list is empty."""
         self._dues: list[tuple[float, bytes]] = []
         """A heap of (time, token). It keeps the entries of waits that have ended or have another deadline."""
@@ -78,17 +78,17 @@ class WaitList:
     def __len__(self) -> int:
         return len(self._by_token)
 
-    def __iter__(self) -> Iterator[Waiting]:
+    def __iter__(self) -> Iterator[Waiter]:
         return iter(self._by_token.values())
 
-    def get(self, token: bytes) -> Waiting | None:
+    def get(self, token: bytes) -> Waiter | None:
         return self._by_token.get(token)
 
-    def on(self, key: bytes) -> Sequence[Waiting]:
+    def on(self, key: bytes) -> Sequence[Waiter]:
         """Return the waits for a key, the oldest first. Copy the result before adding or removing any."""
         return self._by_key.get(key, ())
 
-    def add(self, waiting: Waiting, *, due: float) -> None:
+    def add(self, waiting: Waiter, *, due: float) -> None:
         """List a wait, in place of an earlier one with the same token."""
         self.discard(waiting.wait.token)
         self._by_token[waiting.wait.token] = waiting
@@ -106,7 +106,7 @@ class WaitList:
                 if not others:
                     del self._by_key[key]
 
-    def set_due(self, waiting: Waiting, due: float) -> None:
+    def set_due(self, waiting: Waiter, due: float) -> None:
         """Change the deadline of a listed wait."""
         waiting.due = due
         heapq.heappush(self._dues, (due, waiting.wait.token))
@@ -115,7 +115,7 @@ class WaitList:
         """Return a time before which no wait is due."""
         return self._dues[0][0] if self._dues else math.inf
 
-    def overdue(self, now: float) -> Iterator[Waiting]:
+    def overdue(self, now: float) -> Iterator[Waiter]:
         """Yield each wait whose deadline has come. The caller has to discard it, or give it a later one."""
         while self.next_due() <= now:
             due, token = heapq.heappop(self._dues)

@@ -37,7 +37,7 @@ from respkv.errors import ClientError, NoMajorityError, NoQuorumError, Overloade
 from respkv.ids import NodeId
 from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
-from respkv.leader.internal_names import ELSEWHERE, SETTLE, WAIT
+from respkv.leader.internal_names import BARRIER, ELSEWHERE, WAIT
 from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, extra_time_s, is_deletion
 from respkv.linearizable.abstention import WRONG_CLOCK, Abstention
 from respkv.linearizable.lagging import Lagging
@@ -81,7 +81,7 @@ class _Upkeep(Job):
 
     def __init__(self, database: int) -> None:
         key = linearizable_prefix(database)
-        super().__init__(lambda *_: OK, [SETTLE, key], [key], is_write=False, is_blind=False, resp=2, quorum=None)
+        super().__init__(lambda *_: OK, [BARRIER, key], [key], is_write=False, is_blind=False, resp=2, quorum=None)
         self.hops_count, self.write_by = HOPS_MAX, math.inf
 
     def finish(self) -> None:
@@ -322,7 +322,7 @@ class _Leadership:
         self._check_room(batch, write)
         if extra_s := extra_time_s(batch.jobs):
             self._rounds.not_late_before = self._turn.now + extra_s
-        if write or (not proposer.is_at_rest and any(job.words[0] == SETTLE for job in batch.jobs)):
+        if write or (not proposer.is_at_rest and any(job.words[0] == BARRIER for job in batch.jobs)):
             try:
                 yield from self._learn(proposer.propose(write))
             except NoMajorityError as failure:

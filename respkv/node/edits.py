@@ -110,7 +110,7 @@ class Edits:
         try:
             staged = changes.stage(trial, pairs, members=len(ring.members))
             self.config = shared_config.edited(self.config, staged.cluster, stamp=self._stamp)
-        except changes.RefusalError as error:
+        except changes.WrongValueError as error:
             return error.reason
         except ClientError as error:
             return str(error)

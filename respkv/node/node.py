@@ -61,11 +61,11 @@ class Node(Wiring):
         if not arrivals or self.store.changes.count() > CHANGES_MAX:
             self.anti_entropy.follow()
         self._seal()
-        self.forwarding.flush()
-        self.tracking.flush()
-        self.subscriptions.flush()
-        self.messages.flush()
-        self.replica.flush_acks()
+        self.forwarding.send_collected()
+        self.tracking.send_collected()
+        self.subscriptions.send_collected()
+        self.messages.send_collected()
+        self.replica.send_acks()
         return self._depart()
 
     def _other_arrival(self, kind: int, arrival: turns.Arrival) -> None:  # noqa: C901, PLR0912 - one branch for each kind
@@ -90,8 +90,8 @@ class Node(Wiring):
                 self.load_queue.loaded(arrival[1], arrival[2])
             case turns.SCANNED:
                 self.rows.on_scanned(arrival[1], arrival[2], arrival[3])
-            case turns.FLUSHED:
-                self.store.flushed()
+            case turns.WRITTEN_OUT:
+                self.store.written_out()
             case turns.PRESSURE:
                 self.pressure.on_free_disk(arrival[1])
                 self.dead_keys.on_free_disk(arrival[1])
@@ -175,7 +175,7 @@ class Node(Wiring):
         turn, out, schedule = self._turn, self._out, self.schedule
         self.coordinator.reads.end_turn()
         for session in schedule.take_touched():
-            replies = session.flushed()
+            replies = session.take_replies()
             if replies:
                 out.replies.append((session.id, replies))
             if session.is_over() and session.id not in self.admission.kept_open:

@@ -56,10 +56,16 @@ class Restoration:
     """The memory of a node that starts. Call `replay`, then `read_tables`, then `owe_tail`."""
 
     def __init__(
-        self, *, ring_size: int, floors: Mapping[int, bytes], hints_bytes_max: int, memory_bytes_max: int, now: float
+        self,
+        *,
+        ring_size: int,
+        flush_stamps: Mapping[int, bytes],
+        hints_bytes_max: int,
+        memory_bytes_max: int,
+        now: float,
     ) -> None:
-        """`floors` has the stamp of the last flush of each database that was flushed."""
-        self.store = Store(ring_size=ring_size, floors=floors)
+        """`flush_stamps` has the stamp of the last flush of each database that was flushed."""
+        self.store = Store(ring_size=ring_size, flush_stamps=flush_stamps)
         self.store.bound(memory_bytes_max)
         self.hints = HintBook(bytes_max=hints_bytes_max)
         self.clock = HybridClock()
@@ -163,7 +169,7 @@ class Restoration:
         """Read large collections, given the records that refer to their rows."""
         for (partition, key), record in divided.items():
             rows = self._sections.get((partition, key), {})
-            collection = read_sections(record, rows) if record >= self.store.floors[partition] else None
+            collection = read_sections(record, rows) if record >= self.store.flush_stamps[partition] else None
             if collection is not None:
                 self.store.warm_divided(partition, key, collection, set(rows))
             elif key not in self.store.records(partition):

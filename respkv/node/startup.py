@@ -219,7 +219,7 @@ class Startup:
         """Rebuild the node's memory. Raises DamageError if the log or the tables cannot be understood."""
         restoration = Restoration(
             ring_size=self._ring.size,
-            floors=shared_config.floors_in(self._config),
+            flush_stamps=shared_config.flush_stamps_in(self._config),
             hints_bytes_max=self._settings.max_hints_size,
             memory_bytes_max=self._settings.maxmemory,
             now=now,

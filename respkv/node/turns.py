@@ -18,7 +18,7 @@ PEER_FRAME: Final = 6  # (kind, node_id, frame)
 LOG_DURABLE: Final = 7  # (kind, turn_number): the log is on the disk up to and including this turn
 LOADED: Final = 8  # (kind, token, records): for each requested key its record in the tables, or None
 SCANNED: Final = 9  # (kind, token, rows, next_hash): rows are (key, record), and next_hash is None at the end
-FLUSHED: Final = 10  # (kind,): the records of the last freeze are in the tables
+WRITTEN_OUT: Final = 10  # (kind,): the records of the last freeze are in the tables
 SAVED: Final = 11  # (kind, name): a small file is on the disk
 SIGNALLED: Final = 12  # (kind, name): "TERM", "INT", ...
 PRESSURE: Final = 13  # (kind, free_disk_bytes): without the bytes that a compaction needs
@@ -68,7 +68,7 @@ class Departures:
         SCANNED."""
         self.freeze: Any = None
         """Begin a new log segment now. Write what `freeze.batches()` yields to the tables: lists of (partition, key,
-        record or None for a deletion). Flush them, report FLUSHED, and delete the older log segments."""
+        record or None for a deletion). Write them out, report WRITTEN_OUT, and delete the older log segments."""
         self.purge_below: dict[range, bytes] | None = None
         """A stamp for some partitions: delete their records from the tables whose first 8 bytes are less."""
         self.threads: list[tuple[Callable[[], None], Callable[[], object]]] = []

@@ -19,7 +19,7 @@ from respkv.commands.legacy.fields import publish_ring_hash
 from respkv.commands.server.basic import SYNC, SYNCED
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
-from respkv.config.shared_config import SharedConfig, floors_in, libraries_in
+from respkv.config.shared_config import SharedConfig, flush_stamps_in, libraries_in
 from respkv.consensus.acceptor import Acceptor
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
@@ -35,10 +35,10 @@ from respkv.engine.renames import Renames
 from respkv.engine.snapshots import Snapshots
 from respkv.engine.table import COMMANDS, events_of
 from respkv.keyspace.resets import Resets
-from respkv.keyspace.room import Room
+from respkv.keyspace.room import DatabaseLimits
 from respkv.leader.executor import Executor, OtherWays
 from respkv.leader.notifications import Notifications
-from respkv.leader.renewals import Renewals
+from respkv.leader.renewals import ActorRenewal
 from respkv.leader.script_cache import Peers, Scripts, Texts
 from respkv.linearizable.closings import Closings
 from respkv.linearizable.leadership import Linearizable
@@ -49,7 +49,7 @@ from respkv.node.clients.admission import Admission
 from respkv.node.clients.client_writes import ClientWrites
 from respkv.node.clients.command_stats import CommandStats, report_bug
 from respkv.node.clients.dispatch import Dispatcher
-from respkv.node.clients.schedule import Schedule
+from respkv.node.clients.schedule import ClientSchedule
 from respkv.node.clients.session import Session
 from respkv.node.clients.transaction import run_transaction
 from respkv.node.membership.addresses import Addresses
@@ -311,7 +311,7 @@ class Wiring:
             ),
             internal_error=self.operations.internal_error,
         )
-        self.renewals = Renewals(self.local)
+        self.renewals = ActorRenewal(self.local)
 
     def _expects_other_leaders(self) -> bool:
         ring = self.cluster.ring
@@ -352,7 +352,7 @@ class Wiring:
         self.shortening = Shortening(
             local,
             crowded=self.executor.crowded,
-            flush=self.executor.flush,
+            send_changes=self.executor.send_changes,
             members=self.reaper.members,
             ripe_age_ms=self.reaper.ripe_age_ms,
         )
@@ -466,7 +466,7 @@ class Wiring:
         )
 
     def _build_caches(self, rng: random.Random) -> None:
-        room = Room(self.store, settings=self.settings, rng=rng)
+        room = DatabaseLimits(self.store, settings=self.settings, rng=rng)
         eviction = Eviction(
             executor=self.executor,
             operations=self.operations,
@@ -490,7 +490,7 @@ class Wiring:
         self.waking = Waking(self.executor)
         self.command_stats = CommandStats(context)
         self.master_switches = MasterSwitches(context)
-        self.schedule = Schedule(self.coordinator, self.executor.limits, self.clients, context.pause)
+        self.schedule = ClientSchedule(self.coordinator, self.executor.limits, self.clients, context.pause)
         self.forwarding = Forwarding(self.operations, self.executor, self.live)
         self.linearizable = Linearizable(
             self.local,
@@ -771,7 +771,7 @@ class Wiring:
         if self.scripts.use_libraries(libraries):
             self.operations.start(self._texts.fetch([*libraries.values()]))
         follow_users(self.context)
-        if risen := self.flush.raise_floors(floors_in(cluster.config)):
+        if risen := self.flush.raise_flush_stamps(flush_stamps_in(cluster.config)):
             self.tracking.forget_all()
             self._out.purge_below = (self._out.purge_below or {}) | risen
         self.admission.follow_ring()

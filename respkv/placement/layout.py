@@ -11,7 +11,7 @@ from __future__ import annotations
 from binascii import crc_hqx
 from typing import Final
 
-from respkv.databases import DATABASES, HIDDEN, NUMBER_AT, is_marked, is_together, shown
+from respkv.databases import DATABASES, HIDDEN, NUMBER_AT, has_prefix, is_together, shown
 from respkv.placement.slots import key_slot, partition_shift
 
 WIDTH_MAX: Final = 256
@@ -34,7 +34,7 @@ class Layout:
         self.count: int = ring_size + DATABASES * self.width
 
     def partition(self, key: bytes) -> int:
-        if not is_marked(key):
+        if not has_prefix(key):
             return key_slot(key) >> self._shift
         if not is_together(key) or not self.width:
             return key_slot(shown(key)) >> self._shift

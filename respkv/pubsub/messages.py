@@ -81,7 +81,7 @@ class Messages:
                 for client in clients:
                     _push([client], 4, _PATTERN_WORD + bulk(pattern), bulk(channel) + bulk(text_for(client)))
 
-    def flush(self) -> None:
+    def send_collected(self) -> None:
         """Send the messages of this turn to other nodes, all together for each node."""
         if self._outgoing:
             outgoing, self._outgoing = self._outgoing, {}

@@ -223,7 +223,7 @@ class Subscriptions:
         counts = [(kind, name, len(clients)) for kind in KINDS for name, clients in self.here[kind].items()]
         self._tell([peer], counts, Announcement(), is_all=True)
 
-    def flush(self) -> None:
+    def send_collected(self) -> None:
         """Tell all nodes what has changed in this turn."""
         if self._changed:
             changed, self._changed = self._changed, {}

@@ -122,7 +122,7 @@ class Tracking:
         if self._subscriptions.is_tracked:
             self._expired += keys
 
-    def flush(self) -> None:
+    def send_collected(self) -> None:
         """Report what this turn has changed on this node."""
         if not self._subscriptions.is_tracked or not (self._turn.log or self._expired or self._behind):
             return

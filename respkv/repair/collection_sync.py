@@ -82,7 +82,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _NOTHING: Final = _encode(({}, []))
 
 
-class Seen(msgspec.Struct, array_like=True):
+class SeenVersions(msgspec.Struct, array_like=True):
     """What B has seen of a collection."""
 
     identity: bytes
@@ -113,7 +113,7 @@ class Division(msgspec.Struct, array_like=True):
     cells: dict[bytes, bytes | list[list[bytes]]]
 
 
-BEGIN: Final = RpcMethod("large", argument=packed(tuple[bytes, bool]), answer=packed(Seen))
+BEGIN: Final = RpcMethod("large", argument=packed(tuple[bytes, bool]), answer=packed(SeenVersions))
 DIVIDE: Final = RpcMethod("large-ranges", argument=packed(tuple[bytes, list[Range]]), answer=packed(list[Division]))
 END: Final = RpcMethod("large-equal", argument=packed(tuple[bytes, bytes]), answer=RAW)
 TAKE: Final = RpcMethod("large-take", argument=RAW, answer=RAW)
@@ -529,7 +529,7 @@ class CollectionSyncServer:
     def _prepare(self, snapshot: Snapshot) -> Steps:
         for _ in snapshot.prepare():
             yield Rest(self._local.turn.now)
-        return BEGIN.encode_answer(Seen(snapshot.identity, snapshot.gone, snapshot.kinds()))
+        return BEGIN.encode_answer(SeenVersions(snapshot.identity, snapshot.gone, snapshot.kinds()))
 
     def _divide(self, request: RpcRequest, argument: tuple[bytes, list[Range]]) -> None:
         key, ranges = argument

@@ -43,7 +43,7 @@ DISPLACED_S = 10.0
 address. Until then it may just be restarting, perhaps at another address."""
 
 
-class Seen(msgspec.Struct, array_like=True):
+class LastContacts(msgspec.Struct, array_like=True):
     """The content of the small file."""
 
     wall_ms: int
@@ -53,7 +53,7 @@ class Seen(msgspec.Struct, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = codec.decoder(Seen)
+_decode = codec.decoder(LastContacts)
 
 
 def _decode_ok(answer: bytes) -> bytes:
@@ -113,7 +113,7 @@ class Downtime:
             self._count(away, step_s)
         if now >= self._save_at:
             self._save_at = now + SAVE_S
-            self._save_file(SEEN_FILE, _encode(Seen(self._local.turn.wall_ms, self._away_s)))
+            self._save_file(SEEN_FILE, _encode(LastContacts(self._local.turn.wall_ms, self._away_s)))
         if has_majority and min(usable) == self._local.me and not self._is_marking:
             self._mark_next()
 

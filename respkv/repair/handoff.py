@@ -1,6 +1,6 @@
 """Deliver hints to the nodes that they are for (Dynamo section 4.6). Pure.
 
-A batch goes through `_prepare` (load its records), `_send`, `on_ack` (load them again) and `_settle` (drop its hints).
+A batch goes through `_prepare` (load its records), `_send`, `on_ack` (load them again) and `_drop_delivered`.
 
 Rule 1: a hint goes when its owner has acknowledged the record that was hinted, or a newer one. Later writes do not
 matter: the owner took them itself, or their coordinator has added a new hint.
@@ -264,7 +264,7 @@ class Handoff:
 
         def end(is_complete: bool) -> None:  # noqa: FBT001
             if is_complete:
-                self._load_queue.when_loaded([key], partial(self._settle, owner, batch))
+                self._load_queue.when_loaded([key], partial(self._drop_delivered, owner, batch))
 
         self._sync_collection(owner, key, end)
 
@@ -308,7 +308,7 @@ class Handoff:
             if batch is not None:
                 if sequence == flow.awaited:
                     self._rest(flow)
-                self._load_queue.when_loaded(list(batch.identities), partial(self._settle, peer, batch))
+                self._load_queue.when_loaded(list(batch.identities), partial(self._drop_delivered, peer, batch))
 
     def _rest(self, flow: _Flow) -> None:
         """Pause before the next batch, because the owner has taken this one."""
@@ -345,11 +345,11 @@ class Handoff:
 
     # --- dropping hints
 
-    def _settle(self, owner: NodeId, batch: _Batch) -> None:
-        self._drop(owner, [key for key in batch.identities if self._is_settled(owner, key, batch)], reason=None)
+    def _drop_delivered(self, owner: NodeId, batch: _Batch) -> None:
+        self._drop(owner, [key for key in batch.identities if self._is_delivered(owner, key, batch)], reason=None)
 
-    def _is_settled(self, owner: NodeId, key: bytes, batch: _Batch) -> bool:
-        """Return whether the acknowledgement of a batch settles the hint for one of its keys."""
+    def _is_delivered(self, owner: NodeId, key: bytes, batch: _Batch) -> bool:
+        """Return whether the acknowledgement of a batch ends the hint for one of its keys."""
         if not self._hints.is_covered(owner, key, batch.delivery):
             return False
         if identity(self._store.get(key)) == batch.identities[key]:

@@ -342,7 +342,7 @@ class Reaper:
             cold = [
                 (key, record)
                 for key, record in rows
-                if key not in shard and record >= store.floors[partition] and is_for_reaper(key, traits(record))
+                if key not in shard and record >= store.flush_stamps[partition] and is_for_reaper(key, traits(record))
             ]
             ripe = [key for key, record in cold if self._decide(record, age_ms) != KEEP]
             has_left_some |= len(ripe) < len(cold)

@@ -133,16 +133,19 @@ class RowReader:
         return self._merged(partition, [*rows, *found], end), end
 
     def fetch_tables(self, partition: int, first_hash: int, limit: int) -> Generator[Step, Any, Scanned]:
-        """Return rows of the tables only. Those above the floor are as they would be in memory."""
+        """Return rows of the tables only. Those above the flush stamp are as they would be in memory."""
         token = self._turn.next_sequence()
         scanned = self._scans[token] = Result()
         self.requests.append((token, partition, first_hash, limit))
         yield scanned
-        (rows, next_hash), floor = scanned.value, self._store.floors[partition]
-        if floor:
+        (rows, next_hash), flush_stamp = scanned.value, self._store.flush_stamps[partition]
+        if flush_stamp:
             # A node that learns of a flush late has stored newer writes together with flushed ones.
             rows = [
-                (key, record if record < floor or refers_to_rows(record) else without_flushed(record, floor))
+                (
+                    key,
+                    record if record < flush_stamp or refers_to_rows(record) else without_flushed(record, flush_stamp),
+                )
                 for key, record in rows
             ]
         return rows, next_hash
@@ -176,7 +179,7 @@ class RowReader:
 
     def _merged(self, partition: int, rows: Rows, next_hash: int | None) -> Rows:
         """Merge the records of each key below a hash. A record in memory already includes what the tables have."""
-        shard, floor = self._store.records(partition), self._store.floors[partition]
+        shard, flush_stamp = self._store.records(partition), self._store.flush_stamps[partition]
         merged: dict[bytes, bytes] = {}
         places: dict[bytes, int] = {}
         for key, record in rows:
@@ -185,4 +188,4 @@ class RowReader:
                 held = shard.get(key)
                 merged[key] = merge(record, merged.get(key, b"")) if held is None else held
         order = sorted(merged, key=lambda key: (places[key], key))
-        return [(key, record) for key in order if (record := merged[key]) and record >= floor]
+        return [(key, record) for key in order if (record := merged[key]) and record >= flush_stamp]

@@ -55,7 +55,7 @@ TOTALS_BEFORE_SWITCH_MAX: Final = 6
 """An upgrade of one node after the other adds two or three totals to a number."""
 
 
-class Seen(msgspec.Struct, array_like=True):
+class LookAnswer(msgspec.Struct, array_like=True):
     """A member's answer to "shorten-look"."""
 
     actor: Annotated[bytes, msgspec.Meta(min_length=ACTOR_BYTES, max_length=ACTOR_BYTES)]
@@ -65,7 +65,7 @@ class Seen(msgspec.Struct, array_like=True):
 
 Floor = tuple[bytes, bytes, Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]]
 """A key, an identity with what the leader has seen up to the new floor, and that floor."""
-LOOK: Final = RpcMethod("shorten-look", argument=packed(list[bytes]), answer=packed(Seen))
+LOOK: Final = RpcMethod("shorten-look", argument=packed(list[bytes]), answer=packed(LookAnswer))
 RAISE_FLOORS: Final = RpcMethod("shorten-floor", argument=packed(list[Floor]), answer=RAW)
 
 
@@ -77,7 +77,7 @@ class Shortening:
         local: LocalNode,
         *,
         crowded: Crowded,
-        flush: Callable[[], None],
+        send_changes: Callable[[], None],
         members: Callable[[], list[NodeId]],
         ripe_age_ms: Callable[[], int | None],
     ) -> None:
@@ -87,7 +87,7 @@ class Shortening:
         """
         self._local = local
         self._crowded = crowded
-        self._flush = flush
+        self._send_changes = send_changes
         """Sends what the commands of this turn have changed."""
         self._members = members
         self._ripe_age_ms = ripe_age_ms
@@ -189,7 +189,7 @@ class Shortening:
         if age_ms is None or local.table.ring is not table.ring or local.table.first_live != table.first_live:
             return False
         # Commands that ran in this turn send their changes first.
-        self._flush()
+        self._send_changes()
         living = frozenset(seen.actor for seen in answers.values())
         ripe = self._ripe_stamp(age_ms)
         surveys: dict[bytes, Survey] = {}
@@ -206,7 +206,7 @@ class Shortening:
             yield Write(pairs)
         return True
 
-    def _check(self, count: int, seen: Seen) -> None:
+    def _check(self, count: int, seen: LookAnswer) -> None:
         if len(seen.contexts) != count:
             raise PeerProtocolError("answers for other keys than were asked")
         check_records([context for context in seen.contexts if context], wall_ms=self._local.turn.wall_ms)
@@ -267,7 +267,7 @@ class Shortening:
                 None if key in taken or local.hints.is_held(key) else _context_only(local.store.get(key))
                 for key in keys
             ]
-            request.answer(LOOK.encode_answer(Seen(local.coordinator.actor, contexts)))
+            request.answer(LOOK.encode_answer(LookAnswer(local.coordinator.actor, contexts)))
 
         if local.replica.rebuilding:
             request.answer(b"-ERR this node lacks data\r\n")

@@ -73,7 +73,7 @@ class ClientChannel(Channel):
 
     def ready(self, mask: int) -> None:
         if mask & WRITE:
-            self._flush()
+            self._send_pending()
             if not mask & READ:
                 return
         clients, sockets = self._clients, self._sockets
@@ -125,7 +125,7 @@ class ClientChannel(Channel):
         elif not self._clients.users.is_open:
             self._check_limits()
 
-    def _flush(self) -> None:
+    def _send_pending(self) -> None:
         out = self._out
         if out:
             try:

@@ -3,9 +3,9 @@
 Rule 1: `obey` writes the log before the frames and replies of the turn are sent. All other work is done by the tasks of
 `run`.
 Rule 2: Calls that hold the GIL (writing and scanning tables) run on the event loop in short batches. Calls that release
-it (sync, reads of single keys, flush) run in threads. Syncs have a thread of their own.
-Rule 3: FLUSHED is reported after the results of all reads that began before the flush ended. The node may then drop the
-records from memory, and an older read may not have seen them in the tables.
+it (sync, reads of single keys, write_out) run in threads. Syncs have a thread of their own.
+Rule 3: WRITTEN_OUT is reported after the results of all reads that began before `write_out` ended. The node may then
+drop the records from memory, and an older read may not have seen them in the tables.
 Rule 4: Errors are not handled: they end the process.
 """
 
@@ -24,7 +24,7 @@ from typing import Final, Generic, TypeVar
 import trio
 
 from respkv.errors import DamageError
-from respkv.node.turns import FLUSHED, LOADED, LOG_DURABLE, PRESSURE, SAVED, SCANNED, Arrival, Departures
+from respkv.node.turns import LOADED, LOG_DURABLE, PRESSURE, SAVED, SCANNED, WRITTEN_OUT, Arrival, Departures
 from respkv.storage.directory import pack_watermark, state_path
 from respkv.storage.files import free_disk_bytes, write_atomic
 from respkv.storage.freeze import BATCH_ROWS, Freeze
@@ -125,7 +125,7 @@ class Disk:
         self._freezes: _Queue[tuple[Freeze, int]] = _Queue()
         """(freeze, the first segment of the log that it does not cover)."""
         self._purges: _Queue[dict[range, bytes]] = _Queue()
-        self._floors: dict[range, bytes] = {}
+        self._flush_stamps: dict[range, bytes] = {}
         """The latest stamp below which some partitions are to be purged."""
         self._loads: _Queue[tuple[trio.Event, int, list[tuple[int, bytes]]]] = _Queue()
         """(end of the read, token, keys)."""
@@ -164,7 +164,7 @@ class Disk:
         if departures.purge_below is not None:
             waiting = {partitions: stamp for job in self._purges.jobs for partitions, stamp in job.items()}
             self._purges.jobs.clear()
-            self._floors |= departures.purge_below
+            self._flush_stamps |= departures.purge_below
             self._begin(self._purges, waiting | departures.purge_below)
 
     def _begin(self, queue: _Queue[T], job: T) -> None:
@@ -259,13 +259,13 @@ class Disk:
             if self._log.position - first_position < written_bytes:
                 await trio.sleep(FREEZE_REST * took_s)
         await self._write(functools.partial(self._tables.write_watermark, pack_watermark(self._log, segment)))
-        await trio.to_thread.run_sync(self._tables.flush, limiter=self._threads)
+        await trio.to_thread.run_sync(self._tables.write_out, limiter=self._threads)
         self._flushes_total += 1
         self._crash_hook("after_flush")
         for read in list(self._reads):  # Rule 3.
             if not read.is_set():
                 await read.wait()
-        self._post((FLUSHED,))
+        self._post((WRITTEN_OUT,))
         self._begin(self._drops, segment)
 
     async def _write(self, write: Callable[[], bool]) -> float:
@@ -282,19 +282,19 @@ class Disk:
         await trio.lowlevel.checkpoint()
         return took_s
 
-    async def _purge(self, floors: dict[range, bytes]) -> None:
+    async def _purge(self, flush_stamps: dict[range, bytes]) -> None:
         """Delete the rows of some partitions below a stamp, unless a later purge takes over."""
-        for partitions, stamp in floors.items():
+        for partitions, stamp in flush_stamps.items():
             first: bytes | None = b""
-            while first is not None and self._floors[partitions] == stamp:
+            while first is not None and self._flush_stamps[partitions] == stamp:
                 following = self._tables.purge_below(stamp, partitions, first=first, rows_max=BATCH_ROWS)
                 if following == first:
                     await trio.sleep(STALL_PAUSE_S)
                 first = following
                 await trio.lowlevel.checkpoint()
-        # Deletions free no space before they are flushed, and while the disk is full no writes arrive that would cause
-        # a flush.
-        await trio.to_thread.run_sync(self._tables.flush, limiter=self._threads)
+        # Deletions free no space before they are written out, and while the disk is full no writes arrive that
+        # would cause that.
+        await trio.to_thread.run_sync(self._tables.write_out, limiter=self._threads)
 
     # --- from the tables
 

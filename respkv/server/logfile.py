@@ -14,7 +14,7 @@ from respkv.errors import ConfigurationError
 from respkv.node.edits import EDITED
 
 LEVELS = {"debug": 10, "verbose": 20, "notice": 30, "warning": 40, "nothing": 50}
-MARKS = {"debug": ".", "verbose": "-", "notice": "*", "warning": "#"}
+SIGNS = {"debug": ".", "verbose": "-", "notice": "*", "warning": "#"}
 SAME_LINES_PER_WINDOW = 5
 WINDOW_S = 10.0
 KINDS_MAX = 1000
@@ -82,7 +82,7 @@ class LogFile:
         stamp = time.strftime("%d %b %Y %H:%M:%S", time.localtime(moment_ms // 1000)) + f".{moment_ms % 1000:03d}"
         # Any line may contain text of users, which must neither control a terminal nor look like a further line.
         clean = printable(text.replace("\r", " ").replace("\n", " | "))
-        self._logger.log(LEVELS[level], "%d:M %s %s %s", os.getpid(), stamp, MARKS[level], clean)
+        self._logger.log(LEVELS[level], "%d:M %s %s %s", os.getpid(), stamp, SIGNS[level], clean)
 
     def close(self) -> None:
         handlers, self._logger.handlers = self._logger.handlers, []

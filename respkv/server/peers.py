@@ -165,7 +165,7 @@ class OutgoingLink(Channel):
                 self._peers.close_link(self, str(error))
                 return
         if mask & WRITE:
-            self._flush()
+            self._send_pending()
 
     def send(self, frame: bytes) -> None:
         """Send a frame, and queue what the socket does not accept."""
@@ -174,7 +174,7 @@ class OutgoingLink(Channel):
         if self._queue or len(packets) > 1:
             self._queue.extend(packets)
             self.queued_bytes += sum(map(len, packets))
-            self._flush()
+            self._send_pending()
             return
         self._send_now(packets[0])
 
@@ -190,7 +190,7 @@ class OutgoingLink(Channel):
                 self._control_count += 1
             self._queue.insert(self._control_count, packet)
             self.queued_bytes += len(packet)
-        self._flush()
+        self._send_pending()
 
     def _send_now(self, packet: bytes) -> None:
         try:
@@ -206,7 +206,7 @@ class OutgoingLink(Channel):
             self.queued_bytes += len(rest)
             self._peers.sockets.modify(self, READ | WRITE)
 
-    def _flush(self) -> None:
+    def _send_pending(self) -> None:
         queue = self._queue
         while queue:
             packet = queue[0]

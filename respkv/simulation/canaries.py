@@ -25,7 +25,7 @@ from respkv.simulation.history import NEVER, Outcome, Request
 from respkv.simulation.network import Machine
 from respkv.simulation.process import Process
 from respkv.simulation.promises import is_excused
-from respkv.simulation.region_promises import mark_spreading, passage_s, written_regions
+from respkv.simulation.region_promises import note_spreading, passage_s, written_regions
 from respkv.simulation.world import World
 from respkv.versions.records import holds_value
 
@@ -202,7 +202,7 @@ class Canaries:
     def check(self) -> Iterator[str]:
         """Check the canaries in a cluster at rest."""
         world = self._world
-        mark_spreading(world, [canary.write for canary in self._canaries])
+        note_spreading(world, [canary.write for canary in self._canaries])
         for canary in self._canaries:
             write, record = canary.write, newest_record(world, canary.key)
             write.is_mirrored |= canary.is_waited_for or canary.chosen_regions() is not None

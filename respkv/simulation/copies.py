@@ -57,8 +57,8 @@ def held_record(process: Process, key: bytes) -> bytes:
         record = ABSENT if node.store.is_on_its_way(partition, key) else process.disk.row(partition, key) or ABSENT
         if not refers_to_rows(record):
             # So does every reader of the tables.
-            record = without_flushed(record, node.store.floors[partition])
-    return record if record >= node.store.floors[partition] else ABSENT
+            record = without_flushed(record, node.store.flush_stamps[partition])
+    return record if record >= node.store.flush_stamps[partition] else ABSENT
 
 
 def _settled(record: bytes) -> bytes:

@@ -1,7 +1,7 @@
 """A node's disk, and what is left on it after a crash.
 
 If only the process dies, the whole log is kept. After a power cut, the synced part of the log is kept and a random part
-of the rest. Of the rows that were written to the tables and not flushed, a random part is kept in both cases. A small
+of the rest. Of the rows that the tables have taken and not written out, a random part is kept in both cases. A small
 file changes when its save is reported.
 """
 
@@ -62,11 +62,11 @@ class Disk:
         """The position of the first record that is kept. Positions count records."""
         self.synced = 0
         self.tables: dict[RowKey, bytes] = {}
-        """The rows that were flushed."""
-        self._unflushed: list[tuple[RowKey, bytes | None]] = []
-        """The rows that were written since the last flush, in order."""
+        """The rows that were written out."""
+        self._unwritten: list[tuple[RowKey, bytes | None]] = []
+        """The rows that were written since the last `_write_out`, in order."""
         self._visible: dict[RowKey, bytes] = {}
-        """All rows, flushed or not, as reads see them."""
+        """All rows, written out or not, as reads see them."""
         self.files: dict[str, bytes] = {}
         self.damages: list[str] = []
         """What the next start will find damaged."""
@@ -95,8 +95,8 @@ class Disk:
         """Keep what is left after the death of the process, or after a power cut."""
         self._incarnation += 1
         self._sync_wanted, self._is_syncing = 0, False
-        self._flush(self._rng.randint(0, len(self._unflushed)))
-        self._unflushed.clear()
+        self._write_out(self._rng.randint(0, len(self._unwritten)))
+        self._unwritten.clear()
         self._visible = dict(self.tables)
         if power_lost:
             survivors = self._rng.randint(max(self.synced, self.log_start), self.end) - self.log_start
@@ -212,18 +212,21 @@ class Disk:
         self._report((turns.SCANNED, token, rows, next_hash))
 
     def _write(self, key: RowKey, record: bytes | None) -> None:
-        self._unflushed.append((key, record))
+        self._unwritten.append((key, record))
         _put(self._visible, key, record)
 
-    def _purge(self, floors: dict[range, bytes]) -> None:
+    def _purge(self, flush_stamps: dict[range, bytes]) -> None:
         for key, record in sorted(self._visible.items()):
-            if any(key[0] in partitions and record[:STAMP_BYTES] < floor for partitions, floor in floors.items()):
+            if any(
+                key[0] in partitions and record[:STAMP_BYTES] < flush_stamp
+                for partitions, flush_stamp in flush_stamps.items()
+            ):
                 self._write(key, None)
 
     def _write_batch(self, batches: Iterator[list[Row]], end: int) -> None:
         batch = next(batches, None)
         if batch is None:
-            self._later(self.sync_s, self._end_freeze, len(self._unflushed), end)
+            self._later(self.sync_s, self._end_freeze, len(self._unwritten), end)
             return
         for partition, key, record in batch:
             self._write((partition, key), record)
@@ -231,15 +234,15 @@ class Disk:
 
     def _end_freeze(self, count: int, end: int) -> None:
         """Make the rows of a freeze durable, and delete the log before it."""
-        self._flush(count)
+        self._write_out(count)
         del self.log[: end - self.log_start]
         self.log_start = end
-        self._report((turns.FLUSHED,))
+        self._report((turns.WRITTEN_OUT,))
 
-    def _flush(self, count: int) -> None:
-        for key, record in self._unflushed[:count]:
+    def _write_out(self, count: int) -> None:
+        for key, record in self._unwritten[:count]:
             _put(self.tables, key, record)
-        del self._unflushed[:count]
+        del self._unwritten[:count]
 
 
 def _put(rows: dict[RowKey, bytes], key: RowKey, record: bytes | None) -> None:

@@ -49,7 +49,7 @@ def written_regions(scenario: Scenario, words: str | None = None) -> int:
     return min(resolve_quorum(words or scenario.directives.get("write-regions", "1"), count), count)
 
 
-def mark_spreading(world: World, requests: Iterable[Request]) -> None:
+def note_spreading(world: World, requests: Iterable[Request]) -> None:
     """Note in the requests what other regions must have of them."""
     scenario = world.scenario
     regions_count = written_regions(scenario)

@@ -286,8 +286,8 @@ class Scenario:
     def reads_are_monotonic(self) -> bool:
         """Whether a read never returns an older value than an earlier read, not even for unacknowledged writes."""
         waits = self.directives.get("read-repair", "blocking") == "blocking"
-        settled = not self.rules and not self.loses_power
-        return waits and settled and self.is_strict and all(2 * quorum.r > quorum.n for quorum in self.all_quorums)
+        is_steady = not self.rules and not self.loses_power
+        return waits and is_steady and self.is_strict and all(2 * quorum.r > quorum.n for quorum in self.all_quorums)
 
     @cached_property
     def least_w(self) -> int:

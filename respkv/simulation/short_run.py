@@ -24,7 +24,7 @@ from respkv.simulation.network import Link
 from respkv.simulation.observer import Observer
 from respkv.simulation.operators import Operator
 from respkv.simulation.programs import Programs
-from respkv.simulation.region_promises import LOCAL_KINDS, Comparisons, check_local_service, mark_spreading
+from respkv.simulation.region_promises import LOCAL_KINDS, Comparisons, check_local_service, note_spreading
 from respkv.simulation.subscribers import Subscribers
 from respkv.simulation.unique_keys import UniqueKeys
 from respkv.simulation.workload import Workload
@@ -99,7 +99,7 @@ class ShortRun:
                 or self._load(CROWD * scenario.clients, SECOND_LOAD_RATIO * scenario.load_s)
                 or self._rest()
             )
-        mark_spreading(world, world.history.requests)
+        note_spreading(world, world.history.requests)
         return obstacle
 
     def check(self) -> Iterator[str]:

@@ -164,8 +164,8 @@ class DataDirectory:
             self.forget(COMPLETE_NAME)
             content = _WATERMARK.pack(mark.salt, mark.owner, mark.first_segment)
             while not tables.write_watermark(content):
-                tables.flush()
-            tables.flush()
+                tables.write_out()
+            tables.write_out()
         return Recovery(self, tables, log_recovery)
 
     def find_owner(self) -> bytes:

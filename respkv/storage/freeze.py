@@ -68,7 +68,7 @@ class Freeze:
     def batches(self, rows_max: int = BATCH_ROWS) -> Iterator[list[Row]]:
         """Yield the rows in batches.
 
-        A row is what memory holds when its batch is made, which may be newer than the freeze. Flushed records become
+        A row is what memory holds when its batch is made, which may be newer than the freeze. Written records become
         deletions.
         """
         batch: list[Row] = []

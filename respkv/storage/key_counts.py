@@ -114,15 +114,15 @@ class KeyCounts:
         """How many records with an expiry were written, and how many became reapable. Background work has to keep up
         with these counts."""
 
-    def replace(self, partition: int, key: bytes, old: bytes, new: bytes, *, floor: bytes) -> None:
-        """Note that a record in memory was replaced. If the old one lies below `floor`, it is not counted any more."""
+    def replace(self, partition: int, key: bytes, old: bytes, new: bytes, *, flush_stamp: bytes) -> None:
+        """Note that a record in memory was replaced. An old one below `flush_stamp` is not counted any more."""
         before, now = 0, traits(new)
         if now & IS_TIMED:
             self._expect(partition, key, new)
             self.volatile_total += 1
         if now & HOLDS_VALUE:
             self.live_bytes[partition] += entry_bytes(key, new)
-        if old >= floor:
+        if old >= flush_stamp:
             before = traits(old)
             if before & HOLDS_VALUE:
                 self.live_bytes[partition] -= entry_bytes(key, old)

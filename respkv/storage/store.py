@@ -54,8 +54,8 @@ ABSENT_KEYS_MAX: Final = 1 << 16
 class Flushed(NamedTuple):
     """What a flush has done to a store."""
 
-    floors: dict[range, bytes]
-    """The partitions whose floor has risen, with the new one."""
+    flush_stamps: dict[range, bytes]
+    """The partitions whose flush stamp has risen, with the new one."""
     is_empty: bool
     """Whether the store has no records left."""
 
@@ -63,16 +63,16 @@ class Flushed(NamedTuple):
 class Store:
     """Records by partition and key, with counts of live keys."""
 
-    def __init__(self, *, ring_size: int, floors: Mapping[int, bytes] | None = None) -> None:
-        """An empty store. `floors` has the stamp of the last flush of each database that was flushed."""
+    def __init__(self, *, ring_size: int, flush_stamps: Mapping[int, bytes] | None = None) -> None:
+        """An empty store. `flush_stamps` has the stamp of the last flush of each database that was flushed."""
         self.layout = Layout(ring_size)
         count = self.layout.count
-        self.floors: list[bytes] = [ABSENT] * count
+        self.flush_stamps: list[bytes] = [ABSENT] * count
         """For each partition a stamp (8 bytes), or nothing. Records below it do not exist: FLUSHDB or FLUSHALL removed
         them. Memory may hold some until `sweep`."""
-        self.has_floor = False
+        self.has_flush_stamp = False
         """Whether any partition has one."""
-        self._set_floors(floors or {})
+        self._set_flush_stamps(flush_stamps or {})
         self._peak_bytes = 0
         self.resident = True
         """Whether all records are in memory. If so, a key that is not in memory does not exist."""
@@ -125,7 +125,7 @@ class Store:
     def held(self, partition: int, key: bytes) -> bytes:
         """What the dictionaries hold of a key. It has the elements of a collection unless that is open."""
         record = self.shards[partition].get(key, ABSENT)
-        return ABSENT if self.has_floor and record < self.floors[partition] else record
+        return ABSENT if self.has_flush_stamp and record < self.flush_stamps[partition] else record
 
     def packed(self, partition: int, record: bytes) -> bytes | None:
         """The elements of a collection, given what `held` returns.
@@ -135,18 +135,18 @@ class Store:
         return record[context_end(record) :] if self.is_packed(partition, record) else None
 
     def is_packed(self, partition: int, record: bytes) -> bool:
-        floor = self.floors[partition]
-        return len(record) > context_end(record) and not (floor and floor_of(record) < flushed_floor(floor))
+        flush_stamp = self.flush_stamps[partition]
+        return len(record) > context_end(record) and not (flush_stamp and floor_of(record) < flushed_floor(flush_stamp))
 
     def lowest_version(self, partition: int) -> bytes:
         """The floor of collections that have seen everything before the last flush."""
-        floor = self.floors[partition]
-        return flushed_floor(floor) if floor else NO_FLOOR
+        flush_stamp = self.flush_stamps[partition]
+        return flushed_floor(flush_stamp) if flush_stamp else NO_FLOOR
 
     def rows(self, partition: int, keys: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
         """Those of some keys that are in memory and exist, each with what `held` returns."""
-        shard, floor = self.shards[partition], self.floors[partition]
-        return [(key, record) for key in keys if (record := shard.get(key, ABSENT)) and record >= floor]
+        shard, flush_stamp = self.shards[partition], self.flush_stamps[partition]
+        return [(key, record) for key in keys if (record := shard.get(key, ABSENT)) and record >= flush_stamp]
 
     def hold(self, records: dict[bytes, bytes]) -> None:
         """Hold only these records, to read them. This store has a single partition."""
@@ -158,7 +158,7 @@ class Store:
         return [record[: context_end(record)] if is_collection(record) else record for record in records]
 
     def records(self, partition: int) -> Mapping[bytes, bytes]:
-        """What the dictionary of a partition holds. Some records may lie below its floor."""
+        """What the dictionary of a partition holds. Some records may lie below its flush stamp."""
         return self.shards[partition]
 
     @property
@@ -186,19 +186,19 @@ class Store:
 
     def merge(self, partition: int, key: bytes, record: bytes) -> bool:
         """Merge a record into a key. Returns whether the key already has another version that wins over it."""
-        old, floor = self.shards[partition].get(key), self.floors[partition]
+        old, flush_stamp = self.shards[partition].get(key), self.flush_stamps[partition]
         if old is None or record > old:
-            if record < floor:
+            if record < flush_stamp:
                 return True
-            if not old or old[FORM_AT] != VALUE or record[FORM_AT] != VALUE or old < floor:
+            if not old or old[FORM_AT] != VALUE or record[FORM_AT] != VALUE or old < flush_stamp:
                 likeness = 0
                 if record[FORM_AT] > PLAIN_FORM_MAX or (old and old[FORM_AT] > PLAIN_FORM_MAX):
-                    likeness = 0 if floor else replaces(old or ABSENT, record)
+                    likeness = 0 if flush_stamp else replaces(old or ABSENT, record)
                     if not likeness or is_identity(old or ABSENT):
                         return self._merge_other(partition, key, record)
                     self.merges_total += 1
                 if likeness != ALIKE:
-                    self.key_counts.replace(partition, key, old or ABSENT, record, floor=floor)
+                    self.key_counts.replace(partition, key, old or ABSENT, record, flush_stamp=flush_stamp)
                 else:
                     self.key_counts.resize(partition, record, len(record) - len(old or ABSENT))
             elif len(record) != len(old):
@@ -207,7 +207,7 @@ class Store:
             return False
         if old[FORM_AT] > PLAIN_FORM_MAX or record[FORM_AT] > PLAIN_FORM_MAX:
             return self._merge_other(partition, key, record)
-        return old != record or record < floor
+        return old != record or record < flush_stamp
 
     def merge_pairs(self, pairs: list[bytes]) -> list[int]:
         """Merge [key, record, key, record, ...]. Returns the numbers of the pairs that lose to another version."""
@@ -239,14 +239,14 @@ class Store:
             if not was_open:  # Commands of this turn may go on to change it.
                 self.elements.close(key, self.add_packed)
         else:
-            now = without_flushed(merge(old, record), self.floors[partition])
+            now = without_flushed(merge(old, record), self.flush_stamps[partition])
             if now != old:
                 self.replace(partition, key, now)
         return is_plain(record) and now[:VERSION_BYTES] != record[:VERSION_BYTES]
 
     def _merge_packed(self, partition: int, old: bytes, delta: bytes) -> bytes | None:
         """Merge a delta into a packed collection, or into nothing. Returns None if the collection has to be opened."""
-        if old and (old < self.floors[partition] or not is_collection(old)):
+        if old and (old < self.flush_stamps[partition] or not is_collection(old)):
             return None
         elements = self.packed(partition, old) if old else b""
         return None if elements is None else merged(old, elements, delta, floor=self.lowest_version(partition))
@@ -267,8 +267,8 @@ class Store:
                 self._record_bytes -= packed_bytes
                 self.key_counts.resize(partition, record, -packed_bytes)
                 self.elements.hold(key, collection, packed_bytes=packed_bytes)
-        if self.floors[partition] and collection.context.floor < flushed_floor(self.floors[partition]):
-            collection.flush(self.floors[partition])
+        if self.flush_stamps[partition] and collection.context.floor < flushed_floor(self.flush_stamps[partition]):
+            collection.flush(self.flush_stamps[partition])
         return collection
 
     def add_packed(self, key: bytes, elements: bytes) -> None:
@@ -286,7 +286,7 @@ class Store:
             self.elements.replace(key, collection)
         else:
             self.elements.forget(key)
-            record = record if record >= self.floors[partition] else ABSENT
+            record = record if record >= self.flush_stamps[partition] else ABSENT
         if record != self.shards[partition].get(key, ABSENT):
             self.replace(partition, key, record)
         return record
@@ -311,7 +311,7 @@ class Store:
         if is_alike:
             self.key_counts.resize(partition, record, len(record) - len(old or ABSENT))
         else:
-            self.key_counts.replace(partition, key, old or ABSENT, record, floor=self.floors[partition])
+            self.key_counts.replace(partition, key, old or ABSENT, record, flush_stamp=self.flush_stamps[partition])
         self._put(partition, key, old, record)
 
     def _put(self, partition: int, key: bytes, old: bytes | None, record: bytes) -> None:
@@ -320,7 +320,7 @@ class Store:
             self.dirty[partition][key] = None
         self.newest = max(self.newest, record)
         if old is None or old <= self.changes.above:
-            self.changes.note(key, old if old and old >= self.floors[partition] else ABSENT)
+            self.changes.note(key, old if old and old >= self.flush_stamps[partition] else ABSENT)
         self._record_bytes += len(record) - (len(old) if old is not None else -len(key) - ENTRY_OVERHEAD_BYTES)
 
     def forget(self, partition: int, key: bytes, *, by_all: bool = False, in_tables: bool = False) -> None:
@@ -334,11 +334,11 @@ class Store:
         if old is None and self.resident and not in_tables:
             return
         self.elements.forget(key)
-        self.changes.note(key, old if old and old >= self.floors[partition] else ABSENT)
+        self.changes.note(key, old if old and old >= self.flush_stamps[partition] else ABSENT)
         if old:
             if not by_all:
                 self._partitions_dropped.add(partition)
-            self.key_counts.replace(partition, key, old, ABSENT, floor=self.floors[partition])
+            self.key_counts.replace(partition, key, old, ABSENT, flush_stamp=self.flush_stamps[partition])
         # Without this entry the key would be loaded from the tables again, if records may leave memory.
         shard[key] = ABSENT
         self._record_bytes -= len(old) if old is not None else -len(key) - ENTRY_OVERHEAD_BYTES
@@ -377,11 +377,11 @@ class Store:
         shard = self.shards[partition]
         if key in shard:
             return
-        if record is None or record < self.floors[partition]:
+        if record is None or record < self.flush_stamps[partition]:
             record = ABSENT
             self._absent.append((partition, key))
-        elif self.floors[partition]:
-            record = without_flushed(record, self.floors[partition])
+        elif self.flush_stamps[partition]:
+            record = without_flushed(record, self.flush_stamps[partition])
         shard[key] = record
         self._came_unchanged(record)
         self._record_bytes += len(key) + len(record) + ENTRY_OVERHEAD_BYTES
@@ -400,9 +400,9 @@ class Store:
 
         Keep it in memory if there is room.
         """
-        if record < self.floors[partition]:
+        if record < self.flush_stamps[partition]:
             return
-        record = without_flushed(record, self.floors[partition])
+        record = without_flushed(record, self.flush_stamps[partition])
         shard = self.shards[partition]
         if key in shard:
             self._merge_other(partition, key, record)
@@ -418,12 +418,12 @@ class Store:
             return
         shard[key] = record
         self._record_bytes += len(key) + len(record) + ENTRY_OVERHEAD_BYTES
-        self.key_counts.replace(partition, key, ABSENT, record, floor=self.floors[partition])
+        self.key_counts.replace(partition, key, ABSENT, record, flush_stamp=self.flush_stamps[partition])
 
     def warm_divided(self, partition: int, key: bytes, collection: Collection, rows: set[int]) -> None:
         """Count and keep a large collection when the node starts. `rows` are the numbers of its rows."""
         self.elements.rows[key] = rows
-        collection.flush(self.floors[partition])
+        collection.flush(self.flush_stamps[partition])
         if key in self.shards[partition]:
             # The log has told more about it.
             collection.merge(self.open(partition, key))
@@ -544,11 +544,11 @@ class Store:
 
     def _remove(self, partition: int, key: bytes) -> None:
         record = self.shards[partition].pop(key)
-        if self.elements.is_open(key) and record >= self.floors[partition]:
+        if self.elements.is_open(key) and record >= self.flush_stamps[partition]:
             self.key_counts.resize(partition, record, len(self.elements.whole(key, record)) - len(record))
         self.elements.forget(key)
-        now = identity(record) if record >= self.floors[partition] else ABSENT
-        self.changes.settle(partition, key, now)
+        now = identity(record) if record >= self.flush_stamps[partition] else ABSENT
+        self.changes.apply(partition, key, now)
         self._record_bytes -= len(key) + len(record) + ENTRY_OVERHEAD_BYTES
         self.removals[partition] += 1
         self.key_counts.unload(partition, key, record)
@@ -577,7 +577,7 @@ class Store:
         """Whether the tables may lack what memory holds of a key."""
         return key in self.dirty[partition] or (self.frozen is not None and key in self.frozen.keys[partition])
 
-    def flushed(self) -> None:
+    def written_out(self) -> None:
         """Note that the tables have all rows of the last freeze."""
         assert self.frozen is not None
         self._absent += self.frozen.deleted
@@ -598,29 +598,29 @@ class Store:
                 # The hash trees need no update, because the identity stays the same.
                 self.shards[partition][key] = new
                 self.dirty[partition][key] = None
-                self.key_counts.replace(partition, key, old, new, floor=self.floors[partition])
+                self.key_counts.replace(partition, key, old, new, flush_stamp=self.flush_stamps[partition])
                 self._record_bytes += len(new) - len(old)
                 expired.append(key)
         return expired
 
-    def _set_floors(self, floors: Mapping[int, bytes]) -> dict[range, bytes]:
-        """Return the partitions whose floor has risen, with the new one."""
+    def _set_flush_stamps(self, flush_stamps: Mapping[int, bytes]) -> dict[range, bytes]:
+        """Return the partitions whose flush stamp has risen, with the new one."""
         risen: dict[range, bytes] = {}
-        for database, floor in floors.items():
+        for database, flush_stamp in flush_stamps.items():
             for partitions in self.layout.ranges_of(database):
-                if floor > self.floors[partitions.start]:
-                    risen[partitions] = floor
-                    self.floors[partitions.start : partitions.stop] = [floor] * len(partitions)
-                    self.has_floor = True
+                if flush_stamp > self.flush_stamps[partitions.start]:
+                    risen[partitions] = flush_stamp
+                    self.flush_stamps[partitions.start : partitions.stop] = [flush_stamp] * len(partitions)
+                    self.has_flush_stamp = True
         return risen
 
-    def raise_floors(self, floors: Mapping[int, bytes], *, highest: bytes) -> Flushed:
-        """Let no record below the floor of its database exist any more.
+    def raise_flush_stamps(self, flush_stamps: Mapping[int, bytes], *, highest: bytes) -> Flushed:
+        """Let no record below the flush stamp of its database exist any more.
 
         `highest` is the highest stamp that was ever stored here. Unless the store is empty afterwards, the caller
-        sweeps the partitions whose floor has risen. Until then the counts lack what was above the floor already.
+        sweeps the partitions whose flush stamp has risen. Until then the counts lack what was above it already.
         """
-        risen = self._set_floors(floors)
+        risen = self._set_flush_stamps(flush_stamps)
         if not risen:
             return Flushed(risen, is_empty=False)
         flushed = {partition for partitions in risen for partition in partitions}
@@ -629,14 +629,17 @@ class Store:
         for key in self.elements.rows:
             # The next freeze deletes the rows of large collections that are gone.
             self.dirty[self.partition(key)][key] = None
-        if not all(highest < floor or self.is_unused(partition) for partition, floor in enumerate(self.floors)):
+        if not all(
+            highest < flush_stamp or self.is_unused(partition)
+            for partition, flush_stamp in enumerate(self.flush_stamps)
+        ):
             self.key_counts.forget_values(flushed)
             self.trees.spoil(flushed)
             return Flushed(risen, is_empty=False)
         self.counting = None
         self.key_counts.clear()
         self.garbage.add_dictionaries(self.shards)
-        self.shards = [{} for _ in self.floors]
+        self.shards = [{} for _ in self.flush_stamps]
         self._record_bytes = 0
         self.changes.clear()
         self.trees.clear()
@@ -649,22 +652,22 @@ class Store:
         return not (self.shards[partition] or self.trees.roots[partition] or partition in self.trees.spoilt)
 
     def sweep(self, partition: int, elsewhere: Mapping[bytes, int] | None = None) -> None:
-        """Remove what lies below the floor, and count the rest.
+        """Remove what lies below the flush stamp, and count the rest.
 
         `elsewhere` are keys with a value in the tables, with their `entry_bytes`. They count, too.
         """
-        shard, floor = self.shards[partition], self.floors[partition]
+        shard, flush_stamp = self.shards[partition], self.flush_stamps[partition]
         # Keys that are known to be absent stay in memory, because the tables may still have old records of them.
         kept: dict[bytes, bytes] = {}
         for key, record in shard.items():
-            if record and record < floor:
+            if record and record < flush_stamp:
                 self.elements.forget(key)
                 self._record_bytes -= len(key) + len(record) + ENTRY_OVERHEAD_BYTES
             else:
                 kept[key] = now = (
                     self.open(partition, key).identity()
                     if self.elements.is_open(key)
-                    else without_flushed(record, floor)
+                    else without_flushed(record, flush_stamp)
                 )
                 self._record_bytes += len(now) - len(record)
         self.garbage.add_dictionaries([shard])

@@ -1,13 +1,13 @@
 """The sorted tables: RocksDB, used through rocksdict.
 
 A row's key is partition (2 bytes), xxh64 of the key (8), key. The write-ahead log is off, because the commit log keeps
-everything until `flush` has returned.
+everything until `write_out` has returned.
 
 These properties of rocksdict 0.3.29 were measured. They decide who may call what:
 
 - `write`, `purge_below` and scans hold the GIL while they work. The event loop calls them, in batches of far less than
 a millisecond.
-  `get_many` and `flush` release the GIL and belong in a thread.
+  `get_many` and `write_out` release the GIL and belong in a thread.
 - If RocksDB would delay or stop a write, it fails with "Result incomplete" and has changed nothing. The batch has to be
 built again.
 - `items()` ends silently at a damaged block. Only an iterator from `iter()` can be asked for its status.
@@ -98,7 +98,7 @@ class Tables:
         """
         return self.write_raw(sorted((row_key(partition, key), record) for partition, key, record in batch))
 
-    def flush(self) -> None:
+    def write_out(self) -> None:
         """Make everything durable that was written. Call it in a thread."""
         with _explained("flush the tables"):
             self._rocksdb.flush()
@@ -208,7 +208,7 @@ class Tables:
         }
 
     def close(self) -> None:
-        """Close the tables, without what was not flushed. No other thread may use them."""
+        """Close the tables, without what was not written out. No other thread may use them."""
         with _explained("close the tables"):
             self._rocksdb.close()
 

@@ -38,7 +38,7 @@ def salvage(source: Tables, target: Tables) -> Salvage:
     rows = readable_rows()
     while batch := list(islice(rows, BATCH_ROWS)):
         while not target.write_raw(batch):
-            target.flush()
+            target.write_out()
         saved.rows_count += len(batch)
-    target.flush()
+    target.write_out()
     return saved

@@ -66,7 +66,7 @@ class TreeChanges:
         """Return whether the trees have all changes that were made before `rounds` had this value."""
         return self.rounds > rounds + 1 or (self.rounds == rounds + 1 and not self.taken)
 
-    def settle(self, partition: int, key: bytes, now: bytes) -> None:
+    def apply(self, partition: int, key: bytes, now: bytes) -> None:
         """Update the trees with a key that leaves memory, given its identity."""
         changed = self.keys.pop(key, None)
         before = self.taken.pop(key, changed)

@@ -14,7 +14,7 @@ r"""The bytes of a stored record.
                     elements (see `datatypes.collection`). The type is that of the elements, or 0 if there are none
 
 If fields of a hash have deadlines (format 6), a *timer* takes the place of a first interval, and is counted like one:
-`TIMER_MARK`, when the first deadline is due, and when the last field expires (unix ms, or FOREVER).
+`TIMER_TAG`, when the first deadline is due, and when the last field expires (unix ms, or FOREVER).
 
 Rule 1: The first three forms are plain. Of two plain records the one with the greater bytes wins: the later stamp, then
 the greater actor, then the later and longer expiry, then the greater value. This is a total order, so all replicas
@@ -109,7 +109,7 @@ COLLECTION_HEADER_BYTES: Final = 68
 INTERVAL_BYTES: Final = 24
 INTERVALS_KEPT: Final = 2
 """With more intervals than this, a collection is shortened. Each process that leads the key adds one."""
-TIMER_MARK: Final = b"\x00fields\x00"
+TIMER_TAG: Final = b"\x00fields\x00"
 """It stands where an interval has its actor."""
 NEVER: Final = (bytes(8), b"\xff" * 8)
 """The last bytes of the expiry of a collection that never expires."""
@@ -296,7 +296,7 @@ def packed_intervals(record: bytes) -> bytes:
 
 
 def pack_timer(*, first_due_ms: int, last_expiry_ms: int) -> bytes:
-    return TIMER_MARK + _EXPIRY.pack(first_due_ms, last_expiry_ms)
+    return TIMER_TAG + _EXPIRY.pack(first_due_ms, last_expiry_ms)
 
 
 def has_timer(record: bytes) -> bool:
@@ -305,7 +305,7 @@ def has_timer(record: bytes) -> bool:
         len(record) >= FIRST_INTERVAL_END
         and record[INTERVALS_AT] == 0
         and record[FORM_AT] == COLLECTION
-        and have_same(record, INTERVALS_AT, TIMER_MARK, 0)
+        and have_same(record, INTERVALS_AT, TIMER_TAG, 0)
     )
 
 

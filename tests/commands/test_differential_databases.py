@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from respkv.databases import MARK
+from respkv.databases import PREFIX_START
 from tests.support.harness import World
 from tests.support.replies import decoded, plain
 from tests.support.stock import StockConnection, stock_server
@@ -13,7 +13,18 @@ from tests.support.stock import StockConnection, stock_server
 pytestmark = pytest.mark.stock("redis-server")
 
 DATABASES = [0, 1, 2, 15]
-KEYS = [b"a", b"b", b"", b"w1", b"w2", b"{a}c", MARK, MARK + b"\x01a", MARK + b"\x00a", MARK + b"\xff" + MARK]
+KEYS = [
+    b"a",
+    b"b",
+    b"",
+    b"w1",
+    b"w2",
+    b"{a}c",
+    PREFIX_START,
+    PREFIX_START + b"\x01a",
+    PREFIX_START + b"\x00a",
+    PREFIX_START + b"\xff" + PREFIX_START,
+]
 IN_SCRIPTS = [
     *("SET k v", "SET k v NX", "SET k v EXAT 4102444800", "GET k", "INCR k", "APPEND k v", "EXPIRETIME k", "TYPE k"),
     *("MSET k v k v", "MSETNX k v k v", "MGET k k k", "DEL k k", "EXISTS k k", "RENAME k k", "RENAMENX k k"),

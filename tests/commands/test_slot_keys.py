@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.databases import MARK
+from respkv.databases import PREFIX_START
 from respkv.placement.slots import key_slot
 from tests.support.database_clients import connect
 from tests.support.harness import World
@@ -17,7 +17,7 @@ def test_keys_in_a_slot(database: int) -> None:
     client, slot = connect(world, database), key_slot(b"a")
     connect(world, 3)("SET", "a", "of another database")
     neighbour = next(key for number in range(100_000) if key_slot(key := b"%d" % number) == slot ^ 1)
-    keys = [MARK + b"\x01{a}", *(b"{a}%d" % number for number in range(699))]
+    keys = [PREFIX_START + b"\x01{a}", *(b"{a}%d" % number for number in range(699))]
     client("MSET", *(word for key in (*keys, neighbour) for word in (key, "1")))
     client("DEL", keys.pop())
     assert [client("CLUSTER", "COUNTKEYSINSLOT", each) for each in (slot, slot ^ 1, slot ^ 2)] == [699, 1, 0]

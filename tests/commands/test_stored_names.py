@@ -3,14 +3,14 @@
 import pytest
 
 from respkv import formats
-from respkv.databases import MARK
+from respkv.databases import PREFIX_START
 from respkv.engine.syntax import arguments_of
 from respkv.engine.table import all_entries
 from tests.simulation.scene import Scene
 from tests.support.database_clients import connect, messages, shortest
 from tests.support.harness import World
 
-ESCAPED = MARK + b"\x01"
+ESCAPED = PREFIX_START + b"\x01"
 """Keys of database 0 that begin so look like stored names of database 1."""
 PLACES = pytest.mark.parametrize(("database", "start"), [(1, b""), (0, ESCAPED)], ids=["together", "escaped"])
 
@@ -162,6 +162,6 @@ def test_no_command_shows_the_mark(filling):
     seen += [(words, client(*words)) for words in (["SLOWLOG", "GET", -1], ["CLIENT", "LIST"], ["INFO", "everything"])]
     seen += [("monitor", monitor.take()), ("events", listener.take()), ("log", world.events)]
     # Errors and MONITOR change bytes that are not text, but every form keeps this control character or its escape.
-    assert MARK[2] == 0x1E
+    assert PREFIX_START[2] == 0x1E
     assert [line for line, reply in seen if "x1e" in repr(reply) and "DUMP" not in line] == []
     assert not world.nodes[0].context.statistics.internal_errors_total

@@ -53,6 +53,6 @@ def test_a_change_has_a_transition_and_unset_ones_are_left_out():
         config = shared_config.successor(config, {"db1-write-quorum": text}, stamp=config.stamp + 1, actor=bytes(8))
         assert shared_config.decode(shared_config.encode(config)) == config
         assert shared_config.quorums_among(config, 3, 1).w == 2
-        config = shared_config.settled(config, stamp=config.stamp + 1, actor=bytes(8))
+        config = shared_config.after_transition(config, stamp=config.stamp + 1, actor=bytes(8))
         assert shared_config.quorums_among(config, 3, 1) == Quorums(3, 2, afterwards, 0, 0)
     assert "db1-write-quorum" not in config.settings

@@ -16,6 +16,7 @@ from respkv.config.shared_config import (
     ENCODED_BYTES_MAX,
     RULES_MAX,
     SharedConfig,
+    after_transition,
     decode,
     edited,
     effective_sloppy,
@@ -25,7 +26,6 @@ from respkv.config.shared_config import (
     founding_config,
     merge,
     quorums_among,
-    settled,
     shared_settings,
     successor,
 )
@@ -72,7 +72,7 @@ def values(draw: st.DrawFn) -> SharedConfig:
         config,
         stamp=draw(st.integers(0, 3)),
         actor=draw(st.sampled_from(ACTORS)),
-        flush_floor=draw(st.integers(0, 3)),
+        flush_stamp=draw(st.integers(0, 3)),
         users=draw(versions),
         transition=draw(st.sampled_from([(), ({"read-quorum": "all"},)])),
     )
@@ -93,7 +93,7 @@ def test_merging_is_a_join(left: SharedConfig, middle: SharedConfig, right: Shar
 @given(values(), values())
 def test_merging_takes_the_later_config_and_the_higher_floor(left: SharedConfig, right: SharedConfig) -> None:
     merged = merge(left, right)
-    assert merged.flush_floor == max(left.flush_floor, right.flush_floor)
+    assert merged.flush_stamp == max(left.flush_stamp, right.flush_stamp)
     assert (merged.stamp, merged.actor) == max((left.stamp, left.actor), (right.stamp, right.actor))
     assert merged.settings in (left.settings, right.settings)
     assert all(
@@ -121,7 +121,7 @@ def test_any_bytes_are_read_or_refused(data: bytes) -> None:
     [
         ({"actor": b"short"}, "actor of the wrong length"),
         ({"stamp": -1}, "stamp out of range"),
-        ({"flush_floor": -1}, "stamp out of range"),
+        ({"flush_stamp": -1}, "stamp out of range"),
         ({"settings": {"@read-quorum": "soon"}}, "invalid stamp of a directive"),
         ({"settings": {"timeout": "1"}}, "timeout does not belong to the cluster"),
         ({"settings": {"n-val": "3"}}, "n-val does not belong to the cluster"),
@@ -192,13 +192,13 @@ def test_no_quorum_is_larger_than_n() -> None:
 def test_the_stricter_quorum_is_in_force_until_all_nodes_have_confirmed() -> None:
     config = changed(FOUNDING, read_quorum="one", write_quorum="all")
     assert quorums_among(config, 3) == Quorums(3, 2, 3, 0, 0)
-    config = settled(config, stamp=9, actor=ACTORS[0])
+    config = after_transition(config, stamp=9, actor=ACTORS[0])
     assert quorums_among(config, 3) == Quorums(3, 1, 3, 0, 0)
 
-    strict = settled(changed(config, sloppy_quorum="no"), stamp=19, actor=ACTORS[0])
+    strict = after_transition(changed(config, sloppy_quorum="no"), stamp=19, actor=ACTORS[0])
     sloppy_again = changed(strict, sloppy_quorum="yes")
     assert [effective_sloppy(each) for each in (config, strict, sloppy_again)] == [True, False, False]
-    assert effective_sloppy(settled(sloppy_again, stamp=99, actor=ACTORS[0]))
+    assert effective_sloppy(after_transition(sloppy_again, stamp=99, actor=ACTORS[0]))
     assert changed(config, request_timeout="500").transition == ()
 
 
@@ -209,7 +209,7 @@ def test_quorums_in_transition_overlap_with_all_earlier_ones(rules: list[dict[st
         history.append(successor(history[-1], rule, stamp=history[-1].stamp + 1, actor=ACTORS[0]))
     now = quorums_among(history[-1], n)
     for config in history:
-        before = quorums_among(settled(config, stamp=99, actor=ACTORS[0]), n)
+        before = quorums_among(after_transition(config, stamp=99, actor=ACTORS[0]), n)
         assert all(new >= old for new, old in zip(now, before, strict=True))
 
 
@@ -224,10 +224,10 @@ def test_too_many_unconfirmed_changes_are_refused() -> None:
 
 def test_the_flush_floor_never_falls() -> None:
     flush = flushed(FOUNDING, [0], 500, stamp=501, actor=ACTORS[0])
-    assert flushed(flush, [0], 400, stamp=502, actor=ACTORS[1]).flush_floor == 500
+    assert flushed(flush, [0], 400, stamp=502, actor=ACTORS[1]).flush_stamp == 500
     concurrent = successor(FOUNDING, {"read-quorum": "one"}, stamp=501, actor=ACTORS[1])
     merged = merge(flush, concurrent)
-    assert (merged.flush_floor, merged.settings["read-quorum"]) == (500, "one")
+    assert (merged.flush_stamp, merged.settings["read-quorum"]) == (500, "one")
     assert len({fingerprint(config) for config in (flush, concurrent, merged)}) == 3
 
 

@@ -285,7 +285,7 @@ class Lab(Bench):
             self._act(command.split())
         self.expire()
         self.seal()
-        self.replica.flush_acks()
+        self.replica.send_acks()
         self._gather()
 
     def _act(self, words: list[str]) -> None:

@@ -159,7 +159,7 @@ class Machine(Bench):
         self.expire()
         self.handoff.tick()
         self.seal()
-        self.replica.flush_acks()
+        self.replica.send_acks()
         self.turn.number += 1
         header = frames.pack_header(self.clock.last, 1, 0)
         for peer, messages in self.turn.messages.items():

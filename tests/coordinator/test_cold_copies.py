@@ -27,7 +27,7 @@ def drop_from_memory(lab: Lab, key: str) -> None:
     """Freeze a key to the tables, and unload it."""
     lab.store.bound(1)
     list(lab.store.freeze([]).batches())
-    lab.store.flushed()
+    lab.store.written_out()
     lab.store.unload(0, keep=lab.load_queue.keys, partitions_max=16)
     assert lab.store.cold([wire_key(key)])
 

@@ -131,7 +131,7 @@ class Regions:
         self.send(place)
 
     def read(self, place: int, *, count: int = 0, is_undone: bool = False) -> None:
-        mark = self.copies[place].mark()
+        mark = self.copies[place].savepoint()
         found = Group(self.stream(place), b"g").deliver(b"c", count=count, now_ms=1, is_pending=False)
         if is_undone:
             self.copies[place].go_back(mark)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from respkv.databases import MARK, prefix_for
+from respkv.databases import PREFIX_START, prefix_for
 from respkv.engine.plans import script_thread
 from respkv.leader import key_names
 from tests.support.harness import World
@@ -179,7 +179,7 @@ def test_patterns_and_shard_channels_lead_to_no_other_database():
     client("RPUSH", "list", "secret")
     assert client("SORT", "list", "BY", "nosort", "GET", PREFIX + b"*") == [None]
     script = "redis.call('spublish', ARGV[1], 'm') return redis.pcall('get', 'secret')"
-    assert client("EVAL", script, 0, MARK + b"\x01channel") != b"one"
+    assert client("EVAL", script, 0, PREFIX_START + b"\x01channel") != b"one"
 
 
 def test_a_function_in_a_thread_keeps_its_database_and_shows_the_names_of_its_keys():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from respkv.config.shared_config import floors_in
+from respkv.config.shared_config import flush_stamps_in
 from respkv.consensus.ballots import writes_in
 from respkv.databases import linearizable_prefix
 from respkv.simulation.copies import held_record
@@ -200,4 +200,4 @@ def test_a_database_that_turns_linearizable_during_flushall_gets_no_floor():
     assert flushing.replies == [None]
     db.scene.wait_until(lambda: flushing.replies[0])
     assert flushing.replies == [b"OK"]
-    assert set(floors_in(db.scene.node(0).context.cluster.config)) == set(range(16)) - {2, 3}
+    assert set(flush_stamps_in(db.scene.node(0).context.cluster.config)) == set(range(16)) - {2, 3}

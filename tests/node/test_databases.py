@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from respkv import formats
-from respkv.databases import DATABASES, MARK, prefix_for
+from respkv.databases import DATABASES, PREFIX_START, prefix_for
 from respkv.placement.decoding import decode_ring
 from respkv.placement.ring import Member, first_ring
 from tests.simulation.scene import Scene
@@ -21,7 +21,7 @@ def connect(world, database, index=0):
 @pytest.mark.parametrize("spread", ["yes", "no"])
 def test_keys_of_any_bytes_stay_in_their_database(spread):
     world = World(3, cluster_enabled=spread)
-    names = [b"", b"k", MARK, *(MARK + bytes((number,)) + b"k" for number in (0, 1, 2, 16, 255))]
+    names = [b"", b"k", PREFIX_START, *(PREFIX_START + bytes((number,)) + b"k" for number in (0, 1, 2, 16, 255))]
     clients = [connect(world, database, database) for database in range(3)]
     for database, client in enumerate(clients):
         for name in names:

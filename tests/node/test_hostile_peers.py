@@ -288,7 +288,7 @@ def test_hints_for_wrong_owners_are_refused(owner: str | None) -> None:
 def test_shared_config_of_the_far_future_is_not_adopted() -> None:
     world = World(3)
     node = world.processes[0].node
-    for changed in ({"stamp": 1 << 63}, {"flush_floor": 1 << 63}):
+    for changed in ({"stamp": 1 << 63}, {"flush_stamp": 1 << 63}):
         value = msgspec.structs.replace(node.cluster.config, **changed)
         assert feed(world, frames.SHARED_CONFIG, shared_config.encode(value))
     assert node.clock.last >> 16 <= world.wall_ms

@@ -24,7 +24,7 @@ def hanging_disk(process: Process) -> Iterator[list[turns.Arrival]]:
 
     def obey(out: turns.Departures) -> None:
         if out.freeze is not None:
-            held.append((turns.FLUSHED,))
+            held.append((turns.WRITTEN_OUT,))
             out.freeze = None
         held.extend((turns.LOADED, token, [None] * len(wanted)) for token, wanted in out.loads)
         out.loads = []

@@ -35,11 +35,11 @@ class Start:
     """The memory that a log and some rows lead to."""
 
     def __init__(
-        self, log: list[Entry], rows: list[Row] | None = None, *, memory_bytes_max: int = 0, flush_floor: int = 0
+        self, log: list[Entry], rows: list[Row] | None = None, *, memory_bytes_max: int = 0, flush_stamp: int = 0
     ) -> None:
         self.restored = Restoration(
             ring_size=16,
-            floors={0: flush_floor.to_bytes(8)} if flush_floor else {},
+            flush_stamps={0: flush_stamp.to_bytes(8)} if flush_stamp else {},
             hints_bytes_max=0,
             memory_bytes_max=memory_bytes_max,
             now=0.0,
@@ -154,7 +154,7 @@ def test_deleted_copy_does_not_return_from_the_tables() -> None:
 
 def test_records_before_flushall_do_not_return() -> None:
     rows = [row(b"c", record(6)), row(b"d", record(16))]
-    start = Start([writes(b"a", record(5), b"b", record(15))], rows, flush_floor=10)
+    start = Start([writes(b"a", record(5), b"b", record(15))], rows, flush_stamp=10)
     assert [start.store.get(key) for key in (b"a", b"b", b"c", b"d")] == [b"", record(15), b"", record(16)]
     assert start.owed() == {A: {b"b"}, B: {b"b"}}
 

@@ -81,7 +81,7 @@ class Holder:
     def unload_all(self) -> None:
         freeze = self.store.freeze([])
         list(freeze.batches())
-        self.store.flushed()
+        self.store.written_out()
         self.store.bound(1)
         assert self.store.unload(0, keep=self.load_queue.keys, partitions_max=16)
 

@@ -104,7 +104,7 @@ def test_rows_lack_what_a_flush_has_removed_that_the_node_learnt_of_late() -> No
     process.flush_to_tables()
     partition = process.node.store.partition(b"h")
     assert b"h" not in process.node.store.records(partition)
-    process.node.flush.raise_floors({0: floor})
+    process.node.flush.raise_flush_stamps({0: floor})
     ((_, row),) = read_all(world, partition, limit=10)
     assert client("HKEYS", "h") == [b"later"]
     assert row == process.node.store.get_whole(b"h")

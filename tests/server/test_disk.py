@@ -15,7 +15,7 @@ import trio.testing
 from xxhash import xxh64_intdigest
 
 from respkv.errors import DamageError, StorageError
-from respkv.node.turns import FLUSHED, LOADED, LOG_DURABLE, PRESSURE, SAVED, SCANNED, Arrival, Departures
+from respkv.node.turns import LOADED, LOG_DURABLE, PRESSURE, SAVED, SCANNED, WRITTEN_OUT, Arrival, Departures
 from respkv.server.disk import KEYS_PER_LOAD, Disk
 from respkv.storage.directory import DataDirectory, state_path
 from respkv.storage.files import read_checked
@@ -160,7 +160,7 @@ async def test_log_segments_are_deleted_after_a_freeze(tmp_path: Path) -> None:
         assert run.log.segment == first_segment + 1
         assert freeze.taken == 0, "later, and piece by piece"
         run.obey(log=[(1, b"after")])
-        assert await run.inbox.wait_for(FLUSHED) == [(FLUSHED,)]
+        assert await run.inbox.wait_for(WRITTEN_OUT) == [(WRITTEN_OUT,)]
         assert len(list(run.tables.rows())) == 1_000
         assert run.tables.statistics()["write_buffer_bytes"] < 10_000, "flushed"
         with trio.fail_after(PATIENCE_S):
@@ -182,7 +182,7 @@ async def test_other_tasks_run_during_a_freeze(tmp_path: Path) -> None:
         run.obey(freeze=freeze)
         seen = []
         with trio.fail_after(PATIENCE_S):
-            while not run.inbox.of(FLUSHED):
+            while not run.inbox.of(WRITTEN_OUT):
                 seen.append(freeze.taken)
                 await trio.lowlevel.checkpoint()
         assert set(range(1, 21)) <= set(seen), "at most one batch at a time"
@@ -197,7 +197,7 @@ async def test_a_freeze_leaves_memory_after_it_was_written(tmp_path: Path) -> No
         is_there = weakref.ref(freeze)
         run.obey(freeze=freeze)
         del freeze
-        await run.inbox.wait_for(FLUSHED)
+        await run.inbox.wait_for(WRITTEN_OUT)
         await trio.testing.wait_all_tasks_blocked()
         assert is_there() is None
 
@@ -240,14 +240,14 @@ async def test_flush_is_reported_after_earlier_reads(tmp_path: Path) -> None:
             while run.disk.statistics().flushes_total == 0:
                 await trio.lowlevel.checkpoint()
         await trio.testing.wait_all_tasks_blocked()
-        assert run.inbox.of(FLUSHED) == []
+        assert run.inbox.of(WRITTEN_OUT) == []
         tables.leave.set()
-        await run.inbox.wait_for(FLUSHED)
-        kinds = [arrival[0] for arrival in run.inbox.arrivals if arrival[0] in {LOADED, FLUSHED}]
-        assert kinds == [LOADED, FLUSHED]
+        await run.inbox.wait_for(WRITTEN_OUT)
+        kinds = [arrival[0] for arrival in run.inbox.arrivals if arrival[0] in {LOADED, WRITTEN_OUT}]
+        assert kinds == [LOADED, WRITTEN_OUT]
         # A read that began after the flush does not delay the next report.
         run.obey(freeze=Freeze([]), loads=[(2, [(1, b"k")])])
-        await run.inbox.wait_for(FLUSHED, count=2)
+        await run.inbox.wait_for(WRITTEN_OUT, count=2)
 
 
 async def test_scans_return_pages_in_the_order_of_hashes(tmp_path: Path) -> None:
@@ -314,7 +314,7 @@ async def test_purge_frees_disk_space(tmp_path: Path) -> None:
                 [[(1, b"%d" % number, number.to_bytes(8, "big") + os.urandom(3_000)) for number in range(100)]]
             )
         )
-        await run.inbox.wait_for(FLUSHED)
+        await run.inbox.wait_for(WRITTEN_OUT)
         assert run.tables.size_bytes() > 300_000
         run.obey(purge_below={range(1 << 14): (90).to_bytes(8, "big")})
         with trio.fail_after(PATIENCE_S):
@@ -338,7 +338,7 @@ async def test_small_files_are_saved_in_order(tmp_path: Path) -> None:
 async def test_reported_space_excludes_what_a_compaction_needs(tmp_path: Path) -> None:
     async with running(tmp_path) as run:
         run.obey(freeze=Freeze([[(1, b"%d" % number, os.urandom(3_000)) for number in range(100)]]))
-        await run.inbox.wait_for(FLUSHED)
+        await run.inbox.wait_for(WRITTEN_OUT)
         reported = len(run.inbox.of(PRESSURE))
         _, room_bytes = (await run.inbox.wait_for(PRESSURE, count=reported + 1))[-1]
         assert run.tables.compaction_bytes_max(0) == run.tables.size_bytes() > 300_000
@@ -357,7 +357,7 @@ async def test_stall_is_counted_and_ends(tmp_path: Path) -> None:
                 [[(1, b"%d" % (100 * batch + number), record) for number in range(100)] for batch in range(60)]
             )
         )
-        await run.inbox.wait_for(FLUSHED)
+        await run.inbox.wait_for(WRITTEN_OUT)
         assert len(list(run.tables.rows())) == 6_000
         statistics = run.disk.statistics()
         assert statistics.write_stalls_total > 0
@@ -404,7 +404,7 @@ async def test_damaged_tables_end_the_disk_and_are_rebuilt_by_the_next_start(tmp
                 ]
             )
         )
-        await run.inbox.wait_for(FLUSHED)
+        await run.inbox.wait_for(WRITTEN_OUT)
     path = max((tmp_path / "tables").glob("*.sst"), key=lambda path: path.stat().st_size)
     with path.open("r+b") as file:
         file.seek(path.stat().st_size // 2)

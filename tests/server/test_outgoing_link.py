@@ -57,7 +57,7 @@ def received(link: OutgoingLink, theirs: socket.socket) -> list[bytes]:
         except BlockingIOError:
             if not link.queued_bytes:
                 return frames
-            link._flush()
+            link._send_pending()
 
 
 @pytest.mark.parametrize("data", [[DATA], []], ids=["behind data", "alone"])

@@ -7,7 +7,7 @@ import pytest
 from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.causal_context import FOLDER
 from respkv.datatypes.folding import TOTALS_MAX
-from respkv.repair.shortening import TOTALS_BEFORE_SWITCH_MAX, Seen, Shortening
+from respkv.repair.shortening import TOTALS_BEFORE_SWITCH_MAX, LookAnswer, Shortening
 from respkv.simulation.copies import held_record
 from respkv.transport.steps import Pause
 from tests.simulation.restarts import RESTARTS, count_in_lives, formats_in_use, restart, totals_held
@@ -87,9 +87,9 @@ def cut_off_while_folding(scene: Scene, command: str, *, stall_ms: int = 0) -> l
     """
     cut, key, check = both_ways(0, 1, 2), command.split()[1].encode(), Shortening._check
     count_in_lives(scene, command, lives=RESTARTS)
-    answers: list[Seen] = []
+    answers: list[LookAnswer] = []
 
-    def stall(shortening: Shortening, count: int, seen: Seen) -> None:
+    def stall(shortening: Shortening, count: int, seen: LookAnswer) -> None:
         check(shortening, count, seen)
         local = shortening._local
         if local.upgrades.in_use >= 3:

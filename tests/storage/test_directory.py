@@ -52,7 +52,7 @@ class Node:
         segment = self.log.rotate()
         assert self.tables.write([(1, key, b"record") for key in keys])
         assert self.tables.write_watermark(pack_watermark(self.log, segment))
-        self.tables.flush()
+        self.tables.write_out()
         self.log.drop_below(segment)
 
     def save(self, name: str) -> None:

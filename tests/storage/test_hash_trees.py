@@ -53,7 +53,7 @@ def content(store: Store) -> dict[bytes, bytes]:
         key: identity(record)
         for shard in store.shards
         for key, record in shard.items()
-        if record >= store.floors[0] and record
+        if record >= store.flush_stamps[0] and record
     }
 
 
@@ -107,7 +107,7 @@ def test_deleted_and_flushed_records_leave_the_trees(
     for key in forgotten:
         store.forget(store.partition(key), key)
     assert_right(store)
-    if store.raise_floors({0: pack_stamp(floor)}, highest=pack_stamp(6)).is_empty:
+    if store.raise_flush_stamps({0: pack_stamp(floor)}, highest=pack_stamp(6)).is_empty:
         fill(store, second, at_once=True)
         assert_right(store)
     else:
@@ -178,7 +178,7 @@ def test_trees_are_right_whatever_happens_during_an_update(
             case "unload" if store.bounded:
                 tables |= {key: record for shard in store.shards for key, record in shard.items()}
                 store.freeze([])
-                store.flushed()
+                store.written_out()
                 store.unload(1, keep={}, partitions_max=RING_SIZE)
     before = shape(updated(store))
     for partition, key in store.cold(list(tables)):
@@ -194,7 +194,7 @@ def test_a_key_that_was_unloaded_and_loaded_is_updated_like_others() -> None:
     write(store, b"k", stamp=5)
     store.bound(1)
     store.freeze([])
-    store.flushed()
+    store.written_out()
     assert store.unload(1, keep={}, partitions_max=RING_SIZE) == 1
     store.loaded(store.partition(b"k"), b"k", records.string(b"v", stamp=5, actor=bytes(8)))
     store.resident, store.bounded = True, False

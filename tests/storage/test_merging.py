@@ -72,7 +72,7 @@ class Replicas:
                     self.put(index, records.with_expiry(record, stamp=self.stamp(index), expire_at_ms=when))
             case "floor":
                 self.floor = max(self.floor, pack_stamp(self.stamp(index)))
-                store.raise_floors({0: self.floor}, highest=pack_stamp(self.clocks[index]))
+                store.raise_flush_stamps({0: self.floor}, highest=pack_stamp(self.clocks[index]))
             case "sweep":
                 store.sweep(self.partition)
             case "settle" if store.get(KEY) and len(set(map(records.identity, self.held()))) == 1:
@@ -105,7 +105,7 @@ def test_stores_with_the_same_records_are_equal(steps: list[tuple[str, int, int]
         (replicas.write if kind in KINDS else replicas.change)(kind, index, other, number)
     whole = reduce(merge, replicas.held())
     for store in replicas.stores:
-        store.raise_floors({0: replicas.floor}, highest=b"\xff" * 8)
+        store.raise_flush_stamps({0: replicas.floor}, highest=b"\xff" * 8)
         store.sweep(replicas.partition)
     for _ in range(2):
         for index in range(3):

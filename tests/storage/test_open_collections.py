@@ -26,7 +26,7 @@ def flush(store: Store) -> None:
     """Write to the tables what they lack."""
     for _ in store.freeze([]).batches():
         pass
-    store.flushed()
+    store.written_out()
 
 
 def test_open_collections_are_packed_once_they_are_idle() -> None:
@@ -88,10 +88,10 @@ def test_elements_before_flushall_do_not_return() -> None:
     store, partition = Store(ring_size=16), Store(ring_size=16).partition(b"k")
     before, after = collection(STAMP, b"before"), collection(STAMP + 10, b"after")
     store.merge_pairs([b"k", before])
-    store.raise_floors({0: pack_stamp(STAMP + 5)}, highest=pack_stamp(STAMP + 10))
+    store.raise_flush_stamps({0: pack_stamp(STAMP + 5)}, highest=pack_stamp(STAMP + 10))
     assert store.get_whole(b"k") == b""
     # This replica has not removed the old record yet. Another one never had it, and gets both deltas late.
-    other = Store(ring_size=16, floors={0: store.floors[0]})
+    other = Store(ring_size=16, flush_stamps={0: store.flush_stamps[0]})
     store.merge_pairs([b"k", after])
     other.merge_pairs([b"k", after, b"k", before])
     store.sweep(partition)
@@ -136,7 +136,7 @@ def test_a_flushed_collection_has_no_record_although_it_is_still_open() -> None:
     for key, count in ((b"small", 100), (b"large", 10_000)):
         store.merge_pairs([key, collection(STAMP, *names[:count])])
     flush(store)
-    assert not store.raise_floors({0: pack_stamp(STAMP + 1)}, highest=pack_stamp(2 * STAMP)).is_empty, (
+    assert not store.raise_flush_stamps({0: pack_stamp(STAMP + 1)}, highest=pack_stamp(2 * STAMP)).is_empty, (
         "it is not swept at once"
     )
     assert store.elements.is_open(b"small")

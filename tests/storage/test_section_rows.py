@@ -50,7 +50,7 @@ class Leader:
 def restored(log: list[list[bytes]], table: Table, *, memory_bytes_max: int = 0) -> Store:
     """Start a node with this log and these tables."""
     restoration = Restoration(
-        ring_size=16, floors={}, hints_bytes_max=1 << 20, memory_bytes_max=memory_bytes_max, now=0.0
+        ring_size=16, flush_stamps={}, hints_bytes_max=1 << 20, memory_bytes_max=memory_bytes_max, now=0.0
     )
     restoration.replay([(LOG_WRITES, writes(*pairs)[1], number) for number, pairs in enumerate(log)])
     restoration.read_tables([(partition, key, record) for (partition, key), record in sorted(table.items())])
@@ -84,7 +84,7 @@ def test_any_crash_leaves_a_whole_collection(seed: int, monkeypatch: pytest.Monk
         if is_interrupted:
             store = restored(log, table)
         else:
-            store.flushed()
+            store.written_out()
             del log[:covered]
         for key, copy in leader.copies.items():
             held = open_record(store.get_whole(key))
@@ -105,7 +105,7 @@ def test_a_change_writes_one_section_of_a_large_collection() -> None:
     (delta,) = copy.take_deltas()
     store.merge_pairs([b"a", delta])
     assert sum(len(record or b"") for batch in store.freeze([]).batches() for _, _, record in batch) > 3_000_000
-    store.flushed()
+    store.written_out()
     copy.part(HASH, pack_stamp(leader.stamp + 1) + b"an actor").put(b"new", b"")
     store.merge_pairs([b"a", *copy.take_deltas()])
     rows = [row for batch in store.freeze([]).batches() for row in batch]
@@ -120,9 +120,11 @@ def test_flushall_deletes_the_rows_of_a_large_collection_even_if_newer_writes_ha
         part.put(b"%d" % number, b"")
     store.merge_pairs([b"a", *leader.copies[b"a"].take_deltas()])
     written = {(partition, key) for batch in store.freeze([]).batches() for partition, key, _ in batch}
-    store.flushed()
+    store.written_out()
     assert len(written) > 4
-    assert not store.raise_floors({0: pack_stamp(leader.stamp + 1)}, highest=pack_stamp(leader.stamp + 2)).is_empty
+    assert not store.raise_flush_stamps(
+        {0: pack_stamp(leader.stamp + 1)}, highest=pack_stamp(leader.stamp + 2)
+    ).is_empty
     for partition in range(16):
         store.sweep(partition)
     assert {
@@ -146,7 +148,7 @@ def test_a_section_whose_row_was_deleted_is_written_again() -> None:
         store.merge_pairs([b"a", *copy.take_deltas()])
         for batch in store.freeze([]).batches():
             table.update({(partition, key): record or b"" for partition, key, record in batch})
-        store.flushed()
+        store.written_out()
 
     save(HASH, [b"%d" % number for number in range(300)], [])
     assert store.elements.is_divided(b"a")

@@ -79,7 +79,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         partition = self.store.partition(key)
         held = self.store.get(key)
         newer = self.store.merge(partition, key, record)
-        if record >= self.store.floors[0]:
+        if record >= self.store.flush_stamps[0]:
             assert newer == (held > record)
             self.model[key] = max(self.model.get(key, ABSENT), record)
         else:
@@ -95,7 +95,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         assert self.store.merge_many([self.store.partition(key) for key in keys], pairs) == []
         assert self.store.merge_pairs(pairs) == []
         for key, record in zip(pairs[::2], pairs[1::2], strict=True):
-            if record >= self.store.floors[0]:
+            if record >= self.store.flush_stamps[0]:
                 self.model[key] = max(self.model.get(key, ABSENT), record)
 
     @rule(key=NAMES)
@@ -126,7 +126,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
                     self.tables.pop(key, None)
                 else:
                     self.tables[key] = record
-        self.store.flushed()
+        self.store.written_out()
         self.batches = None
 
     @rule(limit=st.sampled_from([0, 500, 1500]))
@@ -158,9 +158,9 @@ class StoreAgainstModel(RuleBasedStateMachine):
         highest = pack_stamp(self.stamp)
         if not knows and highest < floor:
             highest = pack_stamp(self.stamp + 5)
-        before = self.store.floors[0]
+        before = self.store.flush_stamps[0]
         was_unused = all(map(self.store.is_unused, range(RING_SIZE)))
-        emptied = self.store.raise_floors({0: floor}, highest=highest).is_empty
+        emptied = self.store.raise_flush_stamps({0: floor}, highest=highest).is_empty
         if floor > before:
             assert emptied == (highest < floor or was_unused)
             self.model = {key: record for key, record in self.model.items() if record >= floor}
@@ -171,7 +171,9 @@ class StoreAgainstModel(RuleBasedStateMachine):
     @rule(partition=st.integers(0, RING_SIZE - 1))
     def sweep(self, partition: int) -> None:
         in_tables = [
-            key for key, record in self.tables.items() if record >= self.store.floors[0] and records.holds_value(record)
+            key
+            for key, record in self.tables.items()
+            if record >= self.store.flush_stamps[0] and records.holds_value(record)
         ]
         there = {key: entry_bytes(key, self.tables[key]) for key in in_tables if self.store.partition(key) == partition}
         self.store.sweep(partition, None if self.store.resident else there)
@@ -181,14 +183,14 @@ class StoreAgainstModel(RuleBasedStateMachine):
     @rule()
     def purge(self) -> None:
         """Delete flushed rows from the tables, some time later."""
-        self.tables = {key: record for key, record in self.tables.items() if record >= self.store.floors[0]}
+        self.tables = {key: record for key, record in self.tables.items() if record >= self.store.flush_stamps[0]}
         self.store.garbage.free_some()
 
     def stored(self, key: bytes) -> bytes:
         """The record of a key in memory or in the tables."""
         in_tables = ABSENT if self.store.resident else self.tables.get(key, ABSENT)
         record = self.store.shards[self.store.partition(key)].get(key, in_tables)
-        return record if record >= self.store.floors[0] else ABSENT
+        return record if record >= self.store.flush_stamps[0] else ABSENT
 
     def held(self, partition: int) -> int:
         return sum(records.holds_value(self.stored(key)) for key in KEYS if self.store.partition(key) == partition)
@@ -203,13 +205,13 @@ class StoreAgainstModel(RuleBasedStateMachine):
             if in_memory is not None:
                 held_bytes += len(key) + len(in_memory) + ENTRY_OVERHEAD_BYTES
                 if in_memory != in_tables:
-                    is_below = in_memory < store.floors[0] and in_tables < store.floors[0]
+                    is_below = in_memory < store.flush_stamps[0] and in_tables < store.flush_stamps[0]
                     assert (
                         store.is_on_its_way(store.partition(key), key)
-                        or (not in_memory and in_tables < store.floors[0])
+                        or (not in_memory and in_tables < store.flush_stamps[0])
                         or is_below
                     )
-            elif in_tables >= store.floors[0] and store.resident and in_tables:
+            elif in_tables >= store.flush_stamps[0] and store.resident and in_tables:
                 assert store.is_on_its_way(store.partition(key), key)
             assert self.alive(self.stored(key)) == self.alive(self.model.get(key, ABSENT)), key
         assert store.used_bytes == held_bytes
@@ -236,7 +238,7 @@ def test_only_some_absent_keys_are_remembered() -> None:
     store.bound(1)
     store.merge_pairs([b"k", records.string(b"v", stamp=5, actor=ACTOR)])
     list(store.freeze([]).batches())
-    store.flushed()
+    store.written_out()
     assert store.unload(0, keep={}, partitions_max=RING_SIZE) == 1
     store.bound(0)
     asked = [b"missing:%d" % number for number in range(storage.ABSENT_KEYS_MAX + 1000)]
@@ -258,7 +260,7 @@ def test_keys_that_were_deleted_leave_memory_once_the_tables_lack_them() -> None
     for _ in store.freeze([]).batches():
         store.drop_absent(keep=())
         assert sum(map(len, store.shards)) == len(deleted), "the tables may still have them"
-    store.flushed()
+    store.written_out()
     store.drop_absent(keep=())
     assert sum(map(len, store.shards)) == storage.ABSENT_KEYS_MAX
 
@@ -277,7 +279,7 @@ def test_a_freeze_writes_each_key_once_as_it_is_when_its_batch_is_made() -> None
     assert rows[: len(extra)] == extra
     written = sorted((store.partition(key), key, new) for key in keys)
     assert sorted(rows[len(extra) :]) == written
-    store.flushed()
+    store.written_out()
     # The keys are written again, because the store does not know that the rows were new already.
     assert sorted(row for batch in store.freeze([]).batches() for row in batch) == written
 
@@ -320,7 +322,7 @@ def test_deleted_copies_leave_nothing_in_memory() -> None:
 
 
 def test_a_start_counts_all_records_and_keeps_those_that_fit() -> None:
-    store = Store(ring_size=RING_SIZE, floors={0: pack_stamp(3)})
+    store = Store(ring_size=RING_SIZE, flush_stamps={0: pack_stamp(3)})
     store.bound(3000)
     newer = records.string(b"log", stamp=9, actor=ACTOR)
     store.merge_pairs([b"key:1", newer, b"key:2", records.string(b"log", stamp=4, actor=ACTOR)])
@@ -368,7 +370,7 @@ def test_a_late_write_from_before_flushall_is_refused() -> None:
     store = Store(ring_size=RING_SIZE)
     old = records.string(b"v", stamp=5, actor=ACTOR)
     store.merge_pairs([b"k", old])
-    assert store.raise_floors({0: pack_stamp(6)}, highest=pack_stamp(5)).is_empty
+    assert store.raise_flush_stamps({0: pack_stamp(6)}, highest=pack_stamp(5)).is_empty
     assert store.get(b"k") == ABSENT
     # The coordinator is told that the write has lost. If the client still waits, it writes again with a new stamp.
     assert store.merge_pairs([b"k", old]) == [0]
@@ -376,7 +378,7 @@ def test_a_late_write_from_before_flushall_is_refused() -> None:
     store.loaded(store.partition(b"k"), b"k", old)
     assert store.get(b"k") == ABSENT
     assert store.merge_pairs([b"k", records.string(b"v", stamp=7, actor=ACTOR)]) == []
-    assert not store.raise_floors({0: pack_stamp(6)}, highest=pack_stamp(9)).is_empty
+    assert not store.raise_flush_stamps({0: pack_stamp(6)}, highest=pack_stamp(9)).is_empty
     assert records.stamp_of(store.get(b"k")) == 7
 
 
@@ -386,7 +388,7 @@ def test_the_memory_of_flushed_siblings_is_free() -> None:
     for stamp, actor in ((5, b"actor-aa"), (7, b"actor-bb")):
         store.merge_pairs([b"k", successor(ABSENT, ABSENT, records.string(b"v" * 100, stamp=stamp, actor=actor))])
     assert records.siblings_count(store.get(b"k")) == 2
-    store.raise_floors({0: pack_stamp(6)}, highest=pack_stamp(7))
+    store.raise_flush_stamps({0: pack_stamp(6)}, highest=pack_stamp(7))
     store.sweep(store.partition(b"k"))
     assert records.siblings_count(store.get(b"k")) == 1
     assert store.used_bytes == len(b"k") + len(store.get(b"k")) + ENTRY_OVERHEAD_BYTES
@@ -399,7 +401,7 @@ def test_a_limit_that_is_set_later_unloads_only_some_records_at_once(monkeypatch
     keys = [b"key:%d" % number for number in range(1000)]
     store.merge_pairs([word for key in keys for word in (key, records.string(b"v", stamp=5, actor=ACTOR))])
     list(store.freeze([]).batches())
-    store.flushed()
+    store.written_out()
     store.forget(store.partition(keys[0]), keys[0], by_all=True)
     store.bound(1)
     assert [store.unload(0, keep={}, partitions_max=RING_SIZE // 2) for _ in range(3)] == [100, 100, 100]
@@ -413,7 +415,7 @@ def test_the_keys_of_a_freeze_are_freed_little_by_little() -> None:
         store.forget(store.partition(key), key, by_all=True)
     freeze = store.freeze([])
     assert sum(map(len, freeze.batches())) == len(keys)
-    store.flushed()
+    store.written_out()
     assert freeze.deleted == []
     store.garbage.free_some()
     assert sum(map(len, freeze.keys)) == len(keys) - FREED_PER_TURN
@@ -430,7 +432,7 @@ def test_what_a_flush_leaves_of_collections_is_reaped_or_removed() -> None:
         leader(*line.split())
     leader.end_turn()
     store, counts = leader.store, leader.store.key_counts
-    store.raise_floors({0: floor}, highest=records.pack_stamp(leader.clock.last))
+    store.raise_flush_stamps({0: floor}, highest=records.pack_stamp(leader.clock.last))
     for partition in range(store.layout.ring_size):
         store.sweep(partition)
     assert [key for keys in counts.reapable for key in keys] == [b"emptied"]

@@ -74,7 +74,7 @@ def test_a_scan_returns_its_partition_in_the_order_of_hashes(tables: Tables) -> 
     )
     for is_flushed in (False, True):
         if is_flushed:
-            tables.flush()
+            tables.write_out()
         for partition in (0, 7, 16_383):
             pages = read_pages(tables, partition, limit=BATCH_ROWS + 77)
             found = [row for page in pages for row in page]
@@ -114,7 +114,7 @@ def test_a_scan_is_limited_by_bytes(tables: Tables) -> None:
 def test_the_upper_bound_of_a_scan_outlives_its_bytes(tables: Tables) -> None:
     """Rocksdict keeps a pointer to the bytes of the bound, but no reference."""
     write_all(tables, [(partition, b"%d" % number, b"x") for partition in range(20) for number in range(50)])
-    tables.flush()
+    tables.write_out()
     for round_number in range(200):
         partition = round_number % 20
         rows = tables.raw_rows(partition, backwards=bool(round_number % 2))
@@ -154,9 +154,9 @@ def test_a_stalled_write_is_refused_and_loses_nothing(tmp_path: Path) -> None:
         batch: list[Row] = [(number % 64, b"%d" % (number + step), record) for step in range(100)]
         while not tables.write(batch):
             stalls += 1
-            tables.flush()
+            tables.write_out()
     assert stalls > 0
-    tables.flush()
+    tables.write_out()
     assert sum(1 for _ in tables.rows()) == 20_000
     tables._rocksdb.compact_range(None, None)
     assert not tables.stalled()
@@ -181,7 +181,7 @@ def test_tables_can_be_opened_again_with_their_options_after_a_scan_that_did_not
 
 def test_a_thread_can_read_while_the_loop_writes(tables: Tables) -> None:
     write_all(tables, [(1, b"%d" % number, b"old") for number in range(5_000)])
-    tables.flush()
+    tables.write_out()
     seen: set[bytes | None] = set()
 
     def read_keys() -> None:
@@ -199,7 +199,7 @@ def test_a_thread_can_read_while_the_loop_writes(tables: Tables) -> None:
 def test_statistics(tables: Tables) -> None:
     write_all(tables, [(1, b"%d" % number, random.Random(number).randbytes(50)) for number in range(1_000)])
     assert tables.statistics()["write_buffer_bytes"] > 50_000
-    tables.flush()
+    tables.write_out()
     statistics = tables.statistics()
     assert (statistics["rows_estimate"], statistics["level0_files_count"], statistics["is_stalled"]) == (
         1_000,
@@ -217,7 +217,7 @@ from respkv.storage.tables import Tables
 tables = Tables(pathlib.Path(sys.argv[1]))
 assert tables.write([(1, b"%d" % number, b"flushed") for number in range(400)])
 assert tables.write_watermark(b"mark")
-tables.flush()
+tables.write_out()
 assert tables.write([(1, b"%d" % number, b"not flushed") for number in range(200, 600)])
 os.kill(os.getpid(), 9)
 """
@@ -245,7 +245,7 @@ def make_damaged_tables(directory: Path) -> list[tuple[int, bytes]]:
     keys = [(number % 200, b"key:%d" % number) for number in range(20_000)]
     write_all(tables, [(partition, key, rng.randbytes(60)) for partition, key in keys])
     assert tables.write_watermark(b"mark")
-    tables.flush()
+    tables.write_out()
     tables.close()
     path = max(directory.glob("*.sst"), key=lambda path: path.stat().st_size)
     with path.open("r+b") as file:

@@ -130,7 +130,7 @@ class Process:
                         self.tables[partition].pop(key, None)
                     else:
                         self.tables[partition][key] = record
-            self.arrivals.append((turns.FLUSHED,))
+            self.arrivals.append((turns.WRITTEN_OUT,))
 
     def flush_to_tables(self) -> None:
         """Move all records from memory to the tables, except those that a request waits for."""
@@ -140,7 +140,7 @@ class Process:
             for partition, key, record in batch:
                 if record is not None:
                     self.tables[partition][key] = record
-        store.flushed()
+        store.written_out()
         if not store.bounded:
             store.bound(1)
         while store.unload(0, keep=self.node.load_queue.keys, partitions_max=len(store.shards)):

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from respkv.commands.keys.partition_walk import Walk, partitions_in_scope
-from respkv.commands.keys.scan import settle
+from respkv.commands.keys.scan import pass_barrier
 from respkv.commands.shared.options import parse_options
 from respkv.databases import shown
 from respkv.engine.context import Request
@@ -31,7 +31,7 @@ def _partition_of(request: Request, slot: int) -> int:
 
 def _begin(request: Request, slots: Sequence[int]) -> Generator[Step, Any, dict[int, int]]:
     """Return where a walk for these slots begins. A database that is together does not divide its keys by slots."""
-    yield from settle(request.prefix)
+    yield from pass_barrier(request.prefix)
     partitions = partitions_in_scope(request) if request.prefix else [_partition_of(request, slot) for slot in slots]
     return dict.fromkeys(partitions, 0)
 

@@ -71,7 +71,7 @@ def randomkey(db: Keyspace, _: list[bytes]) -> bytes:
 
 
 def flushdb(db: Keyspace, words: list[bytes]) -> bytes:
-    """Delete the keys one by one, because a floor could not be undone with the script."""
+    """Delete the keys one by one, because a flush stamp could not be undone with the script."""
     parse_mode(words[1:], (b"SYNC", b"ASYNC"))
     for key in all_keys(db, words):
         db.delete(key)

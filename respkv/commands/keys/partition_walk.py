@@ -161,7 +161,7 @@ class Walk:
             parts = [found[node, partition] for node in readers[partition] if (node, partition) in found]
             if len(parts) == len(readers[partition]):
                 results.append(listings.merged_names(parts) if is_mixed else listings.merged(parts, kind=self._kind))
-        yield from self._settle(results)
+        yield from self._resolve(results)
         yield Pause(self.context.turn.now)
         return [piece for piece, _ in results]
 
@@ -175,7 +175,7 @@ class Walk:
                 pending[piece.partition] = piece.next_hash
         return pieces
 
-    def _settle(self, results: list[tuple[Piece, list[bytes]]]) -> Generator[Step, Any, None]:
+    def _resolve(self, results: list[tuple[Piece, list[bytes]]]) -> Generator[Step, Any, None]:
         """Add the disputed keys to their pieces if their leaders find them. Raises the error of a leader."""
         disputed = [(piece, key) for piece, keys in results for key in keys]
         replies = (yield from lead_or_raise([[b"TYPE", key] for _, key in disputed])) if disputed else []

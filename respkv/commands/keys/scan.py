@@ -21,7 +21,7 @@ from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command
 from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.errors import ClientError, OverloadedError, error_from
-from respkv.leader.internal_names import SETTLE
+from respkv.leader.internal_names import BARRIER
 from respkv.leader.renewals import end_totals
 from respkv.resp.numbers import parse_cursor
 from respkv.resp.writer import OK, array, bulk, integer
@@ -46,7 +46,7 @@ FLUSHED_PER_WRITE = 500
 def keys(request: Request) -> Steps:
     """Returns all key names that match a pattern."""
     context = request.context
-    yield from settle(request.prefix)
+    yield from pass_barrier(request.prefix)
     walk = Walk(request, pattern=parse_pattern(request.words[1]))
     pending = dict.fromkeys(partitions_in_scope(request), 0)
     size_max = context.settings.client_output_buffer_limit.normal.hard_bytes
@@ -79,7 +79,7 @@ def scan(request: Request) -> Steps:
     context = request.context
     cursor = parse_cursor(request.words[1])
     pattern, wanted_count, kind = parse_scan(request.words[2:])
-    yield from settle(request.prefix)
+    yield from pass_barrier(request.prefix)
     hash_bits = CURSOR_BITS - (context.cluster.ring.size.bit_length() - 1)
     base = context.store.layout.partitions_behind(request.prefix).start
     first, prefix = base + (cursor >> hash_bits), cursor & (1 << hash_bits) - 1
@@ -129,7 +129,7 @@ def scan(request: Request) -> Steps:
 )
 def dbsize(request: Request) -> Steps:
     """Returns the number of keys in the database."""
-    yield from settle(request.prefix)
+    yield from pass_barrier(request.prefix)
     return integer((yield from count_keys(Walk(request), partitions_in_scope(request))))
 
 
@@ -144,7 +144,7 @@ def dbsize(request: Request) -> Steps:
 def randomkey(request: Request) -> Steps:
     """Returns a random key name from the database."""
     walk, rng = Walk(request), request.context.rng
-    yield from settle(request.prefix)
+    yield from pass_barrier(request.prefix)
     counts = yield from ask_counts(walk, partitions_in_scope(request))
     weights = {
         number: max(counted.counts) / len(group)
@@ -200,7 +200,7 @@ def _flush(request: Request, databases: Sequence[int]) -> Steps:
     databases = yield from _empty_linearizable(request, databases)
     pending = dict.fromkeys(spread_in_scope(request.context), 0)
     if 0 in databases and cluster.is_spread and len(pending) < cluster.ring.size:
-        # A floor removes everything. To remove a part of the keys, delete each of them.
+        # A flush stamp removes everything. To remove a part of the keys, delete each of them.
         walk = Walk(request)
         while pending:
             pieces = yield from walk.next_pieces(pending, limit=FLUSHED_PER_WRITE)
@@ -223,14 +223,14 @@ def _empty_linearizable(request: Request, databases: Sequence[int]) -> Generator
 
 
 def _delete_all(request: Request, prefix: bytes) -> Generator[Step, Any, None]:
-    """Delete the keys of a linearizable database through its leader. A floor would not be one of its decided writes."""
-    yield from settle(prefix)
+    """Delete the keys of a linearizable database through its leader. A flush stamp is no decided write."""
+    yield from pass_barrier(prefix)
     walk, pending = Walk(request), dict.fromkeys(request.context.store.layout.partitions_behind(prefix), 0)
     while pending:
         pieces = yield from walk.next_pieces(pending, limit=FLUSHED_PER_WRITE)
         if found := [key for piece in pieces for key in piece.keys if key.startswith(prefix)]:
             yield from _delete_piece(found)
-    yield from settle(prefix)
+    yield from pass_barrier(prefix)
 
 
 def _delete_piece(keys: list[bytes]) -> Generator[Step, Any, None]:
@@ -243,7 +243,7 @@ def _delete_piece(keys: list[bytes]) -> Generator[Step, Any, None]:
         raise
 
 
-def settle(prefix: bytes) -> Generator[Step, Any, None]:
+def pass_barrier(prefix: bytes) -> Generator[Step, Any, None]:
     """Bring the last write of a linearizable database into the stores of the replicas, which list its keys."""
     if is_linearizable(prefix):
-        yield from lead_or_raise([[SETTLE, prefix]])
+        yield from lead_or_raise([[BARRIER, prefix]])

@@ -18,7 +18,7 @@ GROUP: Final = STATE + b"g"
 had seen then."""
 SEEN_AT: Final = 24
 LATE: Final = b"l"
-LATE_MARK: Final = STATE + LATE
+LATE_PREFIX: Final = STATE + LATE
 """How the names of the cells begin that mark late entries (see `consumer_groups`)."""
 SEARCHES_PRUNED_EVERY: Final = 256
 """After so many new groups, a stream forgets its searches for those that were destroyed."""
@@ -55,7 +55,7 @@ class Stream(Part):
         if name < self._searched_below:
             if cell is not None and name >= FIRST_ID:
                 self._search_from(name)
-            elif cell is None and name.startswith(LATE_MARK):
+            elif cell is None and name.startswith(LATE_PREFIX):
                 # Another leader may have got the mark before the entry, and removed it without a delivery.
                 self._search_from(name[-ID_BYTES:])
         return self.cells.remove(name) if cell is None else self.cells.put(name, cell)

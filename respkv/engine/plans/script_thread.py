@@ -64,7 +64,9 @@ KILLED: Final = "Script killed by user with SCRIPT KILL..."
 ABANDONED: Final = (
     f"the script was ended because its client has left, and it has run for {ABANDONED_S:.0f} s; nothing was done"
 )
-UNSETTLED: Final = "each time the script ran, it used further keys, or others had changed its keys; nothing was done"
+KEEPS_RESTARTING: Final = (
+    "each time the script ran, it used further keys, or others had changed its keys; nothing was done"
+)
 LOG_INTERVAL_S: Final = 60.0
 _ANY_VERSION: Final = b"\xff" * 16
 """Later than all versions. A key that is watched with it has changed only if it exists (see
@@ -116,7 +118,7 @@ def _run_until_done(request: Request, script: _LongScript) -> Steps:
         else:
             restarts_count += 1
         script.watch(run)
-    raise ClientError(UNSETTLED)
+    raise ClientError(KEEPS_RESTARTING)
 
 
 def _list_keys(request: Request) -> Steps:
@@ -193,7 +195,7 @@ class _LongScript:
                     self._sections[key] = record, packed
             else:
                 return records
-        raise ClientError(UNSETTLED)
+        raise ClientError(KEEPS_RESTARTING)
 
     def _fetch_sections(self, key: bytes, outline: bytes) -> Generator[Step, Any, list[bytes]]:
         """Return the sections of a large collection, or nothing if it has changed meanwhile."""

@@ -145,4 +145,4 @@ def has_changed(before: Watched, after: Watched) -> bool:
 
 def watched_in(key: bytes, record: bytes, request: Request) -> Watched:
     store = request.context.store
-    return max(identity(record), store.floors[store.partition(key)]), is_visible(record, request.now_ms)
+    return max(identity(record), store.flush_stamps[store.partition(key)]), is_visible(record, request.now_ms)

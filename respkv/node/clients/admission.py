@@ -220,7 +220,7 @@ class Admission:
         self._turn.events.append(("notice", f"closing client {session.address}: {reader.error}"))
         session.reply(reader.error.reply())
         session.begin_closing()
-        replies = session.flushed()
+        replies = session.take_replies()
         if replies:
             out.replies.append((session.id, replies))
         if not session.pending:

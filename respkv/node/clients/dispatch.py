@@ -19,12 +19,12 @@ from respkv.engine.spec import Command, Queued, Where
 from respkv.engine.table import INTERNAL
 from respkv.engine.uses import note_uses, with_no_touch
 from respkv.errors import ClientError, ConsistencyChangedError, OverloadedError, error_from
-from respkv.keyspace.room import Room
+from respkv.keyspace.room import DatabaseLimits
 from respkv.leader.jobs import NO_ITEMS, is_deletion
 from respkv.node.clients.client_writes import ClientWrites, written_databases
 from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.redirects import as_cluster_down, is_cut_off
-from respkv.node.clients.schedule import Schedule
+from respkv.node.clients.schedule import ClientSchedule
 from respkv.node.clients.session import Session
 from respkv.resp.writer import OK
 from respkv.transport.steps import Lead, Steps, Write
@@ -62,7 +62,7 @@ class Dispatcher:
         context: Context,
         *,
         command_stats: CommandStats,
-        schedule: Schedule,
+        schedule: ClientSchedule,
         forwarding: Forwarding,
         client_writes: ClientWrites,
     ) -> None:
@@ -79,7 +79,7 @@ class Dispatcher:
         """Whether sessions may run commands without the general path in this turn."""
         self.redirects = False
         """The value of `cluster-redirect` at the beginning of this turn."""
-        self.room: Room | None = None
+        self.room: DatabaseLimits | None = None
         """Set in turns that begin while a database has a limit, or its uses are counted."""
         self._closed: Collection[int] = ()
         self._held_writers: dict[Session, None] = {}

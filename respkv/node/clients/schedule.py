@@ -32,7 +32,7 @@ REPLIES_HELD_S: Final = 0.01
 node's time."""
 
 
-class Schedule:
+class ClientSchedule:
     """The sessions that have something to do."""
 
     def __init__(

@@ -295,7 +295,7 @@ class Session(Client):
         if last is SET or last is GET:
             self.last_command = last.shown_name
 
-    def flushed(self) -> list[bytes]:
+    def take_replies(self) -> list[bytes]:
         """Return the replies that can be sent now."""
         out, self.out = self.out, []
         if self._unsent_bytes:

@@ -96,7 +96,7 @@ class Transaction(Session):
         self._collect()
         self._complete()
 
-    def flushed(self) -> list[bytes]:
+    def take_replies(self) -> list[bytes]:
         """Return nothing: all replies leave together, as the reply to EXEC."""
         return []
 

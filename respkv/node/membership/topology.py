@@ -218,7 +218,7 @@ class Topology:
             if node != cluster.me
         ):
             self._transition_since = now
-            self._operations.start(cluster.settle())
+            self._operations.start(cluster.end_transition())
 
     def _distrusted(self) -> frozenset[NodeId]:
         """Return the nodes that must be rebuilt and still use their outdated data."""

@@ -26,7 +26,7 @@ from respkv.databases import DATABASES
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.keyspace.keyspace import Keyspace
-from respkv.keyspace.room import Room
+from respkv.keyspace.room import DatabaseLimits
 from respkv.keyspace.sample import SAMPLE_KEYS_MAX
 from respkv.node.upkeep.eviction import Eviction, Quota
 from respkv.repair.local_node import LocalNode
@@ -87,7 +87,13 @@ class Caches:
     """Compares the databases with their limits, and exchanges uses and shortages with the other nodes."""
 
     def __init__(
-        self, local: LocalNode, *, room: Room, eviction: Eviction, keyspace: Keyspace, on_tick: Callable[[], None]
+        self,
+        local: LocalNode,
+        *,
+        room: DatabaseLimits,
+        eviction: Eviction,
+        keyspace: Keyspace,
+        on_tick: Callable[[], None],
     ) -> None:
         """`on_tick` lets the commands that wait for eviction try again."""
         self._local = local

@@ -181,9 +181,13 @@ class Eviction:
     def _consider(self, quota: Quota, partition: int, rows: list[tuple[bytes, bytes]]) -> int:
         """Add those records to the candidates that the policy allows. Returns how many."""
         store, reserved = self._store, self._executor.reservations.reserved
-        wanted, floor, count = quota.wanted_traits, store.floors[partition], 0
+        wanted, flush_stamp, count = quota.wanted_traits, store.flush_stamps[partition], 0
         for key, record in rows:
-            if traits(record) & wanted == wanted and record >= floor and not (key in self._chosen or key in reserved):
+            if (
+                traits(record) & wanted == wanted
+                and record >= flush_stamp
+                and not (key in self._chosen or key in reserved)
+            ):
                 size = entry_bytes(key, record) + store.elements.counted_bytes(key)
                 quota.candidates[key] = partition, identity(record), size
                 count += 1

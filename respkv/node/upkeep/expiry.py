@@ -284,7 +284,7 @@ class Expiry:
     def _check_later(self, partition: int, key: bytes, wall_ms: int) -> None:
         record = self._store.held(partition, key)
         if not record:
-            # It lies below the floor of FLUSHALL. If it is written again before it is swept, that keeps its place.
+            # It lies below the stamp of FLUSHALL. If it is written again before it is swept, that keeps its place.
             self._key_counts.postpone(partition, key, wall_ms + RETRY_MS_MIN, now_ms=wall_ms)
             return
         at_ms = first_due_ms(record)
@@ -424,7 +424,7 @@ class Expiry:
         can_delete = self._leads(partition) and not self._may_miss_writes(partition)
         overdue, urgent_count = self._key_counts.overdue, 0
         for key, record in rows:
-            if key in shard or record < self._store.floors[partition] or not is_timed(record):
+            if key in shard or record < self._store.flush_stamps[partition] or not is_timed(record):
                 continue
             at_ms = first_due_ms(record)
             if self._is_overdue(partition, key, record, wall_ms):

@@ -1,12 +1,12 @@
 """Carry out FLUSHDB and FLUSHALL inside one node. Pure.
 
-A flush sets the floor of a database: its records with a stamp below that are invisible at once, and leave memory during
-the next turns.
+A flush sets the flush stamp of a database: its records with a stamp below that are invisible at once, and leave memory
+during the next turns.
 
-Rule 1: no turn visits all records. A node without records above the floors drops its dictionaries as a whole. One that
-has keys of other databases, or has taken newer writes, sweeps one partition after another.
-Rule 2: keys above the floor that are only in the tables have to be counted again, so each partition of the tables is
-read once.
+Rule 1: no turn visits all records. A node without records above the flush stamps drops its dictionaries as a whole.
+One that has keys of other databases, or has taken newer writes, sweeps one partition after another.
+Rule 2: keys above the flush stamp that are only in the tables have to be counted again, so each partition of the
+tables is read once.
 """
 
 from __future__ import annotations
@@ -41,22 +41,22 @@ class Flush:
         self._rows = rows
         self._unswept: dict[int, None] = {}
         self._uncounted: dict[int, None] = {}
-        """Partitions that were swept, and whose tables may have keys above the floor."""
+        """Partitions that were swept, and whose tables may have keys above the flush stamp."""
         self._is_counting = False
 
-    def raise_floors(self, floors: Mapping[int, bytes]) -> dict[range, bytes]:
-        """Hide the records of databases below their floors, and begin to remove them. Returns those that have risen."""
-        flushed = self._store.raise_floors(floors, highest=self._clock.last.to_bytes(8))
+    def raise_flush_stamps(self, flush_stamps: Mapping[int, bytes]) -> dict[range, bytes]:
+        """Hide the records below these stamps, and begin to remove them. Returns the stamps that have risen."""
+        flushed = self._store.raise_flush_stamps(flush_stamps, highest=self._clock.last.to_bytes(8))
         if flushed.is_empty:
             self._hints.forget_all()
             self._unswept.clear()
             self._uncounted.clear()
         else:
-            for partitions in flushed.floors:
+            for partitions in flushed.flush_stamps:
                 for partition in partitions:
                     self._unswept[partition] = None
                     self._uncounted.pop(partition, None)
-        return flushed.floors
+        return flushed.flush_stamps
 
     def tick(self) -> None:
         store = self._store
@@ -87,8 +87,8 @@ class Flush:
         return b""
 
     def _count_partition(self, partition: int) -> Steps:
-        """Count the keys above the floor that are only in the tables, unless there is another flush meanwhile."""
-        store, floor = self._store, self._store.floors[partition]
+        """Count the keys above the flush stamp that are only in the tables, unless there is another flush meanwhile."""
+        store, flush_stamp = self._store, self._store.flush_stamps[partition]
         store.begin_count(partition)
         found: dict[bytes, int] = {}
         first_hash: int | None = 0
@@ -100,7 +100,7 @@ class Flush:
             found |= {
                 key: entry_bytes(key, record)
                 for key, record in rows
-                if record >= floor and not refers_to_rows(record) and holds_value(record)
+                if record >= flush_stamp and not refers_to_rows(record) and holds_value(record)
             }
         store.sweep(partition, found)
         return b""

@@ -24,8 +24,10 @@ def reload(local: LocalNode, statistics: NodeStatistics) -> Steps:
         next_hash = None if store.resident or store.is_unused(partition) else 0
         while next_hash is not None:
             rows, next_hash = yield from local.rows.fetch_tables(partition, next_hash, ROWS_PER_STEP)
-            floor, records = store.floors[partition], store.records(partition)
-            yield from local.when_loaded([key for key, row in rows if key not in records and row >= floor], _nothing)
+            flush_stamp, records = store.flush_stamps[partition], store.records(partition)
+            yield from local.when_loaded(
+                [key for key, row in rows if key not in records and row >= flush_stamp], _nothing
+            )
             yield from local.background.step()
             if statistics.unloaded_records_total != unloaded_total:
                 return b""

@@ -19,13 +19,13 @@ SECOND_WRITE_S = 0.2
 @bug("flush reaches another database", faults=(), directives=STRICT, flushes=True, skew_ms=0.0, **NEIGHBOURS)
 def flush_reaches_another_database() -> list[Patch]:
     """FLUSHDB also raises the floor of the next database."""
-    raise_floors = Store.raise_floors
+    raise_flush_stamps = Store.raise_flush_stamps
 
     def too_far(self: Store, floors: Mapping[int, bytes], *, highest: bytes) -> Any:
         wider = {database: max(floors.get(database, b""), floors.get(database - 1, b"")) for database in range(3)}
-        return raise_floors(self, {**floors, **wider}, highest=highest)
+        return raise_flush_stamps(self, {**floors, **wider}, highest=highest)
 
-    return [(Store, "raise_floors", too_far)]
+    return [(Store, "raise_flush_stamps", too_far)]
 
 
 @bug(

@@ -76,12 +76,12 @@ def flush_hides_a_promise() -> list[Patch]:
     """The floor of FLUSHALL applies to the hidden records."""
     set_floors = Store._set_floors
 
-    def hidden_too(self: Store, floors: Mapping[int, bytes]) -> Any:
+    def hidden_too(self: Store, flush_stamps: Mapping[int, bytes]) -> Any:
         for partition in filter(self.layout.is_hidden, range(self.layout.count)):
-            self.floors[partition] = max(self.floors[partition], floors.get(0, b""))
-        return set_floors(self, floors)
+            self.flush_stamps[partition] = max(self.flush_stamps[partition], flush_stamps.get(0, b""))
+        return set_floors(self, flush_stamps)
 
-    return [(Store, "_set_floors", hidden_too)]
+    return [(Store, "_set_flush_stamps", hidden_too)]
 
 
 @bug("emptied replica votes")

@@ -21,7 +21,7 @@ from respkv.keyspace.keyspace import Keyspace
 from respkv.leader import executor
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
-from respkv.leader.renewals import Renewals
+from respkv.leader.renewals import ActorRenewal
 from respkv.storage.store import Store
 from respkv.versions.records import COLLECTION, VERSION_BYTES, identity, is_visible
 from tests.simulation.bug import SLOPPY, STRICT, Patch, bug
@@ -264,4 +264,4 @@ def receipt_removed_while_in_use() -> list[Patch]:
 @bug("flush continues old totals", rare="collectors")
 def flush_continues_old_totals() -> list[Patch]:
     """A leader that learns of a flush late keeps its whole total."""
-    return [(Renewals, "_serve_renew", lambda self, request, databases: request.answer(b"\x00"))]
+    return [(ActorRenewal, "_serve_renew", lambda self, request, databases: request.answer(b"\x00"))]
