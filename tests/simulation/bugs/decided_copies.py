@@ -73,13 +73,13 @@ def decided_collection_settled() -> list[Patch]:
 
 @bug("flush hides a promise")
 def flush_hides_a_promise() -> list[Patch]:
-    """The floor of FLUSHALL applies to the hidden records."""
-    set_floors = Store._set_floors
+    """The stamp of FLUSHALL applies to the hidden records."""
+    set_stamps = Store._set_flush_stamps
 
     def hidden_too(self: Store, flush_stamps: Mapping[int, bytes]) -> Any:
         for partition in filter(self.layout.is_hidden, range(self.layout.count)):
             self.flush_stamps[partition] = max(self.flush_stamps[partition], flush_stamps.get(0, b""))
-        return set_floors(self, flush_stamps)
+        return set_stamps(self, flush_stamps)
 
     return [(Store, "_set_flush_stamps", hidden_too)]
 
