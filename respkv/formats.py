@@ -1,12 +1,17 @@
-"""The formats of what nodes store and send each other. Pure.
+"""The formats of what nodes store and send each other, and the features that need them. Pure.
 
 One number covers the data directory and the messages between nodes. A release reads all formats up to its `NEWEST`.
-`cluster.upgrades` switches a cluster to the next one, and docs/upgrading.md says how to add one.
+`cluster.upgrades` switches a cluster to the next one, and docs/internals/extending.md says how to add one.
+
+Rule: Other code asks for a feature by its name. Only this file, `cluster.upgrades`, and the code of the ring and of the
+handshake compare the numbers.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from respkv import __version__
@@ -35,36 +40,105 @@ FORMATS: Final = {
 NEWEST: Final = max(FORMATS)
 BASE: Final = 2
 """The format of migrated directories. A node that publishes no format reads this one."""
-DATABASES: Final = 4
-"""The first format in which the ring places databases."""
-REGIONS: Final = 5
-"""The first format in which the ring names regions."""
-FIELD_EXPIRY: Final = 6
-"""The first format in which the fields of a hash can expire."""
-PATCHES: Final = 6
-"""The first format in which long scripts copy large collections, and write back single elements."""
-MONITORED: Final = 6
-"""The first format in which a leader returns the calls of a script, for MONITOR on the node of its client."""
-FALLBACK_REPAIRS: Final = 7
-"""Nodes that read this format take old records as fallbacks, whichever format is in use."""
-BOUNDS: Final = 7
-"""The first format in which a score or the deadline of a field tells that it was written with GT or LT."""
-POOLED_POLICIES: Final = 7
-"""Leaders that read this format evict from a database with its own policy for the `maxmemory` of a node."""
-NO_TOUCH: Final = 7
-"""The first format in which the leader of a script or a SORT learns of CLIENT NO-TOUCH."""
+
+
+@dataclass(frozen=True, slots=True)
+class Feature:
+    """Something that the releases before a format cannot read, or do not do."""
+
+    format: int
+    """The first format that has it."""
+    name: str
+    """What errors and the manual call it."""
+    trigger: str
+    """For the manual: what begins the switch to its format, or when it works without a switch."""
+
+    def is_in(self, number: int) -> bool:
+        """Return whether a format has this feature."""
+        return number >= self.format
+
+    def needs(self, subject: str = "") -> str:
+        """Return the beginning of an error. `subject` replaces the name by a more exact one, such as "database 3"."""
+        return f"{subject or self.name} needs format {self.format}"
+
+
+FOLDS: Final = Feature(
+    3,
+    "the fold of counters",
+    "a number that more than six processes have incremented. That takes several restarts of its leader while the "
+    "number stays in use; a single upgrade adds two or three",
+)
+DATABASES: Final = Feature(
+    4,
+    "a database other than 0",
+    "the first `SELECT` of one, `MOVE` or `COPY` into one, or `CONFIG SET` of a `dbN-NAME`",
+)
+LINEARIZABLE: Final = Feature(4, "a linearizable database", "`CONFIG SET dbN-consistency linearizable`")
+SHARED_EVICTION: Final = Feature(
+    4,
+    "eviction for the `maxmemory` of other replicas",
+    "nothing. Until the switch, each leader follows its own `maxmemory`, and counts the uses of its own clients",
+)
+REGIONS: Final = Feature(5, "a region", "the first name of a region, or `CONFIG SET write-regions`")
+UNIONS: Final = Feature(
+    5,
+    "the merge of bitmaps and HyperLogLogs",
+    "a `SETBIT`, `PFADD` or `PFMERGE`. They write plain strings until the switch is done",
+)
+RECEIPTS: Final = Feature(
+    5,
+    "the exact reset of a number",
+    "a command that removes or overwrites a number with increments of another process, such as those from before "
+    "the upgrade",
+)
+FIELD_EXPIRY: Final = Feature(
+    6,
+    "the expiry of fields",
+    "`HEXPIRE`, `HSETEX`, `RESTORE` or another command that gives a field an expiry. It waits for the switch",
+)
+PATCHES: Final = Feature(
+    6, "a long script on a large collection, and the merge of its writes", "a script that takes more than 0.1 s"
+)
+MONITORED: Final = Feature(
+    6, "the calls of a script in `MONITOR` on the node of its client", "nothing. Send `RESPKV FORMAT 6`"
+)
+REDIS_8: Final = Feature(
+    6,
+    "Redis 8 as the version in `INFO` and `HELLO`",
+    "none is needed once all nodes are upgraded",
+)
+BOUNDS: Final = Feature(
+    7,
+    "`GT` and `LT` that hold between regions and after a cut",
+    "a `ZADD` or `HEXPIRE` that changes something with one of them. They make plain writes until the switch is done",
+)
+NO_TOUCH: Final = Feature(7, "`CLIENT NO-TOUCH` in scripts and `SORT`", "nothing. Send `RESPKV FORMAT 7`")
+FALLBACK_REPAIRS: Final = Feature(7, "the repair of a fallback with old records", "none is needed once it is upgraded")
+POOLED_POLICIES: Final = Feature(
+    7,
+    "eviction for `maxmemory` from a database with its own policy",
+    "none is needed once the leader is upgraded",
+)
+FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
+"""All of the above. The table in docs/upgrading.md is generated from it."""
+
+
+def lacking(needed: Mapping[str, Feature], number: int) -> list[tuple[str, Feature]]:
+    """Return the items whose features a format lacks. The first one needs the newest format."""
+    items = [(subject, feature) for subject, feature in needed.items() if not feature.is_in(number)]
+    return sorted(items, key=lambda item: -item[1].format)
 
 
 class Features(ABC):
     """Tells commands what the format in use lets them write."""
 
     @abstractmethod
-    def want(self, number: int) -> bool:
-        """Return whether a feature may use a format. If not, the switch may begin."""
+    def want(self, feature: Feature) -> bool:
+        """Return whether a feature may be used. If not, the switch to its format may begin."""
 
     @abstractmethod
-    def check(self, number: int, feature: str) -> None:
-        """Raise RefusalError, or NotReadyError during the switch, unless a feature may use a format."""
+    def check(self, feature: Feature) -> None:
+        """Raise RefusalError, or NotReadyError during the switch, unless a feature may be used."""
 
 
 class FixedFeatures(Features):
@@ -73,12 +147,12 @@ class FixedFeatures(Features):
     def __init__(self, in_use: int) -> None:
         self._in_use = in_use
 
-    def want(self, number: int) -> bool:
-        return self._in_use >= number
+    def want(self, feature: Feature) -> bool:
+        return feature.is_in(self._in_use)
 
-    def check(self, number: int, feature: str) -> None:
-        if not self.want(number):
-            raise RefusalError(f"{feature} needs format {number}. Send RESPKV FORMAT {number}, and try again")
+    def check(self, feature: Feature) -> None:
+        if not self.want(feature):
+            raise RefusalError(f"{feature.needs()}. Send RESPKV FORMAT {feature.format}, and try again")
 
 
 def check_readable(number: int, *, where: str, newest: int = NEWEST) -> None:

@@ -60,8 +60,8 @@ def show_key(
 def check_has_databases(address: Address) -> None:
     """SELECT would switch an upgraded cluster to the next format, from which there is no way back."""
     with explained(address), connect(address) as client:
-        if report_of(client, Status, "STATUS").cluster.format < formats.DATABASES:
-            raise RefusedError(f"this cluster has only database 0, until it uses format {formats.DATABASES}")
+        if not formats.DATABASES.is_in(report_of(client, Status, "STATUS").cluster.format):
+            raise RefusedError(f"this cluster has only database 0, until it uses format {formats.DATABASES.format}")
 
 
 def exit_code(whereabouts: Whereabouts) -> int:

@@ -164,7 +164,7 @@ class LocalCluster:
                 )
         about = About(nodes=len(self.nodes), founders=self.founders_count, port=self.nodes[0].port)
         if self.regions:
-            about.format, about.round_trip_ms = formats.REGIONS, self.round_trip_ms
+            about.format, about.round_trip_ms = formats.REGIONS.format, self.round_trip_ms
             about.regions = [node.region for node in self.nodes]
         replace_file(self.folder / ABOUT_NAME, msgspec.json.encode(about) + b"\n")
         for node, text in confs.items():

@@ -40,7 +40,7 @@ def _databases_of(node: RedisNode) -> dict[int, int] | None:
     fields = node.info()
     if fields and "respkv_version" not in fields:
         return _listed_in(fields)
-    if fields and int(fields.get("respkv_format", formats.BASE)) < formats.DATABASES:
+    if fields and not formats.DATABASES.is_in(int(fields.get("respkv_format", formats.BASE))):
         # SELECT would switch the format, which ends the way back to the former release.
         return {0: node.demand(b"DBSIZE")}
     counts: dict[int, int] = {}

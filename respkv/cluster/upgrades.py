@@ -28,6 +28,7 @@ from respkv.cluster.ring_paxos import RingChangedError, RingPaxos
 from respkv.cluster.state import SAVE_S, ClusterState
 from respkv.config.founders import host_and_port
 from respkv.errors import ClientError, NotReadyError, OverloadedError, RefusalError
+from respkv.formats import Feature
 from respkv.ids import NodeId
 from respkv.placement.ring import Ring
 from respkv.resp.writer import OK
@@ -110,27 +111,37 @@ class Upgrades(formats.Features):
         """The format of what nodes may store and send."""
         return self._cluster.ring.format
 
-    def is_read_by(self, node: NodeId, *, number: int) -> bool:
-        """Return whether a member is known to read a format."""
-        newest = self._membership.application_value(node, published.FORMAT)
-        return self.in_use >= number or (isinstance(newest, int) and newest >= number)
-
     # --- For features.
 
-    def want(self, number: int, *, is_urgent: bool = False) -> bool:
-        """Return whether a feature may use a format. If not, begin the switch, provided that all members can.
+    def has(self, feature: Feature) -> bool:
+        """Return whether the format in use has a feature. Unlike `want`, this never begins a switch."""
+        return self.in_use >= feature.format
+
+    def is_read_by(self, node: NodeId, *, feature: Feature) -> bool:
+        """Return whether a member is known to run a release with a feature, whichever format is in use."""
+        newest = self._membership.application_value(node, published.FORMAT)
+        return self.has(feature) or (isinstance(newest, int) and feature.is_in(newest))
+
+    def is_read_by_all(self, feature: Feature) -> bool:
+        if self.has(feature):
+            return True
+        members = self._membership.members(self._cluster.turn.now)
+        return feature.is_in(min((release_of(member).newest_format for member in members), default=0))
+
+    def want(self, feature: Feature, *, is_urgent: bool = False) -> bool:
+        """Return whether a feature may be used. If not, begin the switch, provided that all members can.
 
         A new ring makes a move of partitions repeat its present stage, so background work waits for the end of the
         move. `is_urgent` is for commands that fail without the format. They wait only once a switch has failed.
         """
-        if self.in_use >= number:
+        if self.has(feature):
             return True
         now = self._cluster.turn.now
         goes_first = is_urgent and not self._has_failed
         if not self._is_busy and (goes_first or now >= self._want_at):
             self._want_at = now + LOOK_S
-            if (goes_first or not self._cluster.ring.stage) and not self.obstacle(number):
-                self.start(self._switch(number), self._on_wanted)
+            if (goes_first or not self._cluster.ring.stage) and not self.obstacle(feature):
+                self.start(self._switch(feature.format), self._on_wanted)
         return False
 
     def _on_wanted(self, reply: bytes) -> None:
@@ -140,43 +151,42 @@ class Upgrades(formats.Features):
             reason = reply.decode(errors="replace").partition(" ")[2].strip()
             self._cluster.turn.events.append(("notice", f"the cluster stays in format {self.in_use} for now: {reason}"))
 
-    def require(self, number: int, feature: str) -> Steps:
-        """Switch to a format that a command needs, unless it is in use.
+    def require(self, feature: Feature, subject: str = "") -> Steps:
+        """Switch to the format of a feature that a command needs, unless it is in use.
 
-        Raises a ClientError that names the nodes that are behind.
+        Raises a ClientError that names the nodes that are behind. For `subject`, see `Feature.needs`.
         """
+        number, needs = feature.format, feature.needs(subject)
         if self.in_use >= number:
             return OK
         deadline = self._cluster.turn.now + UNUSED_MARK_S
         while self._is_busy and self.in_use < number:
             if not (yield Until(lambda: not self._is_busy, deadline)):
-                raise OverloadedError(
-                    f"{feature} needs format {number}, and an earlier switch has not ended; nothing was done"
-                )
+                raise OverloadedError(f"{needs}, and an earlier switch has not ended; nothing was done")
         if self.in_use < number:
             try:
                 yield from self._switch(number)
             except ClientError as error:
-                raise ClientError(f"{feature} needs format {number}, but {error}") from None
+                raise ClientError(f"{needs}, but {error}") from None
         # The routes follow the new ring only later in this turn, and the former ones lack the databases.
         yield Pause(self._cluster.turn.now)
         return OK
 
-    def check(self, number: int, feature: str) -> None:
+    def check(self, feature: Feature) -> None:
         """Do what `require` does, for a command on its leader. Raises NotReadyError while the switch is under way."""
-        if self.want(number, is_urgent=True):
+        if self.want(feature, is_urgent=True):
             return
         if self._is_busy:
             raise NotReadyError
-        reason = self.obstacle(number) or f"the switch has not succeeded yet. Try again, or send RESPKV FORMAT {number}"
-        raise RefusalError(f"{feature} needs format {number}, but {reason}")
+        not_yet = f"the switch has not succeeded yet. Try again, or send RESPKV FORMAT {feature.format}"
+        raise RefusalError(f"{feature.needs()}, but {self.obstacle(feature) or not_yet}")
 
-    def learn(self, number: int) -> Generator[Any, Any, bool]:
-        """Return whether any node may use a format. Raises a ClientError if this node cannot tell.
+    def learn(self, feature: Feature) -> Generator[Any, Any, bool]:
+        """Return whether any node may use a feature. Raises a ClientError if this node cannot tell.
 
         After this node has marked its directory, the others may have switched without it.
         """
-        cluster = self._cluster
+        cluster, number = self._cluster, feature.format
 
         def is_known() -> bool:
             return cluster.is_founded and (self.in_use >= number or cluster.directory_format < number)
@@ -190,8 +200,11 @@ class Upgrades(formats.Features):
             )
         return self.in_use >= number
 
-    def obstacle(self, number: int) -> str:
-        """Return why the cluster cannot switch to a format, as far as gossip tells, or nothing."""
+    def obstacle(self, feature: Feature) -> str:
+        """Return why the cluster cannot switch to the format of a feature, as far as gossip tells, or nothing."""
+        return self._obstacle(feature.format)
+
+    def _obstacle(self, number: int) -> str:
         if not self._cluster.is_founded:
             return "this node belongs to no cluster yet"
         behind, away, left = [], [], []
@@ -213,14 +226,27 @@ class Upgrades(formats.Features):
         return "; ".join(problems)
 
     def ask_who_reads(
-        self, number: int, nodes: list[NodeId], *, timeout_s: float
+        self, feature: Feature, nodes: list[NodeId], *, timeout_s: float
     ) -> Generator[Any, Any, dict[NodeId, bool]]:
-        """Return whether each node that answers reads a format. This is for fresh nodes, which get no gossip.
+        """Return whether each node that answers has a feature. This is for fresh nodes, which get no gossip.
 
         They are asked to mark a ring that no member has. All releases check the format before the ring.
         """
-        answers = yield MARK_FORMAT.to(nodes, (0, number), timeout_s=timeout_s)
+        answers = yield MARK_FORMAT.to(nodes, (0, feature.format), timeout_s=timeout_s)
         return {node: answer == _OTHER_RING for node, answer in answers.items() if answer is not None}
+
+    # --- For RESPKV FORMAT.
+
+    def switch_to(self, number: int) -> Steps:
+        """Switch to a format, unless it is in use. Raises a ClientError that says why that is impossible."""
+        if number < self.in_use:
+            raise ClientError(f"the cluster uses format {self.in_use}, and cannot go back to format {number}")
+        if number > self.newest:
+            raise ClientError(f"this node reads formats up to {self.newest}")
+        return (yield from self.require(Feature(number, "this command", trigger="")))
+
+    def obstacle_to_newest(self) -> str:
+        return self._obstacle(self.newest) if self.in_use < self.newest else ""
 
     # --- The switch.
 
@@ -244,7 +270,7 @@ class Upgrades(formats.Features):
         ring = self._cluster.ring
         if ring.format >= number:
             return OK
-        if obstacle := self.obstacle(number):
+        if obstacle := self._obstacle(number):
             raise ClientError(obstacle)
         answers = yield MARK_FORMAT.to(list(ring.places), (ring.epoch, number), timeout_s=SAVE_S)
         failed = {node: answer for node, answer in answers.items() if answer != OK}

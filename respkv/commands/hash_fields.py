@@ -208,7 +208,7 @@ def _expire(
     if at_ms <= db.now_ms:
         _delete(db, key, fields, names)
         return
-    db.features.check(formats.FIELD_EXPIRY, "the expiry of fields")
+    db.features.check(formats.FIELD_EXPIRY)
     written, bound = hashes.write_fields(db, key), bound_for(db, conditions)
     for name in names:
         written.set_expiry(name, at_ms, bound)
@@ -379,7 +379,7 @@ def hsetex(db: Keyspace, words: list[bytes]) -> bytes:
         _delete(db, key, held, _existing(held, list(values)))
         return ONE
     if at_ms is not None:
-        db.features.check(formats.FIELD_EXPIRY, "the expiry of fields")
+        db.features.check(formats.FIELD_EXPIRY)
     fields = hashes.write_fields(db, key)
     for name, value in values.items():
         if arguments.expiry == b"KEEPTTL":

@@ -42,7 +42,7 @@ _SET_AT = "@"
 """Before the name of a directive, it names the stamp of its last change. All releases keep unknown names."""
 _DEFAULTS = {directive.name: Settings().show(directive.name) for directive in SHARED}
 _LATER = {**dict.fromkeys(OF_DATABASES, (formats.DATABASES, ("",))), "write-regions": (formats.REGIONS, ("1", "one"))}
-"""The directives of rule 4, each with its format and with the texts for which it is left out."""
+"""The directives of rule 4, each with its feature and with the texts for which it is left out."""
 
 
 class SharedConfig(msgspec.Struct, frozen=True, array_like=True):
@@ -94,14 +94,14 @@ def _without_unset(settings: Mapping[str, str]) -> dict[str, str]:
     return {name: text for name, text in settings.items() if name not in _LATER or text not in _LATER[name][1]}
 
 
-def formats_needed(settings: Mapping[str, str]) -> dict[str, int]:
-    """Return those of some shared directives that not every format has, each with the first one that does."""
-    return {name: _LATER[name][0] for name in _without_unset(settings) if name in _LATER}
+def features_lacking(settings: Mapping[str, str], number: int) -> list[tuple[str, formats.Feature]]:
+    """Return those of some shared directives that a format lacks, with their features (see `formats.lacking`)."""
+    return formats.lacking({name: _LATER[name][0] for name in _without_unset(settings) if name in _LATER}, number)
 
 
 def for_format(config: SharedConfig, number: int) -> tuple[SharedConfig, str]:
     """Return a config from a file without the directives that a format lacks, and a warning if there are any."""
-    early = sorted(name for name, needed in formats_needed(config.settings).items() if number < needed)
+    early = sorted(name for name, _ in features_lacking(config.settings, number))
     if not early:
         return config, ""
     settings = {name: text for name, text in config.settings.items() if name not in early}

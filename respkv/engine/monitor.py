@@ -53,7 +53,7 @@ def asking_for_calls(context: Context, words: list[bytes]) -> list[bytes]:
 
     MONITOR is no reason to switch the format, which would end the way back to an earlier release.
     """
-    if not context.monitors or context.upgrades.in_use < formats.MONITORED:
+    if not context.monitors or not context.upgrades.has(formats.MONITORED):
         return words
     command = find_forwarded(words)
     assert command is not None

@@ -24,7 +24,7 @@ def with_no_touch(context: Context, client: Client | None, words: list[bytes]) -
     NO-TOUCH is no reason to switch the format, which would end the way back to an earlier release.
     """
     is_sampled = context.executor.keyspace.sample is not None
-    if client is None or not (client.no_touch and is_sampled) or context.upgrades.in_use < formats.NO_TOUCH:
+    if client is None or not (client.no_touch and is_sampled) or not context.upgrades.has(formats.NO_TOUCH):
         return words
     command = find_forwarded(words)
     assert command is not None

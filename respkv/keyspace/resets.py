@@ -1,6 +1,6 @@
 """Decide when a command that removes numbers leaves receipts for them (see `datatypes.elements.receipts`). Pure.
 
-Rule 1: Receipts need format 5. The first one that is due begins the switch, and is not written.
+Rule 1: Receipts are a feature. The first one that is due begins the switch to its format, and is not written.
 Rule 2: Deleting a key takes no time that grows without limit. So a large collection is deleted without receipts.
 """
 
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from respkv import formats
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.cells import anchors_in, entries_of, without
@@ -24,10 +25,13 @@ CELLS_MAX = 10_000
 class Resets:
     """Removes elements under all `Rules`."""
 
-    def __init__(self, *, want_receipts: Callable[[], bool], expects_other_leaders: Callable[[], bool]) -> None:
-        self.want_receipts = want_receipts
+    def __init__(self, features: formats.Features, *, expects_other_leaders: Callable[[], bool]) -> None:
+        self.features = features
         self.expects_other_leaders = expects_other_leaders
         """Returns whether another node may lead the same keys at present."""
+
+    def _want_receipts(self) -> bool:
+        return self.features.want(formats.RECEIPTS)
 
     def clear(self, collection: Collection, version: bytes) -> None:
         """Remove all elements."""
@@ -45,13 +49,13 @@ class Resets:
     def _leaves_receipts(self, collection: Collection, version: bytes) -> bool:
         count = sum([len(part) for kind, part in collection.parts.items() if kind in ORDER])
         is_small = count <= sections.CELLS_MAX or (count <= CELLS_MAX and self.expects_other_leaders())
-        return is_small and collection.needs_receipts(version[ACTOR_AT:]) and self.want_receipts()
+        return is_small and collection.needs_receipts(version[ACTOR_AT:]) and self._want_receipts()
 
     def end_command(self, collection: Collection) -> None:
         """Leave the receipts for what a command has removed."""
         for part in collection.parts.values():
             if part.reset is not None:
-                if self.want_receipts():
+                if self._want_receipts():
                     collection.leave_receipts()
                     return
                 part.reset = None
@@ -69,7 +73,7 @@ class Resets:
                 elif len(known) == len(anchors):
                     part.remove(name)
                 elif entries_of(cell)[1] and kind in seen.parts and name in seen.parts[kind].cells:
-                    if not self.want_receipts():
+                    if not self._want_receipts():
                         continue
                     if known:
                         part.change(name, without(cell, known))

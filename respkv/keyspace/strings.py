@@ -112,7 +112,7 @@ def unites(db: Keyspace, key: bytes) -> bool:
     if not db.rules.merges_writes or db.keeps_siblings(key):
         return False
     record = db.locate(key)[1]
-    return not (record and record[FORM_AT] == SIBLINGS) and db.features.want(formats.REGIONS)
+    return not (record and record[FORM_AT] == SIBLINGS) and db.features.want(formats.UNIONS)
 
 
 def set_bit(db: Keyspace, key: bytes, offset: int, bit: int) -> None:

@@ -58,7 +58,7 @@ class ActorRenewal:
         table = self._local.table
         away = table.whole.holders - table.reachable - {self._local.me}
         is_cut = len(away) >= AWAY_MIN or not table.away_regions <= self._away_regions
-        if is_cut and not away.isdisjoint(self._reachable) and table.whole.format >= formats.REGIONS:
+        if is_cut and not away.isdisjoint(self._reachable) and formats.RECEIPTS.is_in(table.whole.format):
             self._renew_after_pause()
         self._reachable, self._away_regions = table.reachable, table.away_regions
 

@@ -53,7 +53,7 @@ class ConsistencyChanges:
     def _attempt(self, wanted: Mapping[int, bool]) -> Steps:
         local = self._local
         if any(wanted.values()):
-            yield from local.upgrades.require(formats.DATABASES, "a linearizable database")
+            yield from local.upgrades.require(formats.LINEARIZABLE)
         ring = local.cluster.ring
         switched = [each for each, is_linearizable in wanted.items() if (each in ring.linearizable) != is_linearizable]
         if not switched:

@@ -100,10 +100,11 @@ class Edits:
     def _set(self, wanted: Mapping[str, str]) -> str:
         """Do what CONFIG SET does. Return why that is impossible, or an empty string."""
         ring, trial = self._ring, self._settings.copy()
-        if ring.format < (needed := max(shared_config.formats_needed(wanted).values(), default=0)):
+        if lacking := shared_config.features_lacking(wanted, ring.format):
+            _, feature = lacking[0]
             return (
-                f"it needs format {needed}, and the cluster uses format {ring.format}. "
-                f"Upgrade all nodes, send RESPKV FORMAT {needed}, and start this node again"
+                f"{feature.needs('it')}, and the cluster uses format {ring.format}. "
+                f"Upgrade all nodes, send RESPKV FORMAT {feature.format}, and start this node again"
             )
         trial.update(shared_config.shared_settings(self.config))
         pairs = [(name.encode(), text.encode()) for name, text in wanted.items()]

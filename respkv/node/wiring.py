@@ -305,10 +305,7 @@ class Wiring:
             ),
             taking=frozenset(name.encode() for name, command in COMMANDS.items() if command.only_takes),
             features=self.upgrades,
-            resets=Resets(
-                want_receipts=lambda: self.upgrades.want(formats.REGIONS),
-                expects_other_leaders=self._expects_other_leaders,
-            ),
+            resets=Resets(self.upgrades, expects_other_leaders=self._expects_other_leaders),
             internal_error=self.operations.internal_error,
         )
         self.renewals = ActorRenewal(self.local)
@@ -595,7 +592,7 @@ class Wiring:
         self.entrance.on_entering, self.entrance.on_entered = self._on_entering, self._on_entered
         self.entrance.isolated = self.executor.reservations.isolated
         self.coordinator.writes.late_repairs.takes_fallback_repairs = partial(
-            self.upgrades.is_read_by, number=formats.FALLBACK_REPAIRS
+            self.upgrades.is_read_by, feature=formats.FALLBACK_REPAIRS
         )
         self.coordinator.writes.on_long_hinted = self.handoff.expect
         self.coordinator.request_stats.on_ended = self.command_stats.plain_ended

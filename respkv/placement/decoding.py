@@ -24,7 +24,7 @@ def decode_ring(data: bytes) -> Ring:
     packed = decode_packed(data)
     if not formats.BASE <= packed.format <= formats.NEWEST:
         raise msgspec.ValidationError(f"ring of format {packed.format}")
-    if packed.together_count not in ({DATABASES - 1, DATABASES} if packed.format >= formats.DATABASES else {0}):
+    if packed.together_count not in ({DATABASES - 1, DATABASES} if formats.DATABASES.is_in(packed.format) else {0}):
         raise msgspec.ValidationError(f"ring of format {packed.format} with {packed.together_count} databases")
     count = packed.size + packed.together_count
     if not RING_SIZE_MIN <= packed.size <= RING_SIZE_MAX or not 0 <= packed.moves_count <= count:
@@ -54,7 +54,7 @@ def _members(packed: PackedRing) -> tuple[Member, ...]:
     regions = packed.regions or (DEFAULT_REGION,) * len(packed.members)
     if len(regions) != len(packed.members) or any(not name or region_problem(name) for name in regions):
         raise msgspec.ValidationError("ring with impossible regions")
-    if packed.regions and packed.format < formats.REGIONS:
+    if packed.regions and not formats.REGIONS.is_in(packed.format):
         raise msgspec.ValidationError(f"ring of format {packed.format} with regions")
     return tuple(
         Member(member.node, member.zone, member.weight, member.disk, member.since, region)

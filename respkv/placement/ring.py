@@ -457,7 +457,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     def with_format(self, number: int) -> Ring:
         """Return the next ring in another format. The first one with databases places them on the present holders."""
         following = self._next(format=number)
-        if number < formats.DATABASES or self.together_count:
+        if not formats.DATABASES.is_in(number) or self.together_count:
             return following
         holders = sorted(set().union(*self.different_sets))
         staying = [place for place in holders if self.members[place].weight] or holders
@@ -594,6 +594,6 @@ def first_ring(
         nodes = [(ordered[place].zone, ordered[place].weight) for place in inside]
         parts.append(_renumbered(first_sets(nodes, ring_size=ring_size, replica_count=replica_count), inside))
     ring = Ring(1, cluster, ordered, joined_sets(parts), format=format_in_use)
-    if format_in_use < formats.DATABASES:
+    if not formats.DATABASES.is_in(format_in_use):
         return ring
     return ring.with_databases(range(len(ordered)), count=DATABASES - is_spread)

@@ -42,7 +42,7 @@ class Regions:
         region = wanted or (DEFAULT_REGION if ring.has_regions else ring.regions[0])
         if region not in ring.regions and not self._upgrades.want(formats.REGIONS):
             obstacle = self._upgrades.obstacle(formats.REGIONS) or "the switch has not ended"
-            raise ClientError(f"region {region} needs format {formats.REGIONS}, but {obstacle}")
+            raise ClientError(f"{formats.REGIONS.needs(f'region {region}')}, but {obstacle}")
         if region == self._new_name(ring):
             raise ClientError(f"the default region is about to be named {region}")
         if problem := copies_problem(

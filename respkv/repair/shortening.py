@@ -13,7 +13,7 @@ Rule 4: A fold has a stamp from before the look. So it cannot outlive a FLUSHALL
 they have answered.
 Rule 5: From its look to its fold, a node lets no other one shorten the key. So of two leaders, one knows the other's
 fold.
-Rule 6: Folds need format 3. The switch ends the way back to earlier releases, so a few totals do not begin it.
+Rule 6: Folds are a feature. Its switch ends the way back to earlier releases, so a few totals do not begin it.
 Rule 7: Unused receipts are removed by the node that has noted them, even if it leads the key no more, as after a cut.
 Rule 8: The leaders of several regions pause for different times. Otherwise they could refuse each other for ever.
 """
@@ -28,6 +28,7 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
+from respkv import formats
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_records
 from respkv.coordinator.route_table import RouteTable
@@ -50,7 +51,7 @@ PAUSE_S: Final = 1.0
 ANSWER_S: Final = 5.0
 CELLS_PER_STEP: Final = 100
 RECEIPTS_PER_STEP: Final = 500
-FORMAT: Final = 3
+FORMAT: Final = formats.FOLDS.format
 TOTALS_BEFORE_SWITCH_MAX: Final = 6
 """An upgrade of one node after the other adds two or three totals to a number."""
 
@@ -223,15 +224,15 @@ class Shortening:
         """Return the delta, or nothing. `folded` has the stamp of the last fold of each key in this pass."""
         store, upgrades = self._local.store, self._local.upgrades
         collection = store.open(store.partition(key), key)
-        if upgrades.in_use < FORMAT:
+        if not upgrades.has(formats.FOLDS):
             places = [place for place in places if totals_count(collection, place) > TOTALS_BEFORE_SWITCH_MAX]
         # The folds of a pass share an interval in the context, unless another node has made one between them.
         is_next = key in folded and collection.context.intervals.get(FOLDER, [0])[-1] == folded[key]
         delta = fold(collection, places, survey, after=folded[key] if is_next else survey.stamp - 1)
         if delta is None:
             return b""
-        if not upgrades.want(FORMAT):
-            self._is_switching = not upgrades.obstacle(FORMAT)
+        if not upgrades.want(formats.FOLDS):
+            self._is_switching = not upgrades.obstacle(formats.FOLDS)
             return b""
         folded[key] = survey.stamp
         for kind, part in delta.parts.items():

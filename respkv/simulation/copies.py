@@ -175,7 +175,7 @@ def check_trees(world: World) -> Iterator[str]:
 
 def check_surveys(world: World) -> Iterator[str]:
     """Check that DBSIZE and SCAN return the keys of the selected database, from the whole cluster."""
-    has_databases = all(node.cluster.ring.format >= formats.DATABASES for _, node in world.nodes())
+    has_databases = all(formats.DATABASES.is_in(node.cluster.ring.format) for _, node in world.nodes())
     if not has_databases and (early := [key for key in all_keys(world) if database_of(key)]):
         yield f"keys of databases are stored in a format that has none: {early[:5]}"
     for database in world.scenario.databases if has_databases else (0,):

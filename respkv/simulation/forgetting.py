@@ -55,7 +55,7 @@ class Forgetting:
         self._uses = {b"F%d" % number: USES[number % len(USES)] for number in range(KEYS)}
         """The names belong to no family of the other clients (see `history`)."""
         scenario = world.scenario
-        self._database = scenario.databases[-1] if scenario.first_format >= formats.DATABASES else 0
+        self._database = scenario.databases[-1] if formats.DATABASES.is_in(scenario.first_format) else 0
         self._away: Process | None = None
         self._reaped: list[bytes] = []
         """The keys of which no node but the forgotten one had a record."""

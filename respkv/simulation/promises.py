@@ -424,7 +424,7 @@ def check_patience(world: World) -> Iterator[str]:
             allowed_s += 2 * SAVE_S
         if request.words[0] == b"RESPKV" and request.words[1] in CHANGES_THE_RING:
             allowed_s += 2 * ANSWER_S_MAX
-        if request.words[0] == b"SELECT" and world.scenario.first_format < formats.DATABASES:
+        if request.words[0] == b"SELECT" and not formats.DATABASES.is_in(world.scenario.first_format):
             # It may wait for another switch of the format, and then for the marks and votes of its own.
             allowed_s += UNUSED_MARK_S + SAVE_S + 2 * ANSWER_S_MAX
         begun = max(request.invoked, request.expected_after)

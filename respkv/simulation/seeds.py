@@ -268,7 +268,7 @@ def _with_old_format(scenario: Scenario, rng: random.Random) -> Scenario:
     """Found the cluster in an old format. Clients that select another database switch it during the load."""
     return replace(
         scenario.configured({}, without={"cluster-enabled"}),
-        first_format=rng.randrange(formats.BASE, formats.DATABASES),
+        first_format=rng.randrange(formats.BASE, formats.DATABASES.format),
         selects_from_s=rng.uniform(0.0, scenario.load_s),
     )
 
@@ -306,7 +306,7 @@ def _with_linearizable(scenario: Scenario, rng: random.Random) -> Scenario:
 
 def _with_collectors(scenario: Scenario, rng: random.Random) -> Scenario:
     """Collect counters while both sides of cuts increment them. Only format 5 promises that none of it returns."""
-    if scenario.first_format < formats.REGIONS or scenario.keeps_all_siblings or scenario.forgets:
+    if not formats.REGIONS.is_in(scenario.first_format) or scenario.keeps_all_siblings or scenario.forgets:
         return scenario
     return replace(
         scenario.configured({"read-quorum": "one", "write-quorum": "one"}),
@@ -324,7 +324,7 @@ def _with_collectors(scenario: Scenario, rng: random.Random) -> Scenario:
 
 def _with_fields(scenario: Scenario, rng: random.Random) -> Scenario:
     """Let fields of hashes expire, unless the format is too old for that."""
-    return replace(scenario, fields=scenario.first_format >= formats.FIELD_EXPIRY)
+    return replace(scenario, fields=formats.FIELD_EXPIRY.is_in(scenario.first_format))
 
 
 def _with_second_database(scenario: Scenario) -> Scenario:

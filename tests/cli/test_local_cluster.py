@@ -265,7 +265,7 @@ def test_the_folder_keeps_its_regions_and_can_get_more_of_them_and_more_nodes(fo
     assert len({gateway for _, gateway in (eu, us, asia)}) == 3
     cluster = open_cluster(folder, node_count=None, first_port=None, directives={})
     assert (cluster.round_trip_ms, cluster.founders_count) == (200, 6)
-    assert msgspec.json.decode((folder / "cluster.json").read_bytes())["format"] == formats.REGIONS
+    assert msgspec.json.decode((folder / "cluster.json").read_bytes())["format"] == formats.REGIONS.format
     for fewer in ({"node_count": 3}, {"region_count": 2}):
         with pytest.raises(RefusedError, match="holds a cluster of 3 regions of 4 nodes"):
             written(folder, **fewer)

@@ -103,7 +103,7 @@ def test_the_calls_of_a_script_that_fails_or_is_part_of_a_transaction_are_shown(
 @pytest.mark.parametrize("is_old_format", [False, True])
 def test_otherwise_the_calls_of_a_script_are_shown_on_its_leader(monkeypatch, *, is_old_format: bool) -> None:
     """The client's node has no monitor, or the leader may be of a release that cannot return them."""
-    monkeypatch.setattr(formats, "MONITORED", formats.NEWEST + is_old_format)
+    monkeypatch.setattr(formats, "MONITORED", formats.Feature(formats.NEWEST + is_old_format, "", ""))
     world = World(3)
     leader = world.leader_of(b"k")
     monitor, client = world.connect(leader), world.connect((leader + 1) % 3)

@@ -119,7 +119,7 @@ def test_move_and_copy_switch_an_upgraded_cluster():
     scene = Scene(first_format=2)
     assert scene.ask(0, "SET k v EX 100", "MOVE k 16")[1].args == ("ERR DB index is out of range",)
     assert scene.ask(0, "MOVE k 1", "EXISTS k") == [1, 0]
-    assert b"respkv_format:%d" % formats.DATABASES in scene.ask(0, "INFO everything")[0]
+    assert b"respkv_format:%d" % formats.DATABASES.format in scene.ask(0, "INFO everything")[0]
     assert scene.ask(1, "SELECT 1", "GET k", "PERSIST k", "COPY k k DB 0") == [b"OK", b"v", 1, 1]
 
 

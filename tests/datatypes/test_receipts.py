@@ -7,6 +7,7 @@ from functools import reduce
 
 import pytest
 
+from respkv import formats
 from respkv.datatypes.collection import merge, open_record
 from respkv.datatypes.elements import receipts, sections
 from respkv.datatypes.elements.causal_context import context_of
@@ -139,7 +140,7 @@ class Play:
             each.clock.absorb(stamp)
         collection = open_record(peer.whole()[1])
         places = [(kind, name) for kind, part in collection.parts.items() for name in part.cells]
-        living = frozenset(each.db._local_actor.actor for each in self.peers)
+        living = frozenset(each.db.local_actor.actor for each in self.peers)
         survey = Survey(stamp, living, stamp - 1, [context_of(each.whole()[1]) for each in self.peers])
         if (delta := fold(collection, places, survey, after=stamp - 1)) is not None:
             assert is_well_formed(delta.pack())
@@ -271,12 +272,12 @@ def test_one_leader_leaves_no_receipt(kind: int) -> None:
         assert peer.whole()[1].endswith(b"\x92\x80\x90")
 
 
-def test_nothing_is_left_before_format_5() -> None:
+def test_nothing_is_left_before_format_5(monkeypatch) -> None:
     first, second = after_a_cut(["HINCRBY k f 1", "HINCRBY k g 1"], [], [])
-    asked: list[None] = []
-    second.db.rules.resets.want_receipts = lambda: bool(asked.append(None))
+    asked: list[formats.Feature] = []
+    monkeypatch.setattr(second.db.features, "want", asked.append)
     second.do("HDEL k f", "DEL k")
-    assert (len(asked), second.receipts_count(), first.receipts_count()) == (2, 0, 0)
+    assert (asked, second.receipts_count(), first.receipts_count()) == ([formats.RECEIPTS] * 2, 0, 0)
     assert not any(receipts_in(record) for _, record in second.sent)
 
 

@@ -39,7 +39,7 @@ class Leaders:
         self.rng = random.Random(seed)
         self.all = [Leader(actor=b"actor--%d" % number) for number in range(3)]
         for leader in self.all:
-            leader.db.rules.resets.want_receipts = lambda: True
+            leader.db.rules.resets.features = leader.db.features
         self.messages: list[bytes] = []
         if first:
             self.run(0, first)

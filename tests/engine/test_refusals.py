@@ -115,7 +115,7 @@ def test_a_format_that_is_not_in_use_undoes_what_was_written_before(way, monkeyp
     world = with_slow_scripts(1)
     client, upgrades = world.connect(), type(world.nodes[0].upgrades)
     client("RPUSH", "{k}jobs", "a", "b")
-    monkeypatch.setattr(upgrades, "in_use", formats.REGIONS)
+    monkeypatch.setattr(upgrades, "in_use", formats.REGIONS.format)
     monkeypatch.setattr(upgrades, "obstacle", lambda *_: "a node is behind")
     reply = run(client, way, ["RPOP {k}jobs", "HSETEX {k}large EX 100 FIELDS 1 b 1", "INCR {k}other"])
     assert "needs format" in reply

@@ -87,7 +87,7 @@ def test_the_error_names_the_directive_that_limits_select():
 @pytest.mark.parametrize("is_spread", [True, False])
 def test_databases_are_placed_evenly_and_neighbours_have_different_leaders(count, is_spread):
     members = [Member(f"{number:040x}") for number in range(count)]
-    ring = first_ring(members, ring_size=64, format_in_use=formats.DATABASES, is_spread=is_spread)
+    ring = first_ring(members, ring_size=64, format_in_use=formats.DATABASES.format, is_spread=is_spread)
     assert decode_ring(ring.encoded) == ring
     sets = ring.sets[ring.size :]
     assert len(sets) == DATABASES - is_spread

@@ -17,7 +17,7 @@ def members(**counts):
 
 
 def ring_of(**counts):
-    return first_ring(members(**counts), ring_size=64, format_in_use=formats.REGIONS)
+    return first_ring(members(**counts), ring_size=64, format_in_use=formats.REGIONS.format)
 
 
 def moving(ring):
@@ -71,6 +71,6 @@ def test_more_than_sixteen_copies_are_refused():
 
 
 def test_regions_need_their_format():
-    ring = msgspec.structs.replace(ring_of(eu=1), format=formats.DATABASES)
+    ring = msgspec.structs.replace(ring_of(eu=1), format=formats.DATABASES.format)
     with pytest.raises(msgspec.ValidationError, match="format 4 with regions"):
         decode_ring(ring.encoded)

@@ -53,4 +53,4 @@ def test_only_a_bound_that_is_written_where_leaders_can_differ_begins_the_switch
     scene.run(5.0)
     assert in_use(scene) == {6}
     assert scene.ask(0, line) in ([1], [[1]])
-    scene.wait_until(lambda: in_use(scene) == {formats.BOUNDS})
+    scene.wait_until(lambda: in_use(scene) == {formats.BOUNDS.format})

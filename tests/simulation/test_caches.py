@@ -114,7 +114,7 @@ def test_in_an_earlier_format_leaders_evict_without_telling_each_other(monkeypat
     assert scene.ask(0, *(f"SET k{number} {VALUE}" for number in range(100))) == [b"OK"] * 100
     scene.run(3)
     assert 20 <= scene.ask(1, "DBSIZE")[0] <= 30
-    assert scene.node(0).cluster.ring.format < formats.DATABASES
+    assert scene.node(0).cluster.ring.format < formats.DATABASES.format
     assert names
     assert names.isdisjoint((USES.name, SHRINK.name, SHORTAGE.name))
 

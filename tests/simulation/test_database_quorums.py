@@ -24,7 +24,7 @@ def ask_in(scene, index, database, *lines):
 
 
 def test_each_database_needs_its_own_quorums():
-    scene = Scene(nodes=3, first_format=formats.DATABASES, directives={**STRICT, "db1-write-quorum": "all"})
+    scene = Scene(nodes=3, first_format=formats.DATABASES.format, directives={**STRICT, "db1-write-quorum": "all"})
     assert scene.ask(0, "CONFIG SET db2-write-quorum 1 db2-read-quorum one db0-read-quorum all") == [b"OK"]
 
     def served(database):
@@ -45,7 +45,7 @@ def test_each_database_needs_its_own_quorums():
 
 
 def test_a_connection_keeps_the_quorums_of_its_database_that_it_has_not_chosen():
-    scene = Scene(nodes=3, first_format=formats.DATABASES, directives={"db1-write-quorum": "all"})
+    scene = Scene(nodes=3, first_format=formats.DATABASES.format, directives={"db1-write-quorum": "all"})
     assert scene.ask(0, "RESPKV QUORUM R 1") == [b"OK"]
     for database, write_quorum in ((0, 2), (1, 3)):
         (shown,) = ask_in(scene, 0, database, "RESPKV QUORUM")
@@ -55,7 +55,7 @@ def test_a_connection_keeps_the_quorums_of_its_database_that_it_has_not_chosen()
 
 
 def test_a_rebuild_is_refused_if_one_database_may_lose_writes():
-    scene = Scene(nodes=3, first_format=formats.DATABASES, directives={"db7-write-quorum": "one"})
+    scene = Scene(nodes=3, first_format=formats.DATABASES.format, directives={"db7-write-quorum": "one"})
     (reply,) = scene.ask(0, f"RESPKV REBUILD {scene.process(1).me}")
     assert "database 7 have only 2 other complete replicas, and 3 are needed" in str(reply)
     assert scene.ask(0, "CONFIG SET db7-write-quorum 2", f"RESPKV REBUILD {scene.process(1).me}") == [b"OK"] * 2
@@ -72,7 +72,11 @@ def write_on_one_replica(scene, database, holder):
 
 def test_a_rebuild_waits_for_the_only_replica_that_has_acknowledged_a_write():
     directives = {**STRICT, "db1-write-quorum": "one", "db1-read-quorum": "all"}
-    scene = Scene(nodes=5, first_format=formats.DATABASES, directives=directives | {"write-quorum": "all", "r": "1"})
+    scene = Scene(
+        nodes=5,
+        first_format=formats.DATABASES.format,
+        directives=directives | {"write-quorum": "all", "r": "1"},
+    )
     holder, rebuilt, _ = replicas_of(scene, 1)
     cut = write_on_one_replica(scene, 1, holder)
     node = scene.node(rebuilt)
@@ -87,7 +91,7 @@ def test_a_rebuild_waits_for_the_only_replica_that_has_acknowledged_a_write():
 @pytest.mark.slow
 def test_a_move_waits_for_the_only_replica_that_has_acknowledged_a_write():
     directives = {**STRICT, "db1-write-quorum": "one", "db1-read-quorum": "all"}
-    scene = Scene(nodes=5, first_format=formats.DATABASES, directives=directives)
+    scene = Scene(nodes=5, first_format=formats.DATABASES.format, directives=directives)
     holder, leaver, other = replicas_of(scene, 1)
     cut = write_on_one_replica(scene, 1, holder)
     leave = f"RESPKV LEAVE {scene.process(holder).me} {scene.process(leaver).me}"
@@ -106,5 +110,5 @@ def test_directives_of_a_file_are_ignored_below_the_format_of_databases_and_conf
     assert scene.ask(0, "CONFIG SET db1-write-quorum 1") == [b"OK"]
     scene.run(1.0)
     table = scene.node(1).coordinator.table
-    assert table.ring.format == formats.DATABASES
+    assert table.ring.format == formats.DATABASES.format
     assert table.quorums(table.ring.layout.first(1)) == Quorums(3, 2, 1, 0, 0)

@@ -243,17 +243,17 @@ SWITCHING = {
 
 @pytest.mark.parametrize(("way", "nodes"), [*((way, 3) for way in SWITCHING), ("command", 1)])
 def test_the_first_expiry_waits_for_the_switch(way: str, nodes: int) -> None:
-    scene = Scene(nodes=nodes, first_format=formats.REGIONS)
+    scene = Scene(nodes=nodes, first_format=formats.REGIONS.format)
     lines, expected = SWITCHING[way]
     assert scene.ask(0, *lines)[-len(expected) :] == expected
     assert scene.ask(0, "HGET k n", "HTTL k FIELDS 1 n") == [b"1", [100]]
-    scene.wait_until(lambda: formats_in_use(scene) == {formats.FIELD_EXPIRY})
+    scene.wait_until(lambda: formats_in_use(scene) == {formats.FIELD_EXPIRY.format})
 
 
 def moving_in_format_5() -> Scene:
     """Return a cluster of upgraded nodes whose fourth one is slow to leave."""
     slow = {"handoff-rate-min": "1024", "handoff-rate-max": "1024"}
-    scene = Scene(nodes=4, first_format=formats.REGIONS, directives=slow)
+    scene = Scene(nodes=4, first_format=formats.REGIONS.format, directives=slow)
     scene.ask(0, *(f"SET key{number} {'v' * 1000}" for number in range(200)))
     assert scene.ask(0, f"RESPKV LEAVE {scene.process(3).me}") == [b"OK"]
     scene.run(2.0)
@@ -272,10 +272,10 @@ def test_a_long_script_begins_the_switch_during_a_change_of_the_ring_but_backgro
     scene = moving_in_format_5()
     assert not scene.node(0).upgrades.want(formats.PATCHES)
     scene.run(0.5)
-    assert formats_in_use(scene) == {formats.REGIONS}
+    assert formats_in_use(scene) == {formats.REGIONS.format}
     scene.node(0).scripts.node.want_patches()
     scene.run(0.5)
-    assert formats_in_use(scene) == {formats.PATCHES}
+    assert formats_in_use(scene) == {formats.PATCHES.format}
     assert scene.node(0).cluster.ring.stage
 
 
@@ -283,7 +283,7 @@ def test_a_switch_that_fails_disturbs_a_change_of_the_ring_only_once(monkeypatch
     scene = moving_in_format_5()
     monkeypatch.setattr(RingChanges, "next_due", lambda _: math.inf)
     key, epoch = scene.key_of(primary=0), scene.node(0).cluster.ring.epoch
-    monkeypatch.setattr(scene.node(1).upgrades, "newest", formats.REGIONS)
+    monkeypatch.setattr(scene.node(1).upgrades, "newest", formats.REGIONS.format)
     for _ in range(3):
         assert "send RESPKV FORMAT 6" in str(scene.ask(0, f"HSETEX {key} EX 1000 FIELDS 1 f v"))
         scene.run(10.0)
@@ -292,12 +292,12 @@ def test_a_switch_that_fails_disturbs_a_change_of_the_ring_only_once(monkeypatch
 
 
 def test_the_first_expiry_works_as_soon_as_the_last_node_is_upgraded() -> None:
-    scene = Scene(nodes=3, first_format=formats.REGIONS)
-    scene.process(1).newest_format = formats.REGIONS
+    scene = Scene(nodes=3, first_format=formats.REGIONS.format)
+    scene.process(1).newest_format = formats.REGIONS.format
     restart(scene, 1)
     scene.wait_for_rest()
     line = f"HSETEX {scene.key_of(primary=0)} EX 9 FIELDS 1 f v"
-    scene.process(1).newest_format = formats.FIELD_EXPIRY
+    scene.process(1).newest_format = formats.FIELD_EXPIRY.format
     assert "are behind" in str(scene.ask(0, line))
     scene.process(1).kill()
     scene.process(1).start()
@@ -306,8 +306,8 @@ def test_the_first_expiry_works_as_soon_as_the_last_node_is_upgraded() -> None:
 
 
 def test_no_deadline_is_written_while_a_node_is_behind() -> None:
-    scene = Scene(nodes=3, first_format=formats.REGIONS)
-    scene.process(1).newest_format = formats.REGIONS
+    scene = Scene(nodes=3, first_format=formats.REGIONS.format)
+    scene.process(1).newest_format = formats.REGIONS.format
     restart(scene, 1)
     scene.wait_for_rest()
     key = scene.key_of(primary=0)

@@ -39,13 +39,13 @@ def test_a_cluster_stays_in_format_2_until_a_feature_wants_more_and_then_keeps_f
     scene.ask(0, "SET k v")
     scene.run(20.0)
     assert in_use(scene) == marks(scene) == [2, 2, 2]
-    assert [node.upgrades.want(3) for _, node in scene.world.nodes()] == [False] * 3
+    assert [node.upgrades.want(formats.FOLDS) for _, node in scene.world.nodes()] == [False] * 3
     scene.wait_until(lambda: in_use(scene) == [3, 3, 3])
     scene.wait_for_rest()
     for process in scene.world.processes:
         process.kill(power_lost=True)
     scene.process(0).start()
-    assert scene.node(0).upgrades.want(3)
+    assert scene.node(0).upgrades.want(formats.FOLDS)
     with pytest.raises(ConfigurationError, match=r"has format 3, and respkv \S+ reads formats up to 2"):
         restart(scene, 1, newest_format=2)
     assert [process.disk.files[FORMAT_NAME] for process in scene.world.processes] == [b"3"] * 3
@@ -76,7 +76,7 @@ def test_a_command_names_the_nodes_that_are_behind_or_away_and_nothing_is_marked
         in str(reply)
     )
     assert f"away and must be started, or removed from the cluster: {away} at " in str(reply)
-    assert not scene.node(0).upgrades.want(3)
+    assert not scene.node(0).upgrades.want(formats.FOLDS)
     scene.run(1.0)
     assert (marks(scene), scene.node(0).cluster.ring.epoch) == ([2] * 4, 1)
     restart(scene, 1, newest_format=3)
@@ -92,7 +92,7 @@ def test_a_node_that_has_gone_back_stops_the_switch_although_gossip_does_not_kno
     scene = Scene(first_format=2)
     restart(scene, 2, newest_format=2)
     scene.wait_for_rest()
-    monkeypatch.setattr(scene.node(0).upgrades, "obstacle", lambda _: "")
+    monkeypatch.setattr(scene.node(0).upgrades, "_obstacle", lambda _: "")
     (reply,) = scene.ask(0, "RESPKV FORMAT 3")
     assert f"did not confirm that they read it: {scene.process(2).me[:8]}" in str(reply)
     assert marks(scene) == [3, 3, 2]
@@ -192,7 +192,7 @@ def test_a_node_of_an_earlier_release_that_asks_to_join_during_the_switch_is_not
 def test_flushall_does_not_skip_databases_on_a_node_that_has_missed_the_switch() -> None:
     scene = Scene(first_format=formats.BASE)
     scene.send(0, "SELECT 1")
-    scene.wait_until(lambda: scene.node(2).cluster.directory_format == formats.DATABASES, step_s=0.0001)
+    scene.wait_until(lambda: scene.node(2).cluster.directory_format == formats.DATABASES.format, step_s=0.0001)
     scene.cut((0, 2), (1, 2))
     scene.run(1.0)
     scene.cut((2, 0), (2, 1))
@@ -230,11 +230,11 @@ def test_write_regions_stays_out_of_the_shared_config_of_earlier_formats():
     assert scene.ask(0, "CONFIG SET write-regions 1", "CONFIG SET write-regions one") == [b"OK"] * 2
     assert "write-regions needs format 5" in str(scene.ask(0, "CONFIG SET write-regions 2"))
     assert not any("write-regions" in node.cluster.config.settings for _, node in scene.world.nodes())
-    restart(scene, 1, newest_format=formats.REGIONS)
+    restart(scene, 1, newest_format=formats.REGIONS.format)
     scene.wait_for_rest()
     scene.wait_until(lambda: scene.ask(0, "CONFIG SET write-regions 2") == [b"OK"])
     assert scene.ask(2, "CONFIG GET write-regions") == [[b"write-regions", b"2"]]
-    scene.wait_until(lambda: in_use(scene) == [formats.REGIONS] * 3)
+    scene.wait_until(lambda: in_use(scene) == [formats.REGIONS.format] * 3)
 
 
 def test_write_regions_in_the_file_is_ignored_in_earlier_formats():

@@ -71,7 +71,7 @@ def test_old_hints_enter_at_the_first_attempt(regions: str, down: tuple[int, ...
 def test_a_fallback_of_an_earlier_release_gets_no_message_that_it_does_not_know() -> None:
     scene = scene_without_comparisons("eu us us us us us", first_format=6)
     for _, node in scene.world.nodes():
-        node.membership.publish(published.FORMAT, formats.FALLBACK_REPAIRS - 1)
+        node.membership.publish(published.FORMAT, formats.FALLBACK_REPAIRS.format - 1)
         del node.frame_handlers._handlers[frames.FALLBACK_REPAIR]
     hold_old_hints(scene)
     scene.process(5).kill()

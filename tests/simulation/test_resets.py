@@ -163,13 +163,13 @@ def test_many_receipts_of_a_deleted_key_survive_a_restart(monkeypatch: pytest.Mo
 
 
 def test_the_first_receipt_that_is_due_begins_the_switch_to_format_5() -> None:
-    scene = Scene(first_format=formats.DATABASES)
+    scene = Scene(first_format=formats.DATABASES.format)
     key = scene.key_of(primary=0)
     scene.ask(0, *[f"HINCRBY {key} {field} 1" for field in "abc"], f"HDEL {key} a")
     restart(scene)
-    assert formats_in_use(scene) == {formats.DATABASES}
+    assert formats_in_use(scene) == {formats.DATABASES.format}
     scene.ask(0, f"HDEL {key} b")
-    scene.wait_until(lambda: formats_in_use(scene) == {formats.REGIONS})
+    scene.wait_until(lambda: formats_in_use(scene) == {formats.RECEIPTS.format})
     assert receipts_held(scene, key) == {0}
     scene.ask(0, f"HDEL {key} c")
     scene.wait_until(lambda: receipts_held(scene, key) == {1})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from respkv import formats
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.folding import TOTALS_MAX
 from respkv.repair import reaper
@@ -106,7 +107,7 @@ def test_a_number_at_rest_is_folded_only_if_format_3_is_in_use(in_use: int, tota
     """Its last change came before its totals were old enough for a fold."""
     scene = Scene(first_format=2, directives={"tombstone-grace": "30"})
     key = scene.key_of(primary=0)
-    scene.wait_until(lambda: scene.node(0).upgrades.want(in_use))
+    scene.wait_until(lambda: in_use == 2 or scene.node(0).upgrades.want(formats.FOLDS))
     count_in_lives(scene, f"HINCRBY {key} f 1", lives=RESTARTS)
     assert totals_held(scene, key) == {RESTARTS}
     scene.wait_until(lambda: all(are_settled(scene, key)), within_s=120.0)

@@ -155,9 +155,9 @@ def test_keys_with_siblings_stay_plain_strings():
 
 
 def test_the_first_setbit_begins_the_switch_of_the_format_and_is_a_plain_string():
-    scene = Scene(first_format=formats.DATABASES)
+    scene = Scene(first_format=formats.DATABASES.format)
     assert scene.ask(0, "SETBIT k 1 1") == [0]
-    scene.wait_until(lambda: all(node.upgrades.in_use == formats.REGIONS for _, node in scene.world.nodes()))
+    scene.wait_until(lambda: all(node.upgrades.in_use == formats.UNIONS.format for _, node in scene.world.nodes()))
     assert are_collections(scene, "k") == {False}
     assert scene.ask(0, "SETBIT k 7 1", "GET k") == [0, b"A"]
     scene.run(0.5)

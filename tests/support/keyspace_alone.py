@@ -8,7 +8,7 @@ import respkv.commands.registry  # noqa: F401 - fills the table of commands
 from respkv.datatypes.collection import merge
 from respkv.engine.table import find
 from respkv.errors import ClientError
-from respkv.formats import NEWEST, FixedFeatures
+from respkv.formats import BASE, NEWEST, FixedFeatures
 from respkv.keyspace.actor import LocalActor
 from respkv.keyspace.host import Host
 from respkv.keyspace.keyspace import Keyspace
@@ -31,7 +31,7 @@ class Alone(Host):
 
 def resets_alone() -> Resets:
     """Return those of the only leader, which needs no receipts."""
-    return Resets(want_receipts=lambda: False, expects_other_leaders=lambda: False)
+    return Resets(FixedFeatures(BASE), expects_other_leaders=lambda: False)
 
 
 class Leader:

@@ -17,7 +17,8 @@ class Peer(Leader):
 
     def __init__(self, number: int) -> None:
         super().__init__(actor=b"peer %3d" % number)
-        self.db.rules.resets.want_receipts = self.db.rules.resets.expects_other_leaders = lambda: True
+        self.db.rules.resets.features = self.db.features
+        self.db.rules.resets.expects_other_leaders = lambda: True
         self.sent: list[Message] = []
 
     def do(self, *lines: str) -> list[bytes | None]:

@@ -39,7 +39,7 @@ def test_only_a_restore_into_another_database_switches_the_format(tmp_path, rele
         )
         assert respkv("backup", backup, "-p", new.port) == 0
         assert new.ask("SAVE") == b"OK"
-        assert int(new.info()["respkv_format"]) < formats.DATABASES
+        assert int(new.info()["respkv_format"]) < formats.DATABASES.format
         assert respkv("restore", two_databases, "--replace", "-p", new.port) == 0
         with new.client(db=1) as client:
             assert client.get("b") == b"2"

@@ -60,7 +60,7 @@ def test_a_cluster_is_upgraded_under_load_keeps_its_data_and_can_go_back_until_t
                 "the switch",
                 lambda: (
                     first.ask("ZADD", "wanted", "GT", next(scores), "m") is not None
-                    and {node.info("respkv")["respkv_format"] for node in cluster.nodes} == {str(formats.BOUNDS)}
+                    and {node.info("respkv")["respkv_format"] for node in cluster.nodes} == {str(formats.BOUNDS.format)}
                 ),
             )
             raise_scores(second, 9)
@@ -71,4 +71,4 @@ def test_a_cluster_is_upgraded_under_load_keeps_its_data_and_can_go_back_until_t
         cluster.kill_all()
         cluster.start()
         check(9)
-        assert directory_formats() == {formats.BOUNDS}
+        assert directory_formats() == {formats.BOUNDS.format}

@@ -43,11 +43,11 @@ def test_fields_expire_only_after_the_last_node_is_upgraded(tmp_path, release):
             "ERR this node does not know the command that was passed on to it",
         }
         assert ask_each("HINCRBY", "long", 1) == [3] * 12
-        assert [read_format(node.folder) for node in cluster.nodes] == [formats.REGIONS] * 2
+        assert [read_format(node.folder) for node in cluster.nodes] == [formats.REGIONS.format] * 2
 
         upgrade(second)
         wait_until("the switch", lambda: ask_each("HPEXPIREAT", LATER_MS, "FIELDS", 1, "long") == [[1]] * 12)
-        assert [read_format(node.folder) for node in cluster.nodes] == [formats.FIELD_EXPIRY] * 2
+        assert [read_format(node.folder) for node in cluster.nodes] == [formats.FIELD_EXPIRY.format] * 2
         assert ask_each("HPEXPIRE", 300, "FIELDS", 1, "short") == [[1]] * 12
         cluster.kill_all()
         cluster.start()

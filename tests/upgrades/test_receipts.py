@@ -42,7 +42,7 @@ def test_counters_are_collected_before_during_and_after_an_upgrade(tmp_path, rel
             nodes[0].ask("INCR", key)
         for number, node in enumerate(nodes, start=1):
             count(node)
-            assert [read_format(each.folder) for each in nodes] == [formats.DATABASES] * 2
+            assert [read_format(each.folder) for each in nodes] == [formats.DATABASES.format] * 2
             node.signal(signal.SIGTERM)
             assert node.wait_ended() == 0
             node.entry = present
@@ -53,7 +53,7 @@ def test_counters_are_collected_before_during_and_after_an_upgrade(tmp_path, rel
             if spare:
                 # Each has a total of the earlier release, whose receipt is due.
                 nodes[0].ask("DEL", spare.pop())
-            return all(int(node.info("respkv")["respkv_format"]) == formats.REGIONS for node in nodes)
+            return all(int(node.info("respkv")["respkv_format"]) == formats.RECEIPTS.format for node in nodes)
 
         wait_until("the switch", has_switched)
         count(nodes[0])

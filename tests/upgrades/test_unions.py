@@ -41,7 +41,7 @@ def test_they_are_written_before_during_and_after_an_upgrade(tmp_path, release):
         assert nodes[0].ask("SETBIT", "bits", LAST_BIT, 1) == 0
         add(nodes, range(2))
         for number, node in enumerate(nodes, start=1):
-            assert [read_format(each.folder) for each in nodes] == [formats.DATABASES] * 2
+            assert [read_format(each.folder) for each in nodes] == [formats.DATABASES.format] * 2
             node.signal(signal.SIGTERM)
             assert node.wait_ended() == 0
             node.entry = present
@@ -50,7 +50,7 @@ def test_they_are_written_before_during_and_after_an_upgrade(tmp_path, release):
 
         def has_switched():
             nodes[0].ask("PFMERGE", "count")
-            return all(int(node.info("respkv")["respkv_format"]) == formats.REGIONS for node in nodes)
+            return all(int(node.info("respkv")["respkv_format"]) == formats.UNIONS.format for node in nodes)
 
         wait_until("the switch", has_switched)
         add(nodes, range(6, 8))

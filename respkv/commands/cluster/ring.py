@@ -138,12 +138,7 @@ def respkv_format(request: Request) -> Steps:
         return encode(_describe_formats(request.context), request.resp)
     if len(request.words) > 3:
         raise SyntaxProblemError
-    number = parse_integer(request.words[2])
-    if number < upgrades.in_use:
-        raise ClientError(f"the cluster uses format {upgrades.in_use}, and cannot go back to format {number}")
-    if number > upgrades.newest:
-        raise ClientError(f"this node reads formats up to {upgrades.newest}")
-    return (yield from upgrades.require(number, "this command"))
+    return (yield from upgrades.switch_to(parse_integer(request.words[2])))
 
 
 def _describe_formats(context: Context) -> dict[str, object]:
@@ -157,7 +152,7 @@ def _describe_formats(context: Context) -> dict[str, object]:
         "in_use": upgrades.in_use,
         "directory": context.cluster.directory_format,
         "newest": upgrades.newest,
-        "obstacle": upgrades.obstacle(upgrades.newest) if upgrades.in_use < upgrades.newest else "",
+        "obstacle": upgrades.obstacle_to_newest(),
         "nodes": nodes,
     }
 

@@ -175,7 +175,7 @@ def select(request: Request) -> bytes | Steps:
     """Changes the selected database."""
     context = request.context
     database = context.parse_database(request.words[1], is_internal=request.connection.is_internal)
-    if database and context.cluster.is_founded and context.upgrades.in_use < formats.DATABASES:
+    if database and context.cluster.is_founded and not context.upgrades.has(formats.DATABASES):
         return _select_after_switch(request, database)
     request.connection.prefix = context.prefix_for(database)
     return OK

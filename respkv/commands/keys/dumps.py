@@ -59,7 +59,7 @@ def restore(db: Keyspace, words: list[bytes]) -> bytes:
     if expire_at_ms <= db.now_ms or not elements:
         db.delete(key)
     elif isinstance(elements, ExpiringFields):
-        db.features.check(formats.FIELD_EXPIRY, "the expiry of fields")
+        db.features.check(formats.FIELD_EXPIRY)
         Value(kind, elements).fill(hashes.overwrite_fields(db, key, expire_at_ms))
     elif kind == STRING:
         assert isinstance(elements, list)

@@ -14,7 +14,7 @@ from respkv.config.database_directives import LINEARIZABLE, OF_DATABASES, Databa
 from respkv.config.directives import BY_NAME, lookup
 from respkv.config.last_start import LAST_START_FILE
 from respkv.config.redis_directives import WITHOUT_EFFECT, WITHOUT_MEANING
-from respkv.config.shared_config import formats_needed
+from respkv.config.shared_config import features_lacking
 from respkv.coordinator.refusals import in_part
 from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.engine.context import Context, Request
@@ -73,10 +73,9 @@ def config_set(request: Request) -> Steps:
         # A new node answers before it has a cluster, whose size and format decide what is possible.
         yield from context.cluster.wait_for_cluster()
     staged = changes.stage(context.settings, pairs, members=len(context.cluster.ring.members))
-    needed = formats_needed(staged.cluster)
-    if context.upgrades.in_use < max(needed.values(), default=0):
-        newest = max(needed, key=needed.__getitem__)
-        yield from context.upgrades.require(needed[newest], newest)
+    if lacking := features_lacking(staged.cluster, context.upgrades.in_use):
+        name, feature = lacking[0]
+        yield from context.upgrades.require(feature, name)
         # Other changes may have come meanwhile.
         staged = changes.stage(context.settings, pairs, members=len(context.cluster.ring.members))
     factor = staged.cluster.get("replication-factor")

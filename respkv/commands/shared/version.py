@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import Final
 
 from respkv import formats
-from respkv.cluster.upgrades import release_of
 from respkv.engine.context import Context
 from respkv.engine.table import REDIS_VERSION
 
@@ -20,7 +19,4 @@ EARLIER_IN_HELLO: Final = "7.4.0"
 
 def redis_version(context: Context, *, earlier: str) -> str:
     """Return `REDIS_VERSION` if all members are known to have its commands, and otherwise `earlier`."""
-    if context.upgrades.in_use >= formats.FIELD_EXPIRY:
-        return REDIS_VERSION
-    newest = [release_of(member).newest_format for member in context.membership.members(context.turn.now)]
-    return REDIS_VERSION if min(newest, default=0) >= formats.FIELD_EXPIRY else earlier
+    return REDIS_VERSION if context.upgrades.is_read_by_all(formats.REDIS_8) else earlier

@@ -100,7 +100,7 @@ def _merge_across(request: Request, command: Command) -> Steps:
 
     Writing a copy over the destination would remove what has arrived from other leaders meanwhile.
     """
-    if not request.context.upgrades.want(formats.REGIONS):
+    if not request.context.upgrades.want(formats.UNIONS):
         return (yield from run_across(request, command))
     keys = list(dict.fromkeys(request.words[1:]))
     destination, *sources = yield Lead([[b"GET", key] for key in keys], 2, request.context.limits.budget().keep)

@@ -79,7 +79,7 @@ def rules_for_copies(context: Context, keys: Collection[bytes]) -> Rules:
         is_linearizable=bool(keys) and all(map(is_linearizable, keys)),
         has_regions=context.coordinator.table.has_regions,
         # The leader leaves the receipts when it repeats the removals, and ends the key when it writes the changes.
-        resets=Resets(want_receipts=lambda: False, expects_other_leaders=lambda: False),
+        resets=Resets(formats.FixedFeatures(formats.BASE), expects_other_leaders=lambda: False),
         endings=Endings(),
     )
 

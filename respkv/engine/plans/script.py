@@ -247,7 +247,7 @@ class ScriptRun(Caller):
         if sum([part.cells.packed_bytes() for each in large for part in each.parts.values()]) > COPIED_BYTES_MAX:
             return f", and its collections have more than {COPIED_BYTES_MAX >> 20} MiB"
         if large and not node.want_patches():
-            return f", and on a large collection more time needs format {formats.PATCHES} (see respkv status)"
+            return f", and on a large collection {formats.PATCHES.needs('more time')} (see respkv status)"
         return ""
 
     def _take_long(self) -> bytes:

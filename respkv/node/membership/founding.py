@@ -129,8 +129,9 @@ class Founding:
                 )
             members.append(Member(node, answer.zone, region=answer.region or DEFAULT_REGION))
         other_formats = [found[address.place][1].newest_format for address in others]
-        if len({member.region for member in members}) > 1 and min(self.newest_format, *other_formats) < formats.REGIONS:
-            raise NotYetError(f"regions need format {formats.REGIONS}: upgrade all nodes in cluster-nodes")
+        has_regions = len({member.region for member in members}) > 1
+        if has_regions and not all(map(formats.REGIONS.is_in, [self.newest_format, *other_formats])):
+            raise NotYetError(f"regions need format {formats.REGIONS.format}: upgrade all nodes in cluster-nodes")
         if problem := copies_problem(members, self._cluster.settings.replication_factor):
             raise NotYetError(problem)
         if me.node != min(member.node for member in members):
@@ -154,7 +155,7 @@ class Founding:
     def _found(self, members: Sequence[Member], other_formats: Sequence[int]) -> None:
         cluster = self._cluster
         number = max(min([self.newest_format, *other_formats]), formats.BASE)
-        if number < formats.REGIONS:
+        if not formats.REGIONS.is_in(number):
             members = [Member(member.node, member.zone) for member in members]
         ring = first_ring(
             members,

@@ -143,7 +143,7 @@ class Joining:
             answers: dict[NodeId, Any] = yield JOIN.to(able, self._application(), timeout_s=ANSWER_S)
             return answers
         region = self._cluster.settings.region
-        reason = f"region {region} needs format {formats.REGIONS}, but the members are behind and must be upgraded"
+        reason = f"{formats.REGIONS.needs(f'region {region}')}, but the members are behind and must be upgraded"
         return dict.fromkeys(support, _REFUSED + reason.encode())
 
     def _application(self) -> Application:

@@ -196,7 +196,7 @@ class Caches:
 
     def _send(self, step: Rpc) -> None:
         """Send an RPC whose answer does not matter, because the next one follows soon."""
-        if self._local.cluster.ring.format >= formats.DATABASES or list(step.nodes) == [self._local.me]:
+        if self._local.upgrades.has(formats.SHARED_EVICTION) or list(step.nodes) == [self._local.me]:
             self._local.operations.rpc.make(step, lambda _node, _answer: None)
 
     def rpc_handlers(self) -> list[RpcHandler]:
@@ -250,7 +250,7 @@ class Caches:
     def _evictable(self, leader: NodeId, partitions: list[int]) -> list[int]:
         """Leave out what a leader of an earlier release does not evict. It would displace all other databases."""
         local = self._local
-        if leader == local.me or local.upgrades.is_read_by(leader, number=formats.POOLED_POLICIES):
+        if leader == local.me or local.upgrades.is_read_by(leader, feature=formats.POOLED_POLICIES):
             return partitions
         settings, layout = local.cluster.settings, local.store.layout
         with_policy = {each for each in range(DATABASES) if settings.of_database(Databases.maxmemory_policy, each)}

@@ -76,7 +76,7 @@ class Cron:
     def tick(self) -> None:
         self.due = self._turn.now + INTERVAL_S
         self._publish()
-        if self._coordinator.table.ring.format >= formats.DATABASES:
+        if formats.DATABASES.is_in(self._coordinator.table.ring.format):
             self._publish_sizes()
         self._store.measure_peak()
         self._publish_internal_error()
