@@ -162,7 +162,7 @@ class WriteBatch(Parcel):
         self.instant = False
         """Whether this node's own log is enough, so that clients are answered at once."""
         self.is_entering = False
-        """Whether another region has written the records. They keep their versions, and stay in this region."""
+        """Whether it is an `EnteringBatch`."""
         self.size = 0
         """Bytes of the records of operations, and of long values."""
         self.not_late_before = 0.0
@@ -174,10 +174,23 @@ class WriteBatch(Parcel):
         self.stamp = 0
         """Of the last record, for RESPKV LAST."""
         self.count = 0
+        """What `counted_keys` returned when it was sent."""
         self.diverted: dict[NodeId, FallbackSet] = {}
         """The fallbacks of each owner that did not take its records."""
         self.hinted = 0
         """Records for which this node keeps a hint. `fallbacks` counts them."""
+
+    def counted_keys(self) -> int:
+        """Return as how many writes it counts in the statistics."""
+        return len(self.items) >> 1
+
+    def may_restamp(self) -> bool:
+        """Return whether records that lose to an earlier write are sent again with new stamps."""
+        return self.original is None
+
+    def new_part(self, route: Route, quorum: Quorums) -> WriteBatch:
+        """Return an empty batch of the same class, for those of its records that have a new route."""
+        return WriteBatch(route, quorum)
 
     def wait_for(self, other: WriteBatch) -> None:
         """Answer nobody before another batch has its quorum, too."""
@@ -200,6 +213,25 @@ class WriteBatch(Parcel):
         """Return the dependents that need nothing else any more."""
         dependents, self.dependents = self.dependents, []
         return [batch for batch in dependents if batch.tally.release() and batch.open]
+
+
+class EnteringBatch(WriteBatch):
+    """Records that another region has written, and has counted. They keep their versions, and stay in this region."""
+
+    __slots__ = ()
+
+    def __init__(self, route: Route, quorum: Quorums) -> None:
+        super().__init__(route, quorum)
+        self.is_entering = True
+
+    def counted_keys(self) -> int:
+        return 0
+
+    def may_restamp(self) -> bool:
+        return False
+
+    def new_part(self, route: Route, quorum: Quorums) -> WriteBatch:
+        return EnteringBatch(route, quorum)
 
 
 class FallbackSet:

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.batches import BLIND_WRITES, ReplyQueue, Share, WriteBatch, Writing
+from respkv.coordinator.batches import BLIND_WRITES, EnteringBatch, ReplyQueue, Share, WriteBatch, Writing
 from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.fallbacks import Fallbacks, TakeIn
 from respkv.coordinator.late_repairs import LateRepairs
@@ -262,8 +262,7 @@ class Writes:
             route = self.routes[partition]
             batch = batches.get(route)
             if batch is None:
-                batch = batches[route] = WriteBatch(route, route.near_quorum)
-                batch.is_entering = True
+                batch = batches[route] = EnteringBatch(route, route.near_quorum)
                 # A region that still gets its first copy has no quorum.
                 batch.open = route.quorum.n > 0
                 if not route.is_linearizable:
@@ -354,7 +353,7 @@ class Writes:
 
     def send(self, batch: WriteBatch) -> None:
         route, turn, me = batch.route, self._turn, self._me
-        batch.count = 0 if batch.is_entering else len(batch.items) >> 1
+        batch.count = batch.counted_keys()
         batch.stamp = stamp_of(batch.items[-1]) if batch.items else 0
         self._request_stats.statistics.writes_total += batch.count
         body = _encode(batch.items)
@@ -426,7 +425,7 @@ class Writes:
             raise PeerProtocolError(msg)
         not_stored = {index for index, stamp in zip(indices, stamps, strict=True) if stamp == frames.NOT_STORED}
         batch = sent.batch if isinstance(sent, Share) else sent
-        if sent.open and batch.open and batch.original is None and not batch.is_entering:
+        if sent.open and batch.open and batch.may_restamp():
             not_stored -= self._send_again(sent, batch, dict(zip(indices, stamps, strict=True)))
         if not not_stored:
             self.on_ack(peer, [sequence])
@@ -485,8 +484,7 @@ class Writes:
         for each in finished:
             each.open = False
             self._request_stats.end(each.count)
-            if not each.is_entering:
-                self._request_stats.end_writes(each)
+            self._request_stats.end_writes(each)
             each.answer()
             if not each.waiting:
                 self._retire(each)
@@ -514,8 +512,8 @@ class Writes:
             for place in range(0, len(batch.items), 2):
                 present = self.routes[self._layout.partition(batch.items[place])]
                 if present not in parts:
-                    part = parts[present] = WriteBatch(present, present.quorum_after(route, quorum))
-                    part.open, part.sent_at, part.is_entering = batch.open, batch.sent_at, batch.is_entering
+                    part = parts[present] = batch.new_part(present, present.quorum_after(route, quorum))
+                    part.open, part.sent_at = batch.open, batch.sent_at
                 parts[present].items += batch.items[place : place + 2]
             for part in parts.values():
                 if batch.open:
@@ -572,7 +570,7 @@ class Writes:
         batch.open = False
         self._request_stats.end(batch.count)
         error = batch.tally.timeout(hinted=batch.hinted)
-        if batch.original is None and not batch.is_entering:
+        if batch.count and batch.original is None:
             self._request_stats.report_writes(batch, error.reply())
         batch.answer(error)
         self.doubtful.update(batch.items[::2])
