@@ -35,8 +35,6 @@ PIECE_BYTES: Final = 256 * 1024
 """The upper limit of a piece of work, unless a single record is longer."""
 ROW_COST_BYTES: Final = 400
 """Copying or deleting a row takes as much processor time as sending so many bytes, in addition to those of the row."""
-FAR_FACTOR: Final = 8
-"""A request to another region covers so many times more, because the round trip takes longer than the work."""
 PAUSE_RATIO, PAUSE_S_MAX = 4, 0.005
 PROMPT_S = 0.02
 """A node that takes longer to answer is busy with its clients."""

@@ -24,7 +24,7 @@ from respkv.cluster.published import CLEANUP
 from respkv.coordinator.replica import KEEP_RECORDS
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.background import FAR_FACTOR, PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
+from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import sync_collection
 from respkv.repair.differences import Listing, differences, listing_of
 from respkv.repair.far_exchange import FarExchange
@@ -159,7 +159,7 @@ class Cleanup:
         """Without a `holder`, the copies have been handed over already."""
         local = self._local
         rows: Rows = []
-        count = ROWS_PER_RPC * (FAR_FACTOR if holder is not None and local.is_far(holder) else 1)
+        count = ROWS_PER_RPC * (1 if holder is None else local.pace_for(holder))
         for partition in partitions:
             next_hash: int | None = 0
             while next_hash is not None:

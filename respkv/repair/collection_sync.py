@@ -51,7 +51,6 @@ from respkv.datatypes.elements.sections import bytes_in
 from respkv.datatypes.types.kinds import KINDS
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.background import FAR_FACTOR
 from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.resp.writer import OK
 from respkv.storage.log_format import LOG_HINTS
@@ -209,7 +208,7 @@ def _compare(
     comparison = Comparison(mine, other, kinds)
     ranges = [_range(mine, kind, b"", b"") for kind in KINDS if kind in kinds or kind in mine.kinds()]
     while ranges:
-        asked = ranges[: RANGES_PER_RPC * (FAR_FACTOR if local.is_far(peer) else 1)]
+        asked = ranges[: RANGES_PER_RPC * local.pace_for(peer)]
         divisions = yield from ask(DIVIDE, (key, asked))
         if not 0 < len(divisions) <= len(asked):
             raise PeerProtocolError("other ranges than it was asked for")
@@ -538,7 +537,7 @@ class CollectionSyncServer:
             request.answer(b"-ERR it has forgotten what was compared\r\n")
             return
         self._snapshots[request.source, key] = kept[0], self._local.turn.now
-        bytes_max = ANSWER_BYTES * (FAR_FACTOR if self._local.is_far(request.source) else 1)
+        bytes_max = ANSWER_BYTES * self._local.pace_for(request.source)
         self._local.operations.start(self._divisions(kept[0], ranges, bytes_max), on_done=request.answer)
 
     def _divisions(self, snapshot: Snapshot, ranges: list[Range], bytes_max: int) -> Steps:

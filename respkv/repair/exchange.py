@@ -20,7 +20,7 @@ from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_pairs
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.background import FAR_FACTOR, PeerBackoffs
+from respkv.repair.background import PeerBackoffs
 from respkv.repair.collection_sync import sync_collection
 from respkv.repair.differences import (
     DONE,
@@ -97,13 +97,12 @@ class ExchangeStats(msgspec.Struct):
 class Exchange:
     """An exchange that this node has started."""
 
-    _leaves_per_rpc = LEAVES_PER_RPC
-    _offers_per_rpc = OFFERS_PER_RPC
-
     def __init__(self, local: LocalNode, peer: NodeId, *, backoff: PeerBackoffs, only: int | None = None) -> None:
         """Compare all partitions that both nodes hold, or `only` one of them."""
         self._local = local
         self._backoff = backoff
+        self._pace = 1
+        """How many times the usual number of leaves and keys each RPC covers."""
         self._found: list[Difference] = []
         self._young: list[Difference] = []
         """Differences that may be writes on their way."""
@@ -215,7 +214,7 @@ class Exchange:
     def _compare_keys(self, leaves: list[Leaf]) -> Generator[Any, Any, list[Leaf]]:
         """Compare the keys of some leaves. Returns the leaves that the answer did not cover."""
         local = self._local
-        listings = yield from self._ask(KEYS, leaves[: self._leaves_per_rpc])
+        listings = yield from self._ask(KEYS, leaves[: self._pace * LEAVES_PER_RPC])
         if not 0 < len(listings) <= len(leaves):
             raise ExchangeFailedError("it has sent the keys of other leaves")
         compared, clock = 0, local.coordinator.clock.last
@@ -230,7 +229,7 @@ class Exchange:
                     (self._young if found.is_young(clock) else self._found).append(found)
         self.figures.keys_compared += compared
         yield from self._rest(self._answer_bytes + compared * KEY_COST_BYTES, is_prompt=False)
-        if len(self._found) >= self._offers_per_rpc:
+        if len(self._found) >= self._pace * OFFERS_PER_RPC:
             yield from self._repair()
         if len(self._young) >= YOUNG_KEYS_MAX:
             yield from self._repair_young()
@@ -384,17 +383,16 @@ class ExchangeServer:
 
     def _keys(self, request: RpcRequest, leaves: list[Leaf]) -> None:
         store = self._local.store
-        is_far = self._local.is_far(request.source)
-        factor = FAR_FACTOR if is_far else 1
-        if not is_far or request.source == self._peer:
+        pace = self._local.pace_for(request.source)
+        if not self._local.is_far(request.source) or request.source == self._peer:
             self._asked_at = self._local.turn.now
         partitions, count = store.layout.count, 1 << store.trees.leaf_bits
         if not leaves or not all(0 <= partition < partitions and 0 <= leaf < count for partition, leaf in leaves):
             request.answer(b"-ERR there are no such leaves\r\n")
             return
-        self._local.operations.start(self._listings(leaves[: factor * LEAVES_PER_RPC], factor), on_done=request.answer)
+        self._local.operations.start(self._listings(leaves[: pace * LEAVES_PER_RPC], pace), on_done=request.answer)
 
-    def _listings(self, leaves: list[Leaf], factor: int) -> Steps:
+    def _listings(self, leaves: list[Leaf], pace: int) -> Steps:
         local = self._local
         listings: list[Listing] = []
         size = keys_count = 0
@@ -407,7 +405,7 @@ class ExchangeServer:
                 listings.append(listing)
                 keys_count += len(rows)
                 size += len(listing.versions) + sum(map(len, listing.keys))
-            is_full = size >= factor * REPLY_BYTES_MAX or keys_count >= factor * KEYS_PER_LISTING_MAX
+            is_full = size >= pace * REPLY_BYTES_MAX or keys_count >= pace * KEYS_PER_LISTING_MAX
             if is_full or local.turn.now >= enough_at:
                 break
         return KEYS.encode_answer(listings)

@@ -23,12 +23,11 @@ from respkv.coordinator.replica import check_pairs
 from respkv.datatypes.packed import outlives
 from respkv.ids import NodeId
 from respkv.regions.entrance import OnEnd
-from respkv.repair.background import FAR_FACTOR, PIECE_BYTES, PeerBackoffs
+from respkv.repair.background import PIECE_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import let_take
 from respkv.repair.differences import Difference, differing, pack_hashes, record_hash, unpack_hashes
 from respkv.repair.exchange import (
     FOLLOW_S,
-    LEAVES_PER_RPC,
     OFFERS_PER_RPC,
     Exchange,
     ExchangeFailedError,
@@ -41,8 +40,6 @@ from respkv.transport.steps import Rest, Result, RpcRequest, Steps
 from respkv.versions.records import is_plain
 
 ROOTS_PER_RPC: Final = 1024
-CHANGES_PER_FAR_STEP: Final = FAR_FACTOR * CHANGES_PER_STEP
-"""What is written while the trees catch up looks like a difference, and has to cross the wide link."""
 
 FAR_LEAVES: Final = RpcMethod("far-leaves", argument=packed(list[tuple[int, int]]), answer=packed(list[bytes | None]))
 """The answer covers the first of the partitions. None stands for an equal root."""
@@ -51,9 +48,6 @@ GIVE: Final = RpcMethod("far-give", argument=packed(list[bytes]), answer=packed(
 
 class FarExchange(Exchange):
     """An exchange with a node of another region."""
-
-    _leaves_per_rpc = FAR_FACTOR * LEAVES_PER_RPC
-    _offers_per_rpc = FAR_FACTOR * OFFERS_PER_RPC
 
     def __init__(
         self,
@@ -66,6 +60,7 @@ class FarExchange(Exchange):
     ) -> None:
         """`sharers` tells how many exchanges share the pace."""
         super().__init__(local, peer, backoff=backoff)
+        self._pace = local.pace_for(peer)
         self._sharers = sharers
         self.partitions = partitions
         self.has_left_out = False
@@ -89,7 +84,8 @@ class FarExchange(Exchange):
     def _compare_leaves(self, partitions: list[int]) -> Generator[Any, Any, tuple[int, list[Leaf]]]:
         """Return how many of the partitions were compared, and their leaves in which this node may have more."""
         trees = self._local.store.trees
-        yield from self._local.follow_changes(per_step=CHANGES_PER_FAR_STEP)
+        # What is written while the trees catch up looks like a difference, and has to cross the wide link.
+        yield from self._local.follow_changes(per_step=self._pace * CHANGES_PER_STEP)
         answer = yield from self._ask(FAR_LEAVES, [(partition, trees.roots[partition]) for partition in partitions])
         if not 0 < len(answer) <= len(partitions):
             raise ExchangeFailedError("it has sent the leaves of other partitions")
@@ -111,7 +107,7 @@ class FarExchange(Exchange):
         for start in range(0, len(found), OFFERS_PER_RPC):
             some = found[start : start + OFFERS_PER_RPC]
             pairs += yield from local.when_loaded([each.key for each in some], partial(self._records, some))
-            if len(pairs) >= 2 * self._offers_per_rpc or sum(map(len, pairs)) >= PIECE_BYTES:
+            if len(pairs) >= 2 * self._pace * OFFERS_PER_RPC or sum(map(len, pairs)) >= PIECE_BYTES:
                 yield from self._give(pairs)
                 pairs = []
             yield from local.background.step()
@@ -143,7 +139,7 @@ class FarExchange(Exchange):
         start = size = 0
         for end in range(2, len(pairs) + 2, 2):
             size += len(pairs[end - 2]) + len(pairs[end - 1])
-            if end == len(pairs) or size + len(pairs[end + 1]) > FAR_FACTOR * PIECE_BYTES:
+            if end == len(pairs) or size + len(pairs[end + 1]) > self._pace * PIECE_BYTES:
                 self.figures.keys_given += yield from self._ask(GIVE, pairs[start:end])
                 yield from self._rest(size)
                 start, size = end, 0
@@ -171,12 +167,12 @@ class FarExchangeServer:
         elif not local.may_merge_from(request.source):
             request.answer(b"-ERR one of the two lacks data\r\n")
         else:
-            local.operations.start(self._leaves(roots), on_done=request.answer)
+            local.operations.start(self._leaves(roots, local.pace_for(request.source)), on_done=request.answer)
 
-    def _leaves(self, roots: list[tuple[int, int]]) -> Steps:
+    def _leaves(self, roots: list[tuple[int, int]], pace: int) -> Steps:
         local, trees = self._local, self._local.store.trees
         # Trees that are behind show too many differences, but hide none.
-        yield from local.follow_changes(per_step=CHANGES_PER_FAR_STEP, until=local.turn.now + 2 * FOLLOW_S)
+        yield from local.follow_changes(per_step=pace * CHANGES_PER_STEP, until=local.turn.now + 2 * FOLLOW_S)
         if trees.spoilt:
             return b"-ERR its hash trees are being rebuilt\r\n"
         answer: list[bytes | None] = []

@@ -29,7 +29,7 @@ from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
-from respkv.repair.background import FAR_FACTOR, Background
+from respkv.repair.background import Background
 from respkv.repair.differences import pack_hashes
 from respkv.repair.rows import RowReader, Rows
 from respkv.resp.writer import OK
@@ -50,6 +50,9 @@ the tree never catches up."""
 ROWS_MIN = 16
 ROWS_MAX = 500
 COST_PER_STEP = 100
+_FAR_PACE = 8
+"""A request to another region covers so many times more, because the round trip takes longer than the work."""
+SIDE_BY_SIDE_MAX = 8
 _encode = msgspec.msgpack.Encoder().encode
 T = TypeVar("T")
 Leaf = tuple[int, int]
@@ -110,6 +113,10 @@ class LocalNode:
         """Return whether a node is in another region."""
         return self.table.has_regions and node not in self.table.near
 
+    def pace_for(self, peer: NodeId) -> int:
+        """Return how many times the usual amount of work one round trip to a peer should cover."""
+        return _FAR_PACE if self.is_far(peer) else 1
+
     def far_replicas(self, partition: int) -> list[NodeId]:
         """Return the nodes that have all the data of a partition, and that `table` leaves out."""
         near = self.table.primaries(partition)
@@ -131,7 +138,7 @@ class LocalNode:
         Returns whether all have returned OK. No further one begins after a failure.
         """
         listed = list(works)
-        waiting, count = iter(listed), min(len(listed), FAR_FACTOR)
+        waiting, count = iter(listed), min(len(listed), SIDE_BY_SIDE_MAX)
         replies: list[bytes] = []
         ended: Result[None] = Result()
 

@@ -25,7 +25,7 @@ from respkv.coordinator.replica import check_pairs
 from respkv.coordinator.route_table import RouteTable
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.background import FAR_FACTOR, PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
+from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import sync_collection
 from respkv.repair.local_node import LocalNode, is_sendable
 from respkv.repair.tombstones import check_reaped_stamp, raise_reaped_stamp
@@ -41,6 +41,8 @@ SPARING_ROWS = 40
 """How many it has while there are clients. Their requests wait behind a piece."""
 FAR_PIECES_MAX = 64
 """An answer to another region has as many pieces as the pace allows in two round trips, up to this number."""
+LONG_PIECES_MAX = 4
+"""However many pieces it has, it ends at this many times `PIECE_BYTES`."""
 PARTITIONS_PER_RPC = 256
 ANSWER_S = 5.0
 RETRY_S = 0.1
@@ -305,7 +307,7 @@ class TransferServer:
         yield from local.background.step()
         step_rows = _rows_per_step(local)
         pieces_count = self._pieces_count(source, step_rows)
-        rows_max, bytes_max = pieces_count * step_rows, min(pieces_count, FAR_FACTOR // 2) * PIECE_BYTES
+        rows_max, bytes_max = pieces_count * step_rows, min(pieces_count, LONG_PIECES_MAX) * PIECE_BYTES
         give_up_at = local.turn.now + PIECE_S
         pairs: list[bytes] = []
         large: list[bytes] = []

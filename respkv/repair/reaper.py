@@ -34,7 +34,7 @@ from respkv.databases import database_of, is_linearizable
 from respkv.datatypes.folding import Crowded
 from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair import tombstones
-from respkv.repair.background import FAR_FACTOR, Arrears
+from respkv.repair.background import Arrears
 from respkv.repair.calm import LOOK_S, Calm
 from respkv.repair.differences import record_hash
 from respkv.repair.local_node import LocalNode, delete_copies
@@ -160,7 +160,8 @@ class Reaper:
         return now + self._resting[0].rested_at_s - self._calm.seconds(now)
 
     def _asking_max(self) -> int:
-        return ASKING_MAX * (FAR_FACTOR if self._local.table.has_regions else 1)
+        """A batch asks all members, so the farthest one sets the pace."""
+        return ASKING_MAX * max(map(self._local.pace_for, self._local.table.far_members), default=1)
 
     def figures(self) -> dict[str, int | str]:
         key_counts = self._local.store.key_counts
