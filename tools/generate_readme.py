@@ -21,6 +21,7 @@ from respkv.config import legacy, redis_directives  # noqa: E402
 from respkv.config.directive import AnyDirective  # noqa: E402
 from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
 from respkv.engine.table import COMMANDS  # noqa: E402
+from tools import command_line  # noqa: E402
 from tools.generate_conf import database_documentation, documentation, range_of, title_of  # noqa: E402
 
 README = ROOT / "README.md"
@@ -129,6 +130,22 @@ def metrics_table() -> str:
     return _table("metric | type | meaning", [f"`{name}` | {kind} | {text}" for name, text, kind in sorted(families)])
 
 
+def command_line_table() -> str:
+    """Return the commands of `respkv`, with their exit codes."""
+    return _table("command | what it does | exit codes", command_line.command_rows())
+
+
+def connection_options_table() -> str:
+    """Return the options that choose a node, and the commands that lack them."""
+    table = _table("option | in the environment | default | meaning", command_line.connection_rows())
+    return f"{table}\n\nAll commands take them, except {_names(command_line.unconnected_commands())}."
+
+
+def command_options_table() -> str:
+    """Return the other arguments and options of `respkv`."""
+    return _table("command | argument or option | default | meaning", command_line.parameter_rows())
+
+
 def _directive_rows(group: type, *, is_shared: bool) -> list[str]:
     """Return a row for each directive of one scope, with the first sentence of its documentation."""
     rows = []
@@ -162,6 +179,9 @@ TABLES: dict[str, Callable[[], str]] = {
     "unsupported directives": unsupported_directives_table,
     "refused directives": refused_directives_table,
     "metrics": metrics_table,
+    "commands of the command line": command_line_table,
+    "options to connect": connection_options_table,
+    "options of the commands": command_options_table,
 }
 
 

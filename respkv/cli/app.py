@@ -8,7 +8,7 @@ from __future__ import annotations
 import inspect
 import platform
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from pkgutil import resolve_name
 from typing import Annotated, Any
@@ -54,22 +54,28 @@ PARSING: dict[str, dict[str, Any]] = {
 def run_app(arguments: list[str]) -> int:
     """Run one command. Typer ends the process with its exit code, unless it raises an error."""
     arguments = ["version"] if arguments[:1] == ["--version"] else arguments
+    app = app_with(COMMANDS.keys() & arguments[:1] or COMMANDS)
+    try:
+        return int(app(args=arguments, prog_name="respkv"))
+    except RespkvError as error:
+        complain(error)
+        return EXIT_UNREACHABLE if isinstance(error, UnreachableError) else EXIT_PROBLEM
+
+
+def app_with(names: Iterable[str]) -> typer.Typer:
+    """Return a command line that has these commands."""
     app = typer.Typer(
         no_args_is_help=True, pretty_exceptions_enable=False, rich_markup_mode="markdown", result_callback=_exit
     )
     app.callback(help="A Redis-protocol server cluster that keeps its data the way Amazon's Dynamo does.")(_options)
-    for name in COMMANDS.keys() & arguments[:1] or COMMANDS:
+    for name in names:
         command, epilog = resolve_name(f"respkv.cli.{COMMANDS[name]}"), None
         if "client" in inspect.signature(command).parameters:
             command, epilog = supplied(command, "client", by=run_change), EXIT_CODES
         if "address" in inspect.signature(command).parameters:
             command = supplied(command, "address", by=run_with_address)
         app.command(name, context_settings=PARSING.get(name), epilog=epilog)(command)
-    try:
-        return int(app(args=arguments, prog_name="respkv"))
-    except RespkvError as error:
-        complain(error)
-        return EXIT_UNREACHABLE if isinstance(error, UnreachableError) else EXIT_PROBLEM
+    return app
 
 
 def _exit(code: int | None, **_given: bool) -> None:
