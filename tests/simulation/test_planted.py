@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from itertools import islice
+import faulthandler
+import os
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
 
 import pytest
 
+from respkv.simulation.mixed_scenario import draw_mixed
 from respkv.simulation.seeds import draw
 from tests.simulation.bug import BUGS
 from tests.simulation.planted import MIXED_BUGS, SCENES, adapt, expose, fails_its_scene, mixed_seeds_for
@@ -31,7 +35,32 @@ SHOWN_BY = {
 }
 SEEDS_MAX = 12
 """Every change of the node changes what a seed does, so the next seeds are tried as well."""
-MIXED_SEEDS_MAX = 120
+MIXED_SHOWN_BY = {
+    "change of kind waits for no write": (28, 148),
+    "copies never vote": (555, 925, 1992),
+    "copy passes for the original": (2, 28, 65),
+    "later score beats a better one": (13, 107),
+    "long script knows no regions": (1554, 2049),
+    "old hints enter as late writes": (1214,),
+    "refusal denies earlier steps": (22, 65),
+    "script refused midway": (26, 103),
+    "transaction refused midway": (26, 113),
+}
+"""Mixed seeds that are tried first. If none shows its bug any more, the test searches, which can take minutes.
+`-rP` then prints the seed to put here."""
+MIXED_SEEDS_MAX = 1000
+"""The rarest bugs show in less than one of a hundred seeds that have their features."""
+
+
+@pytest.fixture
+def restart_timeout(pytestconfig: pytest.Config, capfd: pytest.CaptureFixture[str]) -> Iterator[Callable[[], None]]:
+    """A function that gives the test its whole `faulthandler_timeout` again."""
+    with capfd.disabled():
+        stderr = os.dup(2)
+    timeout_s = float(pytestconfig.getini("faulthandler_timeout"))
+    yield lambda: faulthandler.dump_traceback_later(timeout_s, file=stderr, exit=True)
+    faulthandler.cancel_dump_traceback_later()
+    os.close(stderr)
 
 
 @pytest.mark.slow
@@ -42,8 +71,14 @@ def test_planted_bug_is_found(name: str, seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MIXED_BUGS)
-def test_mixed_seeds_find_the_bug(name: str) -> None:
-    assert any(expose(scenario, name) for scenario in islice(mixed_seeds_for(name), MIXED_SEEDS_MAX))
+def test_mixed_seeds_find_the_bug(name: str, restart_timeout: Callable[[], None]) -> None:
+    known = map(draw_mixed, MIXED_SHOWN_BY.get(name, ()))
+    for scenario in chain(known, islice(mixed_seeds_for(name), MIXED_SEEDS_MAX)):
+        restart_timeout()  # One seed must not hang, but the search may take long.
+        if expose(scenario, name):
+            print(f"seed {scenario.seed} shows it")  # noqa: T201
+            return
+    pytest.fail(f"none of {MIXED_SEEDS_MAX} seeds shows the bug")
 
 
 @pytest.mark.slow
@@ -53,6 +88,7 @@ def test_planted_bug_fails_its_scene(name: str) -> None:
 
 
 def test_planted_bugs_fit_the_code_that_they_patch() -> None:
+    assert set(MIXED_SHOWN_BY) <= set(MIXED_BUGS)
     for name, bug in BUGS.items():
         assert all(hasattr(owner, patched) for owner, patched, _ in bug.patches()), name
         adapt(draw(1), bug).settings()
