@@ -2,7 +2,7 @@
 
 Fenced blocks by language:
     console   Commands after `$ `, and what they print. They are run and compared line by line, except for numbers of
-              more than one digit. Lines may be left out, or replaced by `...`.
+              more than one digit. Lines may be left out, or replaced by `...`, and so may the end of a line.
     sh        Commands that must succeed.
     python    Programs that must succeed.
     conf      Configurations that a node must accept.
@@ -59,7 +59,7 @@ SETTLE_S = 60.0
 REQUEST_TIMEOUT_MS = 5000
 """Other tests keep the machine busy, so commands may take longer than usual."""
 POLL_S = 0.2
-CHANGES_ITS_ANSWER = re.compile(r"\b(?:INCR|INCRBY|NX|DELUSER)\b")
+CHANGES_ITS_ANSWER = re.compile(r"\b(?:INCR|H?INCRBY|NX|DELUSER|RPUSH|LMOVE)\b")
 
 README_LINES_MAX = 150
 POINTER_LINES_MAX = 10
@@ -125,7 +125,11 @@ def shape(line: str) -> str:
 def prints(expected: str, printed: str) -> bool:
     """Whether all expected lines were printed, in this order."""
     shapes = iter([shape(line) for line in printed.splitlines()])
-    return all(shape(line) in shapes for line in expected.splitlines() if line.strip() not in {"", "..."})
+    wanted = [shape(line) for line in expected.splitlines() if line.strip() not in {"", "..."}]
+    return all(
+        any(found == line or (line.endswith(" ...") and found.startswith(line.removesuffix("..."))) for found in shapes)
+        for line in wanted
+    )
 
 
 def free_first_port() -> int:
