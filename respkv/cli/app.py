@@ -18,11 +18,11 @@ import typer
 
 from respkv import __version__
 from respkv.cli.connection import LOOPBACK, Address, UnreachableError
-from respkv.cli.entry import HELP_WORDS
 from respkv.cli.extras import install_command
 from respkv.cli.output import EXIT_PROBLEM, EXIT_UNREACHABLE, RefusedError, complain
 from respkv.cli.ready import ConfOption, with_password_from
 from respkv.cli.ring_changes import EXIT_CODES, run_change
+from respkv.cli.server_arguments import HELP_WORDS
 from respkv.errors import RespkvError
 
 COMMANDS = {

@@ -11,9 +11,8 @@ import re
 import sys
 from typing import Final
 
-HELP_WORDS = frozenset({"--help", "-h"})
-INSTEAD_OF_SERVER = frozenset({"--version", "-v", "--test-memory", "--check-system"})
-"""Options of redis-server that start no server."""
+from respkv.cli.server_arguments import INSTEAD_OF_SERVER, wants_server
+
 EXIT_REFUSED = 1
 
 _BEFORE_PASSWORDS: Final = r"(?<=\0)(?:-a|--pass|--requirepass|--cluster-secret|--tls-(?:client-)?key-file-pass)[\0= ]?"
@@ -47,11 +46,6 @@ def main() -> int:
     from respkv.cli.app import run_app
 
     return run_app(arguments)
-
-
-def wants_server(arguments: list[str]) -> bool:
-    """Return whether to run a node, rather than to show its help."""
-    return arguments[:1] == ["server"] and not (len(arguments) > 1 and arguments[1] in HELP_WORDS)
 
 
 def hide_passwords() -> None:

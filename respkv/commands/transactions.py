@@ -73,7 +73,7 @@ def exec_(request: Request) -> bytes | Steps:
     if is_exact and not keys:
         raise TransactionAbortedError(_NOT_ONE_STEP)
     if keys or watched:
-        request.quorum = client.quorum_of(request.context, is_write=_writes(queued))
+        request.quorum = request.context.quorum_of(client, is_write=_writes(queued))
     if keys:
         for entry, words in queued if request.context.monitors else ():
             show(request.context, client, entry, words)

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from respkv.config.founders import is_unix_address
-from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import ReplyQueue
 from respkv.databases import SPREAD, database_of, is_linearizable
 from respkv.engine.read_contexts import CausalContexts
@@ -18,10 +17,7 @@ from respkv.errors import as_text
 from respkv.leader.wait_list import Wait
 from respkv.pubsub.subscriptions import HeldReplies, Topic
 from respkv.pubsub.tracking import Mode
-from respkv.resp.writer import NULL_2, QUEUED, null
-
-if TYPE_CHECKING:
-    from respkv.engine.context import Context
+from respkv.resp.writer import NULL_2, null
 
 _LOOPBACK: Final = ("127.", "[::1]:")
 MEASURED_MAX: Final = 16
@@ -164,18 +160,14 @@ class Client(ReplyQueue):
         self.transaction_failed = False
         self.transaction_bytes = 0
 
-    def queue(self, context: Context, command: Command, words: list[bytes]) -> None:
-        """Keep a command until EXEC."""
+    def queue(self, command: Command, words: list[bytes], *, bytes_max: int) -> bool:
+        """Keep a command until EXEC. Returns False if the transaction would take more than `bytes_max`."""
         assert self.transaction is not None
         self.transaction_bytes += sum(map(len, words))
-        if self.transaction_bytes > context.settings.client_query_buffer_limit:
-            context.turn.events.append(
-                ("warning", f"closing client {self.address}: its transaction exceeds client-query-buffer-limit")
-            )
-            context.close_client(self.id)
-            return
+        if self.transaction_bytes > bytes_max:
+            return False
         self.transaction.append((command, words))
-        self.reply(QUEUED)
+        return True
 
     def end_transaction(self) -> None:
         """Forget the queued commands and the watched keys."""
@@ -220,23 +212,6 @@ class Client(ReplyQueue):
         )
         is_usual = self.tracking is None and not self.is_only_subscriber and not is_linearizable(self.prefix)
         self.has_fast_path = is_plain and is_usual and self.reply_mode == "on" and not self.closing
-
-    def quorum_of(self, context: Context, *, is_write: bool) -> Quorums | None:
-        """Return the quorums of this client's next command, or None for those of its keys' database.
-
-        READONLY does not apply to commands that may write: they would overwrite what a single replica lacks.
-        """
-        chosen = self.chosen_quorums
-        if self.readonly and not is_write and context.settings.readonly_consistency == "one":
-            chosen = {**(chosen or {}), "r": 1, "pr": 0}
-        if chosen is None:
-            return None
-        quorum = context.coordinator.table.quorums_behind(self.prefix)._replace(**chosen)
-        further = context.settings.min_replicas_to_write
-        if "w" in chosen and quorum.w <= further:
-            # The directive was raised after the client had chosen.
-            return quorum._replace(w=max(quorum.w, min(further + 1, quorum.n)))
-        return quorum
 
     def reply(self, reply: bytes) -> None:
         """Send a reply after those that are pending."""

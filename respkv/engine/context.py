@@ -41,7 +41,7 @@ from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import null
 from respkv.storage.hints import HintBook
 from respkv.storage.store import Store
-from respkv.transport.steps import Steps
+from respkv.transport.steps import Steps, Write
 from respkv.transport.turn import Turn
 from respkv.versions import records
 
@@ -176,6 +176,23 @@ class Context:
             raise ClientError(f"DB index is out of range{hint}")
         return number
 
+    def quorum_of(self, client: Client, *, is_write: bool) -> Quorums | None:
+        """Return the quorums of a client's next command, or None for those of its keys' database.
+
+        READONLY does not apply to commands that may write: they would overwrite what a single replica lacks.
+        """
+        chosen = client.chosen_quorums
+        if client.readonly and not is_write and self.settings.readonly_consistency == "one":
+            chosen = {**(chosen or {}), "r": 1, "pr": 0}
+        if chosen is None:
+            return None
+        quorum = self.coordinator.table.quorums_behind(client.prefix)._replace(**chosen)
+        further = self.settings.min_replicas_to_write
+        if "w" in chosen and quorum.w <= further:
+            # The directive was raised after the client had chosen.
+            return quorum._replace(w=max(quorum.w, min(further + 1, quorum.n)))
+        return quorum
+
     def cached(self, name: str, inputs: object, compute: Callable[[], Any]) -> Any:
         """Return the result of `compute`. It is called again only when the inputs have changed."""
         found = self.cache.get(name)
@@ -234,3 +251,7 @@ class Request:
     def tombstone(self) -> bytes:
         coordinator = self.context.coordinator
         return records.tombstone(stamp=coordinator.clock.next(), actor=coordinator.actor)
+
+
+Handler = Callable[[Request], "bytes | Steps | Write | None"]
+"""Returns the reply, a generator that returns it, a write whose reply is +OK, or None if there is no reply."""

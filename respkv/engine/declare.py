@@ -7,11 +7,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypedDict, TypeVar, Unpack
 
-from respkv.engine.context import Request
+from respkv.engine.context import Handler, Request
 from respkv.engine.plans.cross_partition import run_across
 from respkv.engine.plans.quorum_read import run_on_records, run_without_keys
 from respkv.engine.plans.script import run_without_leader
-from respkv.engine.spec import BOTH, FIRST, Access, Command, Handler, KeyPositions, Where, WhereOf
+from respkv.engine.spec import BOTH, FIRST, Access, Command, KeyPositions, Where, WhereOf
 from respkv.engine.syntax import arguments_of, key_positions, usage_of, words_count
 from respkv.engine.table import COMMANDS, INTERNAL, TABLE, find_shown, text_of
 from respkv.keyspace.keyspace import Keyspace, Run

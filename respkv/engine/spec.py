@@ -5,20 +5,13 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
 from respkv.databases import has_prefix, shown, stored
 from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.leader.notifications import KeyEvents
 from respkv.metrics import LatencyHistogram
 from respkv.transport.steps import Steps, Write
-
-if TYPE_CHECKING:
-    from respkv.engine.context import Request
-
-Handler = Callable[["Request"], "bytes | Steps | Write | None"]
-"""Returns the reply, a generator that returns it, a write whose reply is +OK, or None if there is no reply."""
-
 
 READ: Final = "R"
 WRITE: Final = "W"
@@ -117,7 +110,8 @@ class Command:
     flags: frozenset[str]
     keys: KeyPositions
     group: str
-    handler: Handler
+    handler: Callable[[Any], bytes | Steps | Write | None]
+    """A `context.Handler`, which `declare` checks. Its request leads to clients and users, and these hold commands."""
     where: Where | WhereOf
     syntax: str = ""
     since: str = ""

@@ -5,20 +5,10 @@ While clients use MONITOR, the calls of scripts are events, too. So those of a s
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
-
-if TYPE_CHECKING:
-    from respkv.keyspace.keyspace import Keyspace, Run
+from typing import Final
 
 Event = tuple[str, bytes]
 """What has happened, such as "del", and the key. Or CALLED, and the line for MONITOR."""
 Message = tuple[int, bytes, bytes]
 """What a script or a transaction has published: the kind of channel, its name, and the text."""
 CALLED: Final = "called"
-
-
-class Observer(Protocol):
-    """Finds the events of commands."""
-
-    def watch(self, run: Run, db: Keyspace, words: list[bytes], names: list[bytes]) -> bytes:
-        """Run a command on the keys that it names, and add its events to those of the keyspace. Returns the reply."""

@@ -61,12 +61,12 @@ def delete_expired_fields(db: KeyChanges, key: bytes, *, until_ms: int) -> bool:
     db.collections[key] = collection
     if count:
         _note_expired_fields(db, key, count)
-        if db.observer is not None and not collection.kind():
+        if db.makes_events and not collection.kind():
             db.events.append(("del", key))
     return True
 
 
 def _note_expired_fields(db: KeyChanges, key: bytes, count: int) -> None:
     db.statistics.expired_fields_total += count
-    if db.observer is not None:
+    if db.makes_events:
         db.events.append(("hexpired", key))

@@ -12,7 +12,7 @@ from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements.parts import Part
 from respkv.errors import WrongTypeError
 from respkv.keyspace.actor import LocalActor
-from respkv.keyspace.events import Event, Message, Observer
+from respkv.keyspace.events import Event, Message
 from respkv.keyspace.rules import Rules
 from respkv.keyspace.undo import Undo
 from respkv.metrics import KeyStatistics
@@ -73,8 +73,8 @@ class KeyChanges:
         """Undoes the commands since `begin_rehearsal`. It is told of each key before that changes."""
         self.known: Container[bytes] = ()
         """During a rehearsal: keys that need no version check."""
-        self.observer: Observer | None = None
-        """Set while keyspace notifications are on."""
+        self.makes_events = False
+        """Whether keyspace notifications are on."""
         self.events: list[Event | Message] = []
         """What the observer has found and scripts have published. The caller of a command takes it from here."""
 
@@ -151,7 +151,7 @@ class KeyChanges:
         if (
             pairs
             and pairs[-2] == key
-            and self.observer is None
+            and not self.makes_events
             and records.is_plain(record)
             and records.is_plain(pairs[-1])
         ):

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import cast
+from typing import Protocol, cast
 
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.elements.parts import Part
@@ -55,6 +55,13 @@ Run = Callable[["Keyspace", list[bytes]], bytes]
 """Runs a command, which it gets as words, and returns the reply."""
 
 
+class Observer(Protocol):
+    """Finds the events of commands."""
+
+    def watch(self, run: Run, db: Keyspace, words: list[bytes], names: list[bytes]) -> bytes:
+        """Run a command on the keys that it names, and add its events to those of the keyspace. Returns the reply."""
+
+
 class Keyspace(KeyChanges):
     """The keys.
 
@@ -79,6 +86,7 @@ class Keyspace(KeyChanges):
             store=store, clock=clock, turn=turn, local_actor=local_actor, statistics=statistics, rules=rules
         )
         self.rng, self.limits, self.features, self.host = rng, limits, features, host
+        self.observer: Observer | None = None
         self.asked: list[bytes] | None = None
         """The keys that the other replicas were asked about. They are in memory. None if no replica has to be asked."""
         self.usable: set[bytes] | None = None
@@ -111,6 +119,10 @@ class Keyspace(KeyChanges):
         self.seen = seen
         self.has_replaced = False
         self.missing = missing
+
+    def set_observer(self, observer: Observer | None) -> None:
+        """Turn keyspace notifications on, or off with None."""
+        self.observer, self.makes_events = observer, observer is not None
 
     def call(self, run: Run, words: list[bytes], names: list[bytes]) -> bytes:
         """Run a command, and let the observer watch, if there is one. `names` are the command's keys."""

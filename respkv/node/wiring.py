@@ -754,7 +754,7 @@ class Wiring:
         self.executor.apply_settings(settings)
         self.admission.apply_limits()
         self.notifications.apply_settings(settings)
-        self.executor.keyspace.observer = self.notifications if self.notifications.is_on else None
+        self.executor.keyspace.set_observer(self.notifications if self.notifications.is_on else None)
         self.hints.limit(settings.max_hints_size)
         self.store.bound(settings.maxmemory)
         self.caches.follow_settings()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from respkv.cli.entry import HELP_WORDS, wants_server
+from respkv.cli.server_arguments import HELP_WORDS, wants_server
 from tests.cli.running import respkv
 from tools import environment
 

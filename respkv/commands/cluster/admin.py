@@ -218,7 +218,7 @@ def respkv_quorum(request: Request) -> bytes:
     client, context, words = request.connection, request.context, request.words[2:]
     default = context.coordinator.table.quorums_behind(request.prefix)
     if not words:
-        quorum = client.quorum_of(context, is_write=False) or default
+        quorum = context.quorum_of(client, is_write=False) or default
         sloppy, chosen = context.coordinator.table.sloppy, client.chosen_quorums is not None
         if is_linearizable(request.prefix):
             quorum, sloppy, chosen = default, False, False

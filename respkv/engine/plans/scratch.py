@@ -49,7 +49,7 @@ class Scratch:
             host=self.host,
             limits=context.limits,
         )
-        db.observer = context.executor.keyspace.observer
+        db.set_observer(context.executor.keyspace.observer)
         sample = context.executor.keyspace.sample
         db.sample = sample if sample is None or thread_turn is None else Sample(sample.databases)
         db.no_touch = request.client is not None and request.client.no_touch

@@ -24,8 +24,7 @@ from respkv.leader.jobs import NO_ITEMS, is_deletion
 from respkv.node.clients.client_writes import ClientWrites, written_databases
 from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.redirects import as_cluster_down, is_cut_off
-from respkv.node.clients.schedule import ClientSchedule
-from respkv.node.clients.session import Session
+from respkv.node.clients.schedule import ClientSchedule, ScheduledClient
 from respkv.resp.writer import OK
 from respkv.transport.steps import Lead, Steps, Write
 
@@ -82,7 +81,7 @@ class Dispatcher:
         self.room: DatabaseLimits | None = None
         """Set in turns that begin while a database has a limit, or its uses are counted."""
         self._closed: Collection[int] = ()
-        self._held_writers: dict[Session, None] = {}
+        self._held_writers: dict[ScheduledClient, None] = {}
         """Sessions whose next command waits for eviction."""
 
     @property
@@ -139,7 +138,7 @@ class Dispatcher:
         if self.room is not None:
             self.room.sample.note_command(command.shown_name, command.group, [key], is_blind=False, no_touch=False)
 
-    def must_wait_for_eviction(self, command: Command, words: list[bytes], session: Session) -> bool:
+    def must_wait_for_eviction(self, command: Command, words: list[bytes], session: ScheduledClient) -> bool:
         """Let a command wait if it may add data faster than it is evicted. `words` are the client's.
 
         Raises OutOfMemoryError if it may add to a database that is full. A transaction is checked as a whole, at EXEC,
@@ -167,7 +166,7 @@ class Dispatcher:
         self._held_writers.clear()
 
     def start(
-        self, command: Command, request: Request, keys: list[bytes], session: Session
+        self, command: Command, request: Request, keys: list[bytes], session: ScheduledClient
     ) -> bytes | ReplySlot | None:
         """Run a command.
 
@@ -179,7 +178,7 @@ class Dispatcher:
             raise as_cluster_down(self.context, session, command, error) from None
 
     def _start(
-        self, command: Command, request: Request, keys: list[bytes], session: Session
+        self, command: Command, request: Request, keys: list[bytes], session: ScheduledClient
     ) -> bytes | ReplySlot | None:
         if self.overloaded and keys and not session.is_admitted:
             raise OverloadedError(self.overloaded)
@@ -251,7 +250,13 @@ class Dispatcher:
         return len(keys) == 1 or len({layout.home_of(key) for key in keys}) == 1
 
     def lead(
-        self, command: Command, words: list[bytes], keys: list[bytes], session: Session, *, quorum: Quorums | None
+        self,
+        command: Command,
+        words: list[bytes],
+        keys: list[bytes],
+        session: ScheduledClient,
+        *,
+        quorum: Quorums | None,
     ) -> ClientJob:
         """Run a command on the leader of its keys, which are together."""
         job = ClientJob(self, command, words, keys=keys, session=session, quorum=quorum)
@@ -273,7 +278,7 @@ class Dispatcher:
             shares.setdefault(share, [words[0]]).extend(words[place : place + step])
         return joined((yield Lead(list(shares.values()))))
 
-    def _write(self, command: Command, request: Request, step: Write, session: Session) -> ReplySlot:
+    def _write(self, command: Command, request: Request, step: Write, session: ScheduledClient) -> ReplySlot:
         """Run a command that only writes, while all keys are in memory."""
         writer = _Writer(self, command, request.words, session)
         batches = self.coordinator.writes.write(writer, step.pairs, request.quorum)
@@ -285,7 +290,7 @@ class Dispatcher:
         return writer.reply_slot
 
     def _run(
-        self, command: Command, request: Request, steps: Steps, session: Session, *, written: Collection[int]
+        self, command: Command, request: Request, steps: Steps, session: ScheduledClient, *, written: Collection[int]
     ) -> ReplySlot:
         waiting = _Waiting(self, command, request.words, session)
         self.context.operations.start(steps, on_done=waiting.end, quorum=request.quorum, client=request.client)
@@ -312,7 +317,7 @@ class _Waiting:
 
     __slots__ = ("_command", "_dispatcher", "_silent", "_started", "_words", "reply_slot", "session")
 
-    def __init__(self, dispatcher: Dispatcher, command: Command, words: list[bytes], session: Session) -> None:
+    def __init__(self, dispatcher: Dispatcher, command: Command, words: list[bytes], session: ScheduledClient) -> None:
         self._dispatcher = dispatcher
         self._command = command
         self._words = words
@@ -329,7 +334,7 @@ class _Waiting:
             reply = show_calls(self._dispatcher.context, reply)
         if is_script and reply.startswith(TAKES_LONG):
             context = self._dispatcher.context
-            quorum = session.quorum_of(context, is_write=command.is_write)
+            quorum = context.quorum_of(session, is_write=command.is_write)
             request = Request(context, self._words, client=session.subject, resp=session.resp, quorum=quorum)
             context.operations.start(
                 run_in_thread(request, command, reply), on_done=self.end, quorum=quorum, client=session.subject
@@ -367,7 +372,7 @@ class _Writer(_Waiting):
 
     __slots__ = ("left",)
 
-    def __init__(self, dispatcher: Dispatcher, command: Command, words: list[bytes], session: Session) -> None:
+    def __init__(self, dispatcher: Dispatcher, command: Command, words: list[bytes], session: ScheduledClient) -> None:
         super().__init__(dispatcher, command, words, session)
         self.left = 0
         """How many batches have no quorum yet."""
@@ -396,7 +401,7 @@ class ClientJob(CommandJob):
         words: list[bytes],
         *,
         keys: list[bytes],
-        session: Session,
+        session: ScheduledClient,
         quorum: Quorums | None,
     ) -> None:
         client = session.subject

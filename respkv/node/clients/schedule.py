@@ -17,9 +17,9 @@ from typing import Final
 from respkv.config.settings import Settings
 from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.coordinator.coordinator import Coordinator
+from respkv.engine.client import Client
 from respkv.engine.pause import ClientPause
 from respkv.keyspace.limits import Limits
-from respkv.node.clients.session import Session
 
 LONG_BYTES_MAX: Final = 8 << 20
 """Clients ask for no more long values while `RequestStats.long_bytes` is greater. Replicas send them all at once, and
@@ -32,11 +32,46 @@ REPLIES_HELD_S: Final = 0.01
 node's time."""
 
 
+class ScheduledClient(Client):
+    """A session, as the schedule and the dispatcher see it."""
+
+    __slots__ = ("begin_by",)
+
+    def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:
+        super().__init__(client_id, address=address, local_address=local_address, now=now)
+        self.begin_by: float | None = None
+        """When the backlog begins at the latest, if it waits because the node is starting. Otherwise None."""
+
+    @property
+    def subject(self) -> Client:
+        """The client that the commands show and change: this one, or the one that has sent EXEC.
+
+        A field would be a reference cycle.
+        """
+        return self
+
+    def resume(self) -> None:
+        """Go on with the backlog."""
+        raise NotImplementedError
+
+    def weigh(self, reply: bytes) -> bytes:
+        """Count a reply or a message, and return what to keep of it."""
+        raise NotImplementedError
+
+    def take_replies(self) -> list[bytes]:
+        """Return the replies that can be sent now."""
+        raise NotImplementedError
+
+    def is_over(self) -> bool:
+        """Return whether the connection can be closed now."""
+        raise NotImplementedError
+
+
 class ClientSchedule:
     """The sessions that have something to do."""
 
     def __init__(
-        self, coordinator: Coordinator, limits: Limits, clients: Mapping[int, Session], pause: ClientPause
+        self, coordinator: Coordinator, limits: Limits, clients: Mapping[int, ScheduledClient], pause: ClientPause
     ) -> None:
         self._coordinator = coordinator
         self._limits = limits
@@ -46,16 +81,16 @@ class ClientSchedule:
         """Whether commands that use data wait, because this node has not reached enough others."""
         self.founded_by = 0.0
         """When a new node that was told of no others founds its cluster. Commands time out only after that."""
-        self._touched: dict[Session, None] = {}
+        self._touched: dict[ScheduledClient, None] = {}
         """Sessions that may have replies to send at the end of this turn."""
-        self._touch_at: dict[Session, float] = {}
+        self._touch_at: dict[ScheduledClient, float] = {}
         """Sessions whose replies wait for further ones, and until when, in this order."""
-        self.resumable: dict[Session, None] = {}
+        self.resumable: dict[ScheduledClient, None] = {}
         """Sessions that can go on with their backlog in this turn, in order. Each reply adds its session, which is
         resumed once."""
-        self.later: dict[Session, None] = {}
+        self.later: dict[ScheduledClient, None] = {}
         """Sessions that have run enough commands in this turn."""
-        self.long_readers: dict[Session, None] = {}
+        self.long_readers: dict[ScheduledClient, None] = {}
         """Sessions that wait to read long values, in order."""
         self._reply_bytes = 0
         self.is_full = False
@@ -71,16 +106,16 @@ class ClientSchedule:
             self.resumable |= self.later
             self.later = {}
 
-    def touch(self, session: Session) -> None:
+    def touch(self, session: ScheduledClient) -> None:
         """Send the replies of a session at the end of this turn."""
         self._touched[session] = None
 
-    def touch_later(self, session: Session) -> None:
+    def touch_later(self, session: ScheduledClient) -> None:
         """Send them after `REPLIES_HELD_S` at the latest."""
         if session not in self._touch_at:
             self._touch_at[session] = self._coordinator.turn.now + REPLIES_HELD_S
 
-    def take_touched(self) -> list[Session]:
+    def take_touched(self) -> list[ScheduledClient]:
         """Return the sessions whose replies are sent now."""
         for session, due in self._touch_at.items():
             if due > self._coordinator.turn.now:
@@ -113,13 +148,13 @@ class ClientSchedule:
         self._reply_bytes += size
         self.is_full = self._reply_bytes > TURN_REPLY_BYTES_MAX
 
-    def must_wait_for_turn(self, session: Session) -> bool:
+    def must_wait_for_turn(self, session: ScheduledClient) -> bool:
         """Let a session wait for the next turn if this one has made enough replies."""
         if self.is_full:
             self.later[session] = None
         return self.is_full
 
-    def is_too_much(self, session: Session, unsent_bytes: int, settings: Settings) -> bool:
+    def is_too_much(self, session: ScheduledClient, unsent_bytes: int, settings: Settings) -> bool:
         """Return whether a client would be closed if it were sent so many bytes at once."""
         if unsent_bytes <= SOCKET_BYTES:
             return False
@@ -139,7 +174,7 @@ class ClientSchedule:
             self._coordinator.request_stats.long_bytes + LONG_BYTES_MAX // len(self.long_readers), LONG_BYTES_MAX
         )
 
-    def must_wait_for_room(self, session: Session, key: bytes) -> bool:
+    def must_wait_for_room(self, session: ScheduledClient, key: bytes) -> bool:
         """Let a session wait if its command may read a long value.
 
         Call this only while there is no room for more of them.
@@ -152,7 +187,7 @@ class ClientSchedule:
     def _has_room(self) -> bool:
         return self._coordinator.request_stats.long_bytes <= LONG_BYTES_MAX
 
-    def read_postponed(self, session: Session, postponed: dict[int, tuple[bytes, int]]) -> None:
+    def read_postponed(self, session: ScheduledClient, postponed: dict[int, tuple[bytes, int]]) -> None:
         """Read the long values of postponed GETs while there is room, in the order of their replies."""
         coordinator, long_bytes_max = self._coordinator, self.long_bytes_max()
         for reply_slot in [reply_slot for reply_slot in session.pending if id(reply_slot) in postponed]:
@@ -172,7 +207,7 @@ class ClientSchedule:
 
     # --- Starting.
 
-    def must_wait_for_start(self, session: Session, *, now: float) -> bool:
+    def must_wait_for_start(self, session: ScheduledClient, *, now: float) -> bool:
         """Return whether the next command of a session waits because the node is starting.
 
         After `request-timeout` it runs, and fails if there is no quorum. A client with a quorum of its own may need

@@ -11,7 +11,7 @@ command like BLPOP does not hold messages back.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
 from respkv.coordinator.batches import BLIND_WRITES, LONG_VALUE_BYTES, ONE_COMMAND, READS, ReplySlot
@@ -24,11 +24,11 @@ from respkv.engine.spec import Command
 from respkv.engine.table import COMMANDS, TABLE, find, unknown_command, unknown_subcommand
 from respkv.engine.users import User
 from respkv.errors import ArgumentCountError, ClientError, TransactionAbortedError
+from respkv.node.clients.dispatch import ClientJob, Dispatcher
 from respkv.node.clients.redirects import check_cluster_support, check_membership, check_place, is_redirected
+from respkv.node.clients.schedule import ScheduledClient
 from respkv.resp.reader import RequestReader
-
-if TYPE_CHECKING:
-    from respkv.node.clients.dispatch import ClientJob, Dispatcher
+from respkv.resp.writer import QUEUED
 
 SET: Final = COMMANDS["SET"]
 GET: Final = COMMANDS["GET"]
@@ -46,7 +46,7 @@ REPLY_BYTES_AHEAD: Final = 4 << 20
 gigabytes, and all replicas would send them before the client gets the first byte."""
 
 
-class Session(Client):
+class Session(ScheduledClient):
     """A client with its commands and replies."""
 
     __slots__ = (
@@ -65,7 +65,6 @@ class Session(Client):
         "_table",
         "_unsent_bytes",
         "_window",
-        "begin_by",
         "reader",
     )
 
@@ -103,16 +102,6 @@ class Session(Client):
         """The messages that this client has got meanwhile."""
         self._window = WINDOW_START if reader is not None else TRANSACTION_WINDOW
         """How many commands may be pending. It grows during a long pipeline, unless the replies are long."""
-        self.begin_by: float | None = None
-        """When the backlog begins at the latest, if it waits because the node is starting. Otherwise None."""
-
-    @property
-    def subject(self) -> Client:
-        """The client that the commands show and change: this one, or the one that has sent EXEC.
-
-        A field would be a reference cycle.
-        """
-        return self
 
     @property
     def unfinished_bytes(self) -> int:
@@ -388,7 +377,7 @@ class Session(Client):
         self.last_command = command.shown_name
         if self.transaction is not None and not command.immediate:
             self.apply_reply_mode()
-            self.queue(dispatcher.context, command, words)
+            self._queue(command, words)
             return True
         context = dispatcher.context
         is_paused = is_behind or (context.pause.holds(command, self.transaction) and not self.is_admitted)
@@ -433,6 +422,16 @@ class Session(Client):
             for message in messages:
                 self._add_message(message)
 
+    def _queue(self, command: Command, words: list[bytes]) -> None:
+        context = self._dispatcher.context
+        if self.queue(command, words, bytes_max=context.settings.client_query_buffer_limit):
+            self.reply(QUEUED)
+            return
+        context.turn.events.append(
+            ("warning", f"closing client {self.address}: its transaction exceeds client-query-buffer-limit")
+        )
+        context.close_client(self.id)
+
     def _refuse(self, command: Command | None, error: ClientError) -> None:
         """Reply with an error, and make any open transaction fail."""
         if command is not None and command.runs_queued:
@@ -462,7 +461,7 @@ class Session(Client):
         """Returns False if the command has a reply slot. Then it is counted when it ends."""
         dispatcher = self._dispatcher
         context = dispatcher.context
-        quorum = self.quorum_of(context, is_write=command.is_write)
+        quorum = context.quorum_of(self, is_write=command.is_write)
         request = Request(context, words, client=self.subject, resp=self.resp, quorum=quorum)
         if self.tracking is not None:
             context.tracking.follow(self, keys, reads=command.is_tracked, writes=command.is_write)

@@ -129,8 +129,8 @@ def run_transaction(
     written = [key for command, _, keys in lines if command.is_write for key in keys]
     updated = [key for command, line, keys in lines if command.is_write and not command.is_blind(line) for key in keys]
     read = [key for command, _, keys in lines if not command.is_write for key in keys]
-    quorum = client.quorum_of(context, is_write=True)
+    quorum = context.quorum_of(client, is_write=True)
     coordinator.writes.check(written, quorum)
     coordinator.reads.check(updated, quorum)
-    coordinator.reads.check(read, client.quorum_of(context, is_write=False))
+    coordinator.reads.check(read, context.quorum_of(client, is_write=False))
     Transaction(dispatcher, client, len(queued), on_done=on_done).enqueue([words for _, words in queued])
