@@ -6,6 +6,7 @@ old value. If it came after the SET, the session waits for the SET first.
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable, Mapping, Sequence
 
 from respkv.config.quorums import Quorums
@@ -42,8 +43,12 @@ class Coordinator:
         load_queue: LoadQueue,
         far_peers: Mapping[NodeId, float],
         on_late: Callable[[NodeId], None],
+        rng: random.Random,
     ) -> None:
-        """`use_routes` has to follow before the first request. See `RequestTimeouts` for `far_peers` and `on_late`."""
+        """`use_routes` has to follow before the first request.
+
+        See `RequestTimeouts` for `far_peers` and `on_late`. `rng` makes the next actors.
+        """
         self.me = me
         self.store = store
         self.clock = clock
@@ -71,7 +76,7 @@ class Coordinator:
             deadlines=deadlines,
             repairs=self.repairs,
         )
-        self.local_actor = LocalActor(actor=actor, store=store, clock=clock, turn=turn)
+        self.local_actor = LocalActor(actor=actor, store=store, clock=clock, turn=turn, rng=rng)
         self.writes = Writes(
             me=me,
             local_actor=self.local_actor,

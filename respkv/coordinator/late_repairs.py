@@ -26,10 +26,6 @@ from respkv.transport.turn import Turn
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-def _nobody(_: NodeId) -> bool:
-    return False
-
-
 class LateRepairs:
     """The repairs that follow the entering writes of this node."""
 
@@ -39,8 +35,8 @@ class LateRepairs:
         self._load_queue = load_queue
         self._turn = turn
         self._lose = lose
-        self.takes_fallback_repairs: Callable[[NodeId], bool] = _nobody
-        """Returns whether the release of a peer knows FALLBACK_REPAIR."""
+        self.takes_fallback_repairs: Callable[[NodeId], bool]
+        """Returns whether the release of a peer knows FALLBACK_REPAIR. Set by `regions`, where writes enter."""
 
     def send(self, sent: WriteBatch | Share, peer: NodeId, keys: list[bytes]) -> None:
         """Repair the keys that a peer has not stored. Its answer then counts for all that it was `sent`."""

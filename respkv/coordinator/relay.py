@@ -52,10 +52,6 @@ class FarWrite:
         """The batch, if its clients wait for this region."""
 
 
-def _owes_nothing(_region: str) -> float:
-    return math.inf
-
-
 class Relay:
     """The writes of this node on their way to other regions."""
 
@@ -81,8 +77,9 @@ class Relay:
         """For each far leader that has any: its writes by sequence, the oldest first."""
         self._unhinted: dict[str, tuple[float, float]] = {}
         """By region: when the first write was sent that got no hint, and until when that counts at least."""
-        self.owed_since: Callable[[str], float] = _owes_nothing
-        """Returns since when a region may lack writes that only a comparison can bring there, or `math.inf`."""
+        self.owed_since: Callable[[str], float]
+        """Returns since when a region may lack writes that only a comparison can bring there, or `math.inf`. Set by
+        `regions`, which is built on the coordinator."""
 
     def __len__(self) -> int:
         return sum(map(len, self.in_flight.values()))

@@ -84,8 +84,9 @@ class RequestStats:
         """Commands that take this long are reported."""
         self.lead: Callable[[list[bytes], Quorums | None, Callable[[bytes], None], int], None]
         """Runs a command on the leader of its key. Set by the owner."""
-        self.on_ended: Callable[[Ended], None] = lambda _: None
-        """Called with plain GETs and SETs that were slow or failed, and with errors that only other commands got."""
+        self.on_ended: Callable[[Ended], None]
+        """Called with plain GETs and SETs that were slow or failed, and with errors that only other commands got.
+        Set by the node."""
 
     def answer(self, key: bytes, record: bytes, reply_slot: ReplySlot, conn: ReplyQueue) -> None:
         """Answer a plain GET. Only the leader of a key knows the value of a string that is a collection."""

@@ -88,9 +88,9 @@ class Writes:
         self._sealed: frozenset[int] = frozenset()
         self._skew_ms: int | None = None
         """How far this node's clock is off, once that is too far to stamp writes."""
-        self.on_long_hinted: Callable[[NodeId, int, list[bytes]], None] = lambda _peer, _sequence, _pairs: None
+        self.on_long_hinted: Callable[[NodeId, int, list[bytes]], None]
         """Called with a long write that becomes a hint because its owner did not acknowledge in time. The owner may
-        still do so."""
+        still do so. Set by the node."""
         self._fallbacks = Fallbacks(
             me=me, store=store, hints=hints, turn=turn, deadlines=deadlines, take_in=take_in, finish=self.finish
         )

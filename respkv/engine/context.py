@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -31,7 +31,7 @@ from respkv.ids import NodeId
 from respkv.keyspace.limits import Limits
 from respkv.leader.executor import Executor
 from respkv.leader.notifications import Notifications
-from respkv.linearizable.leadership import Linearizable
+from respkv.linearizable.linearizable import Linearizable
 from respkv.metrics import NodeStatistics, SlowEvents
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.subscriptions import Subscriptions
@@ -138,10 +138,6 @@ class Context:
     """Forget the cluster, for CLUSTER RESET."""
     found_cluster: Callable[[], None]
     """Begin a cluster with this node, for RESPKV FOUND."""
-    change_consistency: Callable[[Mapping[int, bool]], Steps]
-    """Make databases linearizable (true) or available, all of them or none."""
-    closed_databases: Callable[[], Collection[int]]
-    """Return the databases whose clients may not write, because their consistency is being changed."""
     has_left: Callable[[], bool]
     """Return whether this node was forgotten or reset, and looks for no other cluster."""
     why_outside: Callable[[], str]
@@ -152,8 +148,7 @@ class Context:
     """Note that a connection has chosen its own W."""
     repair_figures: Callable[[], Mapping[str, Any]]
     """The fields of INFO repair."""
-    linearizable: Callable[[], Linearizable]
-    """Return the linearizable databases, as far as this node leads them."""
+    linearizable: Linearizable
 
     @property
     def limits(self) -> Limits:

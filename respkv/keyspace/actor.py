@@ -30,7 +30,8 @@ much."""
 class LocalActor:
     """Has the actor as which this node writes, and makes the new records of keys that keep siblings."""
 
-    def __init__(self, *, actor: bytes, store: Store, clock: HybridClock, turn: Turn) -> None:
+    def __init__(self, *, actor: bytes, store: Store, clock: HybridClock, turn: Turn, rng: random.Random) -> None:
+        """`rng` makes the next actors."""
         self._store = store
         self._clock = clock
         self._turn = turn
@@ -45,7 +46,7 @@ class LocalActor:
         """The maximum size of a record with siblings. A longer one could not be sent to the other replicas."""
         self.refused_total = 0
         """Writes that were refused because the key had too many siblings, or too long ones."""
-        self.rng = random.Random(actor)
+        self.rng = rng
 
     def apply_settings(self, settings: Settings) -> None:
         self.policy = ConflictPolicy(settings.conflict_resolution, settings.conflict_resolution_prefix)

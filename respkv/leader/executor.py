@@ -20,6 +20,7 @@ may no longer hear this node.
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable, Container
 from functools import partial
 from itertools import takewhile
@@ -176,7 +177,7 @@ class Executor:
             turn=coordinator.turn,
             local_actor=coordinator.local_actor,
             statistics=coordinator.statistics.keys,
-            rng=coordinator.local_actor.rng,
+            rng=random.Random(coordinator.actor),
             rules=self._rules[False],
             features=features,
             host=self.host,

@@ -12,11 +12,10 @@ Rule 3: If the coordinator is silent, a member with a seal has the next ring cho
 from __future__ import annotations
 
 import enum
-from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Annotated, Final
+from typing import Annotated, Final, Protocol
 
 import msgspec
 
@@ -25,7 +24,6 @@ from respkv.consensus.ballots import writes_in
 from respkv.databases import DATABASES, prefix_for
 from respkv.errors import ClientError, ConsistencyChangedError, PeerProtocolError
 from respkv.ids import NodeId
-from respkv.node.clients.client_writes import ClientWrites
 from respkv.repair.local_node import LocalNode
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Steps, Until
@@ -80,6 +78,16 @@ CLOSE: Final = RpcMethod("close-database", argument=packed(Closing), answer=pack
 _SEALS: Final = packed(list[tuple[NodeId, Closing]])
 
 
+class RunningCommands(Protocol):
+    """The commands of this node's clients that have begun and have no reply yet."""
+
+    def may_write_to(self, database: int) -> bool:
+        """Return whether any of them may still write to a database."""
+
+    def unblock(self, database: int, reply: bytes) -> None:
+        """End those that may write to a database and are blocked, like BLPOP."""
+
+
 @dataclass(slots=True, eq=False)
 class _Held:
     """A closing that is in force."""
@@ -93,18 +101,15 @@ class _Held:
 class Closings:
     """The databases that are closed on this node."""
 
-    def __init__(self, local: LocalNode, ring_paxos: RingPaxos, client_writes: ClientWrites) -> None:
+    def __init__(self, local: LocalNode, ring_paxos: RingPaxos, commands: RunningCommands) -> None:
         self._local = local
         self._turn = local.turn
         self._file = local.cluster.seals_file
         self._ring_paxos = ring_paxos
-        self._client_writes = client_writes
+        self._commands = commands
         self._held: list[_Held] = []
-        self._closed: frozenset[int] = frozenset()
-
-    def closed(self) -> Collection[int]:
-        """Return the databases whose clients may not begin to write. Each turn asks."""
-        return self._closed
+        self.closed: frozenset[int] = frozenset()
+        """The databases whose clients may not begin to write. Each turn reads this."""
 
     def restore(self, content: bytes) -> None:
         """Load the seals of the last process."""
@@ -134,7 +139,7 @@ class Closings:
         self._apply()
 
     def _apply(self) -> None:
-        self._closed = frozenset(each.closing.database for each in self._held)
+        self.closed = frozenset(each.closing.database for each in self._held)
         self._local.coordinator.writes.seal(frozenset(each.closing.database for each in self._held if each.is_sealed))
 
     def _save(self) -> None:
@@ -194,9 +199,7 @@ class Closings:
     def _carry_out(self, held: _Held, action: Action) -> None:
         database, held.until = held.closing.database, self._turn.now + CLOSED_S
         if action == Action.UNBLOCK:
-            for client in self._client_writes.clients_of(database):
-                if client.unblock is not None:
-                    client.unblock(ConsistencyChangedError().reply())
+            self._commands.unblock(database, ConsistencyChangedError().reply())
         elif action == Action.SEAL and self._holding(database, is_closed=True).is_empty_at(held.closing.epoch):
             held.is_sealed = True
             self._apply()
@@ -213,7 +216,7 @@ class Closings:
             local.table.ring.epoch,
             keys_count=sum(sum(live[each.start : each.stop]) for each in local.store.layout.ranges_of(database)),
             is_closed=is_closed,
-            has_commands=bool(self._client_writes.clients_of(database)),
+            has_commands=self._commands.may_write_to(database),
             has_writes=self._has_writes(database),
         )
 

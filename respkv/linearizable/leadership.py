@@ -91,7 +91,7 @@ class _Upkeep(Job):
 class _Leadership:
     """This node as the leader of one database."""
 
-    def __init__(self, database: int, owner: Linearizable) -> None:
+    def __init__(self, database: int, owner: Leaderships) -> None:
         local = self._local = owner.local
         self._owner = owner
         self._executor = owner.executor
@@ -421,7 +421,7 @@ class _Leadership:
             job.finish()
 
 
-class Linearizable:
+class Leaderships:
     """The linearizable databases, as far as this node leads them."""
 
     def __init__(

@@ -34,7 +34,7 @@ EMPTY_ROUNDS: Final = 2
 a key that a fallback is handing over, but then its replica has it when it is asked to seal."""
 
 
-class ConsistencyChanges:
+class Switching:
     """Coordinates the changes that clients of this node ask for."""
 
     def __init__(self, local: LocalNode, ring_paxos: RingPaxos) -> None:

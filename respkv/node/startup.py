@@ -291,7 +291,7 @@ class Startup:
         node.membership.publish(DISK, node.ring_paxos.votes.disk)
         self._note_missing_data(node, files, damages)
         node.lowest_quorums.restore(files.get(LOWEST_QUORUMS_FILE, b""))
-        node.closings.restore(files.get(SEALS_FILE, b""))
+        node.linearizable.closings.restore(files.get(SEALS_FILE, b""))
         node.downtime.restore(files.get(SEEN_FILE, b""))
         node.scripts.texts.restore(files.get(SCRIPTS_FILE, b""))
 

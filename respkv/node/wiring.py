@@ -40,9 +40,7 @@ from respkv.leader.executor import Executor, OtherWays
 from respkv.leader.notifications import Notifications
 from respkv.leader.renewals import ActorRenewal
 from respkv.leader.script_cache import Peers, Scripts, Texts
-from respkv.linearizable.closings import Closings
-from respkv.linearizable.leadership import Linearizable
-from respkv.linearizable.switching import ConsistencyChanges
+from respkv.linearizable.linearizable import Linearizable
 from respkv.metrics import NodeStatistics
 from respkv.node import turns
 from respkv.node.clients.admission import Admission
@@ -73,19 +71,14 @@ from respkv.placement.ring import Ring
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.subscriptions import Subscriptions
 from respkv.pubsub.tracking import Tracking
-from respkv.regions import acks
-from respkv.regions.arrivals import FarWrites
-from respkv.regions.entrance import Entrance
-from respkv.regions.joining import Regions
-from respkv.regions.waking import Waking
+from respkv.regions.regions import Regions
 from respkv.repair.anti_entropy import AntiEntropy
 from respkv.repair.background import Background, Foreground
 from respkv.repair.cleanup import Cleanup
 from respkv.repair.collection_sync import CollectionSyncs, CollectionSyncServer
 from respkv.repair.downtime import Downtime
 from respkv.repair.early_marks import EarlyMarks
-from respkv.repair.exchange import ExchangeServer
-from respkv.repair.far_exchange import FarExchangeServer
+from respkv.repair.exchange import ExchangeStats
 from respkv.repair.handoff import Handoff
 from respkv.repair.local_node import LocalNode
 from respkv.repair.lone_writes import LoneWrites
@@ -163,20 +156,23 @@ class Wiring:
         self._build_cluster(address, actor=actor, ring=ring, config=config, rng=rng, directory_format=directory_format)
         self._is_returning = self.cluster.is_founded
         """Whether it was a member before this start, so that others may lead its partitions."""
-        self._build_quorums(actor)
         self.upgrades = Upgrades(
             self.cluster, self.ring_paxos, self.membership, start=self._start, newest=newest_format
         )
+        self._build_quorums(actor, random.Random(rng.random()))
         self._build_background(rng)
         self._build_executor()
+        self._build_routing()
+        self._build_regions(rng)
         self._build_repair(rng)
         self._build_rebuilding()
         self._build_joining(address, listed=listed, saved=saved_addresses, config=founding_config)
+        self._build_linearizable()
         self._build_context(rng=rng, facts=facts if facts is not None else {})
         self._build_caches(random.Random(actor))
         self._build_service()
         self._build_upkeep()
-        self._connect(rng)
+        self._connect()
         self._list_machines()
         self._apply_changes()
 
@@ -212,7 +208,7 @@ class Wiring:
         self.ring_paxos = RingPaxos(self.cluster, rng=random.Random(rng.random()))
         self.live = LiveNodes(membership=self.membership, cluster=self.cluster, hints=self.hints)
 
-    def _build_quorums(self, actor: bytes) -> None:
+    def _build_quorums(self, actor: bytes, rng: random.Random) -> None:
         """Build both sides of reads and writes, and what brings them to the disk."""
         store, hints, turn = self.store, self.hints, self._turn
         self.coordinator = Coordinator(
@@ -225,6 +221,7 @@ class Wiring:
             load_queue=self.load_queue,
             far_peers=self.membership.far_peers,
             on_late=lambda peer: self.membership.late_answer(peer, turn.now),
+            rng=rng,
         )
         self.operations = Operations(
             self.coordinator,
@@ -239,7 +236,6 @@ class Wiring:
             statistics=self.coordinator.statistics,
             is_outsider=lambda node: self.cluster.ring.is_outsider(node),  # noqa: PLW0108 - the ring changes
         )
-        self.entrance = Entrance(self.coordinator, self.replica, self.operations)
         self.persistence = Persistence(
             coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics
         )
@@ -314,11 +310,11 @@ class Wiring:
         ring = self.cluster.ring
         return ring.has_regions or not self.live.usable().issuperset(ring.places)
 
-    def _build_repair(self, rng: random.Random) -> None:
-        """Build what makes replicas equal, deletes tombstones, and moves partitions between nodes."""
+    def _build_routing(self) -> None:
+        """Build what makes routes, and what brings hints and commands to other nodes."""
         self.collection_syncs = CollectionSyncs(
             self.local,
-            on_entered=lambda keys: self.entrance.on_entered(keys),  # noqa: PLW0108 - it is set later
+            on_entered=lambda keys: self.regions.on_entered(keys),  # noqa: PLW0108 - it is built later
             isolated=self.executor.reservations.isolated,
         )
         self.handoff = Handoff(
@@ -342,10 +338,35 @@ class Wiring:
             replica=self.replica,
             on_routes=self._follow_routes,
         )
-        local, topology = self.local, self.topology
-        self.anti_entropy = AntiEntropy(local, returns=topology.returns, is_flushing=self.flush.is_under_way, rng=rng)
+        self.forwarding = Forwarding(self.operations, self.executor, self.live)
+
+    def _build_regions(self, rng: random.Random) -> None:
+        self._exchange_figures = ExchangeStats()
+        self.regions = Regions(
+            self.local,
+            self.executor,
+            self.ring_paxos,
+            returns=self.topology.returns,
+            figures=self._exchange_figures,
+            before_entering=lambda pairs: self.expiry.before_entering(pairs),  # noqa: PLW0108 - it is built later
+            after_entering=lambda: self.expiry.after_entering(),  # noqa: PLW0108
+            rng=rng,
+        )
+
+    def _build_repair(self, rng: random.Random) -> None:
+        """Build what makes replicas equal, deletes tombstones, and moves partitions between nodes."""
+        local, far = self.local, self.regions.comparisons
+        self.anti_entropy = AntiEntropy(
+            local,
+            returns=self.topology.returns,
+            is_flushing=self.flush.is_under_way,
+            figures=self._exchange_figures,
+            watch_far_hints=far.watch_hints,
+            request_far=far.request,
+            rng=rng,
+        )
         self.collection_sync_server = CollectionSyncServer(local, may_set_aside=lambda: self.rebuild.may_set_aside)
-        self.reaper = Reaper(local, crowded=self.executor.crowded, compare_far=self.anti_entropy.far.compare_keys)
+        self.reaper = Reaper(local, crowded=self.executor.crowded, compare_far=far.compare_keys)
         self.shortening = Shortening(
             local,
             crowded=self.executor.crowded,
@@ -353,12 +374,9 @@ class Wiring:
             members=self.reaper.members,
             ripe_age_ms=self.reaper.ripe_age_ms,
         )
-        self.moving = Moving(local, self.anti_entropy)
+        self.moving = Moving(local, self.anti_entropy, has_compared_far=far.has_compared)
         self.cleanup = Cleanup(local, freeze_soon=self.freeze_soon)
         self.ring_changes = RingChanges(local, self.ring_paxos)
-        self.client_writes = ClientWrites()
-        self.closings = Closings(local, self.ring_paxos, self.client_writes)
-        self.consistency_changes = ConsistencyChanges(local, self.ring_paxos)
 
     def _build_rebuilding(self) -> None:
         """Build what decides that a node is rebuilt, and what does it."""
@@ -392,7 +410,6 @@ class Wiring:
             has_keys=self._has_keys,
             newest_format=self.upgrades.newest,
         )
-        self.regions = Regions(cluster, self.ring_paxos, self.upgrades)
         self.joining = Joining(
             me,
             addresses=self.addresses,
@@ -401,10 +418,23 @@ class Wiring:
             live=live,
             operations=self.operations,
             ring_paxos=self.ring_paxos,
-            regions=self.regions,
+            regions=self.regions.joining,
             has_keys=self._has_keys,
             dismiss_clients=lambda is_on: self.admission.dismiss(is_on=is_on),
             newest_format=self.upgrades.newest,
+        )
+
+    def _build_linearizable(self) -> None:
+        self.client_writes = ClientWrites()
+        self.linearizable = Linearizable(
+            self.local,
+            self.executor,
+            self.ring_paxos,
+            collection_syncs=self.collection_syncs,
+            commands=self.client_writes,
+            pass_on=self.forwarding.pass_through,
+            announce=self.topology.recompute,
+            detours=self.forwarding.detours,
         )
 
     def _build_context(self, *, rng: random.Random, facts: dict[str, Any]) -> None:
@@ -452,13 +482,11 @@ class Wiring:
             meet=self.joining.meet,
             leave_cluster=self.joining.leave,
             found_cluster=self.founding.found_alone,
-            change_consistency=self.consistency_changes.change,
-            closed_databases=self.closings.closed,
             has_left=self.joining.has_left,
             why_outside=self.joining.problem,
             mark_node=self.downtime.mark,
             note_chosen_w=self.lowest_quorums.note_chosen,
-            linearizable=lambda: self.linearizable,
+            linearizable=self.linearizable,
             repair_figures=self._repair_figures,
         )
 
@@ -484,20 +512,9 @@ class Wiring:
     def _build_service(self) -> None:
         context = self.context
         self.scripts = Scripts(turn=self._turn, texts=self._texts, node=script_node_of(context))
-        self.waking = Waking(self.executor)
         self.command_stats = CommandStats(context)
         self.master_switches = MasterSwitches(context)
         self.schedule = ClientSchedule(self.coordinator, self.executor.limits, self.clients, context.pause)
-        self.forwarding = Forwarding(self.operations, self.executor, self.live)
-        self.linearizable = Linearizable(
-            self.local,
-            self.executor,
-            self.collection_syncs,
-            pass_on=self.forwarding.pass_through,
-            announce=self.topology.recompute,
-            detours=self.forwarding.detours,
-            rng=random.Random(self.coordinator.actor),
-        )
         self.dispatcher = Dispatcher(
             context,
             command_stats=self.command_stats,
@@ -531,7 +548,7 @@ class Wiring:
             membership=self.membership,
             operations=self.operations,
             replica=self.replica,
-            entrance=self.entrance,
+            entrance=self.regions.entrance,
             messages=self.messages,
             tracking=self.tracking,
             late_calls=self.rpc_server.late_calls,
@@ -545,7 +562,6 @@ class Wiring:
         self.pressure = Pressure(
             coordinator=self.coordinator, replica=self.replica, settings=self.settings, freeze_soon=self.freeze_soon
         )
-        self.far_writes = FarWrites(self.local, self.executor.endings)
         self.expiry = Expiry(
             executor=self.executor,
             operations=self.operations,
@@ -554,7 +570,7 @@ class Wiring:
             tracking=self.tracking,
             statistics=self.statistics,
             rows=self.rows,
-            far_writes=self.far_writes,
+            far_arrivals=self.regions.arrivals,
             members=self.reaper.members,
         )
         self.dead_keys = DeadKeys(
@@ -577,27 +593,24 @@ class Wiring:
             background=self.background,
         )
 
-    def _connect(self, rng: random.Random) -> None:
-        """Set the fields that cannot be arguments of constructors, because what they refer to is built later."""
+    def _connect(self) -> None:
+        """Set the fields that close a circle. They have no default, so one that is forgotten fails at its first use."""
+        # Forwarding sends its RPCs through these two.
         self.operations.lead = self.coordinator.request_stats.lead = self.forwarding.run_words
+        # Scripts run commands in the context, which has the executor.
         self.executor.host.scripts = self.scripts
-        self.coordinator.writes.relay.owed_since = self.anti_entropy.far.owed_since
+        # Each of these hands its batches back to the executor.
         catching_up = CatchingUp(self.local, self.executor, self.collection_syncs, self.forwarding)
         self.executor.others = OtherWays(
             redirect=self.forwarding.redirect,
-            decide=self.linearizable.begin,
+            decide=self.linearizable.leaderships.begin,
             hold=catching_up.hold,
             repair=catching_up.repair,
         )
-        self.entrance.on_entering, self.entrance.on_entered = self._on_entering, self._on_entered
-        self.entrance.isolated = self.executor.reservations.isolated
-        self.coordinator.writes.late_repairs.takes_fallback_repairs = partial(
-            self.upgrades.is_read_by, feature=formats.FALLBACK_REPAIRS
-        )
+        # Handoff follows the routes of the coordinator.
         self.coordinator.writes.on_long_hinted = self.handoff.expect
+        # The statistics of commands are in the context, which has the coordinator.
         self.coordinator.request_stats.on_ended = self.command_stats.plain_ended
-        # This is the last draw from `rng`. The keyspace keeps the generator with which the actor was built.
-        self.coordinator.local_actor.rng = random.Random(rng.random())
 
     def _list_machines(self) -> None:
         self.machines: tuple[Machine, ...] = (
@@ -611,19 +624,19 @@ class Wiring:
             self.cleanup,
             self.ring_changes,
             self.upgrades,
-            self.regions,
+            self.regions.joining,
             self.lowest_quorums,
             self.dead_keys,
             self.downtime,
             self.anti_entropy,
-            self.anti_entropy.far,
+            self.regions.comparisons,
             self.collection_sync_server,
             self.reaper,
             self.shortening,
             self.caches,
-            self.far_writes,
+            self.regions.arrivals,
             self.scripts.texts,
-            self.linearizable,
+            self.linearizable.leaderships,
         )
         """The background work, in the order in which it runs."""
         self.patient: tuple[Machine, ...] = (
@@ -634,7 +647,7 @@ class Wiring:
             self.dead_keys,
             self.downtime,
             self.anti_entropy,
-            self.anti_entropy.far,
+            self.regions.comparisons,
             self.reaper,
         )
         """The machines that are due again and again, even if nothing happens. They wait a little for another turn."""
@@ -654,13 +667,7 @@ class Wiring:
 
     def _rpc_handlers(self) -> list[RpcHandler]:
         """Return the handlers of the RPCs that nodes send to each other."""
-        local, anti_entropy = self.local, self.anti_entropy
-        exchange_server = ExchangeServer(
-            local,
-            is_busy_for=anti_entropy.is_busy_for,
-            on_complete=anti_entropy.completed_with,
-            figures=anti_entropy.figures,
-        )
+        local = self.local
         return [
             *self.forwarding.rpc_handlers(),
             *self.handover.rpc_handlers(),
@@ -668,10 +675,9 @@ class Wiring:
             *self.subscriptions.rpc_handlers(),
             *self.topology.survey.rpc_handlers(),
             *self.downtime.rpc_handlers(),
-            *anti_entropy.rpc_handlers(),
+            *self.anti_entropy.rpc_handlers(),
             *Scans(local, rng=self.context.rng).rpc_handlers(),
-            *exchange_server.rpc_handlers(),
-            *FarExchangeServer(local, spread=self.entrance.spread, figures=anti_entropy.figures).rpc_handlers(),
+            *self.regions.rpc_handlers(),
             *self.collection_sync_server.rpc_handlers(),
             *self.collection_syncs.rpc_handlers(),
             *self.joining.rpc_handlers(),
@@ -680,16 +686,13 @@ class Wiring:
             *TransferServer(local, may_set_aside=lambda: self.rebuild.may_set_aside).rpc_handlers(),
             *self.replica.rpc_handlers(),
             *self.cleanup.rpc_handlers(),
-            *local.acceptor.rpc_handlers(),
             *self.linearizable.rpc_handlers(),
-            *self.closings.rpc_handlers(),
             *self.reaper.rpc_handlers(),
             *self.shortening.rpc_handlers(),
             *self.renewals.rpc_handlers(),
             *self.caches.rpc_handlers(),
             *self.scripts.rpc_handlers(),
             *self.scripts.texts.rpc_handlers(),
-            acks.rpc_handler(self.coordinator),
             SYNC.served_by(lambda request, _: self._turn.when_durable(lambda: request.answer(SYNCED))),
         ]
 
@@ -719,17 +722,9 @@ class Wiring:
         self.master_switches.follow_routes()
         self.clock_watch.far_members = self.coordinator.table.far_members
         self.notifications.use_routes(self.coordinator.table)
-        self.far_writes.follow_routes()
+        self.regions.follow_routes()
         self.renewals.follow_routes()
-        self.closings.follow_routes()
-
-    def _on_entering(self, pairs: list[bytes]) -> None:
-        self.expiry.before_entering(pairs)
-        self.waking.before_entering(pairs)
-
-    def _on_entered(self, keys: list[bytes]) -> None:
-        self.expiry.after_entering()
-        self.waking.wake(keys)
+        self.linearizable.follow_routes()
 
     def _on_removed(self) -> None:
         self.handoff.release()

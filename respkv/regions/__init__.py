@@ -1,5 +1,6 @@
 """What a node does because there are other regions. Pure.
 
+`regions`      builds the following parts, and is what a node holds.
 `joining`      decides to which region a node belongs.
 `entrance`     takes in the writes of other regions, which `coordinator.relay` sends.
 `waking`       serves blocked clients when another region has written their key.

@@ -21,7 +21,7 @@ PAUSE_PER_NODE_S: Final = 0.01
 """The time between two rounds grows with the number of nodes that are asked."""
 
 
-class FarWrites:
+class FarArrivals:
     """Keeps the `Endings` of this node up to date."""
 
     def __init__(self, local: LocalNode, endings: Endings) -> None:

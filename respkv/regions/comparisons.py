@@ -24,7 +24,7 @@ from __future__ import annotations
 import math
 import random
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -34,7 +34,7 @@ from respkv.cluster.members import ApplicationValue
 from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
 from respkv.repair.background import PeerBackoffs
-from respkv.repair.exchange import ExchangeStats
+from respkv.repair.exchange import ExchangeStats, OnExchanged
 from respkv.repair.far_exchange import FarExchange
 from respkv.repair.local_node import LocalNode
 
@@ -47,9 +47,6 @@ FEW_HINTS: Final = 2000
 ANSWER_S: Final = 5.0
 BACKOFF_MAX: Final = 8
 EXCHANGES_MAX: Final = 8
-
-OnEnd = Callable[[NodeId, str, ExchangeStats], None]
-"""Gets the other node, why the exchange failed or an empty string, and what it has done."""
 
 
 @dataclass(slots=True)
@@ -98,7 +95,7 @@ class FarComparisons:
         self._backoffs: dict[NodeId, PeerBackoffs] = {}
         self.completed_counts: Counter[str] = Counter()
         """How many times nothing was left to compare with each region."""
-        self._requests: dict[tuple[NodeId, tuple[int, ...]], OnEnd] = {}
+        self._requests: dict[tuple[NodeId, tuple[int, ...]], OnExchanged] = {}
 
     def next_due(self) -> float:
         return self._look_at if self._regions or self._local.table.has_regions else math.inf
@@ -298,7 +295,7 @@ class FarComparisons:
             region.due = self._local.turn.now + RETRY_S
         self._end_if_complete(region)
 
-    def _start(self, peer: NodeId, partitions: list[int], on_end: OnEnd) -> None:
+    def _start(self, peer: NodeId, partitions: list[int], on_end: OnExchanged) -> None:
         local = self._local
         backoff = self._backoffs.setdefault(peer, PeerBackoffs(local.turn, ANSWER_S, factor_max=BACKOFF_MAX))
         exchange = FarExchange(local, peer, partitions, backoff=backoff, sharers=self._running.__len__)
@@ -324,7 +321,7 @@ class FarComparisons:
 
     # --- requests of operators
 
-    def request(self, *, partition: int | None, node: NodeId | None, on_end: OnEnd) -> int:
+    def request(self, partition: int | None, node: NodeId | None, on_end: OnExchanged) -> int:
         """Queue exchanges: of all partitions or of one, with all nodes or with one. Returns how many were added."""
         self._watch()
         count = len(self._requests)

@@ -20,12 +20,12 @@ from typing import Final
 
 import msgspec
 
-from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import NOT_HELD, QUEUE_FULL, Replica, decode_pairs
 from respkv.datatypes.packed import outlives
 from respkv.errors import ClientError
 from respkv.ids import NodeId
+from respkv.repair.far_exchange import OnStored
 from respkv.transport import frames
 from respkv.transport.steps import Steps, Until
 from respkv.versions.records import VERSION_BYTES, floor_of, has_dropped_value, is_collection
@@ -36,14 +36,11 @@ IN_SCRIPT: Final = "a long script uses a key"
 HELD_BYTES_MAX: Final = 8 << 20
 """Beyond this, writes are refused instead of held back. All enter in one turn when the script ends."""
 
-OnEnd = Callable[[str], None]
-"""Gets an empty string once W replicas have some records, or else the reason why they have not."""
-
 
 class _Entering:
     """Records of a far node, until the replicas have them."""
 
-    def __init__(self, batches_count: int, on_end: OnEnd) -> None:
+    def __init__(self, batches_count: int, on_end: OnStored) -> None:
         self._batches_left = batches_count
         self._on_end = on_end
 
@@ -69,21 +66,31 @@ def _without(pairs: list[bytes], keys: Collection[bytes]) -> list[bytes]:
 class Entrance:
     """Where this node's partitions get the writes of other regions."""
 
-    def __init__(self, coordinator: Coordinator, replica: Replica, operations: Operations) -> None:
-        self._coordinator = coordinator
+    def __init__(
+        self,
+        operations: Operations,
+        replica: Replica,
+        *,
+        isolated: Collection[bytes],
+        on_entering: Callable[[list[bytes]], None],
+        on_entered: Callable[[list[bytes]], None],
+    ) -> None:
+        """`isolated` always has the keys that long scripts have copied.
+
+        `on_entering` is called with [key, record, ...] before this node merges them, and `on_entered` with their keys
+        afterwards.
+        """
+        coordinator = self._coordinator = operations.coordinator
         self._operations = operations
         self._replica = replica
         self._turn = coordinator.turn
         self._store = coordinator.store
         self._load_queue = coordinator.load_queue
-        self.on_entering: Callable[[list[bytes]], None] = _ignore
-        """Called with [key, record, ...] before this node merges them."""
-        self.on_entered: Callable[[list[bytes]], None] = _ignore
-        """Called with keys whose writes this node has merged."""
-        self.isolated: Collection[bytes] = ()
-        """The keys that long scripts have copied."""
+        self._isolated = isolated
+        self._on_entering = on_entering
+        self._on_entered = on_entered
         self._held: dict[bytes, list[tuple[NodeId, int, bytes]]] = {}
-        """The messages that wait for each of them: the sender, the sequence and the body."""
+        """The messages that wait for each isolated key: the sender, the sequence and the body."""
         self._held_bytes = 0
 
     def on_write(self, peer: NodeId, sequence: int, body: bytes) -> None:
@@ -114,9 +121,9 @@ class Entrance:
             replica.gave_way_count += len(outliving)
         elif outliving:
             replica.refuse(peer, sequence, NEEDS_WHOLE)
-            self.spread(_without(pairs, outliving.union(self.isolated)))
+            self.spread(_without(pairs, outliving.union(self._isolated)))
             return
-        if self.isolated and (isolated := [key for key in keys if key in self.isolated]):
+        if self._isolated and (isolated := [key for key in keys if key in self._isolated]):
             self._hold_back(isolated[0], peer, sequence, pairs, is_hinted=is_hinted)
             return
         if peer not in self._coordinator.table.near:
@@ -125,7 +132,7 @@ class Entrance:
 
     def _hold_back(self, key: bytes, peer: NodeId, sequence: int, pairs: list[bytes], *, is_hinted: bool) -> None:
         """Let a message enter when a script has released a key. Its other keys enter now as well."""
-        if others := _without(pairs, self.isolated):
+        if others := _without(pairs, self._isolated):
             self.spread(others)
         body = msgspec.msgpack.encode(pairs)
         # Nothing checks whether a hinted record is too old, so it must not wait here.
@@ -140,7 +147,7 @@ class Entrance:
             self._operations.start(self._enter_after_script(key), on_done=_ignore)
 
     def _enter_after_script(self, key: bytes) -> Steps:
-        yield Until(lambda: key not in self.isolated, math.inf)
+        yield Until(lambda: key not in self._isolated, math.inf)
         for peer, sequence, body in self._held.pop(key):
             self._held_bytes -= len(body)
             self.on_write(peer, sequence, body)
@@ -152,15 +159,15 @@ class Entrance:
         else:
             self._replica.acknowledge(peer, sequence)
 
-    def _write(self, partitions: list[int], pairs: list[bytes], on_end: OnEnd) -> None:
-        self.on_entering(pairs)
+    def _write(self, partitions: list[int], pairs: list[bytes], on_end: OnStored) -> None:
+        self._on_entering(pairs)
         batches = self._coordinator.writes.enter(partitions, pairs)
         entering = _Entering(len(batches), on_end)
         for batch in batches:
             batch.operations.append(entering)
         if not batches:
             self._turn.when_logged(partial(on_end, ""))
-        self.on_entered(pairs[::2])
+        self._on_entered(pairs[::2])
 
     def _tell_leaders(self, partitions: list[int], pairs: list[bytes]) -> None:
         """Let records enter at their leaders, too, if the sender has taken this node for the leader."""
@@ -200,7 +207,7 @@ class Entrance:
                     self._replica.gave_way_count += 1
         return found
 
-    def spread(self, pairs: list[bytes], on_end: OnEnd = _ignore) -> None:
+    def spread(self, pairs: list[bytes], on_end: OnStored = _ignore) -> None:
         """Take in [key, record, ...] that a far node has sent in another way. This node holds the keys, in memory."""
         partitions = [self._store.layout.partition(key) for key in pairs[::2]]
         self._tell_leaders(partitions, pairs)

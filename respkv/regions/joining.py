@@ -24,7 +24,7 @@ from respkv.placement.ring import DEFAULT_REGION, Member, Ring
 LOOK_S = 1.0
 
 
-class Regions:
+class RegionJoining:
     """The region of this node, and those of nodes that ask to join."""
 
     def __init__(self, cluster: ClusterState, ring_paxos: RingPaxos, upgrades: Upgrades) -> None:

@@ -9,7 +9,7 @@ because after a short absence they repair everything at a lower cost.
 Rule 3: a node takes part in one exchange at a time.
 Rule 4: while partitions move, each pair that shares them is compared at once, because the change waits for it. So data
 can move away from a node whose disk is nearly full.
-Rule 5: nodes of different regions are a pair only for linearizable databases. `far_comparisons` does the rest.
+Rule 5: nodes of different regions are a pair only for linearizable databases. `regions.comparisons` does the rest.
 """
 
 from __future__ import annotations
@@ -27,9 +27,8 @@ from respkv.cluster import published
 from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH
-from respkv.regions.comparisons import FarComparisons
 from respkv.repair.background import PeerBackoffs
-from respkv.repair.exchange import Exchange, ExchangeStats
+from respkv.repair.exchange import Exchange, ExchangeServer, ExchangeStats, OnExchanged
 from respkv.repair.local_node import LocalNode
 from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Steps
@@ -116,15 +115,21 @@ class AntiEntropy:
         *,
         returns: Mapping[NodeId, int],
         is_flushing: Callable[[], bool],
+        figures: ExchangeStats,
+        watch_far_hints: Callable[[], None],
+        request_far: Callable[[int | None, NodeId | None, OnExchanged], int],
         rng: random.Random,
     ) -> None:
         """`returns` counts how many times each node has returned.
 
-        `is_flushing` tells whether FLUSHALL still removes records.
+        `is_flushing` tells whether FLUSHALL still removes records. `figures` counts what exchanges do.
+        `watch_far_hints` and `request_far` are `watch_hints` and `request` of `regions.comparisons`.
         """
         self._local = local
         self._returns = returns
         self._is_flushing = is_flushing
+        self._watch_far_hints = watch_far_hints
+        self._request_far = request_far
         self._rng = rng
         self._pairs: dict[NodeId, _Pair] = {}
         self._table: RouteTable | None = None
@@ -144,8 +149,7 @@ class AntiEntropy:
         """When the hash trees take in changes next. Unlike the rest of its work, that is not `patient`."""
         """When the hash trees take in the next changes. While there are clients, they only do so for a change of the
         ring."""
-        self.figures = ExchangeStats()
-        self.far = FarComparisons(local, returns=returns, figures=self.figures, rng=rng)
+        self.figures = figures
         self._compared: dict[NodeId, int] = {}
         """The epoch of the ring at the beginning of the last complete exchange with each node."""
         self.completed_at_ms: dict[NodeId, int] = {}
@@ -225,7 +229,7 @@ class AntiEntropy:
             self._pairs = {peer: self._pairs.get(peer) or self._new_pair(now) for peer in sorted(peers)}
         self._table = table
         missed = self._local.hints.take_missed()
-        self.far.watch_hints()
+        self._watch_far_hints()
         for peer, pair in self._pairs.items():
             pair.is_behind = pair.is_behind or peer in missed
             returns = self._returns.get(peer, 0)
@@ -407,10 +411,17 @@ class AntiEntropy:
                 return False
         return True
 
-    # --- requests of operators
+    # --- requests of other replicas and of operators
 
     def rpc_handlers(self) -> list[RpcHandler]:
-        return [REPAIR.served_by(self._serve_repair), REPAIR_PROGRESS.served_by(self._serve_progress)]
+        server = ExchangeServer(
+            self._local, is_busy_for=self.is_busy_for, on_complete=self.completed_with, figures=self.figures
+        )
+        return [
+            *server.rpc_handlers(),
+            REPAIR.served_by(self._serve_repair),
+            REPAIR_PROGRESS.served_by(self._serve_progress),
+        ]
 
     def _serve_repair(self, request: RpcRequest, wanted: RepairRequest) -> None:
         """Queue exchanges with the other replicas, and return the progress."""
@@ -421,9 +432,7 @@ class AntiEntropy:
             if self._local.me < peer and is_wanted and (peer, wanted.partition) not in self._requests:
                 self._requests.append((peer, wanted.partition))
                 self._progress.pairs += 1
-        self._progress.pairs += self.far.request(
-            partition=wanted.partition, node=wanted.node, on_end=self._end_far_request
-        )
+        self._progress.pairs += self._request_far(wanted.partition, wanted.node, self._end_far_request)
         self._look_at = self._local.turn.now
         request.answer(REPAIR.encode_answer(self._present_progress()))
 

@@ -94,6 +94,10 @@ class ExchangeStats(msgspec.Struct):
             setattr(self, name, getattr(self, name) + getattr(other, name))
 
 
+OnExchanged = Callable[[NodeId, str, ExchangeStats], None]
+"""Gets the other node, why an exchange failed or an empty string, and what it has done."""
+
+
 class Exchange:
     """An exchange that this node has started."""
 

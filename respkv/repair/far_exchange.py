@@ -22,7 +22,6 @@ from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_pairs
 from respkv.datatypes.packed import outlives
 from respkv.ids import NodeId
-from respkv.regions.entrance import OnEnd
 from respkv.repair.background import PIECE_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import let_take
 from respkv.repair.differences import Difference, differing, pack_hashes, record_hash, unpack_hashes
@@ -44,6 +43,9 @@ ROOTS_PER_RPC: Final = 1024
 FAR_LEAVES: Final = RpcMethod("far-leaves", argument=packed(list[tuple[int, int]]), answer=packed(list[bytes | None]))
 """The answer covers the first of the partitions. None stands for an equal root."""
 GIVE: Final = RpcMethod("far-give", argument=packed(list[bytes]), answer=packed(int))
+
+OnStored = Callable[[str], None]
+"""Gets an empty string once W replicas have some records, or else the reason why they have not."""
 
 
 class FarExchange(Exchange):
@@ -149,7 +151,7 @@ class FarExchangeServer:
     """Answers the nodes of other regions."""
 
     def __init__(
-        self, local: LocalNode, *, spread: Callable[[list[bytes], OnEnd], None], figures: ExchangeStats
+        self, local: LocalNode, *, spread: Callable[[list[bytes], OnStored], None], figures: ExchangeStats
     ) -> None:
         """`spread` writes [key, record, ...] to the replicas of this region. `figures` counts what was repaired."""
         self._local = local
@@ -212,7 +214,7 @@ class FarExchangeServer:
         local.turn.when_logged(lambda: request.answer(GIVE.encode_answer(taken)))
         return OK
 
-    def _merge(self, source: NodeId, pairs: list[bytes], on_end: OnEnd) -> int | None:
+    def _merge(self, source: NodeId, pairs: list[bytes], on_end: OnStored) -> int | None:
         """Spread the records that are new here, and return their number. None if they are refused."""
         local, store = self._local, self._local.store
         if not local.may_merge_from(source) or local.replica.refusal(source, pairs[::2]):

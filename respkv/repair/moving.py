@@ -11,12 +11,13 @@ is missing.
 Rule 4: the promise and the proposal of a linearizable database are fetched apart from that. A comparison leaves out
 records that keep changing.
 Rule 5: each region moves its own copies. If a region has none of a partition, or gives up its last ones, the present
-replicas give it to the other regions in the second stage (see `far_comparisons`).
+replicas give it to the other regions in the second stage (see `regions.comparisons`).
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable, Collection
 from functools import partial
 
 from respkv.cluster.published import DONE, MOVES, MOVES_SINCE
@@ -34,9 +35,13 @@ LOOK_S = 0.1
 class Moving:
     """Works on the present stage."""
 
-    def __init__(self, local: LocalNode, anti_entropy: AntiEntropy) -> None:
+    def __init__(
+        self, local: LocalNode, anti_entropy: AntiEntropy, *, has_compared_far: Callable[[Collection[str], int], bool]
+    ) -> None:
+        """`has_compared_far` is `has_compared` of `regions.comparisons`."""
         self._local = local
         self._anti_entropy = anti_entropy
+        self._has_compared_far = has_compared_far
         self._epoch = -1
         """The ring that this node works for."""
         self._transfer: PartitionTransfer | None = None
@@ -149,7 +154,7 @@ class Moving:
         regions = {
             region for move in self._moves if local.me in move.present for region in move.takers(local.live.lost)
         }
-        return self._anti_entropy.far.has_compared(regions, ring.epoch)
+        return self._has_compared_far(regions, ring.epoch)
 
 
 def progress_of(published: object, epoch: int) -> str:

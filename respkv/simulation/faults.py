@@ -78,7 +78,7 @@ class Faults:
 
     def _one_of(self, living: list[Process]) -> Process:
         if self._world.scenario.linearizable is not None and self._rng.random() < LEADER_RATIO:
-            living = [each for each in living if each.node and each.node.linearizable.led()] or living
+            living = [each for each in living if each.node and each.node.linearizable.leaderships.led()] or living
         return self._rng.choice(living)
 
     # --- Processes and machines.

@@ -199,14 +199,14 @@ def _wait_for_exchanges(world: World) -> str:
     if missing := world.wait(lambda: _unmet(world, before), within_s):
         return missing
     # Only then do the first replicas, which compare with other regions, have all that their regions have.
-    counts = {process.me: node.anti_entropy.far.completed_counts.copy() for process, node in world.nodes()}
+    counts = {process.me: node.regions.comparisons.completed_counts.copy() for process, node in world.nodes()}
     return world.wait(lambda: _unmet_regions(world, counts), 2 * within_s)
 
 
 def _unmet_regions(world: World, before: dict[NodeId, Counter[str]]) -> str:
     """The first comparison that ends may have begun too early."""
     for process, node in world.nodes():
-        counts = node.anti_entropy.far.completed_counts - before.get(process.me, Counter())
+        counts = node.regions.comparisons.completed_counts - before.get(process.me, Counter())
         for region in sorted(node.coordinator.table.far_regions):
             if counts[region] < 2:
                 return f"n{process.index} has not compared its trees with region {region}"

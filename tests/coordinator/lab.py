@@ -30,6 +30,7 @@ equal one.
 
 from __future__ import annotations
 
+import math
 import random
 from typing import Any
 
@@ -193,7 +194,11 @@ class Bench:
             load_queue=self.load_queue,
             far_peers={},
             on_late=lambda _: None,
+            rng=random.Random(actor),
         )
+        self.coordinator.relay.owed_since = lambda _: math.inf
+        self.coordinator.request_stats.on_ended = lambda _: None
+        self.coordinator.writes.on_long_hinted = lambda *_: None
         self.replica = Replica(
             store=self.store,
             turn=self.turn,

@@ -59,7 +59,7 @@ def test_a_tombstone_stays_while_an_older_write_is_on_its_way_to_another_region(
     scene.node(2).frame_handlers._handlers[frames.RELAY] = lambda *_: None
     assert scene.ask(1, f"SET {key} v") == [b"OK"]
     scene.run(0.2)
-    scene.node(2).frame_handlers._handlers[frames.RELAY] = scene.node(2).entrance.on_write
+    scene.node(2).frame_handlers._handlers[frames.RELAY] = scene.node(2).regions.entrance.on_write
     assert scene.ask(0, f"DEL {key}") == [1]
     scene.run(29.0)
     assert (holders(scene, key), scene.node(0).reaper.unconfirmed_total > 0) == ([0, 2], True)

@@ -198,10 +198,10 @@ def linearizable() -> tuple[Scene, int]:
     """Return a scene whose nodes have selected a linearizable database, and its leader."""
     scene = Scene(nodes=3)
     assert scene.ask(0, "CONFIG SET db1-consistency linearizable") == [b"OK"]
-    scene.wait_until(lambda: any(node.linearizable.led() for _, node in scene.world.nodes()))
+    scene.wait_until(lambda: any(node.linearizable.leaderships.led() for _, node in scene.world.nodes()))
     for index in range(3):
         scene.ask(index, "SELECT 1")
-    return scene, next(process.index for process, node in scene.world.nodes() if node.linearizable.led())
+    return scene, next(process.index for process, node in scene.world.nodes() if node.linearizable.leaderships.led())
 
 
 def test_a_leader_with_a_slower_clock_does_not_see_expired_fields_again() -> None:

@@ -44,7 +44,7 @@ class Queue:
             self.scene.run(0.05)
 
     def leaders(self) -> list[int]:
-        return [process.index for process, node in self.scene.world.nodes() if node.linearizable.led()]
+        return [process.index for process, node in self.scene.world.nodes() if node.linearizable.leaderships.led()]
 
     def leave_behind(self, *indexes: int) -> None:
         """Let replicas miss some writes."""
@@ -72,7 +72,7 @@ def test_a_node_that_returns_leads_only_when_it_has_caught_up(is_orderly):
             queue.work(1.0)
     assert queue.leaders() == [first]
     queue.work(0.5)
-    assert scene.node(first).linearizable.takeovers_total == 2
+    assert scene.node(first).linearizable.leaderships.takeovers_total == 2
 
 
 def test_replicas_that_are_behind_are_passed_over_when_the_leader_dies():
@@ -107,7 +107,7 @@ def test_without_a_deputy_only_the_commands_on_the_collection_fail_and_hold_up_o
     queue = Queue()
     scene, (first, second, third) = queue.scene, queue.scene.replicas
     syncs = scene.trap(is_sync)
-    scene.node(third).linearizable._of(2)._abstention.follow("a test says so", applies=True)
+    scene.node(third).linearizable.leaderships._of(2)._abstention.follow("a test says so", applies=True)
     queue.leave_behind(second)
     scene.process(first).kill()
     scene.run(0.5)

@@ -37,7 +37,7 @@ def succeeds(scene: Scene, region: str) -> bool:
 
 
 def leader(scene: Scene) -> int:
-    (index,) = [process.index for process, node in scene.world.nodes() if node.linearizable.led()]
+    (index,) = [process.index for process, node in scene.world.nodes() if node.linearizable.leaderships.led()]
     return index
 
 

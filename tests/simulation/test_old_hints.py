@@ -37,8 +37,8 @@ def hold_old_hints(scene: Scene) -> None:
 def scene_without_comparisons(regions: str, *, first_format: int = formats.NEWEST, **directives: str) -> Scene:
     scene = Scene(regions=regions, first_format=first_format, directives={**GRACE, **directives})
     for _, node in scene.world.nodes():
-        node.anti_entropy.far.tick = lambda: None
-        node.anti_entropy.far.next_due = lambda: math.inf
+        node.regions.comparisons.tick = lambda: None
+        node.regions.comparisons.next_due = lambda: math.inf
     return scene
 
 
@@ -93,7 +93,7 @@ def test_a_tombstone_stays_while_an_older_record_that_has_entered_is_on_its_way_
     scene.ask(0, "DEL k")
     scene.run(32.0)
     scene.node(last).frame_handlers._handlers[frames.WRITE] = lambda *_: None
-    scene.node(leader).entrance.spread([b"k", old])
+    scene.node(leader).regions.entrance.spread([b"k", old])
     scene.run(25.0)
     scene.node(last).frame_handlers._handlers[frames.WRITE] = scene.node(last).replica.write
     scene.wait_for_rest()

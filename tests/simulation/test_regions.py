@@ -171,7 +171,7 @@ def test_regions_get_in_step_after_the_clocks_were_set_back():
         scene.skew(index, -3_600_000)
     scene.run(5.0)
     assert [scene.node(index).executor.endings.is_in_step for index in (0, 1)] == [True, True]
-    assert [scene.node(index).far_writes.next_due() for index in (0, 1)] == [math.inf] * 2
+    assert [scene.node(index).regions.arrivals.next_due() for index in (0, 1)] == [math.inf] * 2
 
 
 def test_other_keys_do_not_wait_for_one_that_has_outlived_its_expiry():

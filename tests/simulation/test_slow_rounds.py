@@ -15,7 +15,7 @@ def test_a_late_write_is_finished_without_another_takeover():
     assert [scene.call(leader, "INCR n") for _ in range(2)] == ["TIMEOUT", "NOQUORUM"]
     lost.remove()
     assert scene.call(leader, "INCR n") == 3
-    assert scene.node(leader).linearizable.takeovers_total == 1
+    assert scene.node(leader).linearizable.leaderships.takeovers_total == 1
 
 
 def test_a_takeover_ends_although_each_of_its_answers_is_late():
@@ -29,7 +29,7 @@ def test_a_takeover_ends_although_each_of_its_answers_is_late():
         scene.run(0.15)
         scene.world.schedule.after(1.3, lambda caught: [scene.deliver(each) for each in caught], answers.caught)
         answers.caught = []
-    assert scene.node(second).linearizable.led() == [2]
+    assert scene.node(second).linearizable.leaderships.led() == [2]
 
 
 def test_commands_that_arrive_during_a_takeover_join_its_batch():
@@ -42,10 +42,10 @@ def test_commands_that_arrive_during_a_takeover_join_its_batch():
     scene.run(1.5)
     late = scene.begin(second, "INCR n")
     scene.run(0.1)
-    proposals = scene.node(second).linearizable.proposals_total
+    proposals = scene.node(second).linearizable.leaderships.proposals_total
     promises.deliver()
     assert [scene.end(early), scene.end(late)] == [[1], [2]]
-    assert scene.node(second).linearizable.proposals_total == proposals + 1
+    assert scene.node(second).linearizable.leaderships.proposals_total == proposals + 1
 
 
 def test_a_round_that_meets_a_new_ring_does_not_wait_for_a_silent_replica():

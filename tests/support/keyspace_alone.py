@@ -42,7 +42,9 @@ class Leader:
         self.clock = HybridClock()
         self.store = Store(ring_size=16)
         self.replica: dict[bytes, bytes] = {}
-        local_actor = LocalActor(actor=actor, store=self.store, clock=self.clock, turn=self.turn)
+        local_actor = LocalActor(
+            actor=actor, store=self.store, clock=self.clock, turn=self.turn, rng=random.Random(actor)
+        )
         self.db = Keyspace(
             store=self.store,
             clock=self.clock,

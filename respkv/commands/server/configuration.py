@@ -90,7 +90,7 @@ def config_set(request: Request) -> Steps:
     if named := [each for each in Databases.consistency.each if each.name in staged.node]:
         wanted = {each.database: staged.node[each.name] == LINEARIZABLE for each in named}
         try:
-            reply = yield from context.change_consistency(wanted)
+            reply = yield from context.linearizable.switching.change(wanted)
         except ClientError as error:
             raise changes.refusal(named[0].name, str(error)) from None
         if reply != OK:

@@ -102,7 +102,7 @@ def flatten(name: str, value: object) -> Iterator[tuple[str, Any]]:
 
 def _quorum(context: Context) -> Fields:
     quorum, statistics = context.coordinator.quorum, context.coordinator.statistics
-    sloppy, linearizable = context.coordinator.table.sloppy, context.linearizable()
+    sloppy, leaderships = context.coordinator.table.sloppy, context.linearizable.leaderships
     fields: Fields = {
         **{"write_regions" if name == "regions" else name: number for name, number in quorum._asdict().items()},
         "sloppy": yes_or_no(sloppy),
@@ -121,10 +121,10 @@ def _quorum(context: Context) -> Fields:
         "speculative_reads": statistics.speculative_reads_total,
         "speculative_writes": statistics.speculative_writes_total,
         "speculation_allowed": yes_or_no(context.coordinator.deadlines.speculation_allowed),
-        "linearizable_led": ",".join(map(str, linearizable.led())),
-        "linearizable_takeovers": linearizable.takeovers_total,
-        "linearizable_proposals": linearizable.proposals_total,
-        "linearizable_failed_rounds": linearizable.failed_rounds_total,
+        "linearizable_led": ",".join(map(str, leaderships.led())),
+        "linearizable_takeovers": leaderships.takeovers_total,
+        "linearizable_proposals": leaderships.proposals_total,
+        "linearizable_failed_rounds": leaderships.failed_rounds_total,
     }
     for name, histogram in (("read", statistics.read_latencies), ("write", statistics.write_latencies)):
         fields |= {

@@ -41,7 +41,7 @@ class Scratch:
             store=store,
             clock=clock,
             turn=turn,
-            local_actor=LocalActor(actor=coordinator.actor, store=store, clock=clock, turn=turn),
+            local_actor=LocalActor(actor=coordinator.actor, store=store, clock=clock, turn=turn, rng=rng),
             statistics=coordinator.statistics.keys,
             rng=rng,
             rules=rules_for_copies(context, records),

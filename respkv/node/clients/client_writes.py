@@ -42,6 +42,14 @@ class ClientWrites:
         self.running: dict[object, tuple[Client, Collection[int]]] = {}
         """The client of each command, and the databases to which it may write. Only `dispatch` changes this."""
 
-    def clients_of(self, database: int) -> list[Client]:
+    def may_write_to(self, database: int) -> bool:
+        return bool(self._clients_of(database))
+
+    def unblock(self, database: int, reply: bytes) -> None:
+        for client in self._clients_of(database):
+            if client.unblock is not None:
+                client.unblock(reply)
+
+    def _clients_of(self, database: int) -> list[Client]:
         """Return the clients whose commands may still write to a database."""
         return [client for client, databases in self.running.values() if database in databases]

@@ -100,7 +100,7 @@ class Dispatcher:
         self.runs_plain = (
             not (self.overloaded or self.context.monitors or self.notifies) and self.context.pause.until is None
         )
-        self._closed = self.context.closed_databases()
+        self._closed = self.context.linearizable.closings.closed
         self.runs_plain = self.runs_plain and not (self._closed or self.context.logs_all())
         self.room = self.executor.keyspace.room
         self.redirects = self.context.settings.cluster_redirect

@@ -31,7 +31,7 @@ from respkv.node.membership.addresses import GUEST_S, Addresses
 from respkv.node.membership.founding import Application, Founding, NotYetError
 from respkv.node.membership.newcomers import Newcomers
 from respkv.placement.ring import Member
-from respkv.regions.joining import Regions
+from respkv.regions.joining import RegionJoining
 from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import Codec, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Steps
@@ -74,7 +74,7 @@ class Joining:
         live: LiveNodes,
         operations: Operations,
         ring_paxos: RingPaxos,
-        regions: Regions,
+        regions: RegionJoining,
         has_keys: Callable[[], bool],
         dismiss_clients: Callable[[bool], None],
         newest_format: int,

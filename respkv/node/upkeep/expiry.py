@@ -39,7 +39,7 @@ from respkv.leader.jobs import Job
 from respkv.leader.notifications import EXPIRED, Notifications
 from respkv.metrics import NodeStatistics
 from respkv.pubsub.tracking import Tracking
-from respkv.regions.arrivals import FarWrites
+from respkv.regions.arrivals import FarArrivals
 from respkv.repair.background import Arrears
 from respkv.repair.rows import RowReader, Rows
 from respkv.resp.writer import ONE, ZERO
@@ -111,7 +111,7 @@ class Expiry:
         tracking: Tracking,
         statistics: NodeStatistics,
         rows: RowReader,
-        far_writes: FarWrites,
+        far_arrivals: FarArrivals,
         members: Callable[[], list[NodeId]],
     ) -> None:
         """`members` returns all members except those that are away and will be rebuilt."""
@@ -125,7 +125,7 @@ class Expiry:
         self._tracking = tracking
         self._statistics = statistics
         self._rows = rows
-        self._far_writes = far_writes
+        self._far_arrivals = far_arrivals
         self._members = members
         self._table: RouteTable | None = None
         """The routes at the last tick."""
@@ -352,7 +352,7 @@ class Expiry:
             until_ms = fields_due_ms(record)
             is_known = rules.fields_until_ms(until_ms) == until_ms
         if not is_known:
-            self._far_writes.want(until_ms)
+            self._far_arrivals.want(until_ms)
         return is_known
 
     def _deleted(self, key: bytes, reply: bytes) -> None:

@@ -6,7 +6,7 @@ from respkv.coordinator import route_table
 from respkv.datatypes.collection import Collection
 from respkv.keyspace.endings import Endings
 from respkv.leader.notifications import Notifications
-from respkv.regions.arrivals import FarWrites
+from respkv.regions.arrivals import FarArrivals
 from tests.simulation.bug import Patch, bug
 
 
@@ -19,7 +19,7 @@ def expiry_removed_with_a_new_version() -> list[Patch]:
 @bug("floor rises while a region is away")
 def floor_rises_while_a_region_is_away() -> list[Patch]:
     """A write to an expired key removes what a region beyond a cut wrote after it had extended the time."""
-    return [(FarWrites, "_update", lambda self: setattr(self._endings, "is_in_step", True))]
+    return [(FarArrivals, "_update", lambda self: setattr(self._endings, "is_in_step", True))]
 
 
 @bug("expiry overtakes far writes")

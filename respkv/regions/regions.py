@@ -1,0 +1,84 @@
+"""Builds the parts of this package, and connects them with the rest of a node. Pure."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Mapping
+from functools import partial
+
+from respkv import formats
+from respkv.cluster.ring_paxos import RingPaxos
+from respkv.ids import NodeId
+from respkv.leader.executor import Executor
+from respkv.regions import acks
+from respkv.regions.arrivals import FarArrivals
+from respkv.regions.comparisons import FarComparisons
+from respkv.regions.entrance import Entrance
+from respkv.regions.joining import RegionJoining
+from respkv.regions.waking import Waking
+from respkv.repair.exchange import ExchangeStats
+from respkv.repair.far_exchange import FarExchangeServer
+from respkv.repair.local_node import LocalNode
+from respkv.transport.rpc_methods import RpcHandler
+
+
+class Regions:
+    """What a node has for other regions. Each node has it, because a second region may join at any time.
+
+    Its machines are `joining`, `comparisons` and `arrivals`. The node gives each its place in a turn.
+    """
+
+    def __init__(
+        self,
+        local: LocalNode,
+        executor: Executor,
+        ring_paxos: RingPaxos,
+        *,
+        returns: Mapping[NodeId, int],
+        figures: ExchangeStats,
+        before_entering: Callable[[list[bytes]], None],
+        after_entering: Callable[[], None],
+        rng: random.Random,
+    ) -> None:
+        """`returns` counts how many times each node has returned, and `figures` what exchanges do.
+
+        `before_entering` is called with [key, record, ...] of another region before this node merges them, and
+        `after_entering` afterwards.
+        """
+        self._coordinator = local.coordinator
+        self._before_entering = before_entering
+        self._after_entering = after_entering
+        self._waking = Waking(executor)
+        self.joining = RegionJoining(local.cluster, ring_paxos, local.upgrades)
+        self.comparisons = FarComparisons(local, returns=returns, figures=figures, rng=rng)
+        self.arrivals = FarArrivals(local, executor.endings)
+        self.entrance = Entrance(
+            local.operations,
+            local.replica,
+            isolated=executor.reservations.isolated,
+            on_entering=self._on_entering,
+            on_entered=self.on_entered,
+        )
+        self._exchange_server = FarExchangeServer(local, spread=self.entrance.spread, figures=figures)
+        writes = local.coordinator.writes
+        # Comparisons send through the coordinator, so they cannot be its argument.
+        writes.relay.owed_since = self.comparisons.owed_since
+        # Only writes that enter need this, and the coordinator knows no releases.
+        writes.late_repairs.takes_fallback_repairs = partial(
+            local.upgrades.is_read_by, feature=formats.FALLBACK_REPAIRS
+        )
+
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [*self._exchange_server.rpc_handlers(), acks.rpc_handler(self._coordinator)]
+
+    def follow_routes(self) -> None:
+        self.arrivals.follow_routes()
+
+    def _on_entering(self, pairs: list[bytes]) -> None:
+        self._before_entering(pairs)
+        self._waking.before_entering(pairs)
+
+    def on_entered(self, keys: list[bytes]) -> None:
+        """Note that this node has merged what another region has written to some keys."""
+        self._after_entering()
+        self._waking.wake(keys)
