@@ -27,6 +27,7 @@ from typing import Any, Final
 import msgspec
 from xxhash import xxh64_intdigest
 
+from respkv import formats
 from respkv.config.shared_config import marked_nodes
 from respkv.consensus.ballots import writes_in
 from respkv.coordinator.rpc import is_error
@@ -39,7 +40,6 @@ from respkv.repair.calm import LOOK_S, Calm
 from respkv.repair.differences import record_hash
 from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.repair.reap_messages import KEYS_PER_BATCH, LOOK_RPC, REAP_RPC, Candidate, Look, Reap
-from respkv.repair.shortening import FORMAT as FOLD_FORMAT
 from respkv.repair.tombstones import KEEP, RAISE_FLOOR, REAP, SETTLE
 from respkv.resp.writer import OK
 from respkv.storage.key_counts import is_for_reaper
@@ -537,6 +537,6 @@ class Reaper:
         local = self._local
         collection = local.store.open(partition, key)
         collection.settle()
-        if local.upgrades.in_use >= FOLD_FORMAT and local.table.first_live[partition] == local.me:
+        if local.upgrades.has(formats.FOLDS) and local.table.first_live[partition] == local.me:
             self._crowded.note_all(key, collection)
         local.store.update(partition, key, collection)

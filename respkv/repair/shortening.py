@@ -51,7 +51,6 @@ PAUSE_S: Final = 1.0
 ANSWER_S: Final = 5.0
 CELLS_PER_STEP: Final = 100
 RECEIPTS_PER_STEP: Final = 500
-FORMAT: Final = formats.FOLDS.format
 TOTALS_BEFORE_SWITCH_MAX: Final = 6
 """An upgrade of one node after the other adds two or three totals to a number."""
 
