@@ -62,6 +62,8 @@ class Node(Wiring):
             self.anti_entropy.follow()
         self._seal()
         self.forwarding.send_collected()
+        if self.store.feed.is_on:
+            self.store.publish_changes()
         self.tracking.send_collected()
         self.subscriptions.send_collected()
         self.messages.send_collected()

@@ -164,6 +164,7 @@ class Restoration:
                 warm(partition, key, record, memory_bytes_max=memory_bytes_max)
         self.clock.absorb(int.from_bytes(newest, "big"))
         self._read_sections(divided)
+        self.store.publish_changes()
 
     def _read_sections(self, divided: dict[tuple[int, bytes], bytes]) -> None:
         """Read large collections, given the records that refer to their rows."""

@@ -1,6 +1,7 @@
 """What a node stores, in memory and on disk.
 
 `store`             the records in memory. Pure
+`changes`           the feed that tells listeners which records have changed. Pure
 `open_collections`  the collections in memory that are open, so that they can be changed. Pure
 `garbage`           frees dropped records and elements little by little. Pure
 `section_rows`      large collections in the tables, in several rows. Pure

@@ -11,7 +11,7 @@ Rule 2: Large collections never leave memory, because no single section can be l
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements import sections
@@ -61,6 +61,10 @@ class OpenCollections:
         if collection is not None:
             self._used[key] = None
         return collection
+
+    def view(self) -> Mapping[bytes, Collection]:
+        """Return the open collections, without noting a use."""
+        return self._open
 
     def hold(self, key: bytes, collection: Collection, *, packed_bytes: int) -> None:
         """Take a collection that was just opened."""

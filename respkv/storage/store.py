@@ -9,6 +9,7 @@ Rule 4: Only this class changes its fields. Others read records through methods,
 plain GETs.
 Rule 5: The dictionaries hold packed collections whole. Of an open one they hold the identity only, and `elements` has
 the rest.
+Rule 6: A method that changes what a key holds tells `feed`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from typing import Final, NamedTuple
 from respkv.datatypes.collection import Collection, open_record, without_flushed
 from respkv.datatypes.packed import ALIKE, merged, replaces
 from respkv.placement.layout import Layout
+from respkv.storage.changes import Feed
 from respkv.storage.freeze import REAPED_PARTITION, Freeze, Row
 from respkv.storage.garbage import FREED_PER_TURN, Garbage
 from respkv.storage.hash_trees import HashTrees
@@ -95,6 +97,7 @@ class Store:
         self.frozen: Freeze | None = None
         self.trees = HashTrees(ring_size=ring_size)
         self.changes = TreeChanges(self.trees)
+        self.feed = Feed()
         self.reaped_below = ABSENT
         """All tombstones that were deleted have stamps (8 bytes) below this. An older write of an absent key might undo
         a deletion."""
@@ -315,6 +318,8 @@ class Store:
         self._put(partition, key, old, record)
 
     def _put(self, partition: int, key: bytes, old: bytes | None, record: bytes) -> None:
+        if self.feed.is_on:
+            self.feed.note(partition, key, self.held(partition, key))
         self.shards[partition][key] = record
         if old is None or old <= self.dirty_above:
             self.dirty[partition][key] = None
@@ -333,6 +338,8 @@ class Store:
         old = shard.get(key)
         if old is None and self.resident and not in_tables:
             return
+        if self.feed.is_on:
+            self.feed.note(partition, key, self.held(partition, key))
         self.elements.forget(key)
         self.changes.note(key, old if old and old >= self.flush_stamps[partition] else ABSENT)
         if old:
@@ -360,6 +367,10 @@ class Store:
         """Note that tombstones below a stamp were deleted. Returns whether that is new."""
         before, self.reaped_below = self.reaped_below, max(self.reaped_below, below)
         return before != self.reaped_below
+
+    def publish_changes(self) -> None:
+        """Tell the listeners of `feed` what has changed. No command may be running."""
+        self.feed.publish(self.held)
 
     def update_trees(self, keys_max: int) -> bool:
         """Update the hash trees with some of the changes. Returns whether that was all of them."""
@@ -407,6 +418,8 @@ class Store:
         if key in shard:
             self._merge_other(partition, key, record)
             return
+        if self.feed.is_on:
+            self.feed.tell([(partition, key, record)])
         self.trees.replace(partition, key, ABSENT, identity(record))
         self._came_unchanged(record)
         is_dead = self.unloads_dead and self._is_dead(key, record)
@@ -595,6 +608,8 @@ class Store:
             old = self.shards[partition].get(key, ABSENT)
             new = without_expired_value(old, now_ms)
             if new is not old:
+                if self.feed.is_on:
+                    self.feed.note(partition, key, self.held(partition, key))
                 # The hash trees need no update, because the identity stays the same.
                 self.shards[partition][key] = new
                 self.dirty[partition][key] = None
@@ -623,6 +638,8 @@ class Store:
         risen = self._set_flush_stamps(flush_stamps)
         if not risen:
             return Flushed(risen, is_empty=False)
+        if self.feed.is_on:
+            self.feed.note_flush(risen)
         flushed = {partition for partitions in risen for partition in partitions}
         if self.counting in flushed:
             self.counting = None

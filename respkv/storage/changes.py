@@ -1,0 +1,97 @@
+"""The feed of changes: tells listeners which records of a store have changed, whatever the cause. Pure.
+
+Commands, replication, repairs, moves and reaping all end in a few methods of `Store`, which note the key here. The
+node publishes the notes at the end of each turn. Without a listener, a write only tests `is_on`.
+
+Rule 1: Notes are published between commands, when nothing can be undone. A key that is as it was is left out, so
+listeners never hear of a script that was undone or of a write that was not decided.
+Rule 2: A key is published once for all its changes since the last time, with its present record. A listener keeps what
+it needs of the old one.
+Rule 3: A flush is published before the keys, and does not list its own. It removes what was written below its stamp,
+which may be only some elements or siblings of a key. The store does that later, so a listener reads through
+`Store.open` or `without_flushed`.
+Rule 4: Time changes no record. A listener checks for itself whether a key or a field has expired.
+Rule 5: Loading, unloading, opening and packing a record are no changes. But each row that is read at the start is one.
+Rule 6: A listener does not write to the store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from respkv.versions.records import identity, is_collection
+
+Change = tuple[int, bytes, bytes]
+"""(partition, key, record). The record is what `Store.held` returns: only the identity of an open collection, and
+ABSENT if the store has dropped the key. A client's deletion leaves a tombstone."""
+
+
+class Listener(Protocol):
+    """Follows the records of a store. It is called once a turn, so a native base class would save nothing."""
+
+    def on_flush(self, flush_stamps: dict[range, bytes]) -> None:
+        """The flush stamps of these partitions have risen."""
+
+    def on_changes(self, changes: list[Change]) -> None:
+        """These records have changed. All listeners get the same list."""
+
+
+class Feed:
+    """The listeners of a store, and what they have not been told yet."""
+
+    __slots__ = ("_flush_stamps", "_listeners", "_noted", "is_on")
+
+    def __init__(self) -> None:
+        self.is_on = False
+        """Whether there is a listener. Otherwise the store notes nothing."""
+        self._listeners: list[Listener] = []
+        self._noted: dict[bytes, tuple[int, bytes]] = {}
+        """The partition of each key that was written, and its record before the first of these writes."""
+        self._flush_stamps: dict[range, bytes] = {}
+
+    def add(self, listener: Listener) -> None:
+        """Tell a listener of all later changes. It may also hear of earlier ones of this turn."""
+        assert listener not in self._listeners
+        self._listeners = [*self._listeners, listener]
+        self.is_on = True
+
+    def remove(self, listener: Listener) -> None:
+        self._listeners = [other for other in self._listeners if other is not listener]
+        if not self._listeners:
+            self.is_on, self._noted, self._flush_stamps = False, {}, {}
+
+    def note(self, partition: int, key: bytes, old: bytes) -> None:
+        """Note a write of a key, given the record that it replaces."""
+        if key not in self._noted:
+            self._noted[key] = partition, old
+
+    def note_flush(self, flush_stamps: dict[range, bytes]) -> None:
+        self._flush_stamps.update(flush_stamps)
+
+    def publish(self, held: Callable[[int, bytes], bytes]) -> None:
+        """Tell the listeners what was noted. `held` returns the present record of a key."""
+        if self._flush_stamps:
+            flush_stamps, self._flush_stamps = self._flush_stamps, {}
+            for listener in self._listeners:
+                listener.on_flush(flush_stamps)
+        if self._noted:
+            noted, self._noted = self._noted, {}
+            changes: list[Change] = []
+            for key, (partition, old) in noted.items():
+                record = held(partition, key)
+                if not _is_same(old, record):
+                    changes.append((partition, key, record))
+            if changes:
+                self.tell(changes)
+        assert not self._noted, "a listener has written to the store (rule 6)"
+
+    def tell(self, changes: list[Change]) -> None:
+        """Publish changes at once. That is for rows at the start, which may not stay in memory."""
+        for listener in self._listeners:
+            listener.on_changes(changes)
+
+
+def _is_same(old: bytes, new: bytes) -> bool:
+    """Return whether two records have the same content. A collection may have been opened or packed between them."""
+    return old == new or (is_collection(old) and is_collection(new) and identity(old) == identity(new))
