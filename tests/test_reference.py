@@ -1,11 +1,15 @@
-"""Compare the manual's page of errors with the code."""
+"""Compare the manual's pages of errors and commands with the code."""
 
 from __future__ import annotations
 
 import ast
+import functools
+import inspect
 import re
 from collections.abc import Iterator
 
+from respkv.engine.spec import Command
+from respkv.engine.table import all_entries
 from tools.generate_readme import ROOT
 
 ONLY_BETWEEN_NODES = {"NOTYET"}
@@ -35,7 +39,8 @@ def first_column_of_errors() -> str:
 
 
 def test_the_page_of_errors_has_exactly_the_words_that_clients_can_get() -> None:
-    raised = {word for source in sources() for word in error_words(ast.parse(source))}
+    likely = [source for source in sources() if re.search(r'code ?= ?"|b"-[A-Z]', source)]  # parsing all takes seconds
+    raised = {word for source in likely for word in error_words(ast.parse(source))}
     assert set(re.findall(r"`-([A-Z]+)`", first_column_of_errors())) == raised - ONLY_BETWEEN_NODES
 
 
@@ -45,3 +50,23 @@ def test_the_texts_on_the_page_of_errors_are_those_of_the_code() -> None:
     # The code fills in numbers and the name of a region, so only the words after the last of them can be found.
     assert quoted
     assert [text for text in quoted if re.split(r"\d|\bus\b", text)[-1] not in code] == []
+
+
+@functools.cache
+def functions_in(module: str) -> list[ast.FunctionDef]:
+    tree = ast.parse((ROOT / f"{module.replace('.', '/')}.py").read_text())
+    return [node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)]
+
+
+def only_raises(command: Command) -> bool:
+    """Whether its handler never returns. Containers and commands that run on a leader are answered elsewhere."""
+    if command.subcommands or command.run is not None:
+        return False
+    handler = inspect.unwrap(command.handler)
+    functions = [node for node in functions_in(handler.__module__) if node.name == handler.__name__]
+    assert functions, command.name
+    return not any(isinstance(node, ast.Return) for function in functions for node in ast.walk(function))
+
+
+def test_commands_that_only_return_an_error_are_declared_as_unsupported() -> None:
+    assert [command.name for command in all_entries() if command.unsupported != only_raises(command)] == []

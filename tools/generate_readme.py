@@ -20,7 +20,7 @@ from respkv.cli.console.exposition import exposition  # noqa: E402
 from respkv.config import legacy, redis_directives  # noqa: E402
 from respkv.config.directive import AnyDirective  # noqa: E402
 from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
-from respkv.engine.table import COMMANDS  # noqa: E402
+from respkv.engine.table import COMMANDS, all_entries, text_of  # noqa: E402
 from tools import command_line  # noqa: E402
 from tools.generate_conf import database_documentation, documentation, range_of, title_of  # noqa: E402
 
@@ -56,9 +56,21 @@ def commands_table() -> str:
     """Return all supported commands and subcommands, by group."""
     rows: dict[str, list[str]] = {title: [] for title in TITLES.values()}
     for command in sorted(COMMANDS.values(), key=lambda command: command.name):
-        names = " ".join(name.decode() for name in command.subcommands)
+        if command.unsupported:
+            continue
+        names = " ".join(name.decode() for name, each in command.subcommands.items() if not each.unsupported)
         rows[TITLES[command.group]].append(f"`{command.name}` ({names})" if names else f"`{command.name}`")
     return _table("group | commands", [f"{title} | {' '.join(names)}" for title, names in rows.items()])
+
+
+def unsupported_commands_table() -> str:
+    """Return the commands and subcommands that only return an error, grouped by the reason in their description."""
+    by_reason: dict[str, list[str]] = {}
+    for command in sorted(all_entries(), key=lambda command: command.name):
+        if command.unsupported:
+            _, reason = text_of(command).removesuffix(".").split(", because ")
+            by_reason.setdefault(reason, []).append(command.name.replace("|", " "))
+    return _table("command | is refused because", [f"{_names(names)} | {why}" for why, names in by_reason.items()])
 
 
 def cluster_directives_table() -> str:
@@ -171,6 +183,7 @@ def _table(heading: str, rows: list[str]) -> str:
 
 TABLES: dict[str, Callable[[], str]] = {
     "commands": commands_table,
+    "unsupported commands": unsupported_commands_table,
     "directives of the cluster": cluster_directives_table,
     "directives of a node": node_directives_tables,
     "directives of earlier releases": earlier_directives_table,

@@ -61,6 +61,7 @@ class Facts(TypedDict, total=False):
     keeps_caching: bool
     runs_queued: bool
     selects: bool
+    unsupported: bool
 
 
 def _events_of(name: str, event: str | KeyEvents | None) -> KeyEvents:

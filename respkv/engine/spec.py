@@ -179,6 +179,8 @@ class Command:
     """Whether it runs the commands that MULTI has queued."""
     selects: bool = False
     """Whether it changes the database of the commands after it."""
+    unsupported: bool = False
+    """Whether it only returns an error that says why. COMMAND lists it, but the manual does not call it supported."""
     subcommands: dict[bytes, Command] = field(default_factory=dict)
     statistics: CommandStatistics = field(default_factory=CommandStatistics)
     shown_name: str = field(init=False)

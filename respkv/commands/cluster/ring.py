@@ -291,6 +291,7 @@ def cluster_reset(request: Request) -> bytes:
     "CLUSTER|SETSLOT slot:integer <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE>",
     flags="admin stale no_async_loading",
     since="3.0.0",
+    unsupported=True,
 )
 def cluster_setslot(_: Request) -> bytes:
     """Always refused, because the nodes themselves decide who holds what."""

@@ -137,6 +137,7 @@ def move_key(db: Keyspace, words: list[bytes]) -> bytes:
     group="server",
     since="4.0.0",
     categories="keyspace dangerous",
+    unsupported=True,
 )
 def swapdb(_: Request) -> bytes:
     """Returns an error, because each database has its own replicas."""

@@ -129,15 +129,19 @@ def cluster_bumpepoch(request: Request) -> bytes:
     return simple(f"STILL {request.context.cluster.ring.epoch}")
 
 
-@command("CLUSTER|ADDSLOTS slot:integer ...", flags=_CHANGE, since="3.0.0")
-@command("CLUSTER|DELSLOTS slot:integer ...", flags=_CHANGE, since="3.0.0")
-@command("CLUSTER|ADDSLOTSRANGE (start-slot:integer end-slot:integer) ...", flags=_CHANGE, since="7.0.0")
-@command("CLUSTER|DELSLOTSRANGE (start-slot:integer end-slot:integer) ...", flags=_CHANGE, since="7.0.0")
-@command("CLUSTER|MIGRATION action [argument ...]", arity=-4, flags=_CHANGE, since="8.4.0")
-@command("CLUSTER|FLUSHSLOTS", flags=_CHANGE, since="3.0.0")
-@command("CLUSTER|FAILOVER [FORCE | TAKEOVER]", flags=_CHANGE, since="3.0.0")
-@command("CLUSTER|REPLICATE node-id", flags=_CHANGE, since="3.0.0")
-@command("CLUSTER|SET-CONFIG-EPOCH config-epoch:integer", flags=_CHANGE, since="3.0.0")
+@command("CLUSTER|ADDSLOTS slot:integer ...", flags=_CHANGE, since="3.0.0", unsupported=True)
+@command("CLUSTER|DELSLOTS slot:integer ...", flags=_CHANGE, since="3.0.0", unsupported=True)
+@command(
+    "CLUSTER|ADDSLOTSRANGE (start-slot:integer end-slot:integer) ...", flags=_CHANGE, since="7.0.0", unsupported=True
+)
+@command(
+    "CLUSTER|DELSLOTSRANGE (start-slot:integer end-slot:integer) ...", flags=_CHANGE, since="7.0.0", unsupported=True
+)
+@command("CLUSTER|MIGRATION action [argument ...]", arity=-4, flags=_CHANGE, since="8.4.0", unsupported=True)
+@command("CLUSTER|FLUSHSLOTS", flags=_CHANGE, since="3.0.0", unsupported=True)
+@command("CLUSTER|FAILOVER [FORCE | TAKEOVER]", flags=_CHANGE, since="3.0.0", unsupported=True)
+@command("CLUSTER|REPLICATE node-id", flags=_CHANGE, since="3.0.0", unsupported=True)
+@command("CLUSTER|SET-CONFIG-EPOCH config-epoch:integer", flags=_CHANGE, since="3.0.0", unsupported=True)
 def cluster_refused(request: Request) -> bytes:
     """Always refused, because the ring decides on slots, replicas and epochs."""
     name = as_text(request.words[1]).upper()
@@ -159,9 +163,9 @@ GRAPH_COLUMNS_MAX = 80
 GRAPH_ROWS = 4
 
 
-@command("MODULE|LOAD path [arg ...]", flags=_MODULE, since="4.0.0")
-@command("MODULE|LOADEX path [CONFIG (name value) ...] [ARGS args ...]", flags=_MODULE, since="7.0.0")
-@command("MODULE|UNLOAD name", flags=_MODULE, since="4.0.0")
+@command("MODULE|LOAD path [arg ...]", flags=_MODULE, since="4.0.0", unsupported=True)
+@command("MODULE|LOADEX path [CONFIG (name value) ...] [ARGS args ...]", flags=_MODULE, since="7.0.0", unsupported=True)
+@command("MODULE|UNLOAD name", flags=_MODULE, since="4.0.0", unsupported=True)
 def module_refused(_: Request) -> bytes:
     """Always refused, because there are no modules."""
     raise ClientError("respkv loads no modules")
