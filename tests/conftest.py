@@ -5,6 +5,7 @@ Tests that need a missing program are skipped. With `--require-programs`, which 
 
 from __future__ import annotations
 
+import gc
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -33,6 +34,9 @@ settings.register_profile(
 settings.register_profile("seeded", settings.get_profile("explore"), derandomize=True, database=None)
 settings.load_profile("seeded")
 
+# By default, the collector takes a tenth of the time of the tests.
+gc.set_threshold(20_000, 10, 10)
+
 NICENESS = 10
 STOCK_DIRECTIVES = ("--proto-max-bulk-len", "64mb")
 """The limit decides about errors, so it is that of respkv."""
@@ -59,6 +63,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         item.stash[SHARES_CLUSTER] = item.path in sharing
         if item.get_closest_marker("cluster"):
             item.add_marker(pytest.mark.xdist_group("cluster"))
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector from looking at all modules and tests again and again."""
+    gc.collect()
+    gc.freeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.sources import statements
+
 ROOT = Path(__file__).parent.parent
 PACKAGE = ROOT / "respkv"
 PACKAGES = sorted(path for path in PACKAGE.iterdir() if path.is_dir() and any(path.glob("*.py")))
@@ -88,7 +90,7 @@ def test_folders_of_tests_are_named_after_packages() -> None:
 def imported_by(path: Path) -> set[str]:
     """Return the full names of what a file imports."""
     names = set()
-    for node in ast.walk(ast.parse(path.read_text())):
+    for node in statements(ast.parse(path.read_text())):
         if isinstance(node, ast.Import):
             names |= {alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom):

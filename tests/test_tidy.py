@@ -8,6 +8,8 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.support.sources import statements
+
 ROOT = Path(__file__).parent.parent
 FILES = sorted(
     path
@@ -43,9 +45,10 @@ def relative(path: Path) -> str:
 @cache
 def content_of(path: Path) -> Content:
     """Parse a file. That takes seconds for all of them, so no test does it again."""
-    module = ast.parse(path.read_text())
+    text = path.read_text()
+    module = ast.parse(text)
     content = Content(ast.get_docstring(module) or "", [], [])
-    for node in ast.walk(module):
+    for node in ast.walk(module) if "start_soon" in text else statements(module):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             lines = (node.end_lineno or 0) - node.lineno + 1
             content.functions.append(Function(node.name, lines, isinstance(node, ast.AsyncFunctionDef)))

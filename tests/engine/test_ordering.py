@@ -184,6 +184,7 @@ def test_clients_and_their_commands_leave_no_reference_cycles() -> None:
     waiting.ask(*lines, script)
     # While a client waits, the leader splits joined calls.
     waiting.post("BLPOP {n}l 0")
+    gc.unfreeze()
     gc.collect()
     try:
         for delay_s in (0.001, 30.0):

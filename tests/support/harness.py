@@ -389,7 +389,8 @@ class Connection:
 
     def replies(self, count: int) -> bytes:
         """Wait for this number of replies, or until the node closes the connection."""
-        self.world.run_until(lambda: count_replies(self.output) >= count or self.is_closed)
+        counter = ReplyCounter()
+        self.world.run_until(lambda: counter.count(self.output) >= count or self.is_closed)
         return self.take()
 
 
@@ -412,12 +413,26 @@ def split_replies(data: bytes) -> list[bytes]:
     return found
 
 
+class ReplyCounter:
+    """Counts the complete replies in a buffer that grows, without reading them again each time."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._position = 0
+
+    def count(self, data: bytes | bytearray) -> int:
+        while (end := _reply_end(data, self._position)) >= 0:
+            self._count += 1
+            self._position = end
+        return self._count
+
+
 def count_replies(data: bytes | bytearray) -> int:
     """Count complete replies."""
-    return len(split_replies(bytes(data)))
+    return ReplyCounter().count(data)
 
 
-def _reply_end(data: bytes, position: int) -> int:
+def _reply_end(data: bytes | bytearray, position: int) -> int:
     """Return where a reply ends, or -1 if it is incomplete."""
     line_end = data.find(b"\r\n", position)
     if line_end < 0:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.support.harness import count_replies, packed, split_replies
+from tests.support.harness import ReplyCounter, packed, split_replies
 from tools.programs import find
 
 Command = list[bytes]
@@ -96,8 +96,8 @@ class StockConnection:
 
     def replies(self, count: int) -> bytes:
         """Wait for this number of replies."""
-        data = b""
-        while count_replies(data) < count and not self.is_closed:
+        data, counter = b"", ReplyCounter()
+        while counter.count(data) < count and not self.is_closed:
             piece = self.socket.recv(1 << 20)
             data += piece
             self.is_closed = not piece

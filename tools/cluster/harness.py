@@ -42,6 +42,7 @@ ROOT = Path(__file__).parents[2]
 HOST = "127.0.0.1"
 # Below the ports that the kernel uses for outgoing connections.
 PORTS = range(20000, 32000)
+TAKEN_PORTS_MAX = 200
 PATIENCE_S = 180.0
 POLL_S = 0.03
 LOG_LINES_SHOWN = 15
@@ -75,7 +76,7 @@ def wait_until(
 def free_ports(count: int) -> list[int]:
     with contextlib.ExitStack() as stack:
         ports: list[int] = []
-        for port in SystemRandom().sample(PORTS, len(PORTS)):
+        for port in SystemRandom().sample(PORTS, count + TAKEN_PORTS_MAX):
             probe = stack.enter_context(socket.socket())
             try:
                 probe.bind((HOST, port))
