@@ -40,6 +40,8 @@ class LateRepairs:
 
     def send(self, sent: WriteBatch | Share, peer: NodeId, keys: list[bytes]) -> None:
         """Repair the keys that a peer has not stored. Its answer then counts for all that it was `sent`."""
+        batch = sent.batch if isinstance(sent, Share) else sent
+        assert batch.is_entering, "rule 1: only writes of other regions are repaired at any age"
         owners = (sent.owner,) if isinstance(sent, Share) else dict(sent.route.fallback_peers).get(peer, ())
         if owners and not self.takes_fallback_repairs(peer):
             self._lose(peer, sent.sequence)

@@ -146,6 +146,8 @@ class ReadRepairs:
 
     def _send(self, peer: NodeId, pairs: list[bytes], repair: Repair | None) -> None:
         """Send [key, record, ...]. With a repair, the acknowledgement counts for the clients that wait."""
+        assert repair is None or peer in repair.primary_set, "rule 3: a fallback gets no repairs"
+        assert repair is None or peer not in repair.sent, "rule 1 of `tallies`: a node counts once"
         body = _encode(pairs)
         if len(body) > LONG_BYTES and not self._may_send_long(peer, body, is_awaited=repair is not None):
             return

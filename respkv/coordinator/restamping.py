@@ -41,6 +41,7 @@ class Restamping:
         `newer` maps the index of a record to the stamp of the version that won. `sent` is the batch or a fallback's
         share of it, and `others` are all records on their way, each list with its batch.
         """
+        assert batch.may_restamp(), "rule 2 of `writes`: a write gets one new stamp at most"
         keys = sent.items[::2]
         last = {key: index for index, key in enumerate(keys)}
         successors = _successors(batch, others, {keys[index] for index in newer})

@@ -145,6 +145,10 @@ class RouteTable:
         nowhere = found.pop()
         self.placed_routes = list(dict.fromkeys([each.route for each in found]))
         """The different routes of the partitions that have a replica set."""
+        if self.has_regions:
+            far = frozenset(self.far_members)
+            is_near = all(route.is_linearizable or far.isdisjoint(route.counting) for route in self.placed_routes)
+            assert is_near, "rule 2 of `relay`: the copies of other regions never count for W"
         self.routes: list[Route] = ring.by_partition([each.route for each in found], missing=nowhere.route)
         self.first_live: list[NodeId] = self._leaders(found, nowhere)
         """The first live primary of each partition. It leads commands that read before they write, and clients see it

@@ -144,6 +144,7 @@ class Route:
         self.region = view.region
         self.write_up = len(self.counting)
         self.primaries_up = len(counting)
+        assert self.write_up == len(counting) + len(counting_fallbacks), "rule 1 of `tallies`: a node counts once"
         self.local_write = me in up or me in owners_of
         self.local_owners = owners_of.get(me, ())
         # The copy of a fallback counts only once it has its hint.

@@ -134,7 +134,9 @@ class Closings:
         self._apply()
         self._local.operations.start(self._watch(held))
 
-    def _drop(self, held: _Held) -> None:
+    def _drop(self, held: _Held, *, is_cancelled: bool = False) -> None:
+        has_next_ring = held.closing.epoch != self._local.table.ring.epoch
+        assert not held.is_sealed or has_next_ring or is_cancelled, "rule 2: a seal never ends by time"
         self._held.remove(held)
         self._apply()
 
@@ -201,11 +203,12 @@ class Closings:
         if action == Action.UNBLOCK:
             self._commands.unblock(database, ConsistencyChangedError().reply())
         elif action == Action.SEAL and self._holding(database, is_closed=True).is_empty_at(held.closing.epoch):
+            assert held in self._held, "rule 1: only a closing that is in force is sealed"
             held.is_sealed = True
             self._apply()
             self._save()
         elif action == Action.OPEN:
-            self._drop(held)
+            self._drop(held, is_cancelled=True)
             if held.is_sealed:
                 self._save()
 

@@ -173,6 +173,7 @@ class _Leadership:
     # --- A batch.
 
     def begin(self, batch: CommandBatch) -> None:
+        assert not self._is_busy, "one batch at a time"
         self._is_busy = True
         self._local.operations.start(self._run(batch), on_done=partial(self._ended, batch))
 
@@ -267,6 +268,7 @@ class _Leadership:
                 return
 
     def _merge(self, write: Write) -> None:
+        assert self._open is None, "rule 1: a write enters the store after its round"
         # It is logged with the next proposal. Until then, the last one has it.
         if self._local.replica.holds[self._home]:
             self._local.store.merge_pairs(write)
@@ -316,6 +318,7 @@ class _Leadership:
     def _decide(self, batch: CommandBatch) -> Generator[Step, Any, None]:
         proposer = self.proposer
         write = yield from self._local.when_loaded(batch.keys, partial(self._rehearse, batch))
+        assert self.is_ready, "rule 7: a late round is finished before the next one"
         if write is None:
             raise NoMajorityError(was_stored=False)
         self._check_length(batch, write)

@@ -56,11 +56,12 @@ class FarArrivals:
         return max(self._ask_at, self._turn.now) if is_needed else math.inf
 
     def tick(self) -> None:
+        assert self._returned_ms is not None, "rule 1: all other regions can be asked"
+        assert self._endings.arrived_ms <= self._wanted_ms, "rule 2: something waits for the answer"
         self._ask_at, wall_ms = math.inf, self._turn.wall_ms
         # The clock may have been set back.
         self._wanted_ms = min(self._wanted_ms, wall_ms)
-        if self._returned_ms is not None:
-            self._returned_ms = min(self._returned_ms, wall_ms)
+        self._returned_ms = min(self._returned_ms, wall_ms)
         self._local.operations.start(self._ask())
 
     def _ask(self) -> Steps:

@@ -107,6 +107,9 @@ class FarComparisons:
         self._start_requested()
         interval = self._local.cluster.settings.anti_entropy_interval
         for region in self._regions.values():
+            assert region.left or region.running_count or region.owed_since == math.inf, (
+                "rule 3: lag ends with the comparison"
+            )
             region.periodic_at = min(region.periodic_at, now + 1.1 * interval) if interval else math.inf
             if not region.left and not region.running_count and now >= region.periodic_at:
                 self._add(region, [partition for partition, rank in self._ranks.items() if not rank])
@@ -296,6 +299,7 @@ class FarComparisons:
         self._end_if_complete(region)
 
     def _start(self, peer: NodeId, partitions: list[int], on_end: OnExchanged) -> None:
+        assert self._may_start(peer), "one exchange with each node at a time"
         local = self._local
         backoff = self._backoffs.setdefault(peer, PeerBackoffs(local.turn, ANSWER_S, factor_max=BACKOFF_MAX))
         exchange = FarExchange(local, peer, partitions, backoff=backoff, sharers=self._running.__len__)

@@ -210,5 +210,7 @@ class Entrance:
     def spread(self, pairs: list[bytes], on_end: OnStored = _ignore) -> None:
         """Take in [key, record, ...] that a far node has sent in another way. This node holds the keys, in memory."""
         partitions = [self._store.layout.partition(key) for key in pairs[::2]]
+        holds = self._coordinator.table.holds
+        assert all(holds[partition] for partition in partitions), "rule 1: writes enter at a replica"
         self._tell_leaders(partitions, pairs)
         self._write(partitions, pairs, on_end)

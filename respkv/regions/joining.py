@@ -40,6 +40,7 @@ class RegionJoining:
         if not wanted and DEFAULT_REGION not in ring.regions and ring.has_regions:
             raise ClientError(f"the cluster has the regions {names}: set the directive region")
         region = wanted or (DEFAULT_REGION if ring.has_regions else ring.regions[0])
+        assert wanted or region in ring.regions, "rule 2: only the directive begins a region"
         if region not in ring.regions and not self._upgrades.want(formats.REGIONS):
             obstacle = self._upgrades.obstacle(formats.REGIONS) or "the switch has not ended"
             raise ClientError(f"{formats.REGIONS.needs(f'region {region}')}, but {obstacle}")
