@@ -9,7 +9,7 @@ import pytest
 
 from respkv.config.settings import Settings
 from respkv.node.edits import EDITED
-from respkv.server.logfile import LEVELS, MARKS, SAME_LINES_PER_WINDOW, LogFile
+from respkv.server.logfile import LEVELS, SAME_LINES_PER_WINDOW, SIGNS, LogFile
 
 
 @contextlib.contextmanager
@@ -26,10 +26,10 @@ def opened(path: Path, *, level: str = "notice") -> Iterator[LogFile]:
 @pytest.mark.parametrize("level", LEVELS)
 def test_the_level_decides_what_is_written(tmp_path: Path, level: str) -> None:
     with opened(tmp_path / "log", level=level) as logfile:
-        for each in MARKS:
+        for each in SIGNS:
             logfile.write(each, f"a line for {each}")
     written = [line.rpartition(" ")[2] for line in (tmp_path / "log").read_text().splitlines()]
-    assert written == [each for each in MARKS if LEVELS[each] >= LEVELS[level]]
+    assert written == [each for each in SIGNS if LEVELS[each] >= LEVELS[level]]
 
 
 def test_a_file_that_was_rotated_away_is_begun_again(tmp_path: Path) -> None:
