@@ -35,9 +35,9 @@ _HOT_BY_PACKAGE: Final = {
     "versions": "clock policy records",
     "resp": "numbers budget replies pipeline writer reader",
     "transport": "codec bounds frames packets steps rpc_methods turn",
-    "datatypes.types": "kinds deadlines lists sorted_sets streams unions ranking receipt_part",
+    "datatypes.types": "kinds deadlines lists sorted_sets streams unions ranking receipt_part fields",
     "datatypes.elements": "causal_context cells sections parts receipts names",
-    "datatypes": "collection fields folding packed packed_totals validity",
+    "datatypes": "collection folding packed packed_totals validity",
     "scripting": "machine",
     "storage": "log_format log timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes changes store load_queue tables",
@@ -48,8 +48,8 @@ _HOT_BY_PACKAGE: Final = {
     "consensus": "ballots proposer acceptor rounds",
     "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
     "pubsub": "subscriptions messages tracking",
-    "keyspace": "host strings hashes copying "
-    "keyspace key_changes undo events limits resets endings room usage sample rules actor",
+    "keyspace": "host strings hashes copying keyspace key_changes undo events limits resets endings room usage sample "
+    "rules actor",
     "linearizable": "leadership majority_read",
     "leader": "host reservations script_cache jobs batching executor notifications takeovers internal_names",
     "engine": "spec client context forwarding catching_up",

@@ -22,8 +22,8 @@ from respkv.commands.shared.expiry import (
 )
 from respkv.commands.shared.options import Options
 from respkv.datatypes.elements.parts import Part
-from respkv.datatypes.fields import Fields
 from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
+from respkv.datatypes.types.fields import Fields
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import BOTH, WRITE
 from respkv.errors import ArgumentCountError, ClientError, NotAnIntegerError, as_text

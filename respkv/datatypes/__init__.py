@@ -3,7 +3,6 @@
 `elements`       cells, their sections, and the writes that a copy has seen
 `types`          each type, and the table of all
 `collection`     one copy of a key: changes, deltas, merging, and its bytes
-`fields`         a hash without its expired fields, as commands see and change it
 `comparison`     what two copies of a large collection lack of each other
 `folding`        replaces the totals of dead leaders by their sum
 `packed`         the most frequent changes of small collections, without opening them

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from respkv.datatypes.collection import Collection
-from respkv.datatypes.fields import Fields
 from respkv.datatypes.types.consumer_groups import keep_late_entries
+from respkv.datatypes.types.fields import Fields
 from respkv.datatypes.types.unions import copy_union, is_union
 from respkv.keyspace.hashes import overwrite_fields
 from respkv.keyspace.keyspace import Keyspace

@@ -1,10 +1,10 @@
-"""Hashes whose fields expire (see `datatypes.fields`). Pure."""
+"""Hashes whose fields expire (see `datatypes.types.fields`). Pure."""
 
 from __future__ import annotations
 
 from functools import partial
 
-from respkv.datatypes.fields import Fields, deadlines_of
+from respkv.datatypes.types.fields import Fields, deadlines_of
 from respkv.keyspace.key_changes import KeyChanges
 from respkv.versions import records
 from respkv.versions.records import (

@@ -6,7 +6,7 @@ else happens while it runs. `executor` calls it, and sends what `key_changes` ha
 Rule 1: A command raises its errors before it changes anything.
 Rule 2: A key that has expired does not exist. Its elements are removed before the next write, never by reading.
 Rule 3: A collection without elements does not exist either, and has lost its expiry.
-Rule 4: Nor does a hash whose fields have all expired. A write adds to it nevertheless (see `datatypes.fields`).
+Rule 4: Nor does a hash whose fields have all expired. A write adds to it nevertheless (see `datatypes.types.fields`).
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from typing import Protocol, cast
 
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.elements.parts import Part
-from respkv.datatypes.fields import Fields
 from respkv.datatypes.packed import delta_of_expiry, expiring, value_in
 from respkv.datatypes.types.deadlines import DEADLINES
+from respkv.datatypes.types.fields import Fields
 from respkv.datatypes.types.lists import List
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.errors import WrongTypeError

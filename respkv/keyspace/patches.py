@@ -30,8 +30,8 @@ from respkv.datatypes.elements.cells import (
     versions_in,
 )
 from respkv.datatypes.elements.parts import Part
-from respkv.datatypes.fields import deadlines_of
 from respkv.datatypes.types.deadlines import DEADLINES, ENTRY_BYTES, is_time
+from respkv.datatypes.types.fields import deadlines_of
 from respkv.datatypes.types.kinds import ORDER, new_part
 from respkv.datatypes.types.sorted_sets import SCORE_END, SortedSet
 from respkv.datatypes.types.streams import Stream

@@ -15,7 +15,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 
 from respkv.datatypes.collection import Collection
-from respkv.datatypes.fields import Fields
+from respkv.datatypes.types.fields import Fields
 from respkv.keyspace.endings import Endings, earliest_version, end_of
 from respkv.keyspace.resets import Resets
 from respkv.versions.clock import LOGIC_BITS

@@ -17,9 +17,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from respkv.datatypes.collection import open_record
-from respkv.datatypes.fields import Fields
 from respkv.datatypes.types import hyperloglog
 from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID
+from respkv.datatypes.types.fields import Fields
 from respkv.datatypes.types.lists import List
 from respkv.datatypes.types.streams import Stream
 from respkv.resp.replies import blobs_in

@@ -7,8 +7,8 @@ import math
 import pytest
 
 from respkv import formats
-from respkv.datatypes import fields
 from respkv.datatypes.elements import sections
+from respkv.datatypes.types import fields
 from respkv.repair.ring_changes import RingChanges
 from respkv.simulation.copies import held_record
 from respkv.versions.records import has_timer, holds_value

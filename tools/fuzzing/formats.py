@@ -18,12 +18,12 @@ from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements.causal_context import CausalContext
-from respkv.datatypes.fields import Fields
 from respkv.datatypes.rdb import encoding, values
 from respkv.datatypes.rdb import files as rdb_files
 from respkv.datatypes.rdb.listpacks import listpack
 from respkv.datatypes.types.consumer_groups import Consumer, Group, Pending
 from respkv.datatypes.types.entry_ids import pack_id
+from respkv.datatypes.types.fields import Fields
 from respkv.datatypes.types.sorted_sets import pack_score
 from respkv.datatypes.types.streams import Stream
 from respkv.datatypes.validity import is_well_formed

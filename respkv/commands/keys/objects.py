@@ -9,7 +9,7 @@ from respkv.commands.shared.elements import elements_of
 from respkv.databases import database_of
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.fields import Fields
+from respkv.datatypes.types.fields import Fields
 from respkv.engine.declare import container, key_command
 from respkv.engine.spec import EITHER
 from respkv.errors import ClientError, NotAnIntegerError

@@ -17,12 +17,12 @@ from typing import Final, NamedTuple
 
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.parts import Part
-from respkv.datatypes.fields import Fields
 from respkv.datatypes.rdb.encoding import Reader, length, opened, sealed, string
 from respkv.datatypes.rdb.layouts import MODULE_VALUE, module_name, remembers_producers
 from respkv.datatypes.rdb.listpacks import intset_elements, listpack_elements, ziplist_elements, zipmap_elements
 from respkv.datatypes.rdb.streams import packed_stream, read_stream
 from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
+from respkv.datatypes.types.fields import Fields
 from respkv.datatypes.types.lists import List
 from respkv.datatypes.types.sorted_sets import pack_score
 from respkv.datatypes.types.streams import Stream

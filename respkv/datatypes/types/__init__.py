@@ -5,6 +5,7 @@
 `sorted_sets`      the part of a sorted set, and its scores; `ranking` has the members in their order
 `streams`          the part of a stream; `entry_ids` and `consumer_groups` belong to it
 `deadlines`        the part of a hash, and the hidden one that says when its fields expire
+`fields`           a hash without its expired fields, as commands see and change it
 `receipt_part`     the hidden part that holds receipts
 `unions`           the cells of bitmaps and HyperLogLogs, whose concurrent values are united
 

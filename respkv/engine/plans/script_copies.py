@@ -13,7 +13,7 @@ from itertools import chain
 
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.elements.parts import Part
-from respkv.datatypes.fields import deadlines_of
+from respkv.datatypes.types.fields import deadlines_of
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.context import Request
 from respkv.engine.plans.scratch import Scratch

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from respkv.datatypes.elements.cells import entries_of
-from respkv.datatypes.fields import Fields
 from respkv.datatypes.types import deadlines
+from respkv.datatypes.types.fields import Fields
 from respkv.keyspace.endings import Endings
 from respkv.leader.executor import Executor
 from respkv.versions.records import FOREVER
