@@ -7,7 +7,6 @@ that nodes remember, and a node that comes back with old data cannot undo them.
 from __future__ import annotations
 
 import mmap
-import struct
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import groupby
@@ -26,12 +25,11 @@ from respkv.cli.redis_target import RAISE_LIMITS, Writer
 from respkv.cli.tally import Tally, show_keys
 from respkv.cli.units import show_bytes
 from respkv.config.settings import Settings
+from respkv.datatypes.dumps import restored, why_refused
 from respkv.datatypes.rdb import files
-from respkv.datatypes.rdb.values import ExpiringFields, dumped_elements, restored, why_refused, with_expiries
-from respkv.datatypes.types.sorted_sets import pack_score
+from respkv.datatypes.rdb.encoding import sealed
 from respkv.errors import ClientError, MalformedDumpError
 from respkv.storage.files import replace_file
-from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING
 
 PAYLOAD_BYTES_DEFAULT_MAX: Final = Settings().proto_max_bulk_len
 """The longest RESTORE that a new cluster accepts."""
@@ -119,23 +117,13 @@ def _whole(item: Item | Large, tally: Tally) -> Item | None:
     """Return a key with what DUMP would return: None for a collection that is gone or cannot be read."""
     if isinstance(item, Item):
         return item
-    elements: list[bytes] | dict[bytes, bytes]
     try:
-        if item.kind == LIST:
-            elements = [word for (word,) in item.elements]
-        elif item.kind == SET:
-            elements = {name: b"" for (name,) in item.elements}
-        elif item.kind == SORTED_SET:
-            elements = {name: pack_score(float(text)) for name, text in item.elements}
-        else:
-            fields = {field[0]: field[1:] for field in item.elements}
-            expiries = {name: int(rest[1]) for name, rest in fields.items() if len(rest) > 1}
-            elements = with_expiries({name: rest[0] for name, rest in fields.items()}, expiries)
+        body = item.pieces.dump(item.elements)
         expiry = item.expiry()
     except LeftOutError as error:
         tally.fail(item.key, str(error))
         return None
-    return Item(item.key, expiry, dumped_elements(item.kind, elements)) if elements and expiry is not None else None
+    return Item(item.key, expiry, sealed(body)) if body and expiry is not None else None
 
 
 def run_restore(
@@ -261,19 +249,6 @@ def _in_pieces(items: list[Item], tally: Tally) -> Iterator[Item | Large]:
 
 def _divided(item: Item) -> Item | Large:
     kind, elements = restored(item.payload)
-    if kind in {STRING, STREAM}:
+    if kind.pieces is None:
         return item
-    pieces: Iterable[tuple[bytes, ...]]
-    if isinstance(elements, ExpiringFields):
-        times = elements.expiries
-        pieces = ((*pair, b"%d" % times[pair[0]]) if pair[0] in times else pair for pair in elements.items())
-    elif isinstance(elements, dict) and kind != SET:
-        pieces = (
-            elements.items()
-            if kind == HASH
-            else ((name, b"%r" % struct.unpack(">d", score)) for name, score in elements.items())
-        )
-    else:
-        assert isinstance(elements, list | dict)
-        pieces = zip(elements)
-    return Large(item.key, kind, pieces, lambda: item.expiry)
+    return Large(item.key, kind.pieces, kind.pieces.divide(elements), lambda: item.expiry)

@@ -21,10 +21,11 @@ from respkv.cli.connection import UnreachableError
 from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode, batched, is_unknown
 from respkv.cli.tally import Tally
 from respkv.config.quoting import printable
+from respkv.datatypes.kinds.base import Pieces
+from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
 from respkv.errors import RespkvError
 from respkv.placement.slots import key_slot
-from respkv.versions.records import HASH, LIST, SET, SORTED_SET
 
 SCAN_COUNT: Final = 500
 UNKNOWN_BYTES: Final = 256 << 10
@@ -34,13 +35,6 @@ BATCH_BYTES_MAX: Final = 4 << 20
 """A batch ends when its values take this much memory. A collection that takes more travels in pieces."""
 READS_MAX: Final = 20
 """How often a key is read that gains or loses its expiry each time."""
-COLLECTIONS: Final = {
-    b"list": (LIST, b"LLEN", b"LRANGE"),
-    b"set": (SET, b"SCARD", b"SSCAN"),
-    b"hash": (HASH, b"HLEN", b"HSCAN"),
-    b"zset": (SORTED_SET, b"ZCARD", b"ZSCAN"),
-}
-"""By the reply to TYPE: the kind, and the commands that measure it and read it in pieces."""
 NO_EXPIRY, MISSING = -1, -2
 """What PTTL and similar commands return instead of a time."""
 _SCRIPT: Final = b"return {redis.call(ARGV[1], KEYS[1]), redis.call('DUMP', KEYS[1])}"
@@ -65,10 +59,9 @@ class Large(NamedTuple):
     """A collection that travels in pieces. Reading its elements or its expiry may raise LeftOutError."""
 
     key: bytes
-    kind: int
+    pieces: Pieces[Any]
     elements: Iterable[tuple[bytes, ...]]
-    """Each is a single word, a field with its value, or a member with the text of its score. A field that expires also
-    has the digits of that time, in unix ms. A scan may return one twice."""
+    """As `pieces` describes them. A scan may return one twice."""
     expiry: Callable[[], int | None]
     """To be called after the last element. None means that the key is gone, so the elements are only a part of it."""
 
@@ -93,16 +86,8 @@ class KeyReader:
             sizes: dict[bytes, int] = {}
             for key, usage in zip(keys, self._node.ask(*[[b"MEMORY", b"USAGE", key] for key in keys]), strict=True):
                 size = UNKNOWN_BYTES if isinstance(usage, Exception) else usage or 0
-                if size > BATCH_BYTES_MAX and (verbs := COLLECTIONS.get(self._node.ask([b"TYPE", key])[0])):
-                    kind, measure, scan = verbs
-                    yield [
-                        Large(
-                            key,
-                            kind,
-                            self._elements(key, size, measure=measure, scan=scan),
-                            partial(self._last_expiry, key),
-                        )
-                    ]
+                if size > BATCH_BYTES_MAX and (pieces := self._pieces_of(key)) is not None:
+                    yield [Large(key, pieces, self._elements(key, size, pieces), partial(self._last_expiry, key))]
                 else:
                     sizes[key] = size
             for batch in batched(sizes, sizes.__getitem__, BATCH_BYTES_MAX):
@@ -172,20 +157,22 @@ class KeyReader:
 
     # --- pieces
 
-    def _elements(self, key: bytes, size: int, *, measure: bytes, scan: bytes) -> Iterator[tuple[bytes, ...]]:
+    def _pieces_of(self, key: bytes) -> Pieces[Any] | None:
+        (name,) = self._node.ask([b"TYPE", key])
+        kind = KINDS.visible.get(KINDS.named(name)) if isinstance(name, bytes) else None
+        return None if kind is None else kind.pieces
+
+    def _elements(self, key: bytes, size: int, pieces: Pieces[Any]) -> Iterator[tuple[bytes, ...]]:
         with suppress(AskError):  # The key has moved on, and `_last_expiry` will say that it is gone.
-            count = min(max(PIECE_BYTES * self._need(measure, key) // size, 1), COUNT_MAX)
-            if scan == b"LRANGE":
+            count = min(max(PIECE_BYTES * self._need(pieces.measure, key) // size, 1), COUNT_MAX)
+            if pieces.scan == b"LRANGE":
                 yield from zip(self._list(key, count))
                 return
-            for words in _scan(self._need, [scan, key], b"COUNT", count):
-                if scan == b"SSCAN":
-                    yield from zip(words)
-                else:
-                    pairs = list(zip(words[::2], words[1::2], strict=True))
-                    yield from self._with_expiries(key, pairs) if scan == b"HSCAN" and pairs else pairs
+            for words in _scan(self._need, [pieces.scan, key], b"COUNT", count):
+                found = list(zip(*[iter(words)] * pieces.words_count, strict=True))
+                yield from self._with_expiries(key, found) if pieces.scan == b"HSCAN" and found else found
 
-    def _with_expiries(self, key: bytes, pairs: list[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, ...]]:
+    def _with_expiries(self, key: bytes, pairs: list[tuple[bytes, ...]]) -> Iterator[tuple[bytes, ...]]:
         """Yield the fields of a hash that still exist, with their expiry, which HSCAN does not tell."""
         names = [name for name, _ in pairs]
         (reply,) = self._node.ask(_asking_expiries(key, names))

@@ -12,17 +12,14 @@ from respkv.cli.redis_node import Command, RedisNode, batched, is_unknown
 from respkv.cli.redis_source import MISSING, PIECE_BYTES, Item, Large, LeftOutError
 from respkv.cli.tally import Tally
 from respkv.config.settings import Settings
+from respkv.datatypes.dumps import why_incomplete, why_refused
 from respkv.datatypes.rdb.files import dumped_library
-from respkv.datatypes.rdb.values import why_incomplete, why_refused
 from respkv.errors import NOTHING_DONE, MalformedDumpError
-from respkv.versions.records import HASH, LIST, SET, SORTED_SET
 
 RAISE_LIMITS: Final = (
     "CONFIG SET proto-max-bulk-len 512mb peer-queue-limit 512mb client-query-buffer-limit 1gb request-timeout 30000"
 )
 """Lets a node accept the longest RESTORE. Streams and strings cannot travel in pieces."""
-WRITES: Final = {LIST: b"RPUSH", SET: b"SADD", HASH: b"HSET", SORTED_SET: b"ZADD"}
-LENGTHS: Final = {LIST: b"LLEN", SET: b"SCARD", HASH: b"HLEN", SORTED_SET: b"ZCARD"}
 CLOCK_DIFFERENCE_S: Final = 10
 """By so much the clock that ends a field may be ahead of that of the node that is asked."""
 _EVICTED: Final = "it was evicted, or clients removed from it, while it was written in pieces"
@@ -115,7 +112,7 @@ class Writer:
             if has_expiring:
                 self._need_fields(value.key, witnesses)
             witnesses = [max(witnesses, key=_expiry_ms_of)]
-        if lasting_count and self._need([LENGTHS[value.kind], value.key])[0] < lasting_count:
+        if lasting_count and self._need([value.pieces.measure, value.key])[0] < lasting_count:
             raise LeftOutError(_EVICTED)
         return bool(witnesses)
 
@@ -154,7 +151,6 @@ def _writing(value: Large, piece: list[tuple[bytes, ...]]) -> list[Command]:
     return [
         [b"HSETEX", value.key, b"PXAT", *expiry, b"FIELDS", len(words) // 2, *words]
         if expiry
-        # ZADD wants each score before its member.
-        else [WRITES[value.kind], value.key, *(reversed(words) if value.kind == SORTED_SET else words)]
+        else [value.pieces.write, value.key, *value.pieces.arguments(words)]
         for expiry, words in by_expiry.items()
     ]

@@ -22,6 +22,7 @@ from respkv.commands.shared.expiry import (
 )
 from respkv.commands.shared.options import Options
 from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.kinds.hashes import HASH_KIND
 from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
 from respkv.datatypes.types.fields import Fields
 from respkv.engine.declare import key_command, write_command
@@ -32,7 +33,6 @@ from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import INTEGER_MAX, parse_integer
 from respkv.resp.writer import ONE, ZERO, array, bulks, integer
-from respkv.versions.records import HASH
 
 NO_FIELD: Final = -2
 NO_EXPIRY: Final = -1
@@ -185,7 +185,7 @@ def _publish(db: Keyspace, key: bytes, events: list[str]) -> None:
 def _delete(db: Keyspace, key: bytes, fields: Part, names: list[bytes]) -> None:
     """Delete fields that exist, because they were given a time that has passed."""
     _publish(db, key, ["hdel", "del"] if len(names) == len(fields) else ["hdel"])
-    remove(db, key, HASH, names)
+    remove(db, key, HASH_KIND, names)
 
 
 def _take_values(db: Keyspace, fields: Part, names: list[bytes]) -> list[bytes | None]:
@@ -240,10 +240,10 @@ def _persist(db: Keyspace, key: bytes, fields: Part, names: list[bytes]) -> list
 )
 def hgetdel(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the values of fields and deletes them. Deletes the hash if no fields remain."""
-    fields = elements_of(db, words[1], HASH)
+    fields = elements_of(db, words[1], HASH_KIND)
     names = _parse_names(words)
     values = _take_values(db, fields, names)
-    remove(db, words[1], HASH, _existing(fields, names))
+    remove(db, words[1], HASH_KIND, _existing(fields, names))
     return bulks(values, db.resp)
 
 
@@ -281,7 +281,7 @@ def hgetdel(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def hexpire(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the expiration time of fields in a hash."""
-    fields = elements_of(db, words[1], HASH)
+    fields = elements_of(db, words[1], HASH_KIND)
     at_ms = _parse_time(words[2], _UNITS[words[0].upper()], command=words[0], now_ms=db.now_ms)
     names, conditions = _parse_conditions(words)
     is_past = at_ms <= db.now_ms
@@ -304,7 +304,7 @@ def hexpire(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def hpersist(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes the expiration time of fields in a hash."""
-    fields = elements_of(db, words[1], HASH)
+    fields = elements_of(db, words[1], HASH_KIND)
     names = _parse_names(words)
     changed = set(_persist(db, words[1], fields, names))
     codes: list[int] = []
@@ -320,7 +320,7 @@ def hpersist(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command(f"HTTL key {_FIELDS}", flags="readonly fast", group="hash", since="7.4.0", tips="nondeterministic_output")
 def httl(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the expiration time of fields in a hash, or the time until then."""
-    fields, unit = elements_of(db, words[1], HASH), _UNITS[words[0].upper()]
+    fields, unit = elements_of(db, words[1], HASH_KIND), _UNITS[words[0].upper()]
     start_ms = db.now_ms if unit.is_relative else 0
     numbers: list[int] = []
     for name in _parse_names(words):
@@ -343,7 +343,7 @@ def httl(db: Keyspace, words: list[bytes]) -> bytes:
 def hgetex(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the values of fields in a hash, and optionally sets their expiration time."""
     key = words[1]
-    fields = elements_of(db, key, HASH)
+    fields = elements_of(db, key, HASH_KIND)
     arguments = _Arguments(words, sets=False, now_ms=db.now_ms)
     names, at_ms = arguments.listed, arguments.at_ms
     if at_ms is not None and at_ms <= db.now_ms:
@@ -370,11 +370,11 @@ def hsetex(db: Keyspace, words: list[bytes]) -> bytes:
     key, arguments = words[1], _Arguments(words, sets=True, now_ms=db.now_ms)
     values, at_ms = dict(zip(arguments.listed[::2], arguments.listed[1::2], strict=True)), arguments.at_ms
     if arguments.condition:
-        count = len(_existing(elements_of(db, key, HASH), list(values)))
+        count = len(_existing(elements_of(db, key, HASH_KIND), list(values)))
         if count != (len(values) if arguments.condition == b"FXX" else 0):
             return ZERO
     if at_ms is not None and at_ms <= db.now_ms:
-        held = elements_of(db, key, HASH)
+        held = elements_of(db, key, HASH_KIND)
         _publish(db, key, ["hset"] if len(held) else ["new", "hset"])
         _delete(db, key, held, _existing(held, list(values)))
         return ONE

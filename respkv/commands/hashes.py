@@ -5,13 +5,13 @@ from __future__ import annotations
 from respkv.commands.shared.elements import elements_of, random_name, random_names, remove_named
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.datatypes.elements.names import budget_of_repeated
+from respkv.datatypes.kinds.hashes import HASH_KIND
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import BOTH, EITHER, WRITE
 from respkv.errors import ArgumentCountError, ClientError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, add_floats, format_float, parse_float, parse_integer
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, bulks, integer, mapping
-from respkv.versions.records import HASH
 
 
 @write_command(
@@ -21,7 +21,7 @@ def hset(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates or modifies the value of a field in a hash."""
     if len(words) % 2:
         raise ArgumentCountError(words[0])
-    fields = db.write(words[1], HASH)
+    fields = db.write(words[1], HASH_KIND)
     if len(words) == 4:
         return ONE if fields.put(words[2], words[3]) else ZERO
     added = [fields.put(words[place], words[place + 1]) for place in range(2, len(words), 2)]
@@ -48,61 +48,61 @@ def hmset(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def hsetnx(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the value of a field in a hash only when the field doesn't exist."""
-    if words[2] in elements_of(db, words[1], HASH).cells:
+    if words[2] in elements_of(db, words[1], HASH_KIND).cells:
         return ZERO
-    db.write(words[1], HASH).put(words[2], words[3])
+    db.write(words[1], HASH_KIND).put(words[2], words[3])
     return ONE
 
 
 @key_command("HGET key field", flags="readonly fast", group="hash", since="2.0.0")
 def hget(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the value of a field in a hash."""
-    return bulk(elements_of(db, words[1], HASH).get(words[2]), db.resp)
+    return bulk(elements_of(db, words[1], HASH_KIND).get(words[2]), db.resp)
 
 
 @key_command("HMGET key field ...", flags="readonly fast", group="hash", since="2.0.0")
 def hmget(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the values of all fields in a hash."""
-    fields = elements_of(db, words[1], HASH)
+    fields = elements_of(db, words[1], HASH_KIND)
     return bulks(db.limits.budget().look_up(words[2:], fields.get), db.resp)
 
 
 @key_command("HGETALL key", flags="readonly", group="hash", since="2.0.0")
 def hgetall(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns all fields and values in a hash."""
-    fields = elements_of(db, words[1], HASH)
+    fields = elements_of(db, words[1], HASH_KIND)
     return mapping([(bulk(name), bulk(fields.get(name))) for name in fields.cells], db.resp)
 
 
 @key_command("HKEYS key", flags="readonly", group="hash", since="2.0.0")
 def hkeys(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns all fields in a hash."""
-    return bulks(list(elements_of(db, words[1], HASH).cells))
+    return bulks(list(elements_of(db, words[1], HASH_KIND).cells))
 
 
 @key_command("HVALS key", flags="readonly", group="hash", since="2.0.0")
 def hvals(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns all values in a hash."""
-    fields = elements_of(db, words[1], HASH)
+    fields = elements_of(db, words[1], HASH_KIND)
     return bulks([fields.get(name) for name in fields.cells])
 
 
 @key_command("HLEN key", flags="readonly fast", group="hash", since="2.0.0", access=EITHER)
 def hlen(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of fields in a hash."""
-    return integer(len(elements_of(db, words[1], HASH).cells))
+    return integer(len(elements_of(db, words[1], HASH_KIND).cells))
 
 
 @key_command("HEXISTS key field", flags="readonly fast", group="hash", since="2.0.0", access=EITHER)
 def hexists(db: Keyspace, words: list[bytes]) -> bytes:
     """Determines whether a field exists in a hash."""
-    return ONE if words[2] in elements_of(db, words[1], HASH).cells else ZERO
+    return ONE if words[2] in elements_of(db, words[1], HASH_KIND).cells else ZERO
 
 
 @key_command("HSTRLEN key field", flags="readonly fast", group="hash", since="3.2.0", access=EITHER)
 def hstrlen(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the length of the value of a field."""
-    return integer(len(elements_of(db, words[1], HASH).get(words[2]) or b""))
+    return integer(len(elements_of(db, words[1], HASH_KIND).get(words[2]) or b""))
 
 
 @write_command(
@@ -116,7 +116,7 @@ def hstrlen(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def hdel(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes one or more fields and their values from a hash. Deletes the hash if no fields remain."""
-    return remove_named(db, words, HASH)
+    return remove_named(db, words, HASH_KIND)
 
 
 @write_command(
@@ -131,7 +131,7 @@ def hincrby(db: Keyspace, words: list[bytes]) -> bytes:
     """Increments the integer value of a field in a hash by a number. \
     Uses 0 as initial value if the field doesn't exist."""
     increment = parse_integer(words[3])
-    value = elements_of(db, words[1], HASH).get(words[2])
+    value = elements_of(db, words[1], HASH_KIND).get(words[2])
     number = increment + (0 if value is None else parse_integer(value, "hash value is not an integer"))
     if not INTEGER_MIN <= number <= INTEGER_MAX:
         raise ClientError("increment or decrement would overflow")
@@ -140,7 +140,7 @@ def hincrby(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _add(db: Keyspace, words: list[bytes], *, amount: bytes, result: bytes) -> None:
-    fields = db.write(words[1], HASH)
+    fields = db.write(words[1], HASH_KIND)
     if db.rules.merges_writes:
         fields.add(words[2], amount, result)
     else:
@@ -161,7 +161,7 @@ def hincrbyfloat(db: Keyspace, words: list[bytes]) -> bytes:
     increment = parse_float(words[3])
     if isinstance(increment, float):  # Only an infinite one is.
         raise ClientError("value is NaN or Infinity")
-    value = elements_of(db, words[1], HASH).get(words[2])
+    value = elements_of(db, words[1], HASH_KIND).get(words[2])
     try:
         before = parse_float(b"0" if value is None else value)
     except ClientError:
@@ -175,8 +175,8 @@ def hincrbyfloat(db: Keyspace, words: list[bytes]) -> bytes:
 def hrandfield(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns one or more random fields from a hash."""
     if len(words) == 2:
-        return random_name(db, words[1], HASH)
-    fields, names = random_names(db, words, HASH, option=b"WITHVALUES")
+        return random_name(db, words[1], HASH_KIND)
+    fields, names = random_names(db, words, HASH_KIND, option=b"WITHVALUES")
     if len(words) == 3:
         return bulks(names)
     values = (
@@ -191,7 +191,7 @@ def hrandfield(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command(f"HSCAN key cursor:integer {SCAN_OPTIONS} [NOVALUES]", flags="readonly", group="hash", since="2.8.0")
 def hscan(db: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over fields and values of a hash."""
-    fields, cursor, names, wants_names = scan_names(db, words, HASH)
+    fields, cursor, names, wants_names = scan_names(db, words, HASH_KIND)
     if wants_names:
         return scan_reply(cursor, names)
     return scan_reply(cursor, [word for name in names for word in (name, fields.get(name) or b"")])

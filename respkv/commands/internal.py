@@ -10,13 +10,16 @@ from typing import Final
 
 from xxhash import xxh64_digest
 
-from respkv.commands.shared.elements import elements_of, list_of
-from respkv.commands.streams.basic import read_stream, write_stream
+from respkv.commands.shared.elements import elements_of
 from respkv.commands.streams.reads import find_group_to_read
 from respkv.databases import prefix_of
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.elements.cells import versions_in
 from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.kinds.lists import LIST_KIND
+from respkv.datatypes.kinds.sets import SET_KIND
+from respkv.datatypes.kinds.streams import STREAM_KIND
+from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.types.consumer_groups import Group
 from respkv.datatypes.types.entry_ids import NO_ID, format_id
 from respkv.engine.declare import internal
@@ -137,7 +140,7 @@ def remove(db: Keyspace, words: list[bytes]) -> bytes:
 @internal(LIST_END)
 def list_end(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the name, the version and the value of the first or the last element of a list."""
-    elements = list_of(db, words[1])
+    elements = elements_of(db, words[1], LIST_KIND)
     # Other commands may be moving the first ones.
     moving = reservations_in(db).moving(words[1])
     for index in range(min(len(moving) + 1, len(elements))):
@@ -150,7 +153,7 @@ def list_end(db: Keyspace, words: list[bytes]) -> bytes:
 @internal(MEMBER)
 def member(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the name, the version and an empty value for a member of a set."""
-    members = elements_of(db, words[1], SET)
+    members = elements_of(db, words[1], SET_KIND)
     if words[2] not in members.cells or words[2] in reservations_in(db).moving(words[1]):
         return db.nil
     return bulks([words[2], _version(members, words[2]), b""])
@@ -159,7 +162,7 @@ def member(db: Keyspace, words: list[bytes]) -> bytes:
 @internal(LAST)
 def last(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the last ID of a stream."""
-    entries = read_stream(db, words[1])
+    entries = db.read(words[1], STREAM_KIND)
     return bulk(format_id(NO_ID if entries is None else entries.last_id()))
 
 
@@ -167,7 +170,7 @@ def last(db: Keyspace, words: list[bytes]) -> bytes:
 def unread(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the key if a group has not got all entries of a stream yet."""
     find_group_to_read(db, words[1], words[2])
-    return bulk(words[1]) if Group(write_stream(db, words[1]), words[2]).has_new() else db.nil
+    return bulk(words[1]) if Group(db.write(words[1], STREAM_KIND), words[2]).has_new() else db.nil
 
 
 def _version(part: Part, name: bytes) -> bytes:
@@ -188,10 +191,10 @@ def take(db: Keyspace, words: list[bytes]) -> bytes:
     """
     _, key, name, version, _ = words
     kind = db.kind(key)
-    part = db.read(key, kind) if kind in {LIST, SET} else None
+    part = db.read(key, KINDS.visible[kind]) if kind in {LIST, SET} else None
     if part is None or name not in part.cells or _version(part, name) != version:
         return ZERO
-    db.write(key, kind).remove(name)
+    db.write(key, KINDS.visible[kind]).remove(name)
     return ONE
 
 

@@ -6,9 +6,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from respkv.commands.shared.elements import index_range, list_of, remove
+from respkv.commands.shared.elements import elements_of, index_range, remove
 from respkv.commands.shared.options import options_in, parse_choice
 from respkv.databases import shown
+from respkv.datatypes.kinds.lists import LIST_KIND
 from respkv.engine.context import Request
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.blocking import block_on_move, parse_pop, parse_timeout, pop_across
@@ -22,7 +23,6 @@ from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_signed
 from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, integer, null_array
 from respkv.transport.steps import Steps
-from respkv.versions.records import LIST
 
 _END: Final = "<LEFT | RIGHT>"
 
@@ -48,7 +48,7 @@ _END: Final = "<LEFT | RIGHT>"
 )
 def push(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more elements at the left or the right end of a list. Creates the key if it doesn't exist."""
-    elements = db.write_list(words[1])
+    elements = db.write(words[1], LIST_KIND)
     elements.push(words[2:], left=words[0][:1] in b"Ll")
     return integer(len(elements.cells))
 
@@ -73,7 +73,7 @@ def push(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def pushx(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more elements at the left or the right end of a list only when the list exists."""
-    return ZERO if db.read_list(words[1]) is None else push(db, words)
+    return ZERO if db.read(words[1], LIST_KIND) is None else push(db, words)
 
 
 @write_command(
@@ -97,19 +97,19 @@ def pop(db: Keyspace, words: list[bytes]) -> bytes:
     Deletes the list if it is empty then."""
     left = words[0][:1] in b"Ll"
     if len(words) == 2:
-        elements = db.write_existing_list(words[1])
+        elements = db.write_existing(words[1], LIST_KIND)
         return db.nil if elements is None else bulk(elements.pop(left=left))
     if len(words) > 3:
         raise ArgumentCountError(words[0])
     count = parse_at_least(0, words[2])
-    elements = db.read_list(words[1])
+    elements = db.read(words[1], LIST_KIND)
     if elements is None:
         return null_array(db.resp)
     return bulks(_pop_many(db, words[1], count, left=left)) if count else EMPTY_ARRAY
 
 
 def _pop_many(db: Keyspace, key: bytes, count: int, *, left: bool) -> list[bytes]:
-    elements = db.write_list(key)
+    elements = db.write(key, LIST_KIND)
     return [elements.pop(left=left) for _ in range(min(count, len(elements.cells)))]
 
 
@@ -137,7 +137,7 @@ def blpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes and returns the first or the last element of one of several lists. Blocks until there is one."""
     parse_timeout(words[-1])
     for key in words[1:-1]:
-        elements = db.write_existing_list(key)
+        elements = db.write_existing(key, LIST_KIND)
         if elements is not None:
             return bulks([shown(key), elements.pop(left=words[0].upper() == b"BLPOP")])
     return null_array(db.resp)
@@ -172,7 +172,7 @@ def lmpop(db: Keyspace, words: list[bytes]) -> bytes:
     Deletes the list if the last element was popped."""
     names, is_last, count = parse_pop(words, b"LEFT", b"RIGHT")
     for key in names:
-        if db.read_list(key) is not None:
+        if db.read(key, LIST_KIND) is not None:
             return array([bulk(shown(key)), bulks(_pop_many(db, key, count, left=not is_last))])
     return null_array(db.resp)
 
@@ -249,11 +249,11 @@ def lmove(db: Keyspace, words: list[bytes]) -> bytes:
     from_left, to_left = _ends(words)
     if words[0][:1] in b"Bb":
         parse_timeout(words[-1])
-    if db.read_list(words[1]) is None:
+    if db.read(words[1], LIST_KIND) is None:
         return db.nil
-    db.read_list(words[2])  # It may have another type.
-    element = db.write_list(words[1]).pop(left=from_left)
-    db.write_list(words[2]).push([element], left=to_left)
+    db.read(words[2], LIST_KIND)  # It may have another type.
+    element = db.write(words[1], LIST_KIND).pop(left=from_left)
+    db.write(words[2], LIST_KIND).push([element], left=to_left)
     return bulk(element)
 
 
@@ -263,14 +263,14 @@ def lmove(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command("LLEN key", flags="readonly fast", group="list", access=EITHER)
 def llen(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the length of a list."""
-    return integer(len(list_of(db, words[1]).cells))
+    return integer(len(elements_of(db, words[1], LIST_KIND).cells))
 
 
 @key_command("LRANGE key start:integer stop:integer", flags="readonly", group="list")
 def lrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a range of elements from a list."""
     first, last = parse_integer(words[2]), parse_integer(words[3])
-    elements = list_of(db, words[1])
+    elements = elements_of(db, words[1], LIST_KIND)
     start, stop = index_range(first, last, len(elements.cells))
     return bulks(elements.slice(start, stop))
 
@@ -278,7 +278,7 @@ def lrange(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command("LINDEX key index:integer", flags="readonly", group="list")
 def lindex(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns an element from a list by its index."""
-    elements = db.read_list(words[1])
+    elements = db.read(words[1], LIST_KIND)
     if elements is None:
         return db.nil
     index = parse_integer(words[2])
@@ -289,13 +289,13 @@ def lindex(db: Keyspace, words: list[bytes]) -> bytes:
 @write_command("LSET key index:integer element", flags="write denyoom", group="list", access=WRITE, event="lset")
 def lset(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the value of an element in a list by its index."""
-    elements = db.read_list(words[1])
+    elements = db.read(words[1], LIST_KIND)
     if elements is None:
         raise ClientError("no such key")
     index = parse_integer(words[2])
     if not -len(elements.cells) <= index < len(elements.cells):
         raise ClientError("index out of range")
-    db.write_list(words[1]).put(elements.place(index), words[3])
+    db.write(words[1], LIST_KIND).put(elements.place(index), words[3])
     return OK
 
 
@@ -310,12 +310,12 @@ def lset(db: Keyspace, words: list[bytes]) -> bytes:
 def ltrim(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from both ends a list. Deletes the list if all elements were trimmed."""
     first, last = parse_integer(words[2]), parse_integer(words[3])
-    size = len(list_of(db, words[1]).cells)
+    size = len(elements_of(db, words[1], LIST_KIND).cells)
     start, stop = index_range(first, last, size)
     if start == stop:
         db.delete(words[1])
     elif stop - start < size:
-        elements = db.write_list(words[1])
+        elements = db.write(words[1], LIST_KIND)
         for _ in range(start):
             elements.pop(left=True)
         for _ in range(size - stop):
@@ -349,9 +349,9 @@ def lpos(db: Keyspace, words: list[bytes]) -> bytes:
             elements_max = parse_at_least(0, argument, "MAXLEN can't be negative")
     skipped = abs(rank) - 1
     matches_max = skipped + abs(count) if count else 0
-    found = list_of(db, words[1]).find(words[2], left=rank > 0, matches_max=matches_max, elements_max=elements_max)[
-        skipped:
-    ]
+    found = elements_of(db, words[1], LIST_KIND).find(
+        words[2], left=rank > 0, matches_max=matches_max, elements_max=elements_max
+    )[skipped:]
     if count < 0:
         return integer(found[0][0]) if found else db.nil
     return array([integer(index) for index, _ in found])
@@ -369,13 +369,13 @@ def lpos(db: Keyspace, words: list[bytes]) -> bytes:
 def linsert(db: Keyspace, words: list[bytes]) -> bytes:
     """Inserts an element before or after another element in a list."""
     side = parse_choice(words[2], (b"BEFORE", b"AFTER"))
-    elements = db.read_list(words[1])
+    elements = db.read(words[1], LIST_KIND)
     if elements is None:
         return ZERO
     found = elements.find(words[3], left=True, matches_max=1)
     if not found:
         return integer(-1)
-    db.write_list(words[1]).insert(found[0][0] + (side == b"AFTER"), words[4])
+    db.write(words[1], LIST_KIND).insert(found[0][0] + (side == b"AFTER"), words[4])
     return integer(len(elements.cells))
 
 
@@ -385,5 +385,5 @@ def linsert(db: Keyspace, words: list[bytes]) -> bytes:
 def lrem(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from a list. Deletes the list if the last element was removed."""
     count = parse_integer(words[2])
-    found = list_of(db, words[1]).find(words[3], left=count >= 0, matches_max=abs(count))
-    return remove(db, words[1], LIST, [place for _, place in found])
+    found = elements_of(db, words[1], LIST_KIND).find(words[3], left=count >= 0, matches_max=abs(count))
+    return remove(db, words[1], LIST_KIND, [place for _, place in found])

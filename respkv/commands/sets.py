@@ -13,6 +13,7 @@ from respkv.commands.shared.options import parse_options
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.datatypes.elements.names import sample
 from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.kinds.sets import SET_KIND
 from respkv.engine.context import Request
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.cross_partition import move_across
@@ -37,7 +38,7 @@ from respkv.versions.records import SET
 )
 def sadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more members to a set. Creates the key if it doesn't exist."""
-    members = db.write(words[1], SET)
+    members = db.write(words[1], SET_KIND)
     if len(words) == 3:
         return ONE if members.put(words[2], b"") else ZERO
     return integer(sum(members.put(member, b"") for member in words[2:]))
@@ -48,26 +49,26 @@ def sadd(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def srem(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes one or more members from a set. Deletes the set if the last member was removed."""
-    return remove_named(db, words, SET)
+    return remove_named(db, words, SET_KIND)
 
 
 @key_command("SISMEMBER key member", flags="readonly fast", group="set", access=EITHER)
 def sismember(db: Keyspace, words: list[bytes]) -> bytes:
     """Determines whether a member belongs to a set."""
-    return ONE if words[2] in elements_of(db, words[1], SET).cells else ZERO
+    return ONE if words[2] in elements_of(db, words[1], SET_KIND).cells else ZERO
 
 
 @key_command("SMISMEMBER key member ...", flags="readonly fast", group="set", since="6.2.0")
 def smismember(db: Keyspace, words: list[bytes]) -> bytes:
     """Determines whether multiple members belong to a set."""
-    members = elements_of(db, words[1], SET).cells
+    members = elements_of(db, words[1], SET_KIND).cells
     return array([ONE if member in members else ZERO for member in words[2:]])
 
 
 @key_command("SMEMBERS key", flags="readonly", group="set")
 def smembers(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns all members of a set."""
-    return _reply(db, elements_of(db, words[1], SET).cells)
+    return _reply(db, elements_of(db, words[1], SET_KIND).cells)
 
 
 def _reply(db: Keyspace, members: Iterable[bytes]) -> bytes:
@@ -77,7 +78,7 @@ def _reply(db: Keyspace, members: Iterable[bytes]) -> bytes:
 @key_command("SCARD key", flags="readonly fast", group="set", access=EITHER)
 def scard(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members in a set."""
-    return integer(len(elements_of(db, words[1], SET).cells))
+    return integer(len(elements_of(db, words[1], SET_KIND).cells))
 
 
 @write_command(
@@ -89,18 +90,18 @@ def spop(db: Keyspace, words: list[bytes]) -> bytes:
     if len(words) > 3:
         raise SyntaxProblemError
     count = parse_at_least(0, words[2]) if len(words) == 3 else 1
-    members = db.read(words[1], SET)
+    members = db.read(words[1], SET_KIND)
     if len(words) == 2:
         if members is None:
             return db.nil
         member = members.cells.choose(db.rng)
-        db.write(words[1], SET).remove(member)
+        db.write(words[1], SET_KIND).remove(member)
         return bulk(member)
     found = [] if members is None else sample(members.cells, db.rng, count)
     if members is not None and len(found) == len(members.cells):
         db.delete(words[1])
     else:
-        remove(db, words[1], SET, found)
+        remove(db, words[1], SET_KIND, found)
     return _reply(db, found)
 
 
@@ -109,7 +110,7 @@ def srandmember(db: Keyspace, words: list[bytes]) -> bytes:
     """Get one or multiple random members from a set."""
     if len(words) > 3:
         raise SyntaxProblemError
-    return random_name(db, words[1], SET) if len(words) == 2 else bulks(random_names(db, words, SET)[1])
+    return random_name(db, words[1], SET_KIND) if len(words) == 2 else bulks(random_names(db, words, SET_KIND)[1])
 
 
 def _move_across(request: Request, _: Command) -> Steps:
@@ -141,22 +142,22 @@ def _move_events(db: Keyspace, words: list[bytes]) -> str:
 )
 def smove(db: Keyspace, words: list[bytes]) -> bytes:
     """Moves a member from one set to another."""
-    source = db.read(words[1], SET)
+    source = db.read(words[1], SET_KIND)
     if source is None:
         return ZERO
-    destination = db.read(words[2], SET)
+    destination = db.read(words[2], SET_KIND)
     if words[3] not in source.cells:
         return ZERO
     if source is not destination:
-        db.write(words[1], SET).remove(words[3])
-        db.write(words[2], SET).put(words[3], b"")
+        db.write(words[1], SET_KIND).remove(words[3])
+        db.write(words[2], SET_KIND).put(words[3], b"")
     return ONE
 
 
 @key_command(f"SSCAN key cursor:integer {SCAN_OPTIONS}", flags="readonly", group="set", since="2.8.0")
 def sscan(db: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over members of a set."""
-    _, cursor, names, _ = scan_names(db, words, SET)
+    _, cursor, names, _ = scan_names(db, words, SET_KIND)
     return scan_reply(cursor, in_order_of_redis(names))
 
 
@@ -165,7 +166,7 @@ def sscan(db: Keyspace, words: list[bytes]) -> bytes:
 
 def _sets(db: Keyspace, names: list[bytes]) -> list[Cells]:
     """Return the first set, and each of the others once. A repeated one changes no result, but would take time."""
-    return [elements_of(db, name, SET).cells for name in (names[0], *dict.fromkeys(names[1:]))]
+    return [elements_of(db, name, SET_KIND).cells for name in (names[0], *dict.fromkeys(names[1:]))]
 
 
 def _intersection(sets: list[Cells], limit: int = 0) -> list[bytes]:
@@ -233,7 +234,7 @@ def sunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sets in a key."""
     members = _COMBINE[words[0].upper().removesuffix(b"STORE")](_sets(db, words[2:]))
     if members:
-        part = db.overwrite(words[1], SET)
+        part = db.overwrite(words[1], SET_KIND)
         for member in members:
             part.put(member, b"")
     else:

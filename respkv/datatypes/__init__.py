@@ -1,12 +1,14 @@
 """Hashes, sets, sorted sets, lists, streams and counters in memory.
 
 `elements`       cells, their sections, and the writes that a copy has seen
-`types`          each type, and the table of all
+`types`          the parts that commands read and change
+`rdb`            the format of Redis for payloads and files
+`kinds`          one class for each type, and the table of all
 `collection`     one copy of a key: changes, deltas, merging, and its bytes
 `comparison`     what two copies of a large collection lack of each other
 `folding`        replaces the totals of dead leaders by their sum
 `packed`         the most frequent changes of small collections, without opening them
 `packed_totals`  the same for a counter that several leaders increment
 `validity`       checks collections that come from other nodes
-`rdb`            values as DUMP returns them, and the files of Redis
+`dumps`          values as DUMP returns them
 """

@@ -32,13 +32,12 @@ from respkv.datatypes.elements.cells import (
     versions_in,
     without,
 )
-from respkv.datatypes.elements.parts import Changes, Part, delta_of
-from respkv.datatypes.elements.receipts import COUNTING, RECEIPTS, has_other_totals
+from respkv.datatypes.elements.parts import Changes, Part, Parts, delta_of
+from respkv.datatypes.elements.receipts import RECEIPTS, has_other_totals
 from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.types.deadlines import DEADLINES, Deadlines, Hash
-from respkv.datatypes.types.kinds import COLLECTION_FORMS, ORDER, first_kind, new_part
+from respkv.datatypes.kinds.table import COLLECTION_FORMS, KINDS, first_kind, new_part
+from respkv.datatypes.types.deadlines import DEADLINES, deadlines_of, has_deadlines
 from respkv.datatypes.types.receipt_part import Receipts
-from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.datatypes.types.unions import BASE, is_union, string_of
 from respkv.versions import vectors
 from respkv.versions.records import (
@@ -60,9 +59,7 @@ from respkv.versions.records import (
     NEVER,
     NO_EXPIRY,
     NO_FLOOR,
-    ORDERED,
     SIBLINGS,
-    SORTED_SET,
     STAMP_BYTES,
     STAMP_IN_EXPIRY_AT,
     STRING,
@@ -90,7 +87,7 @@ _TIMER_AND_INTERVAL: Final = b"\x00\x02" + DELTA_TIMER
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-class Collection:
+class Collection(Parts):
     """One copy of a key, or a delta."""
 
     __slots__ = (
@@ -101,24 +98,20 @@ class Collection:
         "_replaced",
         "_told",
         "bytes",
-        "context",
         "expiry",
         "gone",
         "large_bytes",
-        "parts",
         "shed",
     )
 
     def __init__(self, context: CausalContext) -> None:
-        self.context = context
+        super().__init__(context)
         self.expiry = NO_EXPIRY
         """The version of its last change, the stamp of that change again, and its time in unix ms. A later SET removes
         it.
 
         The expiry of a plain string has the version of that string instead.
         """
-        self.parts: dict[int, Part] = {}
-        """By type. Beside hidden ones, there is more than one only after two leaders have written different types."""
         self.gone: dict[tuple[int, bytes], list[bytes]] = {}
         """(type, name) -> versions that were removed before this copy has seen their writes. Some may have been seen by
         now."""
@@ -143,7 +136,7 @@ class Collection:
 
     def kind(self) -> int:
         """Return the type that clients see, or 0 if it has no elements."""
-        for kind in ORDER:
+        for kind in KINDS.order:
             part = self.parts.get(kind)
             if part is not None and part.cells:
                 return kind
@@ -185,25 +178,26 @@ class Collection:
         return part
 
     def link_parts(self) -> None:
-        """Let the numbers follow the receipts, and the deadlines the fields. Call it whenever `parts` has changed."""
-        deadlines, fields = self.parts.get(DEADLINES), self.parts.get(HASH)
-        if isinstance(deadlines, Deadlines):
-            deadlines.link(fields if isinstance(fields, Hash) else None)
-        elif isinstance(fields, Hash):
-            fields.deadlines = None
-        receipts, members = self.parts.get(RECEIPTS), self.parts.get(SORTED_SET)
-        if isinstance(receipts, Receipts):
-            receipts.members = members if isinstance(members, SortedSet) else None
-        for kind, part in self.parts.items():
-            if kind in COUNTING:
-                part.use_receipts(kind, None if receipts is None else receipts.cells)
+        """Let the hidden parts follow the others. Call it whenever `parts` has changed."""
+        for hidden in KINDS.hidden:
+            hidden.link(self.parts)
 
     def parts_count(self) -> int:
         """Return how many types it has, without the hidden ones."""
-        return len(self.parts) - (RECEIPTS in self.parts) - (DEADLINES in self.parts)
+        count = 0
+        for kind in self.parts:
+            count += kind in KINDS.visible
+        return count
+
+    def has_former_life(self) -> bool:
+        """Return whether a key that clients do not see has something to remove before it is written again."""
+        for kind, part in self.parts.items():
+            if kind in KINDS.visible or (kind != RECEIPTS and len(part)):
+                return True
+        return self.expiry[TIME_IN_EXPIRY_AT:] not in NEVER
 
     def has_deadlines(self) -> bool:
-        return DEADLINES in self.parts and len(self.parts[DEADLINES]) > 0
+        return has_deadlines(self)
 
     def again(self, kind: int, actor: bytes, *, stamp: int) -> Part | None:
         """Return `part` for a further change since the last delta, or None if there is more to check."""
@@ -228,15 +222,20 @@ class Collection:
 
     def _remove_elements(self) -> None:
         self._keep_touched()
-        early = self.early_deadlines()
+        early = self.early_cells()
         self._remove_parts([kind for kind in self.parts if kind != RECEIPTS])
-        for name, cell in early.items():
-            self._part_of(DEADLINES).replace(name, cell)
+        for (kind, name), cell in early.items():
+            self._part_of(kind).replace(name, cell)
 
-    def early_deadlines(self) -> dict[bytes, Cell]:
-        """Return the deadlines that outlast a removal of all elements (rule 5 of `deadlines`)."""
-        deadlines = self.parts.get(DEADLINES)
-        return deadlines.early_cells(self.context) if isinstance(deadlines, Deadlines) else {}
+    def early_cells(self) -> dict[tuple[int, bytes], Cell]:
+        """Return the hidden cells that outlast a removal of all elements, by type and name."""
+        found: dict[tuple[int, bytes], Cell] = {}
+        for hidden in KINDS.hidden:
+            part = self.parts.get(hidden.code)
+            if part is not None:
+                for name, cell in hidden.early_cells(part, self.context).items():
+                    found[hidden.code, name] = cell
+        return found
 
     def needs_receipts(self, actor: bytes) -> bool:
         """Return whether an actor has to `remove_each` element instead of calling `clear`. It may look at all."""
@@ -245,17 +244,17 @@ class Collection:
         intervals = self.context.intervals
         if len(intervals) == 1 and actor in intervals and self.context.floor == NO_FLOOR:
             return False
-        return any(kind in COUNTING and has_other_totals(part.cells, actor) for kind, part in self.parts.items())
+        return any(kind in KINDS.counting and has_other_totals(part.cells, actor) for kind, part in self.parts.items())
 
     def remove_each(self, version: bytes) -> None:
         """Do what `clear` does, but leave receipts. The delta does not repeat the earlier ones."""
         self.begin(version)
-        early = self.early_deadlines()
+        early = self.early_cells()
         for kind in [kind for kind in self.parts if kind != RECEIPTS]:
             part = self.part(kind, version)
             for name in list(part.cells):
-                if kind == DEADLINES and name in early:
-                    part.change(name, early[name])
+                if (kind, name) in early:
+                    part.change(name, early[kind, name])
                 else:
                     part.remove(name)
         self.leave_receipts()
@@ -272,17 +271,11 @@ class Collection:
 
     def receipts(self) -> Receipts:
         """Return the receipts, to write them as a part of the present change."""
-        part = self._present_part(RECEIPTS)
+        part = self.changing(RECEIPTS)
         assert isinstance(part, Receipts)
         return part
 
-    def deadlines(self) -> Deadlines:
-        """Return the deadlines, to write them as a part of the present change."""
-        part = self._present_part(DEADLINES)
-        assert isinstance(part, Deadlines)
-        return part
-
-    def _present_part(self, kind: int) -> Part:
+    def changing(self, kind: int) -> Part:
         return self.part(kind, stamped(self.context.intervals[self._changing][-1], self._changing))
 
     def end_at(self, stamp: int, version: bytes) -> None:
@@ -353,7 +346,7 @@ class Collection:
         for kind, part in self.parts.items():
             touched = [changes for other, changes in replaced if other is part]
             if touched:
-                changed, removed = delta_of(kind, touched)
+                changed, removed = delta_of(kind, KINDS.all[kind].numbers, touched)
                 gone += removed
                 if changed:
                     cells[kind] = changed
@@ -592,11 +585,11 @@ class Collection:
         return identity_of(self.context, self.expiry, self.kind(), self._timer())
 
     def _timer(self) -> bytes:
-        deadlines = self.parts.get(DEADLINES)
-        if not isinstance(deadlines, Deadlines) or not len(deadlines):
+        deadlines = deadlines_of(self)
+        if deadlines is None or not len(deadlines):
             return b""
         # With another type, the key outlives its fields.
-        is_alone = not any(len(part) for kind, part in self.parts.items() if kind != HASH and kind in ORDER)
+        is_alone = not any(len(part) for kind, part in self.parts.items() if kind != HASH and kind in KINDS.visible)
         return pack_timer(
             first_due_ms=deadlines.first_due_ms(), last_expiry_ms=deadlines.last_expiry_ms() if is_alone else FOREVER
         )
@@ -698,7 +691,8 @@ def _unpack(record: bytes, *, is_divisible: bool) -> Collection:
     collection.expiry = record[EXPIRY_AT:INTERVALS_COUNT_AT]
     parts, gone = take_body(record)
     for kind, cells in parts.items():
-        collection.parts[kind] = new_part(kind, Cells(cells, is_ordered=kind in ORDERED, is_divisible=is_divisible))
+        found = KINDS.all[kind]
+        collection.parts[kind] = found.new_part(Cells(cells, is_ordered=found.is_ordered, is_divisible=is_divisible))
     for kind, name, version in gone:
         collection.gone.setdefault((kind, name), []).append(version)
     if len(parts) > 1:

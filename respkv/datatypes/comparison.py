@@ -20,15 +20,14 @@ from xxhash import xxh64_digest
 
 from respkv.datatypes.collection import DELTA_TIMER, Collection, identity_of, version_before
 from respkv.datatypes.elements.causal_context import STAMP_MAX, CausalContext
-from respkv.datatypes.elements.cells import Cell, entries_of, is_sum, joined, replaced_by
+from respkv.datatypes.elements.cells import Cell, entries_of, is_sum, joined
 from respkv.datatypes.elements.sections import Section, bytes_in, hash_of
+from respkv.datatypes.kinds.table import KINDS, first_kind
 from respkv.datatypes.types.deadlines import DEADLINES
-from respkv.datatypes.types.kinds import first_kind
 from respkv.versions.records import (
     ACTOR_AT,
     NEVER,
     NO_EXPIRY,
-    ORDERED,
     STAMP_BYTES,
     STRING,
     TIME_IN_EXPIRY_AT,
@@ -201,7 +200,7 @@ class Comparison:
 
 def _placed(kind: int, cells: dict[bytes, Cell]) -> Iterator[tuple[bytes, bytes, Cell]]:
     """Return (place, name, cell) for each cell. `sections` explains places."""
-    return zip(cells if kind in ORDERED else map(xxh64_digest, cells), cells, cells.values(), strict=True)
+    return zip(cells if kind in KINDS.ordered else map(xxh64_digest, cells), cells, cells.values(), strict=True)
 
 
 def _forget_dropped(
@@ -255,8 +254,8 @@ def _with_whole_folds(entries: list[Entry]) -> list[Entry]:
     In an earlier one, it would lower the number.
     """
     for version, kind, name, what, total in entries:
-        if what == TOTAL and is_sum(total):
-            replaced = replaced_by(kind, total)
+        if what == TOTAL and is_sum(total) and (numbers := KINDS.all[kind].numbers) is not None:
+            replaced = numbers.replaced_by(total)
             return [
                 (version, kind, name, REMOVED, entry[0])
                 if entry[3] == REMOVED and entry[0] < version and (entry[0] in replaced or is_sum(entry[0]))

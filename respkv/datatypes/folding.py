@@ -24,38 +24,30 @@ Rule 7: A field is not folded while it has a deadline that has passed. Its total
 from __future__ import annotations
 
 from collections.abc import Iterator
-from math import isnan
 from typing import Final, NamedTuple
 
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.causal_context import FOLDER, CausalContext
 from respkv.datatypes.elements.cells import (
-    SCORE_TOTAL,
     TOTAL_BASE_AT,
     TOTAL_BEGAN_AT,
-    TOTAL_HEADER_BYTES,
     Cell,
     anchor_of,
-    counting,
     entries_of,
     is_sum,
     joined,
-    replaced_by,
-    sum_of,
-    value_of,
     versions_in,
 )
-from respkv.datatypes.elements.receipts import COUNTING, RECEIPTS, is_in_use, name_of
+from respkv.datatypes.elements.numbers import Numbers
+from respkv.datatypes.elements.receipts import RECEIPTS, is_in_use, name_of
+from respkv.datatypes.kinds.table import KINDS, new_part, numbers_of
 from respkv.datatypes.types.deadlines import DEADLINES, TIME_AT
-from respkv.datatypes.types.kinds import new_part
-from respkv.datatypes.types.sorted_sets import score_of, scoring
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
     ACTOR_AT,
     HASH,
     NEVER,
-    SORTED_SET,
     TIME_IN_EXPIRY_AT,
     VERSION_BYTES,
     stamp_at,
@@ -66,7 +58,6 @@ TOTALS_MAX: Final = 3
 """An anchor, its sum, and the total of the present leader."""
 INTERVALS_MAX: Final = 4
 NOTED_MAX: Final = 100_000
-_ROUNDINGS_MAX: Final = 3
 
 Place = tuple[int, bytes]
 """The type and the name of a cell."""
@@ -94,9 +85,9 @@ class Crowded:
         if _intervals_count(collection.context) > INTERVALS_MAX + self.far_leaders_count:
             self.add(key, None)
         for kind, part in collection.parts.items():
-            if kind in COUNTING:
+            if kind in KINDS.counting:
                 for name, cell in part.touched.after.items():
-                    if isinstance(cell, list) and len(cell[1]) >= TOTALS_MAX and self._is_crowded(kind, cell[1]):
+                    if isinstance(cell, list) and len(cell[1]) >= TOTALS_MAX and self._is_worth_folding(kind, cell[1]):
                         self.add(key, (kind, name))
             elif kind == RECEIPTS:
                 self.note_receipts(key, stamp_at(collection.context.newest(), 0))
@@ -123,14 +114,14 @@ class Crowded:
         if collection.count() <= sections.CELLS_MAX:
             for kind, part in collection.parts.items():
                 for name, cell in part.cells.items():
-                    if isinstance(cell, list) and self._is_crowded(kind, cell[1]):
+                    if isinstance(cell, list) and self._is_worth_folding(kind, cell[1]):
                         self.add(key, (kind, name))
 
-    def _is_crowded(self, kind: int, totals: list[bytes]) -> bool:
+    def _is_worth_folding(self, kind: int, totals: list[bytes]) -> bool:
         if len(totals) > TOTALS_MAX + self.far_leaders_count:
             return True
         for total in totals:  # noqa: SIM110 - a generator would take longer than the check
-            if is_sum(total) and replaced_by(kind, total):
+            if is_sum(total) and numbers_of(kind).replaced_by(total):
                 return True
         return False
 
@@ -192,8 +183,9 @@ def fold(collection: Collection, places: list[Place], survey: Survey, *, after: 
             continue
         if kind == HASH and _is_overdue(collection, name, stamp):
             continue
-        dead = _foldable(kind, cell, survey._replace(living=survey.living | _with_receipts(collection, kind, name)))
-        total = _sum(kind, cell, dead, version=version) if dead else b""
+        numbers, living = numbers_of(kind), survey.living | _with_receipts(collection, kind, name)
+        dead = _foldable(numbers, cell, survey._replace(living=living))
+        total = _sum(numbers, cell, dead, version=version) if dead else b""
         if not total:
             continue
         if kind not in delta.parts:
@@ -254,9 +246,9 @@ def totals_count(collection: Collection, place: Place) -> int:
     return len(cell[1]) if isinstance(cell, list) else 0
 
 
-def _foldable(kind: int, cell: Cell, survey: Survey) -> list[bytes]:
+def _foldable(numbers: Numbers, cell: Cell, survey: Survey) -> list[bytes]:
     """Return the anchor and then the totals to replace, or nothing if a fold is not safe or would gain nothing."""
-    totals = scoring(cell)[1] if kind == SORTED_SET else counting(cell)[1]
+    totals = numbers.counting_totals(cell)
     if not totals or len(totals) != len(cell[1]):
         # The next increment removes the totals that do not count.
         return []
@@ -269,7 +261,7 @@ def _foldable(kind: int, cell: Cell, survey: Survey) -> list[bytes]:
     ]
     anchors = [total for total in others if total[:VERSION_BYTES] == anchor_of(sums[0])] if sums else dead[:1]
     replaced = sorted([total for total in dead + sums if total not in anchors])
-    if not anchors or not replaced or (len(replaced) == 1 and not replaced_by(kind, replaced[0])):
+    if not anchors or not replaced or (len(replaced) == 1 and not numbers.replaced_by(replaced[0])):
         return []
     is_everywhere = all(
         seen.has_seen(total[:VERSION_BYTES]) for seen in survey.replicas for total in anchors + replaced
@@ -277,30 +269,13 @@ def _foldable(kind: int, cell: Cell, survey: Survey) -> list[bytes]:
     return anchors + replaced if is_everywhere else []
 
 
-def _sum(kind: int, cell: Cell, dead: list[bytes], *, version: bytes) -> bytes:
+def _sum(numbers: Numbers, cell: Cell, dead: list[bytes], *, version: bytes) -> bytes:
     """Return the sum for what `_foldable` has returned, or nothing if there is none that leaves the number as it is."""
     anchor, replaced = dead[0], dead[1:]
     header = version + anchor[TOTAL_BEGAN_AT:TOTAL_BASE_AT] + anchor[:VERSION_BYTES]
     # An earlier sum needs no name, because it has the same anchor.
     names = b"".join([total[:VERSION_BYTES] for total in replaced if not is_sum(total)])
-    kept = [total for total in cell[1] if total not in replaced]
-    if kind != SORTED_SET:
-        amounts = [total[TOTAL_HEADER_BYTES : total.index(b" ", TOTAL_HEADER_BYTES)] for total in replaced]
-        made = b"%b%b %b" % (header, sum_of(amounts), names)
-        return made if value_of(joined(cell[0], [*kept, made])) == value_of(cell) else b""
-    amount = 0.0
-    for total in replaced:
-        amount += SCORE_TOTAL.unpack_from(total, TOTAL_HEADER_BYTES)[0]
-    # Doubles that are added in another order may be rounded differently. The sum makes up for that.
-    for _ in range(_ROUNDINGS_MAX):
-        if isnan(amount):
-            break
-        made = header + SCORE_TOTAL.pack(amount, 0.0) + names
-        score = score_of(joined(cell[0], [*kept, made]))
-        if score == score_of(cell):
-            return made
-        amount += score_of(cell) - score
-    return b""
+    return numbers.sum_for(cell, replaced, header=header, versions=names)
 
 
 def floor_for(collection: Collection, stamp: int) -> bytes:

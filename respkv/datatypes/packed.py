@@ -28,11 +28,12 @@ from respkv.datatypes.elements.cells import (
     versions_in,
     without,
 )
+from respkv.datatypes.elements.numbers import DECIMALS
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.elements.receipts import RECEIPTS, remainder
 from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.kinds.table import COLLECTION_FORMS, first_kind
 from respkv.datatypes.packed_totals import after_increment, last_interval
-from respkv.datatypes.types.kinds import COLLECTION_FORMS, first_kind
 from respkv.datatypes.types.unions import BASE, PACKED_BYTES_MAX, string_of
 from respkv.resp.numbers import digits, end_of_number, read_integer
 from respkv.versions.records import (
@@ -111,10 +112,13 @@ def value_in(elements: bytes) -> bytes:
     parts = decode(elements)[0]
     cells = parts[STRING]
     if len(cells) == 1 and BASE in cells:
-        return value_of(remainder(STRING, BASE, cells[BASE], parts[RECEIPTS]) if RECEIPTS in parts else cells[BASE])
+        cell = cells[BASE]
+        return value_of(
+            remainder(STRING, DECIMALS, BASE, cell, receipts=parts[RECEIPTS]) if RECEIPTS in parts else cell
+        )
     part = Part(Cells(cells, is_ordered=True, is_divisible=False))
     if RECEIPTS in parts:
-        part.use_receipts(STRING, Cells(parts[RECEIPTS], is_divisible=False))
+        part.use_receipts(STRING, DECIMALS, Cells(parts[RECEIPTS], is_divisible=False))
     return string_of(part) or b""
 
 

@@ -12,7 +12,7 @@ import msgspec
 
 from respkv.datatypes.elements.causal_context import FOLDER, ONE_INTERVAL
 from respkv.datatypes.elements.cells import NO_RESULT, TOTAL_BASE_AT, TOTAL_BEGAN_AT, TOTAL_HEADER_BYTES, decode
-from respkv.datatypes.types.kinds import COLLECTION_FORMS
+from respkv.datatypes.kinds.table import COLLECTION_FORMS
 from respkv.resp.numbers import digits, read_integer
 from respkv.versions.records import (
     ACTOR_AT,

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from respkv.datatypes.types.fields import Fields, deadlines_of
+from respkv.datatypes.types.deadlines import deadlines_of
+from respkv.datatypes.types.fields import Fields
 from respkv.keyspace.key_changes import KeyChanges
 from respkv.versions import records
 from respkv.versions.records import (
@@ -28,7 +29,7 @@ def write_fields(db: KeyChanges, key: bytes, *, hides_expired: bool = True) -> F
 
 
 def overwrite_fields(db: KeyChanges, key: bytes, expire_at_ms: int) -> Fields:
-    db.overwrite(key, HASH, expire_at_ms)
+    db.overwrite_part(key, HASH, expire_at_ms)
     return Fields(db.last_changed(), db.now_ms)
 
 

@@ -7,9 +7,11 @@ command if the next one would see a difference, and otherwise at the next `take`
 from __future__ import annotations
 
 from collections.abc import Container
+from typing import Any
 
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.kinds.base import Kind, P
 from respkv.errors import WrongTypeError
 from respkv.keyspace.actor import LocalActor
 from respkv.keyspace.events import Event, Message
@@ -158,17 +160,18 @@ class KeyChanges:
             del pairs[-2:]  # It is newer. A pipeline of SETBIT would send a long string again and again.
         pairs += (key, record)
 
-    def write_again(self, key: bytes, kind: int) -> Part | None:
+    def write_again(self, key: bytes, kind: Kind[P, Any]) -> P | None:
         """Return the elements of a collection that was changed since the last `take`, if nothing has to be checked."""
         collection = self.collections.get(key)
         if collection is None or self._part is not None:
             return None
         stamp = self.clock.next()
-        part = collection.again(kind, self.local_actor.actor, stamp=stamp)
-        if part is not None:
-            self._key, self._part = key, part
-            self._outdated[key] = None
-        return part
+        part = collection.again(kind.code, self.local_actor.actor, stamp=stamp)
+        if part is None:
+            return None
+        self._key, self._part = key, part
+        self._outdated[key] = None
+        return kind.for_writing(part, collection)
 
     def write_part(self, partition: int, key: bytes, record: bytes, *, kind: int, is_new: bool) -> Part:
         """Return the elements of a key to change them. If it is new, remove first what was there."""
@@ -176,9 +179,7 @@ class KeyChanges:
         collection = self.store.open(partition, key)
         # The clock is already past the stamps of a key that was changed since the last `take`.
         version = self.next_version(partition, ABSENT if key in self.collections else record)
-        if is_new and (
-            collection.parts_count() or collection.has_deadlines() or collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER
-        ):
+        if is_new and collection.has_former_life():
             # An expired value may be gone already, but not its expiry.
             self.rules.end_before_write(collection, version, now_ms=self.now_ms)
             version = self.next_version(partition, record)
@@ -186,7 +187,7 @@ class KeyChanges:
         self._changed.append((partition, key, collection))
         return part
 
-    def overwrite(self, key: bytes, kind: int, expire_at_ms: int = FOREVER) -> Part:
+    def overwrite_part(self, key: bytes, kind: int, expire_at_ms: int = FOREVER) -> Part:
         """Return an empty collection in place of whatever the key holds."""
         partition, record = self.locate(key)
         part = self.write_part(partition, key, record, kind=kind, is_new=True)

@@ -13,15 +13,12 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import Protocol, cast
+from typing import Any, Protocol
 
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.kinds.base import Kind, P
 from respkv.datatypes.packed import delta_of_expiry, expiring, value_in
-from respkv.datatypes.types.deadlines import DEADLINES
-from respkv.datatypes.types.fields import Fields
-from respkv.datatypes.types.lists import List
-from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.errors import WrongTypeError
 from respkv.formats import Features
 from respkv.keyspace.actor import LocalActor
@@ -41,11 +38,10 @@ from respkv.versions import records
 from respkv.versions.clock import HybridClock
 from respkv.versions.records import (
     COLLECTION,
+    FOREVER,
     FORM_AT,
     HASH,
     HEADER_BYTES,
-    LIST,
-    SORTED_SET,
     STRING,
     TYPE_AT,
     VALUE,
@@ -352,39 +348,26 @@ class Keyspace(KeyChanges):
 
     # --- collections
 
-    def read(self, key: bytes, kind: int) -> Part | None:
+    def read(self, key: bytes, kind: Kind[P, Any]) -> P | None:
         """Return the elements of a collection, or None if the key does not exist. Raises WrongTypeError."""
         partition, record = self.locate(key)
-        is_there = self.holds(record, kind)
+        is_there = self.holds(record, kind.code)
         self.count_read(is_hit=is_there)
-        if not is_there:
-            return None
-        collection = self.store.open(partition, key)
-        if kind == HASH and DEADLINES in collection.parts and collection.has_deadlines():
-            fields = Fields(collection, self.now_ms)
-            return fields if len(fields) else None
-        return collection.parts[kind]
+        return kind.for_reading(self.store.open(partition, key), self.now_ms) if is_there else None
 
-    def read_list(self, key: bytes) -> List | None:
-        return cast("List | None", self.read(key, LIST))
-
-    def read_sorted_set(self, key: bytes) -> SortedSet | None:
-        return cast("SortedSet | None", self.read(key, SORTED_SET))
-
-    def write(self, key: bytes, kind: int) -> Part:
+    def write(self, key: bytes, kind: Kind[P, Any]) -> P:
         """Return the elements of a collection to change them.
 
-        It is created if the key does not exist. Raises WrongTypeError.
+        It is created if the key does not exist. Raises WrongTypeError, or what `check_kind` does.
         """
         part = self.write_existing(key, kind)
         if part is not None:
             return part
+        self.check_kind(kind)
         partition, record = self.locate(key)
-        if kind == HASH and records.has_timer(record):
-            return write_fields(self, key)
-        return self.write_part(partition, key, record, kind=kind, is_new=True)
+        return self._begin_write(partition, key, record, kind=kind, is_new=True)
 
-    def write_existing(self, key: bytes, kind: int) -> Part | None:
+    def write_existing(self, key: bytes, kind: Kind[P, Any]) -> P | None:
         """Return the elements of a collection to change them, or None if the key does not exist.
 
         Raises WrongTypeError.
@@ -393,23 +376,24 @@ class Keyspace(KeyChanges):
         if part is not None:
             return part
         partition, record = self.locate(key)
-        if not self.holds(record, kind):
+        if not self.holds(record, kind.code):
             return None
-        if kind == HASH and records.has_timer(record):
-            return write_fields(self, key)
-        return self.write_part(partition, key, record, kind=kind, is_new=False)
+        return self._begin_write(partition, key, record, kind=kind, is_new=False)
 
-    def write_list(self, key: bytes) -> List:
-        return cast("List", self.write(key, LIST))
+    def _begin_write(self, partition: int, key: bytes, record: bytes, *, kind: Kind[P, Any], is_new: bool) -> P:
+        part: Part
+        if kind.code == HASH and records.has_timer(record):
+            part = write_fields(self, key)
+        else:
+            part = self.write_part(partition, key, record, kind=kind.code, is_new=is_new)
+        return kind.for_writing(part, self.last_changed())
 
-    def write_sorted_set(self, key: bytes) -> SortedSet:
-        return cast("SortedSet", self.write(key, SORTED_SET))
+    def overwrite(self, key: bytes, kind: Kind[P, Any], expire_at_ms: int = FOREVER) -> P:
+        """Return an empty collection in place of whatever the key holds. Raises what `check_kind` does."""
+        self.check_kind(kind)
+        return kind.for_writing(self.overwrite_part(key, kind.code, expire_at_ms), self.last_changed())
 
-    def write_existing_list(self, key: bytes) -> List | None:
-        return cast("List | None", self.write_existing(key, LIST))
-
-    def write_existing_sorted_set(self, key: bytes) -> SortedSet | None:
-        return cast("SortedSet | None", self.write_existing(key, SORTED_SET))
-
-    def overwrite_sorted_set(self, key: bytes) -> SortedSet:
-        return cast("SortedSet", self.overwrite(key, SORTED_SET))
+    def check_kind(self, kind: Kind[Any, Any]) -> None:
+        """Raise ClientError unless the format in use has a type. Earlier releases would refuse its records."""
+        if kind.feature is not None:
+            self.features.check(kind.feature)

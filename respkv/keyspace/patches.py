@@ -7,42 +7,45 @@ them as its own change.
 Rule 1: A patch applies only to the state of the key that was copied. The caller checks that.
 Rule 2: It leaves other elements alone, and an increment stays an increment. So it merges with the writes of other
 leaders as the commands of the script would.
+Rule 3: That needs cells which mean the same under new versions. A type with other cells `is_patched_whole`: its patch
+has a payload of DUMP, which replaces the key.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
 from respkv.datatypes.collection import Collection
+from respkv.datatypes.dumps import restored
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import (
     AT_LEAST,
     AT_MOST,
-    SCORE_TOTAL,
     TOTAL_BASE_AT,
     Cell,
-    difference,
     entries_of,
     versions_in,
 )
+from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.parts import Part
-from respkv.datatypes.types.deadlines import DEADLINES, ENTRY_BYTES, is_time
-from respkv.datatypes.types.fields import deadlines_of
-from respkv.datatypes.types.kinds import ORDER, new_part
-from respkv.datatypes.types.sorted_sets import SCORE_END, SortedSet
-from respkv.datatypes.types.streams import Stream
+from respkv.datatypes.kinds.base import Kind
+from respkv.datatypes.kinds.table import KINDS, new_part
+from respkv.datatypes.rdb.encoding import sealed
+from respkv.datatypes.types.deadlines import DEADLINES, ENTRY_BYTES, deadlines_of, is_time
 from respkv.datatypes.types.unions import BASE
 from respkv.datatypes.validity import are_increments, are_values
+from respkv.errors import ClientError
 from respkv.keyspace import hashes, strings
 from respkv.keyspace.keyspace import Keyspace
-from respkv.versions.records import ACTOR_AT, FOREVER, HASH, STREAM, STRING, VERSION_BYTES
+from respkv.versions.records import ACTOR_AT, FOREVER, HASH, STRING, VERSION_BYTES
 
 _NOTHING: Final = Collection(CausalContext())
 """A key that does not exist."""
+WHOLE: Final = b""
+"""The name under which a patch has written a payload (rule 3)."""
 
 
 class Patch(msgspec.Struct, array_like=True):
@@ -75,18 +78,30 @@ class Patch(msgspec.Struct, array_like=True):
             return False
         if not {AT_LEAST, AT_MOST}.issuperset(self.field_bounds.values()):
             return False
-        return self.kind in ORDER and are_values(self.kind, self.written) and are_increments(self.kind, self.increments)
+        kind = KINDS.visible.get(self.kind)
+        if kind is None:
+            return False
+        if kind.is_patched_whole:
+            return not self.changes_elements() or self._has_payload_of(kind)
+        return are_values(kind, self.written) and are_increments(kind, self.increments)
+
+    def _has_payload_of(self, kind: Kind[Any, Any]) -> bool:
+        if self.removed or self.increments or list(self.written) != [WHOLE]:
+            return False
+        try:
+            return restored(self.written[WHOLE]).kind is kind
+        except ClientError:
+            return False
 
     def changes_elements(self) -> bool:
         return bool(self.removed or self.written or self.increments)
 
     def adds_elements(self) -> bool:
-        """Return whether the key may grow. A stream also writes its state when entries are removed."""
-        if self.deletes:
+        """Return whether the key may grow."""
+        if self.deletes or not self.kind:
             return False
-        if self.kind == STREAM:
-            return len(self.written) > len(self.removed)
-        return bool(self.written or self.increments)
+        written_count = len(self.written) + len(self.increments)
+        return KINDS.visible[self.kind].may_grow(written_count=written_count, removed_count=len(self.removed))
 
 
 # --- making a patch
@@ -105,7 +120,11 @@ def patch_between(key: bytes, old: Collection, new: Collection, *, was_cleared: 
     if was_cleared or patch.overwrites or not patch.kind or _kinds(old) != _kinds(new) or _is_counted_anew(old, new):
         patch.deletes, old = old is not _NOTHING, _NOTHING
     if patch.kind:
-        _compare(patch, old.parts.get(patch.kind) or new_part(patch.kind), new.parts[patch.kind])
+        kind = KINDS.visible[patch.kind]
+        if not kind.is_patched_whole:
+            _compare(patch, old.parts.get(patch.kind) or new_part(patch.kind), new.parts[patch.kind])
+        elif _have_other_cells(old, new) and (part := kind.for_reading(new, now_ms)) is not None:
+            patch.written[WHOLE], old = sealed(kind.dump(part, new.context)), _NOTHING
         if patch.kind == HASH and (old.has_deadlines() or new.has_deadlines()):
             _compare_deadlines(patch, old, new)
         is_new = old is _NOTHING or (patch.kind == STRING and BASE in patch.written)
@@ -125,7 +144,7 @@ def as_plain_string(patch: Patch, new: Collection) -> Patch:
 
 
 def _kinds(collection: Collection) -> list[int]:
-    return [kind for kind in ORDER if collection.parts.get(kind)]
+    return [kind for kind in KINDS.order if collection.parts.get(kind)]
 
 
 def _is_counted_anew(old: Collection, new: Collection) -> bool:
@@ -159,15 +178,25 @@ def _differences(old: Part, new: Part) -> Iterator[tuple[bytes, Cell | None]]:
         yield name, None
 
 
+def _have_other_cells(old: Collection, new: Collection) -> bool:
+    return any(
+        any(_differences(old.parts.get(kind) or new_part(kind), new.parts.get(kind) or new_part(kind)))
+        for kind in old.parts.keys() | new.parts.keys()
+    )
+
+
 def _compare(patch: Patch, old: Part, new: Part) -> None:
     """Add the differences between two parts."""
+    numbers = KINDS.all[patch.kind].numbers
     for name, cell in _differences(old, new):
         if cell is None:
             patch.removed.append(name)
         elif isinstance(cell, bytes):
             patch.written[name] = cell[VERSION_BYTES:]
+        elif numbers is None:
+            patch.written[name] = new.get(name) or b""
         else:
-            _add_number(patch, name, old=old, new=new)
+            _add_number(patch, name, numbers, old=old, new=new)
 
 
 def _compare_deadlines(patch: Patch, old: Collection, new: Collection) -> None:
@@ -182,31 +211,19 @@ def _compare_deadlines(patch: Patch, old: Collection, new: Collection) -> None:
                 patch.field_bounds[name] = bound
 
 
-def _add_number(patch: Patch, name: bytes, *, old: Part, new: Part) -> None:
+def _add_number(patch: Patch, name: bytes, numbers: Numbers, *, old: Part, new: Part) -> None:
     """Add a cell that was incremented last."""
     before, cell = old.cells.get(name), new.cells[name]
     known = [] if before is None else versions_in(before)
     is_continued = _continues(before, cell)
-    numbers = _increment(name, old if is_continued else new_part(patch.kind), new)
+    increment = numbers.increment_between(old.get(name) if is_continued else None, new.get(name))
     written = [value for value in cell[0] if value[:VERSION_BYTES] not in known]
-    if numbers is None or written:
-        bound = written[0][SCORE_END:] if written and isinstance(new, SortedSet) else b""
-        patch.written[name] = (new.get(name) or b"") + bound
+    if increment is None or written:
+        patch.written[name] = (new.get(name) or b"") + (numbers.bound_in(written[0]) if written else b"")
         return
     if before is not None and not is_continued:
         patch.removed.append(name)
-    patch.increments[name] = numbers
-
-
-def _increment(name: bytes, old: Part, new: Part) -> bytes | None:
-    """Return the amount and the result of the increment between two numbers, or None if there is no such amount."""
-    if isinstance(old, SortedSet) and isinstance(new, SortedSet):
-        score = new.score(name) or 0.0
-        amount = score - (old.score(name) or 0.0)
-        return SCORE_TOTAL.pack(amount, score) if math.isfinite(amount) else None
-    result = new.get(name) or b"0"
-    numbers = b"%b %b" % (difference(result, old.get(name) or b"0"), result)
-    return numbers if are_increments(STRING, {BASE: numbers}) else None
+    patch.increments[name] = increment
 
 
 # --- on the leader
@@ -225,8 +242,12 @@ def apply(db: Keyspace, patch: Patch) -> None:
     if patch.kind == HASH and (patch.changes_elements() or patch.field_expiries):
         _change_hash(db, patch)
     elif patch.removed or written or patch.increments:
-        part = strings.write_string(db, key) if patch.kind == STRING else db.write(key, patch.kind)
-        _change(part, removed=patch.removed, written=written, increments=patch.increments, adds=db.rules.merges_writes)
+        kind = KINDS.visible[patch.kind]
+        if kind.is_patched_whole:
+            kind.restore(restored(written[WHOLE]).elements, db.overwrite(key, kind))
+        else:
+            part = strings.write_string(db, key) if patch.kind == STRING else db.write(key, kind)
+            _change(part, patch, written=written, adds=db.rules.merges_writes)
         db.end()
     if at_ms is not None:
         db.set_expiry(key, at_ms)
@@ -247,7 +268,7 @@ def _delete(db: Keyspace, key: bytes, *, overwrites: bool) -> None:
 def _change_hash(db: Keyspace, patch: Patch) -> None:
     """Change the fields as the script has seen them, even if some have expired since."""
     fields, adds = hashes.write_fields(db, patch.key, hides_expired=False), db.rules.merges_writes
-    _change(fields, removed=patch.removed, written=patch.written, increments=patch.increments, adds=adds)
+    _change(fields, patch, written=patch.written, adds=adds)
     for name, at_ms in patch.field_expiries.items():
         if name not in fields.cells or at_ms == (fields.expire_at_ms(name) or FOREVER):
             continue
@@ -258,25 +279,17 @@ def _change_hash(db: Keyspace, patch: Patch) -> None:
     db.end()
 
 
-def _change(
-    part: Part, *, removed: list[bytes], written: dict[bytes, bytes], increments: dict[bytes, bytes], adds: bool
-) -> None:
+def _change(part: Part, patch: Patch, *, written: dict[bytes, bytes], adds: bool) -> None:
     """Without `adds`, the result of each increment is written as a value."""
-    for name in removed:
+    for name in patch.removed:
         part.remove(name)
-    put = part.put_copied if isinstance(part, Stream) else part.put
     for name, value in written.items():
-        put(name, value)
-    for name, numbers in increments.items():
-        if isinstance(part, SortedSet):
-            amount, score = SCORE_TOTAL.unpack(numbers)
-            if adds:
-                part.increase(name, amount, score)
-            else:
-                part.put_score(name, score)
+        part.put_copied(name, value)
+    numbers = KINDS.all[patch.kind].numbers
+    for name, increment in patch.increments.items():
+        assert numbers is not None
+        amount, result = numbers.split(increment)
+        if adds:
+            part.add(name, amount, result)
         else:
-            digits, _, result = numbers.partition(b" ")
-            if adds:
-                part.add(name, digits, result)
-            else:
-                part.put(name, result)
+            part.put(name, result)

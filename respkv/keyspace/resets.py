@@ -13,8 +13,7 @@ from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.cells import anchors_in, entries_of, without
 from respkv.datatypes.elements.receipts import RECEIPTS
-from respkv.datatypes.types.deadlines import DEADLINES
-from respkv.datatypes.types.kinds import ORDER
+from respkv.datatypes.kinds.table import KINDS
 from respkv.versions.records import ACTOR_AT
 
 CELLS_MAX = 10_000
@@ -47,7 +46,7 @@ class Resets:
         collection.end_at(stamp, version)
 
     def _leaves_receipts(self, collection: Collection, version: bytes) -> bool:
-        count = sum([len(part) for kind, part in collection.parts.items() if kind in ORDER])
+        count = sum([len(part) for kind, part in collection.parts.items() if kind in KINDS.visible])
         is_small = count <= sections.CELLS_MAX or (count <= CELLS_MAX and self.expects_other_leaders())
         return is_small and collection.needs_receipts(version[ACTOR_AT:]) and self._want_receipts()
 
@@ -62,14 +61,14 @@ class Resets:
 
     def remove_seen(self, collection: Collection, seen: Collection, version: bytes) -> None:
         """Remove what an earlier copy held. An element that was written since stays, a number with what was added."""
-        early = collection.early_deadlines()
+        early = collection.early_cells()
         for kind in [kind for kind in collection.parts if kind != RECEIPTS]:
             part = collection.part(kind, version)
             for name, cell in list(part.cells.items()):
                 anchors = anchors_in(cell)
                 known = [anchor for anchor in anchors if seen.context.has_seen(anchor)]
-                if len(known) == len(anchors) and kind == DEADLINES and name in early:
-                    part.change(name, early[name])
+                if len(known) == len(anchors) and (kind, name) in early:
+                    part.change(name, early[kind, name])
                 elif len(known) == len(anchors):
                     part.remove(name)
                 elif entries_of(cell)[1] and kind in seen.parts and name in seen.parts[kind].cells:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from respkv import formats
 from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.kinds.strings import STRING_KIND
 from respkv.datatypes.packed import incremented, value_in
 from respkv.datatypes.packed_totals import incremented_among_others
 from respkv.datatypes.types import unions
@@ -63,7 +64,7 @@ def add_to_string(db: Keyspace, key: bytes, amount: bytes, total: bytes) -> None
 
 def write_string(db: Keyspace, key: bytes) -> Part:
     """Return the cells of a string to change them. The caller has checked the type."""
-    part = db.write_again(key, STRING)
+    part = db.write_again(key, STRING_KIND)
     if part is not None:
         return part
     partition, record = db.locate(key)

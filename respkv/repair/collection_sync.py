@@ -48,7 +48,7 @@ from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.comparison import Comparison, Snapshot
 from respkv.datatypes.elements.causal_context import CausalContext, context_of
 from respkv.datatypes.elements.sections import bytes_in
-from respkv.datatypes.types.kinds import KINDS
+from respkv.datatypes.kinds.table import KINDS
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.repair.local_node import LocalNode, delete_copies
@@ -206,7 +206,7 @@ def _compare(
     for _ in mine.prepare():
         yield Rest(local.turn.now)
     comparison = Comparison(mine, other, kinds)
-    ranges = [_range(mine, kind, b"", b"") for kind in KINDS if kind in kinds or kind in mine.kinds()]
+    ranges = [_range(mine, kind, b"", b"") for kind in KINDS.all if kind in kinds or kind in mine.kinds()]
     while ranges:
         asked = ranges[: RANGES_PER_RPC * local.pace_for(peer)]
         divisions = yield from ask(DIVIDE, (key, asked))

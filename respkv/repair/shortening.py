@@ -35,9 +35,9 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.rpc import is_error
 from respkv.datatypes.collection import Collection, identity_of
 from respkv.datatypes.elements.causal_context import FOLDER, context_of
-from respkv.datatypes.elements.cells import replaced_by
 from respkv.datatypes.elements.receipts import RECEIPTS
 from respkv.datatypes.folding import Crowded, Place, Survey, floor_for, fold, totals_count, unused_receipts
+from respkv.datatypes.kinds.table import numbers_of
 from respkv.errors import PeerProtocolError
 from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair.local_node import LocalNode
@@ -236,7 +236,7 @@ class Shortening:
         folded[key] = survey.stamp
         for kind, part in delta.parts.items():
             for name, cell in part.cells.items():
-                if replaced_by(kind, cell[1][0]):
+                if numbers_of(kind).replaced_by(cell[1][0]):
                     # The next pass drops the names.
                     self._crowded.add(key, (kind, name))
         return delta.pack()

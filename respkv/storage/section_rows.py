@@ -19,10 +19,9 @@ import msgspec
 
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.elements.sections import Section
-from respkv.datatypes.types.kinds import new_part
-from respkv.datatypes.types.sorted_sets import SortedSet
+from respkv.datatypes.kinds.table import new_part
 from respkv.storage.freeze import SECTIONS_PARTITION, Row
-from respkv.versions.records import SORTED_SET, context_end, is_collection
+from respkv.versions.records import context_end, is_collection
 
 _NUMBER: Final = struct.Struct(">I")
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -99,7 +98,7 @@ def sections_count(record: bytes) -> int:
 def read_sections(record: bytes, rows: Mapping[int, bytes], *, ranks: bool = True) -> Collection | None:
     """Return the collection that a record refers to, or None if rows of it are missing.
 
-    Without `ranks`, the caller has to build the order of a sorted set before it is changed.
+    Without `ranks`, the caller has to build the order of each part before it is changed.
     """
     end = context_end(record)
     parts, gone = _decode(record[end:])
@@ -114,7 +113,6 @@ def read_sections(record: bytes, rows: Mapping[int, bytes], *, ranks: bool = Tru
         part = collection.parts[kind] = new_part(kind)
         part.cells.fill(sections)
     collection.link_parts()
-    members = collection.parts.get(SORTED_SET)
-    if ranks and isinstance(members, SortedSet):
-        members.ranking()
+    for part in collection.parts.values() if ranks else ():
+        part.build_order()
     return collection

@@ -54,8 +54,7 @@ SET: Final = ord("e")
 SORTED_SET: Final = ord("z")
 LIST: Final = ord("l")
 STREAM: Final = ord("x")
-ORDERED: Final = (LIST, STREAM, STRING)
-"""Types whose cells are in the order of their names. Those of the others are in the order of hashes."""
+"""The codes of the types. `datatypes.kinds` has all else that is known of them."""
 
 STAMP_BYTES: Final = 8
 VERSION_BYTES: Final = 16
@@ -122,7 +121,6 @@ HAS_DEADLINES: Final = 16
 IS_TIMED: Final = WILL_EXPIRE | HAS_DEADLINES
 """The traits of the records that are in a timetable."""
 
-TYPE_NAMES: Final = {STRING: "string", HASH: "hash", SET: "set", SORTED_SET: "zset", LIST: "list", STREAM: "stream"}
 _VALUE_HEADER: Final = bytes((VALUE, STRING))
 _LENGTH: Final = struct.Struct(">I")
 _EXPIRY: Final = struct.Struct(">QQ")
@@ -385,11 +383,6 @@ def expiry_of(record: bytes, now_ms: int = 0) -> int | None:
 
 def kind_of(record: bytes) -> int:
     return STRING if record[FORM_AT] == SIBLINGS else record[TYPE_AT]
-
-
-def type_name(record: bytes) -> str:
-    """The answer of TYPE for a visible record."""
-    return TYPE_NAMES[kind_of(record)]
 
 
 # --- what nodes need to know of a record of any form

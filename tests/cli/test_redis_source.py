@@ -17,7 +17,7 @@ from respkv.cli.redis_node import Command, RedisNode
 from respkv.cli.redis_source import Item, KeyReader, Large, LeftOutError
 from respkv.cli.redis_target import Writer
 from respkv.cli.tally import Tally
-from respkv.versions.records import LIST
+from respkv.datatypes.kinds.lists import LIST_KIND
 
 
 class RecordingNode(RedisNode):
@@ -93,7 +93,7 @@ def test_without_scripts_a_key_is_read_until_its_expiry_fits(
 @pytest.mark.parametrize("verb", [b"PEXPIRE", b"PEXPIREAT"])
 def test_the_expiry_of_a_large_collection_is_read_after_its_last_piece(verb: bytes) -> None:
     node = RecordingNode()
-    large = Large(b"list", LIST, [(b"element",)], lambda: 1000 * len(node.commands))
+    large = Large(b"list", LIST_KIND.pieces, [(b"element",)], lambda: 1000 * len(node.commands))
     Writer(node, Tally("copied"), is_expiry_absolute=verb == b"PEXPIREAT").write([large])
     assert node.commands[2:] == [[b"RPUSH", b"list", b"element"], [b"LLEN", b"list"], [verb, b"list", 4000]]
 
@@ -104,7 +104,7 @@ def test_a_part_of_a_collection_is_not_left_behind() -> None:
         raise LeftOutError("the source refused")
 
     node, counts = RecordingNode(), Tally("copied")
-    Writer(node, counts, is_expiry_absolute=False).write([Large(b"list", LIST, elements(), lambda: 0)])
+    Writer(node, counts, is_expiry_absolute=False).write([Large(b"list", LIST_KIND.pieces, elements(), lambda: 0)])
     assert [command[0] for command in node.commands[1:]] == [b"DEL", b"RPUSH", b"DEL"]
     assert (counts.count, list(counts.failures())) == (0, ["not copied: list: the source refused"])
 

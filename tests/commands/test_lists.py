@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from respkv.datatypes.kinds.lists import LIST_KIND
 from tests.support.beside_redis import END_TURN, Command, compare, forms
 from tests.support.keyspace_alone import Leader
 
@@ -72,7 +73,7 @@ def test_many_insertions_at_one_element_need_little_room(side: str) -> None:
         leader("LINSERT", "k", side, "x", number)
     inserted = [b"%d" % number for number in range(2000)]
     order = [b"first", *inserted, b"x", b"last"] if side == "BEFORE" else [b"first", b"x", *reversed(inserted), b"last"]
-    elements = leader.db.read_list(b"k")
+    elements = leader.db.read(b"k", LIST_KIND)
     assert elements is not None
     assert elements.slice(0, 2003) == order
     assert max(map(len, elements.cells)) < 64

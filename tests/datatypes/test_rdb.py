@@ -5,10 +5,10 @@ from __future__ import annotations
 import lzf
 import pytest
 
+from respkv.datatypes.dumps import dumped_string, restored, why_incomplete, why_refused
 from respkv.datatypes.rdb import encoding
 from respkv.datatypes.rdb.files import Entry, File, Omission
 from respkv.datatypes.rdb.listpacks import listpack, listpack_elements
-from respkv.datatypes.rdb.values import dumped_string, restored, why_incomplete, why_refused
 from respkv.datatypes.types.entry_ids import FIRST_ID
 from respkv.errors import ClientError, MalformedDumpError
 from respkv.versions.records import STREAM
@@ -140,5 +140,5 @@ def test_the_densest_compression_is_read_and_no_memory_is_reserved_for_a_denser_
 def test_damaged_payloads_can_be_explained() -> None:
     assert "type 7" in why_refused(encoding.sealed(b"\x07\xff"))
     without_producers = encoding.sealed(b"\x1a" + bytes(10) + b"\xff")
-    assert restored(without_producers).kind == STREAM
+    assert restored(without_producers).kind.code == STREAM
     assert "IDMP" in why_incomplete(without_producers)

@@ -17,8 +17,9 @@ from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode
 from respkv.cli.redis_source import Large
 from respkv.cli.redis_target import Writer
 from respkv.cli.tally import Tally
+from respkv.datatypes.dumps import dumped_string
+from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb import files
-from respkv.datatypes.rdb.values import dumped_string
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET
 from tests.cli.running import respkv
 from tests.support.sample_data import EXPIRY_MS, LIBRARY, contents, fill
@@ -149,7 +150,9 @@ def test_a_collection_that_is_evicted_between_its_pieces_is_named_and_not_left_i
 
     tally = Tally("restored")
     target = RedisNode(Address(cluster[0].host, cluster[0].port))
-    Writer(target, tally, is_expiry_absolute=True).write([Large(b"large", kind, elements(), lambda: 0)])
+    Writer(target, tally, is_expiry_absolute=True).write(
+        [Large(b"large", KINDS.visible[kind].pieces, elements(), lambda: 0)]
+    )
     assert (tally.count, cluster[0].ask("EXISTS", "large")) == (0, 0)
     assert "evicted" in next(tally.failures())
 
@@ -166,7 +169,9 @@ def write_fields(cluster, expiry_of, *, evicted_at=None):
 
     tally = Tally("restored")
     target = RedisNode(Address(cluster[0].host, cluster[0].port))
-    Writer(target, tally, is_expiry_absolute=True).write([Large(b"large", HASH, elements(), lambda: 0)])
+    Writer(target, tally, is_expiry_absolute=True).write(
+        [Large(b"large", KINDS.visible[HASH].pieces, elements(), lambda: 0)]
+    )
     return tally
 
 

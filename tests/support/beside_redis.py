@@ -10,8 +10,9 @@ from typing import Any, Final
 import hiredis
 from hypothesis import strategies as st
 
+from respkv.datatypes.kinds.hashes import HASH_KIND
+from respkv.datatypes.kinds.sets import SET_KIND
 from respkv.errors import WrongTypeError
-from respkv.versions.records import HASH, SET
 from tests.support.keyspace_alone import Leader
 from tests.support.stock import StockConnection
 
@@ -96,7 +97,7 @@ def compare(
 
 def elements(leader: Leader, key: bytes) -> dict[bytes, bytes]:
     """Return the fields and values of a hash, or the members of a set."""
-    for kind in (HASH, SET):
+    for kind in (HASH_KIND, SET_KIND):
         with suppress(WrongTypeError):
             part = leader.db.read(key, kind)
             return {} if part is None else {name: part.get(name) or b"" for name in part.cells}

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from respkv import formats
+from respkv.datatypes.dumps import dumped_string
 from respkv.datatypes.rdb import files
-from respkv.datatypes.rdb.values import dumped_string
 from tests.cli.running import respkv
 from tests.upgrades.releases import FORMAT_2
 from tools.cluster.harness import running_cluster, wait_until

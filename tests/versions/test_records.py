@@ -103,7 +103,7 @@ def test_records_of_nodes_are_well_formed(record: bytes, now_ms: int) -> None:
     assert records.is_visible(record, now_ms) == (records.value_of(record, now_ms) is not None)
     if records.is_visible(record, now_ms):
         assert records.holds_value(record)
-        assert records.type_name(record) == "string"
+        assert records.kind_of(record) == records.STRING
     if record[16:17] == bytes((records.VALUE,)):
         assert record == record[:8] + records.string_tail(record[8:16]) + record[18:]
 

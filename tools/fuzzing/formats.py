@@ -16,15 +16,17 @@ from respkv.config.conf_file import Start, configure, line_for, rewrite
 from respkv.config.directives import DIRECTIVES
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
+from respkv.datatypes import dumps
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.kinds.streams import STREAM_KIND
+from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb import encoding, values
 from respkv.datatypes.rdb import files as rdb_files
 from respkv.datatypes.rdb.listpacks import listpack
 from respkv.datatypes.types.consumer_groups import Consumer, Group, Pending
 from respkv.datatypes.types.entry_ids import pack_id
 from respkv.datatypes.types.fields import Fields
-from respkv.datatypes.types.sorted_sets import pack_score
 from respkv.datatypes.types.streams import Stream
 from respkv.datatypes.validity import is_well_formed
 from respkv.engine.users import CATEGORIES, read_user
@@ -34,7 +36,7 @@ from respkv.resp.reader import RequestReader
 from respkv.resp.writer import bulks
 from respkv.server.config_file import ConfigFile, read_files
 from respkv.server.start import read_users
-from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING
+from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM
 from tools.fuzzing.checks import no_refusal
 
 # --- requests
@@ -96,18 +98,17 @@ def restore_dump(data: bytes) -> None:
     """Restore a payload without its footer. What is accepted must be fit to send to replicas, and to dump again."""
     payload = encoding.sealed(data)
     with no_refusal():
-        assert values.why_refused(payload)
-    value = values.restored(payload)
+        assert dumps.why_refused(payload)
+    value = dumps.restored(payload)
     with no_refusal():
-        values.why_incomplete(payload)
-        if value.kind != STRING:
-            collection = Collection(CausalContext())
-            part = collection.part(value.kind, _VERSION)
-            if isinstance(value.elements, values.ExpiringFields):
-                part = Fields(collection, -1)
-            value.fill(part)
-            assert all(map(is_well_formed, collection.take_deltas())), "replicas would refuse the value"
-            assert values.restored(values.dumped(value.kind, part, collection.context)).kind == value.kind
+        dumps.why_incomplete(payload)
+        kind, collection = value.kind, Collection(CausalContext())
+        part = kind.for_writing(collection.part(kind.code, _VERSION), collection)
+        if isinstance(value.elements, values.ExpiringFields):
+            part = Fields(collection, -1)
+        kind.restore(value.elements, part)
+        assert all(map(is_well_formed, collection.take_deltas())), "replicas would refuse the value"
+        assert dumps.restored(encoding.sealed(kind.dump(part, collection.context))).kind is kind
 
 
 def _compressed(text: bytes) -> bytes:
@@ -127,15 +128,19 @@ def _stream() -> bytes:
     group.put_consumer(Consumer(b"c", 5, 5))
     group.put_pending(Pending(pack_id(1, 0), b"c", 5, 1))
     group.put_late(pack_id(2, 0))
-    return values.dumped(STREAM, stream, collection.context)
+    return encoding.sealed(STREAM_KIND.dump(stream, collection.context))
+
+
+def _dumped(code: int, elements: list[tuple[bytes, ...]]) -> bytes:
+    pieces = KINDS.visible[code].pieces
+    assert pieces is not None
+    return encoding.sealed(pieces.dump(elements) or b"")
 
 
 def dump_seeds() -> list[bytes]:
     """Return a value of each type of Redis that respkv reads. It has no encoder for the oldest forms."""
-    written = [values.dumped_string(b"text"), values.dumped_elements(LIST, [b"a", b"b"]), _stream()]
-    written += [
-        values.dumped_elements(kind, {b"a": pack_score(1.5), b"b": pack_score(2)}) for kind in (SET, HASH, SORTED_SET)
-    ]
+    written = [dumps.dumped_string(b"text"), _dumped(LIST, [(b"a",), (b"b",)]), _stream()]
+    written += [_dumped(kind, [(b"a", b"1.5"), (b"b", b"2")]) for kind in (SET, HASH, SORTED_SET)]
     pack = encoding.string(listpack([b"a", 1, b"b" * 70, -5000, 2**40, b"1.5"]))
     entries = b"\x00\x01a\x03\xf2\x02\x40\x01b\x04\xc0\x01\x02\xff"
     ziplist = encoding.string(struct.pack("<IIH", 10 + len(entries), 19, 4) + entries)

@@ -24,6 +24,7 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.databases import database_of, is_linearizable, is_together, shown
 from respkv.datatypes.collection import merge
 from respkv.datatypes.elements.causal_context import CausalContext, context_of
+from respkv.datatypes.kinds.table import KINDS
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container, write_command
 from respkv.engine.plans.cross_partition import lead_or_raise
@@ -165,7 +166,7 @@ def _describe(held: KeyState | None, newest: bytes, seen: CausalContext, *, now_
         expires_at, value = records.expiry_of(record, now_ms), records.value_of(record, now_ms)
         ttl_ms = -1 if expires_at is None else max(expires_at - now_ms, 0)
         fields |= {
-            "type": records.type_name(record),
+            "type": KINDS.visible[records.kind_of(record)].name,
             "size": held.size if value is None else len(value),
             "ttl_ms": ttl_ms,
         }

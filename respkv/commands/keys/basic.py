@@ -14,12 +14,13 @@ from respkv.commands.shared.expiry import (
     check_conditions,
     moment,
 )
+from respkv.datatypes.kinds.table import KINDS
 from respkv.engine.declare import read_command, write_command
 from respkv.engine.spec import EITHER, WRITE
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX
 from respkv.resp.writer import ONE, ZERO, integer, simple
-from respkv.versions.records import FOREVER, TYPE_NAMES
+from respkv.versions.records import FOREVER
 
 _CONDITION = "[NX | XX | GT | LT]"
 NO_KEY = -2
@@ -76,7 +77,7 @@ def exists(db: Keyspace, words: list[bytes]) -> bytes:
 def type_(db: Keyspace, words: list[bytes]) -> bytes:
     """Determines the type of value stored at a key."""
     kind = db.kind(words[1])
-    return simple(TYPE_NAMES[kind] if kind else "none")
+    return simple(KINDS.visible[kind].name if kind else "none")
 
 
 # --- expiry

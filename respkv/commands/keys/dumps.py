@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from respkv import formats
 from respkv.commands.shared.options import options_in
-from respkv.datatypes.rdb.values import ExpiringFields, Value, dumped, dumped_string, restored
+from respkv.datatypes.dumps import dumped_string, restored
+from respkv.datatypes.kinds.table import KINDS
+from respkv.datatypes.rdb.encoding import sealed
+from respkv.datatypes.rdb.values import ExpiringFields
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import WRITE
 from respkv.errors import ClientError, SyntaxProblemError
@@ -21,13 +24,14 @@ FREQUENCY_MAX = 255
 @key_command("DUMP key", flags="readonly", group="generic", since="2.6.0")
 def dump(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a serialized representation of the value stored at a key."""
-    kind = db.kind(words[1])
-    if not kind:
+    code = db.kind(words[1])
+    if not code:
         return db.nil
-    if kind == STRING:
+    if code == STRING:
         return bulk(dumped_string(db.string(words[1]) or b""))
+    kind = KINDS.visible[code]
     part = db.read(words[1], kind)
-    return db.nil if part is None else bulk(dumped(kind, part, db.collection(words[1]).context))
+    return db.nil if part is None else bulk(sealed(kind.dump(part, db.collection(words[1]).context)))
 
 
 @write_command(
@@ -60,14 +64,13 @@ def restore(db: Keyspace, words: list[bytes]) -> bytes:
         db.delete(key)
     elif isinstance(elements, ExpiringFields):
         db.features.check(formats.FIELD_EXPIRY)
-        Value(kind, elements).fill(hashes.overwrite_fields(db, key, expire_at_ms))
-    elif kind == STRING:
-        assert isinstance(elements, list)
+        kind.restore(elements, hashes.overwrite_fields(db, key, expire_at_ms))
+    elif kind.code == STRING:
         (text,) = elements
         db.limits.check_length(len(text))
         db.set_string(key, text, None if expire_at_ms == FOREVER else expire_at_ms)
     else:
-        Value(kind, elements).fill(db.overwrite(key, kind, expire_at_ms))
+        kind.restore(elements, db.overwrite(key, kind, expire_at_ms))
     return OK
 
 

@@ -2,33 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
-
 from respkv.commands.shared.elements import elements_of
 from respkv.databases import database_of
-from respkv.datatypes.elements.parts import Part
-from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.types.fields import Fields
+from respkv.datatypes.kinds.sets import is_intset
+from respkv.datatypes.kinds.strings import encoding_of
+from respkv.datatypes.kinds.table import KINDS
 from respkv.engine.declare import container, key_command
 from respkv.engine.spec import EITHER
-from respkv.errors import ClientError, NotAnIntegerError
+from respkv.errors import ClientError
 from respkv.keyspace import strings
 from respkv.keyspace.keyspace import Keyspace
-from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import ONE, bulk, integer
 from respkv.versions.clock import milliseconds
-from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING, stamp_of
-
-EMBSTR_BYTES_MAX: Final = 44
-SMALL_NAME_BYTES: Final = 64
-"""A collection is stored as a listpack if none of its elements is longer, and if it does not have too many (see
-`ENTRIES_MAX`)."""
-ENTRIES_MAX: Final = {HASH: 512, SET: 128, SORTED_SET: 128}
-INTEGERS_MAX: Final = 512
-LISTPACK_BYTES_MAX: Final = 8192
-ELEMENT_OVERHEAD_BYTES: Final = 2
-"""What a short element of a listpack takes in addition to its text."""
+from respkv.versions.records import STRING, stamp_of
 
 container("OBJECT", group="generic", since="2.2.3")
 
@@ -40,8 +26,10 @@ def encoding(db: Keyspace, words: list[bytes]) -> bytes:
     if not kind:
         return db.nil
     if kind == STRING:
-        return bulk(_encoding_of_string(db, words[2]))
-    return bulk(_encoding_of(elements_of(db, words[2], kind), kind))
+        view = strings.view(db, words[2])
+        assert view is not None
+        return bulk(encoding_of(view))
+    return bulk(KINDS.visible[kind].encoding(elements_of(db, words[2], KINDS.visible[kind])))
 
 
 @key_command("OBJECT|REFCOUNT key", flags="readonly", since="2.2.3", access=EITHER, tips="nondeterministic_output")
@@ -77,49 +65,9 @@ def freq(db: Keyspace, words: list[bytes]) -> bytes:
     )
 
 
-def _encoding_of_string(db: Keyspace, key: bytes) -> bytes:
-    view = strings.view(db, key)
-    assert view is not None
-    if view.length > EMBSTR_BYTES_MAX or view.is_union:
-        return b"raw"
-    return b"int" if _are_integers([view.whole()]) else b"embstr"
-
-
-def _encoding_of(part: Part, kind: int) -> bytes:
-    names = part.cells
-    if kind == STREAM:
-        return b"stream"
-    if kind == LIST:
-        if len(names) * ELEMENT_OVERHEAD_BYTES > LISTPACK_BYTES_MAX:
-            return b"quicklist"
-        size = sum(len(part.get(name) or b"") + ELEMENT_OVERHEAD_BYTES for name in names)
-        return b"listpack" if size <= LISTPACK_BYTES_MAX else b"quicklist"
-    if kind == SET and _is_intset(names):
-        return b"intset"
-    is_small = len(names) <= ENTRIES_MAX[kind] and max(map(len, names), default=0) <= SMALL_NAME_BYTES
-    if is_small and kind == HASH:
-        is_small = all(len(part.get(name) or b"") <= SMALL_NAME_BYTES for name in names)
-    if is_small:
-        return b"listpackex" if isinstance(part, Fields) else b"listpack"
-    return b"skiplist" if kind == SORTED_SET else b"hashtable"
-
-
 def in_order_of_redis(members: list[bytes]) -> list[bytes]:
     """Sort the members of a small set of integers.
 
     Redis does not promise that, but programs and their tests rely on it.
     """
-    return sorted(members, key=int) if _is_intset(members) else members
-
-
-def _is_intset(members: Cells | list[bytes]) -> bool:
-    return len(members) <= INTEGERS_MAX and _are_integers(list(members))
-
-
-def _are_integers(values: Sequence[bytes]) -> bool:
-    try:
-        for value in values:
-            parse_integer(value)
-    except NotAnIntegerError:
-        return False
-    return True
+    return sorted(members, key=int) if is_intset(members) else members

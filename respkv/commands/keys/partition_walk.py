@@ -19,12 +19,12 @@ from respkv.commands.keys import listings
 from respkv.commands.keys.listings import PIECE_ROWS_MAX, ListRequest, Piece, Role, ScanRequest
 from respkv.coordinator.routes import Route
 from respkv.coordinator.rpc import is_error
+from respkv.datatypes.kinds.table import KINDS
 from respkv.engine.context import Context, Request
 from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.errors import NoQuorumError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.transport.steps import Pause, Rpc, Step
-from respkv.versions.records import TYPE_NAMES
 
 WINDOW_MAX = 256
 """The most partitions to ask for in one round."""
@@ -35,9 +35,6 @@ Readers = tuple[NodeId, ...]
 """The nodes that are asked for a partition."""
 Groups = dict[Readers, list[int]]
 """Partitions by their readers."""
-
-_KINDS = {b"+%b\r\n" % name.encode(): kind for kind, name in TYPE_NAMES.items()}
-"""Types by the reply to TYPE."""
 
 
 def partitions_in_scope(request: Request) -> Sequence[int]:
@@ -180,7 +177,8 @@ class Walk:
         disputed = [(piece, key) for piece, keys in results for key in keys]
         replies = (yield from lead_or_raise([[b"TYPE", key] for _, key in disputed])) if disputed else []
         for (piece, key), reply in zip(disputed, replies, strict=True):
-            if reply in _KINDS and self._kind in {0, _KINDS[reply]}:
+            kind = KINDS.named(reply[1:-2])
+            if kind and self._kind in {0, kind}:
                 piece.keys.append(key)
 
     def ask(self, step: Rpc) -> Generator[Step, Any, dict[NodeId, Any]]:

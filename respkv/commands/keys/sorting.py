@@ -10,10 +10,13 @@ from __future__ import annotations
 from itertools import product
 from typing import Final
 
-from respkv.commands.shared.elements import elements_of, list_of, sorted_set_of
+from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.options import options_in
 from respkv.databases import is_together, prefix_of, stored
-from respkv.datatypes.types.lists import List
+from respkv.datatypes.kinds.hashes import HASH_KIND
+from respkv.datatypes.kinds.lists import LIST_KIND
+from respkv.datatypes.kinds.sets import SET_KIND
+from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
 from respkv.engine.context import Request
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.cross_partition import run_across
@@ -137,8 +140,7 @@ def sort(db: Keyspace, words: list[bytes]) -> bytes:
     if options.destination is None:
         return bulks(found, db.resp)
     if found:
-        values = db.overwrite(options.destination, LIST)
-        assert isinstance(values, List)
+        values = db.overwrite(options.destination, LIST_KIND)
         values.push([value or b"" for value in found], left=False)
     else:
         db.delete(options.destination)
@@ -193,11 +195,11 @@ def _spend_on_names(budget: Budget, patterns: list[bytes], elements: list[bytes]
 def _elements(db: Keyspace, key: bytes) -> list[bytes]:
     kind = db.kind(key)
     if kind == LIST:
-        values = list_of(db, key)
+        values = elements_of(db, key, LIST_KIND)
         return values.slice(0, len(values))
     if kind == SET:
-        return list(elements_of(db, key, SET).cells)
-    ranked = sorted_set_of(db, key)
+        return list(elements_of(db, key, SET_KIND).cells)
+    ranked = elements_of(db, key, SORTED_SET_KIND)
     return [name for _, name in ranked.ranking().slice(0, len(ranked))] if ranked else []
 
 
@@ -237,4 +239,4 @@ def _look_up(db: Keyspace, prefix: bytes, pattern: bytes, element: bytes) -> byt
     if db.kind(key) != (HASH if field else STRING):
         return None
     db.note_uses("sort", "generic", [key])
-    return elements_of(db, key, HASH).get(field) if field else db.string(key)
+    return elements_of(db, key, HASH_KIND).get(field) if field else db.string(key)

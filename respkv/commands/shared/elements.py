@@ -6,38 +6,23 @@ They read a key that does not exist as an empty collection.
 from __future__ import annotations
 
 from collections.abc import Container
-from typing import Final, cast
+from typing import Any
 
 from respkv import formats
 from respkv.commands.shared.options import parse_mode
 from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST
 from respkv.datatypes.elements.names import sample
-from respkv.datatypes.elements.parts import Part
-from respkv.datatypes.types.kinds import new_part
-from respkv.datatypes.types.lists import List
-from respkv.datatypes.types.sorted_sets import SortedSet
+from respkv.datatypes.kinds.base import Kind, P
 from respkv.errors import ClientError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, parse_signed
 from respkv.resp.writer import bulk, integer
-from respkv.versions.records import HASH, LIST, SET, SORTED_SET
-
-_EMPTY: Final = {kind: new_part(kind) for kind in (HASH, LIST, SET, SORTED_SET)}
-"""All missing keys share these. Only change what `Keyspace.write` returns."""
 
 
-def elements_of(db: Keyspace, key: bytes, kind: int) -> Part:
-    """Return the elements of a key to read them. Raises WrongTypeError."""
+def elements_of(db: Keyspace, key: bytes, kind: Kind[P, Any]) -> P:
+    """Return the elements of a key to read them. Only change what `Keyspace.write` returns. Raises WrongTypeError."""
     part = db.read(key, kind)
-    return _EMPTY[kind] if part is None else part
-
-
-def list_of(db: Keyspace, key: bytes) -> List:
-    return cast("List", elements_of(db, key, LIST))
-
-
-def sorted_set_of(db: Keyspace, key: bytes) -> SortedSet:
-    return cast("SortedSet", elements_of(db, key, SORTED_SET))
+    return kind.empty if part is None else part
 
 
 def bound_for(db: Keyspace, options: Container[bytes]) -> bytes:
@@ -59,7 +44,7 @@ def index_range(first: int, last: int, size: int) -> tuple[int, int]:
     return (start, stop) if start < stop else (0, 0)
 
 
-def remove(db: Keyspace, key: bytes, kind: int, names: list[bytes]) -> bytes:
+def remove(db: Keyspace, key: bytes, kind: Kind[Any, Any], names: list[bytes]) -> bytes:
     """Remove elements that exist, and reply with their number. Without any, the key is not written."""
     if names:
         part = db.write(key, kind)
@@ -68,19 +53,19 @@ def remove(db: Keyspace, key: bytes, kind: int, names: list[bytes]) -> bytes:
     return integer(len(names))
 
 
-def remove_named(db: Keyspace, words: list[bytes], kind: int) -> bytes:
+def remove_named(db: Keyspace, words: list[bytes], kind: Kind[Any, Any]) -> bytes:
     """Run HDEL, SREM or ZREM."""
     cells = elements_of(db, words[1], kind).cells
     return remove(db, words[1], kind, [name for name in dict.fromkeys(words[2:]) if name in cells])
 
 
-def random_name(db: Keyspace, key: bytes, kind: int) -> bytes:
+def random_name(db: Keyspace, key: bytes, kind: Kind[Any, Any]) -> bytes:
     """Run HRANDFIELD, SRANDMEMBER or ZRANDMEMBER without a count."""
     part = db.read(key, kind)
     return db.nil if part is None else bulk(part.cells.choose(db.rng))
 
 
-def random_names(db: Keyspace, words: list[bytes], kind: int, *, option: bytes = b"") -> tuple[Part, list[bytes]]:
+def random_names(db: Keyspace, words: list[bytes], kind: Kind[P, Any], *, option: bytes = b"") -> tuple[P, list[bytes]]:
     """Return the collection and the names that these commands choose with a count.
 
     `option` asks for the values, too.

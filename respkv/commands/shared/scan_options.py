@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.options import Options, Parsers, parse_options
 from respkv.datatypes.elements.names import scan
-from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.kinds.base import Kind, P
+from respkv.datatypes.kinds.table import KINDS
 from respkv.errors import SyntaxProblemError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.glob import matches
 from respkv.resp.numbers import parse_cursor, parse_integer
 from respkv.resp.writer import array, bulk, bulks
-from respkv.versions.records import HASH, SORTED_SET, TYPE_NAMES
+from respkv.versions.records import HASH, SORTED_SET
 
 SCAN_OPTIONS: Final = "[MATCH pattern:pattern] [COUNT count:integer]"
 COUNT_DEFAULT: Final = 10
@@ -21,14 +22,13 @@ WHOLE_MAX: Final = 128
 """Collections up to this size are returned at once."""
 NO_KIND: Final = -1
 """A type that no key has."""
-_KINDS: Final = {name.encode(): kind for kind, name in TYPE_NAMES.items()}
 _NAMES_ONLY: Final[dict[int, Parsers]] = {HASH: {b"NOVALUES": None}, SORTED_SET: {b"NOSCORES": None}}
 _SCANS: Final = {b"NOVALUES": "HSCAN", b"NOSCORES": "ZSCAN"}
 
 
 def parse_scan(words: list[bytes]) -> tuple[bytes | None, int, int]:
     """Return the pattern, the count and the type after the cursor of SCAN. The type 0 stands for all of them."""
-    options = _parse_options(words, {b"TYPE": lambda word: _KINDS.get(word.lower(), NO_KIND)})
+    options = _parse_options(words, {b"TYPE": lambda word: KINDS.named(word) or NO_KIND})
     return options.get(b"MATCH"), options.get(b"COUNT", COUNT_DEFAULT), options.get(b"TYPE", 0)
 
 
@@ -54,7 +54,7 @@ def parse_pattern(word: bytes) -> bytes | None:
     return None if word == b"*" else word
 
 
-def scan_names(db: Keyspace, words: list[bytes], kind: int) -> tuple[Part, int, list[bytes], bool]:
+def scan_names(db: Keyspace, words: list[bytes], kind: Kind[P, Any]) -> tuple[P, int, list[bytes], bool]:
     """Return the collection of HSCAN, SSCAN or ZSCAN, the next cursor, and the names that were found.
 
     The last result says whether the client wants only the names.
@@ -62,7 +62,7 @@ def scan_names(db: Keyspace, words: list[bytes], kind: int) -> tuple[Part, int, 
     cursor = parse_cursor(words[2])
     part = elements_of(db, words[1], kind)
     # Like Redis, do not check the options if the key does not exist.
-    options = _parse_options(words[3:] if part else [], _NAMES_ONLY.get(kind, {}))
+    options = _parse_options(words[3:] if part else [], _NAMES_ONLY.get(kind.code, {}))
     pattern, count = options.get(b"MATCH"), options.get(b"COUNT", COUNT_DEFAULT)
     cursor, names = (0, list(part.cells)) if len(part) <= WHOLE_MAX else scan(part.cells, cursor, count)
     found = names if pattern is None else [name for name in names if matches(pattern, name)]

@@ -8,9 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from respkv.commands.shared.elements import elements_of, sorted_set_of
+from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.options import options_in, parse_choice
 from respkv.commands.sorted_sets.basic import Scored, scored, store
+from respkv.datatypes.kinds.sets import SET_KIND
+from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
@@ -85,7 +87,9 @@ def _read_all(db: Keyspace, names: list[bytes]) -> list[Scores]:
 
 def _read(db: Keyspace, key: bytes) -> Scores:
     return (
-        dict.fromkeys(elements_of(db, key, SET).cells, 1.0) if db.kind(key) == SET else sorted_set_of(db, key).scores()
+        dict.fromkeys(elements_of(db, key, SET_KIND).cells, 1.0)
+        if db.kind(key) == SET
+        else elements_of(db, key, SORTED_SET_KIND).scores()
     )
 
 

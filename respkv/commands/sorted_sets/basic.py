@@ -6,11 +6,18 @@ from collections.abc import Sequence
 from itertools import takewhile
 from typing import Final
 
-from respkv.commands.shared.elements import bound_for, random_name, random_names, remove_named, sorted_set_of
+from respkv.commands.shared.elements import (
+    bound_for,
+    elements_of,
+    random_name,
+    random_names,
+    remove_named,
+)
 from respkv.commands.shared.options import leading_flags, parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.databases import shown
 from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
 from respkv.datatypes.types.sorted_sets import score_of
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.blocking import parse_pop, parse_timeout, pop_across
@@ -38,7 +45,7 @@ def scored(found: Sequence[Scored], resp: int, *, is_nested: bool = True) -> byt
 def store(db: Keyspace, key: bytes, found: Sequence[Scored]) -> bytes:
     """Replace what a key holds by a sorted set, and return the number of its members."""
     if found:
-        members = db.overwrite_sorted_set(key)
+        members = db.overwrite(key, SORTED_SET_KIND)
         for score, name in found:
             members.put_score(name, score)
     else:
@@ -51,7 +58,7 @@ def store(db: Keyspace, key: bytes, found: Sequence[Scored]) -> bytes:
 
 def named_scores(db: Keyspace, words: list[bytes]) -> list[float | None]:
     """Return the scores of the members that a command names. Its other words may be members, too, but do not change."""
-    members = db.read_sorted_set(words[1]) if db.kind(words[1]) == SORTED_SET else None
+    members = db.read(words[1], SORTED_SET_KIND) if db.kind(words[1]) == SORTED_SET else None
     return [None if members is None else members.score(word) for word in words[2:]]
 
 
@@ -76,7 +83,7 @@ def zadd(db: Keyspace, words: list[bytes]) -> bytes:
         except NotAFloatError:
             # It may be an option. Then the number of words is wrong.
             return _add(db, words)
-        return ONE if db.write_sorted_set(words[1]).put_score(words[3], score) else ZERO
+        return ONE if db.write(words[1], SORTED_SET_KIND).put_score(words[3], score) else ZERO
     return _add(db, words)
 
 
@@ -94,7 +101,7 @@ def _add(db: Keyspace, words: list[bytes]) -> bytes:
             raise ClientError("INCR option supports a single increment-element pair")
         return _increase(db, words[1], words[start + 1], parse_double(words[start]), options)
     scores = [parse_double(word) for word in words[start::2]]
-    members = sorted_set_of(db, words[1])
+    members = elements_of(db, words[1], SORTED_SET_KIND)
     is_open, bound = False, b""
     added = changed = 0
     for score, name in zip(scores, words[start + 1 :: 2], strict=True):
@@ -102,7 +109,7 @@ def _add(db: Keyspace, words: list[bytes]) -> bytes:
         if not _may_change(options, before=before, score=score):
             continue
         if not is_open:
-            members, is_open, bound = db.write_sorted_set(words[1]), True, bound_for(db, options)
+            members, is_open, bound = db.write(words[1], SORTED_SET_KIND), True, bound_for(db, options)
         members.put_bound(name, score, bound)
         added += before is None
         changed += before != score
@@ -133,16 +140,16 @@ def zincrby(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _increase(db: Keyspace, key: bytes, name: bytes, amount: float, options: frozenset[bytes]) -> bytes:  # noqa: PLR0917
-    before = sorted_set_of(db, key).score(name)
+    before = elements_of(db, key, SORTED_SET_KIND).score(name)
     score = amount if before is None else before + amount
     if score != score and b"NX" not in options:  # noqa: PLR0124 - this is how to find NaN
         raise ClientError("resulting score is not a number (NaN)")
     if not _may_change(options, before=before, score=score):
         return db.nil
     if not db.rules.merges_writes:
-        db.write_sorted_set(key).put_score(name, score)
+        db.write(key, SORTED_SET_KIND).put_score(name, score)
         return double(score + 0.0, db.resp)
-    return double(db.write_sorted_set(key).increase(name, amount), db.resp)
+    return double(db.write(key, SORTED_SET_KIND).increase(name, amount), db.resp)
 
 
 @write_command(
@@ -156,7 +163,7 @@ def _increase(db: Keyspace, key: bytes, name: bytes, amount: float, options: fro
 )
 def zrem(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes one or more members from a sorted set. Deletes the sorted set if all members were removed."""
-    return remove_named(db, words, SORTED_SET)
+    return remove_named(db, words, SORTED_SET_KIND)
 
 
 # --- reading scores and ranks
@@ -165,14 +172,14 @@ def zrem(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command("ZSCORE key member", flags="readonly fast", group="sorted-set", since="1.2.0")
 def zscore(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the score of a member in a sorted set."""
-    score = sorted_set_of(db, words[1]).score(words[2])
+    score = elements_of(db, words[1], SORTED_SET_KIND).score(words[2])
     return db.nil if score is None else double(score, db.resp)
 
 
 @key_command("ZMSCORE key member ...", flags="readonly fast", group="sorted-set", since="6.2.0")
 def zmscore(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the score of one or more members in a sorted set."""
-    members = sorted_set_of(db, words[1])
+    members = elements_of(db, words[1], SORTED_SET_KIND)
     scores = [members.score(name) for name in words[2:]]
     return array([db.nil if score is None else double(score, db.resp) for score in scores])
 
@@ -180,7 +187,7 @@ def zmscore(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command("ZCARD key", flags="readonly fast", group="sorted-set", since="1.2.0", access=EITHER)
 def zcard(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members in a sorted set."""
-    return integer(len(sorted_set_of(db, words[1]).cells))
+    return integer(len(elements_of(db, words[1], SORTED_SET_KIND).cells))
 
 
 @key_command("ZREVRANK key member [WITHSCORE]", flags="readonly fast", group="sorted-set", since="2.0.0")
@@ -190,7 +197,7 @@ def zrank(db: Keyspace, words: list[bytes]) -> bytes:
     if len(words) > 4:
         raise ArgumentCountError(words[0])
     parse_mode(words[3:], (b"WITHSCORE",))
-    members = sorted_set_of(db, words[1])
+    members = elements_of(db, words[1], SORTED_SET_KIND)
     score = members.score(words[2])
     if score is None:
         return null_array(db.resp) if len(words) == 4 else db.nil
@@ -227,9 +234,9 @@ def zpopmin(db: Keyspace, words: list[bytes]) -> bytes:
         raise SyntaxProblemError
     count = parse_at_least(0, words[2]) if len(words) == 3 else 1
     if not count:
-        db.read_sorted_set(words[1])  # It raises an error if the type is wrong.
+        db.read(words[1], SORTED_SET_KIND)  # It raises an error if the type is wrong.
         return EMPTY_ARRAY
-    members, is_last = db.write_existing_sorted_set(words[1]), words[0].upper() == b"ZPOPMAX"
+    members, is_last = db.write_existing(words[1], SORTED_SET_KIND), words[0].upper() == b"ZPOPMAX"
     return (
         EMPTY_ARRAY
         if members is None
@@ -261,7 +268,7 @@ def bzpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes and returns the first or the last member of one of several sorted sets. Blocks until there is one."""
     parse_timeout(words[-1])
     for key in words[1:-1]:
-        members = db.write_existing_sorted_set(key)
+        members = db.write_existing(key, SORTED_SET_KIND)
         if members is not None:
             ((score, name),) = members.pop(1, is_last=words[0].upper() == b"BZPOPMAX")
             return array([bulk(shown(key)), bulk(name), double(score, db.resp)])
@@ -296,8 +303,8 @@ def zmpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the highest- or lowest-scoring members from one of several sorted sets after removing them."""
     names, is_last, count = parse_pop(words, b"MIN", b"MAX")
     for key in names:
-        if db.read_sorted_set(key) is not None:
-            found = db.write_sorted_set(key).pop(count, is_last=is_last)
+        if db.read(key, SORTED_SET_KIND) is not None:
+            found = db.write(key, SORTED_SET_KIND).pop(count, is_last=is_last)
             return array(
                 [bulk(shown(key)), array([array([bulk(name), double(score, db.resp)]) for score, name in found])]
             )
@@ -311,15 +318,15 @@ def zmpop(db: Keyspace, words: list[bytes]) -> bytes:
 def zrandmember(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns one or more random members from a sorted set."""
     if len(words) == 2:
-        return random_name(db, words[1], SORTED_SET)
-    members, names = random_names(db, words, SORTED_SET, option=b"WITHSCORES")
+        return random_name(db, words[1], SORTED_SET_KIND)
+    members, names = random_names(db, words, SORTED_SET_KIND, option=b"WITHSCORES")
     return bulks(names) if len(words) == 3 else scored(_with_scores(members, names), db.resp)
 
 
 @key_command(f"ZSCAN key cursor:integer {SCAN_OPTIONS} [NOSCORES]", flags="readonly", group="sorted-set", since="2.8.0")
 def zscan(db: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over members and scores of a sorted set."""
-    members, cursor, names, wants_names = scan_names(db, words, SORTED_SET)
+    members, cursor, names, wants_names = scan_names(db, words, SORTED_SET_KIND)
     if wants_names:
         return scan_reply(cursor, names)
     return scan_reply(

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from respkv.commands.shared.elements import sorted_set_of
+from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.options import leading_flags
 from respkv.commands.sorted_sets.basic import named_scores, zadd
+from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
 from respkv.datatypes.types.geohash import Place, decode, distance, encode, geohash, is_valid
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.declare import key_command, write_command
@@ -77,7 +78,7 @@ def geoadd(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command("GEOPOS key [member ...]", flags="readonly", group="geo", since="3.2.0")
 def geopos(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the longitude and latitude of members from a geospatial index."""
-    members = sorted_set_of(db, words[1])
+    members = elements_of(db, words[1], SORTED_SET_KIND)
     places = [place_of(members, name) for name in words[2:]]
     return array([null_array(db.resp) if place is None else encode_place(place, db.resp) for place in places])
 
@@ -85,7 +86,7 @@ def geopos(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command("GEOHASH key [member ...]", flags="readonly", group="geo", since="3.2.0")
 def geohash_(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns members from a geospatial index as geohash strings."""
-    members = sorted_set_of(db, words[1])
+    members = elements_of(db, words[1], SORTED_SET_KIND)
     places = [place_of(members, name) for name in words[2:]]
     return array([db.nil if place is None else bulk(geohash(place).encode()) for place in places])
 
@@ -96,6 +97,6 @@ def geodist(db: Keyspace, words: list[bytes]) -> bytes:
     if len(words) > 5:
         raise SyntaxProblemError
     unit_m = parse_unit(words[4]) if len(words) == 5 else 1.0
-    members = sorted_set_of(db, words[1])
+    members = elements_of(db, words[1], SORTED_SET_KIND)
     one, other = place_of(members, words[2]), place_of(members, words[3])
     return db.nil if one is None or other is None else encode_distance(distance(one, other) / unit_m)

@@ -6,10 +6,11 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from respkv.commands.shared.elements import sorted_set_of
+from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.options import options_in
 from respkv.commands.sorted_sets.basic import store
 from respkv.commands.sorted_sets.geo import encode_distance, encode_place, parse_place, parse_unit, place_of
+from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
 from respkv.datatypes.types.geohash import Area, Place, decode
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.declare import key_command, write_command
@@ -215,7 +216,7 @@ def _encode(member: _Found, search: _Search, resp: int) -> bytes:
 @key_command(f"GEOSEARCH key {_CENTER} {_AREA} {_NEAREST} {_WITH}", flags="readonly", group="geo", since="6.2.0")
 def geosearch(db: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members inside an area of a box or a circle."""
-    search = _Search(sorted_set_of(db, words[1]))
+    search = _Search(elements_of(db, words[1], SORTED_SET_KIND))
     search.set_options(words[2:], _SEARCH_OPTIONS)
     search.check(words[0], storing="")
     return _reply(db, search)
@@ -232,7 +233,7 @@ def geosearch(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def geosearchstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members inside an area of a box or a circle, and stores the result."""
-    search = _Search(sorted_set_of(db, words[2]))
+    search = _Search(elements_of(db, words[2], SORTED_SET_KIND))
     search.destination = words[1]
     search.set_options(words[3:], _SEARCH_OPTIONS | {b"STOREDIST": 0})
     search.check(words[0], storing="GEOSEARCHSTORE")
@@ -277,7 +278,7 @@ _storing = partial(
 )
 def georadius(db: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members within a distance from a coordinate or a member."""
-    members, name = sorted_set_of(db, words[1]), words[0].upper()
+    members, name = elements_of(db, words[1], SORTED_SET_KIND), words[0].upper()
     search = _Search(members)
     has_member = b"BYMEMBER" in name
     start = 3 if has_member else 4

@@ -5,9 +5,10 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from respkv.commands.shared.elements import index_range, remove, sorted_set_of
+from respkv.commands.shared.elements import elements_of, index_range, remove
 from respkv.commands.shared.options import options_in
 from respkv.commands.sorted_sets.basic import Scored, scored, store
+from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import READ, WRITE
@@ -16,7 +17,6 @@ from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_bound, parse_integer
 from respkv.resp.writer import bulks, integer
-from respkv.versions.records import SORTED_SET
 
 _LIMIT = "[LIMIT (offset:integer count:integer)]"
 Bound = float | bytes | None
@@ -194,7 +194,7 @@ def _rank_of(members: SortedSet, bound: Bound) -> int:
 def zrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the members of a sorted set within a range of indexes, scores or names."""
     asked = Range(words[0], words[2:])
-    found = asked.of(sorted_set_of(db, words[1]))
+    found = asked.of(elements_of(db, words[1], SORTED_SET_KIND))
     return scored(found, db.resp) if asked.is_scored else bulks([name for _, name in found])
 
 
@@ -209,14 +209,14 @@ def zrange(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def zrangestore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores a range of members from a sorted set in a key."""
-    return store(db, words[1], Range(words[0], words[3:]).of(sorted_set_of(db, words[2])))
+    return store(db, words[1], Range(words[0], words[3:]).of(elements_of(db, words[2], SORTED_SET_KIND)))
 
 
 @key_command("ZLEXCOUNT key min max", flags="readonly fast", group="sorted-set", since="2.8.9")
 @key_command("ZCOUNT key min:double max:double", flags="readonly fast", group="sorted-set", since="2.0.0")
 def zcount(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members in a sorted set within a range of scores or names."""
-    start, end = Range(words[0], words[2:]).span(sorted_set_of(db, words[1]))
+    start, end = Range(words[0], words[2:]).span(elements_of(db, words[1], SORTED_SET_KIND))
     return integer(max(end - start, 0))
 
 
@@ -251,4 +251,6 @@ def zremrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes members in a sorted set within a range of indexes, scores or names. \
     Deletes the sorted set if all members were removed."""
     asked = Range(words[0], words[2:])
-    return remove(db, words[1], SORTED_SET, [name for _, name in asked.of(sorted_set_of(db, words[1]))])
+    return remove(
+        db, words[1], SORTED_SET_KIND, [name for _, name in asked.of(elements_of(db, words[1], SORTED_SET_KIND))]
+    )

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final, cast
+from typing import Final
 
 from respkv.commands.shared.options import options_in, parse_options
 from respkv.commands.streams.references import KEEPREF, MODE_SYNTAX, MODES, References
+from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.rdb.streams import NODE_ENTRIES
 from respkv.datatypes.types.entry_ids import (
     FIRST_ID,
@@ -29,7 +30,6 @@ from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, integer, null_array
-from respkv.versions.records import STREAM
 
 _TRIM = "<MAXLEN | MINID> [= | ~] threshold [LIMIT count:integer]"
 TRIMMED_MAX: Final = 100 * NODE_ENTRIES
@@ -38,22 +38,12 @@ ID_BYTES_MAX: Final = 127
 _INVALID_ID: Final = "Invalid stream ID specified as stream command argument"
 
 
-def read_stream(db: Keyspace, key: bytes) -> Stream | None:
-    """Return a stream, or None if the key does not exist. Raises WrongTypeError."""
-    return cast("Stream | None", db.read(key, STREAM))
-
-
 def existing_stream(db: Keyspace, key: bytes, text: str = "no such key") -> Stream:
     """Return a stream that has to exist. `text` is the error otherwise."""
-    entries = read_stream(db, key)
+    entries = db.read(key, STREAM_KIND)
     if entries is None:
         raise ClientError(text)
     return entries
-
-
-def write_stream(db: Keyspace, key: bytes) -> Stream:
-    """Return a stream to change it. It is created if the key does not exist."""
-    return cast("Stream", db.write(key, STREAM))
 
 
 # --- IDs
@@ -208,7 +198,7 @@ def xadd(db: Keyspace, words: list[bytes]) -> bytes:
         raise ArgumentCountError(words[0])
     if entry_id == NO_ID:
         raise ClientError("The ID specified in XADD must be greater than 0-0")
-    found = read_stream(db, words[1])
+    found = db.read(words[1], STREAM_KIND)
     if found is None and not trim.creates:
         return db.nil
     last_id = NO_ID if found is None else found.last_id()
@@ -218,7 +208,7 @@ def xadd(db: Keyspace, words: list[bytes]) -> bytes:
         entry_id = _next_id(db, words[1], last_id, milliseconds)
     if entry_id is None or entry_id <= last_id:
         raise ClientError("The ID specified in XADD is equal or smaller than the target stream top item")
-    entries = write_stream(db, words[1])
+    entries = db.write(words[1], STREAM_KIND)
     entries.put(entry_id, bulks(fields))
     count = trim.count(entries)
     if count and _trim(entries, trim, count) and db.observer is not None:
@@ -256,9 +246,9 @@ def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
     if not trim.has_threshold and not trim.limit:
         raise ClientError("syntax error, XTRIM must be called with a trimming strategy")
     trim.check()
-    entries = read_stream(db, words[1])
+    entries = db.read(words[1], STREAM_KIND)
     count = 0 if entries is None else trim.count(entries)
-    return integer(_trim(write_stream(db, words[1]), trim, count)) if count else ZERO
+    return integer(_trim(db.write(words[1], STREAM_KIND), trim, count)) if count else ZERO
 
 
 @write_command(
@@ -272,7 +262,7 @@ def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def xdel(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of messages after removing them from a stream."""
-    entries = read_stream(db, words[1])
+    entries = db.read(words[1], STREAM_KIND)
     if entries is None:
         return ZERO
     ids = [
@@ -281,7 +271,7 @@ def xdel(db: Keyspace, words: list[bytes]) -> bytes:
         if entry_id != NO_ID and entry_id in entries.cells
     ]
     if ids:
-        write_stream(db, words[1]).remove_entries(ids, deleted_id=max(ids))
+        db.write(words[1], STREAM_KIND).remove_entries(ids, deleted_id=max(ids))
     return integer(len(ids))
 
 
@@ -316,7 +306,7 @@ def xsetid(db: Keyspace, words: list[bytes]) -> bytes:
     elif length > added_count:
         raise ClientError("The entries_added specified in XSETID is smaller than the target stream length")
     state = StreamState(last_id, state.deleted_id if deleted_id == NO_ID else deleted_id, added_count - length)
-    write_stream(db, words[1]).set_state(state)
+    db.write(words[1], STREAM_KIND).set_state(state)
     return OK
 
 
@@ -326,7 +316,7 @@ def xsetid(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command("XLEN key", flags="readonly fast", group="stream", since="5.0.0", access=EITHER)
 def xlen(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the number of messages in a stream."""
-    entries = read_stream(db, words[1])
+    entries = db.read(words[1], STREAM_KIND)
     return ZERO if entries is None else integer(entries.length())
 
 
@@ -338,7 +328,7 @@ def xrange(db: Keyspace, words: list[bytes]) -> bytes:
     start, end = words[2:4] if left else words[3:1:-1]
     first, last = parse_range_id(start), parse_range_id(end, is_end=True)
     count = parse_options(words[4:], {b"COUNT": parse_integer}).get(b"COUNT")
-    entries = read_stream(db, words[1])
+    entries = db.read(words[1], STREAM_KIND)
     if entries is None:
         return EMPTY_ARRAY
     if count is not None and count <= 0:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from respkv.commands.streams.basic import parse_id, read_stream, write_stream
+from respkv.commands.streams.basic import parse_id
 from respkv.commands.streams.references import KEEPREF, MODE_SYNTAX, MODES, References
+from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.types.consumer_groups import Group
 from respkv.datatypes.types.entry_ids import NO_ID
 from respkv.datatypes.types.streams import Stream
@@ -65,12 +66,12 @@ def _note_deletion(db: Keyspace, key: bytes, replies: list[bytes]) -> None:
 @_deletion(f"XDELEX key {_ARGUMENTS}", key_flags="RW delete")
 def xdelex(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes entries from a stream, with their references or only if all consumer groups have acknowledged them."""
-    found = read_stream(db, words[1])
+    found = db.read(words[1], STREAM_KIND)
     mode, names = _parse(words[2:])
     if found is None:
         return array([NOT_FOUND] * len(names))
     ids = [parse_id(name) for name in names]
-    stream = write_stream(db, words[1])
+    stream = db.write(words[1], STREAM_KIND)
     references = References(stream, mode)
     replies = [_delete(stream, entry_id, references) for entry_id in ids]
     _note_deletion(db, words[1], replies)
@@ -80,14 +81,14 @@ def xdelex(db: Keyspace, words: list[bytes]) -> bytes:
 @_deletion(f"XACKDEL key group {_ARGUMENTS}", key_flags="RW update delete")
 def xackdel(db: Keyspace, words: list[bytes]) -> bytes:
     """Acknowledges entries for a consumer group, and deletes them from the stream."""
-    found = read_stream(db, words[1])
+    found = db.read(words[1], STREAM_KIND)
     mode, names = _parse(words[3:])
     if found is None or not Group(found, words[2]).exists():
         return array([NOT_FOUND] * len(names))
     ids = [parse_id(name) for name in names]
     if not any(map(Group(found, words[2]).find_pending, ids)):
         return array([NOT_FOUND] * len(ids))
-    stream = write_stream(db, words[1])
+    stream = db.write(words[1], STREAM_KIND)
     group, references = Group(stream, words[2]), References(stream, mode)
     results = [_delete(stream, entry_id, references) if group.acknowledge(entry_id) else b"" for entry_id in ids]
     _note_deletion(db, words[1], results)

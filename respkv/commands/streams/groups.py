@@ -13,11 +13,10 @@ from respkv.commands.streams.basic import (
     existing_stream,
     parse_id,
     parse_range_id,
-    read_stream,
-    write_stream,
 )
 from respkv.commands.streams.reads import find_group, note_consumer
 from respkv.databases import shown
+from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, Pending
 from respkv.datatypes.types.entry_ids import NO_ID, format_id
 from respkv.datatypes.types.streams import Stream
@@ -79,12 +78,12 @@ def create(db: Keyspace, words: list[bytes]) -> bytes:
     options = parse_options(
         words[5:], {b"ENTRIESREAD": _parse_read_count, b"MKSTREAM": None}, error=lambda _: wrong_subcommand(words)
     )
-    found = read_stream(db, words[2]) if b"MKSTREAM" in options else existing_stream(db, words[2], _NO_KEY)
+    found = db.read(words[2], STREAM_KIND) if b"MKSTREAM" in options else existing_stream(db, words[2], _NO_KEY)
     newest = NO_ID if found is None else found.last_id()
     last_id = newest if words[4] == b"$" else parse_id(words[4])
     if found is not None and Group(found, words[3]).exists():
         raise ClientError("Consumer Group name already exists", code="BUSYGROUP")
-    entries = write_stream(db, words[2])
+    entries = db.write(words[2], STREAM_KIND)
     if found is None:
         # The stream stays when the group is destroyed.
         entries.set_state(entries.state())
@@ -111,7 +110,7 @@ def setid(db: Keyspace, words: list[bytes]) -> bytes:
         if words[4] in {b"-", b"+"}
         else parse_id(words[4])
     )
-    Group(write_stream(db, words[2]), words[3]).start(last_id, options.get(b"ENTRIESREAD", UNKNOWN))
+    Group(db.write(words[2], STREAM_KIND), words[3]).start(last_id, options.get(b"ENTRIESREAD", UNKNOWN))
     return OK
 
 
@@ -127,7 +126,7 @@ def destroy(db: Keyspace, words: list[bytes]) -> bytes:
     """Destroys a consumer group."""
     if not Group(existing_stream(db, words[2], _NO_KEY), words[3]).exists():
         return ZERO
-    Group(write_stream(db, words[2]), words[3]).destroy()
+    Group(db.write(words[2], STREAM_KIND), words[3]).destroy()
     return ONE
 
 
@@ -143,7 +142,7 @@ def createconsumer(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates a consumer in a consumer group."""
     if group_of(existing_stream(db, words[2], _NO_KEY), words).consumer(words[4]) is not None:
         return ZERO
-    Group(write_stream(db, words[2]), words[3]).put_consumer(Consumer(words[4], db.now_ms, UNKNOWN))
+    Group(db.write(words[2], STREAM_KIND), words[3]).put_consumer(Consumer(words[4], db.now_ms, UNKNOWN))
     return ONE
 
 
@@ -159,7 +158,7 @@ def delconsumer(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes a consumer from a consumer group."""
     if group_of(existing_stream(db, words[2], _NO_KEY), words).consumer(words[4]) is None:
         return ZERO
-    return integer(Group(write_stream(db, words[2]), words[3]).remove_consumer(words[4]))
+    return integer(Group(db.write(words[2], STREAM_KIND), words[3]).remove_consumer(words[4]))
 
 
 # --- pending entries
@@ -176,13 +175,13 @@ def delconsumer(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def xack(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of messages that were successfully acknowledged by the consumer group member of a stream."""
-    entries = read_stream(db, words[1])
+    entries = db.read(words[1], STREAM_KIND)
     if entries is None or not Group(entries, words[2]).exists():
         return ZERO
     ids = [parse_id(word) for word in words[3:]]
     if not any(map(Group(entries, words[2]).find_pending, ids)):
         return ZERO
-    group = Group(write_stream(db, words[1]), words[2])
+    group = Group(db.write(words[1], STREAM_KIND), words[2])
     return integer(sum(map(group.acknowledge, ids)))
 
 
@@ -274,7 +273,7 @@ def xclaim(db: Keyspace, words: list[bytes]) -> bytes:
     budget.spend(len(ids) * len(words[3]))
     if not wants_ids and len(set(ids)) < len(ids):
         budget.look_up([entry_id for entry_id in ids if entry_id != NO_ID], stream.get)
-    group = Group(write_stream(db, words[1]), words[2])
+    group = Group(db.write(words[1], STREAM_KIND), words[2])
     group.skip_to(options.get(b"LASTID", NO_ID))
     replies: list[bytes] = []
     for entry_id in ids:
@@ -321,7 +320,7 @@ def xautoclaim(db: Keyspace, words: list[bytes]) -> bytes:
     count, wants_ids = options.get(b"COUNT", 100), b"JUSTID" in options
     candidates = list(islice(find_group(db, words[1], words[2]).pending(start), LOOKED_AT * count + 1))
     db.limits.budget().spend(min(count, len(candidates)) * len(words[3]))
-    group = Group(write_stream(db, words[1]), words[2])
+    group = Group(db.write(words[1], STREAM_KIND), words[2])
     replies: list[bytes] = []
     deleted: list[bytes] = []
     next_id = NO_ID

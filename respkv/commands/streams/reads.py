@@ -11,8 +11,9 @@ from itertools import islice
 from typing import Any, Final
 
 from respkv.commands.shared.options import options_in
-from respkv.commands.streams.basic import encode_entries, parse_id, read_stream, write_stream
+from respkv.commands.streams.basic import encode_entries, parse_id
 from respkv.databases import shown
+from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, Pending
 from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID, NO_ID, format_id
 from respkv.engine.context import Request
@@ -235,7 +236,7 @@ def xread(db: Keyspace, words: list[bytes]) -> bytes:
     found: list[tuple[bytes, bytes]] = []
     budget = db.limits.budget() if reading.has_repeats() else None
     for (key, word), start in zip(reading.streams, starts, strict=True):
-        entries = read_stream(db, key)
+        entries = db.read(key, STREAM_KIND)
         if entries is None:
             continue
         if word == b"+":
@@ -254,7 +255,7 @@ def _encoded(entries: list[tuple[bytes, bytes]], budget: Budget | None) -> list[
 
 
 def _start(db: Keyspace, key: bytes, word: bytes) -> bytes:
-    entries = read_stream(db, key)
+    entries = db.read(key, STREAM_KIND)
     if word in {b"$", b"+"}:
         return NO_ID if entries is None else entries.last_id()
     if word == b">":
@@ -306,7 +307,7 @@ def xreadgroup(db: Keyspace, words: list[bytes]) -> bytes:
 def _read_as_group(db: Keyspace, reading: Reading, budget: Budget | None) -> bytes:
     found: list[tuple[bytes, bytes]] = []
     for key, word in reading.streams:
-        group = Group(write_stream(db, key), reading.group or b"")
+        group = Group(db.write(key, STREAM_KIND), reading.group or b"")
         if word == b">":
             claimed = [] if reading.claim_ms is None else _claim(db, group, reading, reading.claim_ms, budget=budget)
             new = _deliver(db, group, reading, claimed_count=len(claimed), budget=budget)
@@ -382,7 +383,7 @@ def check_start_in_group(word: bytes) -> None:
 
 def find_group(db: Keyspace, key: bytes, name: bytes, *, suffix: str = "") -> Group:
     """Return a group that exists. `suffix` ends the text of the error otherwise."""
-    entries = read_stream(db, key)
+    entries = db.read(key, STREAM_KIND)
     if entries is None or not Group(entries, name).exists():
         raise ClientError(
             f"No such key '{as_text(shown(key))}' or consumer group '{as_text(name)}'{suffix}", code="NOGROUP"

@@ -2,6 +2,7 @@
 
 `causal_context`  which writes a copy has seen
 `cells`           the entries under one name, and numbers that several leaders have incremented
+`numbers`         how a type writes those numbers
 `sections`        the cells of one type, which are divided once they are many or long
 `receipts`        how much of each total a deletion has removed
 `names`           random names of one type, and scans through all of them

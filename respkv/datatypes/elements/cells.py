@@ -5,9 +5,9 @@ After concurrent writes, and for numbers that were incremented, a cell has sever
     value   version (16 bytes), then what was written. Of several values, clients see the latest. Bounds have
             rules of their own (see `sorted_sets` and `deadlines`)
     total   version (16 bytes), the stamp at which it began (8 bytes), the version of the value that it was added to
-            (16 bytes, zeros for none), then two numbers with a blank between them: the sum of all increments that one
-            leader has made, and the result. NO_RESULT in place of that version says that the result includes other
-            totals, which may be removed without this one
+            (16 bytes, zeros for none), then two numbers (see `numbers`): the sum of all increments that one leader has
+            made, and the result. NO_RESULT in place of that version says that the result includes other totals, which
+            may be removed without this one
     sum     a total of the actor FOLDER, which replaces totals of dead leaders (see `folding`; format 3). It has the
             version of its anchor in place of that of the value, and the versions that it replaces in place of the
             result
@@ -20,7 +20,6 @@ Rule 3: A sum belongs to its anchor, a total that stays in the cell. Whatever re
 
 from __future__ import annotations
 
-import struct
 from decimal import Context, Decimal
 from typing import Any, Final
 
@@ -30,7 +29,6 @@ from respkv.datatypes.elements.causal_context import FOLDER
 from respkv.versions.records import (
     ABSENT,
     ACTOR_AT,
-    SORTED_SET,
     STAMP_BYTES,
     VERSION_BYTES,
     context_end,
@@ -56,10 +54,6 @@ TOTAL_BEGAN_AT: Final = 16
 TOTAL_BASE_AT: Final = 24
 """Where a total has the version of the value that it was added to."""
 TOTAL_HEADER_BYTES: Final = 40
-SCORE_TOTAL_BYTES: Final = TOTAL_HEADER_BYTES + 16
-"""The numbers in a total of a sorted set are two doubles."""
-SCORE_TOTAL: Final = struct.Struct(">dd")
-"""These are the sum of the increments, and the score after the last one."""
 NO_VERSION: Final = bytes(VERSION_BYTES)
 NO_RESULT: Final = b"\xff" * VERSION_BYTES
 AT_LEAST: Final = b">"
@@ -116,14 +110,6 @@ def anchors_in(cell: Cell) -> list[bytes]:
     """Return the versions of the entries, but for a sum that of its anchor. Clients have written all of these."""
     values, totals = entries_of(cell)
     return [value[:VERSION_BYTES] for value in values] + [anchor_of(total) for total in totals]
-
-
-def replaced_by(kind: int, total: bytes) -> list[bytes]:
-    """Return the versions of the totals that a sum has replaced, as long as a replica may still hold them."""
-    if not is_sum(total):
-        return []
-    start = SCORE_TOTAL_BYTES if kind == SORTED_SET else total.index(b" ", TOTAL_HEADER_BYTES) + 1
-    return [total[at : at + VERSION_BYTES] for at in range(start, len(total), VERSION_BYTES)]
 
 
 def joined(values: list[bytes], totals: list[bytes]) -> Cell | None:

@@ -1,10 +1,12 @@
 """The elements of one type in a collection, and the delta of their changes. Pure.
 
-Sets and strings are plain parts. `kinds` lists the other classes, and what the cells of each type hold.
+Sets and strings are plain parts. The classes in `kinds` say which part each type has, and what its cells hold.
 """
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
 from typing import Final
 
 from respkv.datatypes.elements.causal_context import CausalContext
@@ -14,12 +16,12 @@ from respkv.datatypes.elements.cells import (
     Cell,
     anchor_of,
     anchors_in,
-    replaced_by,
     value_of,
     versions_in,
     with_increment,
     without,
 )
+from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.receipts import remainder
 from respkv.datatypes.elements.sections import Cells
 from respkv.versions.records import ACTOR_AT, VERSION_BYTES, have_same, stamp_at
@@ -52,13 +54,14 @@ class Changes:
 class Part:
     """The elements of one type."""
 
-    __slots__ = ("cells", "context", "kind", "receipts", "reset", "touched", "version")
+    __slots__ = ("cells", "context", "kind", "numbers", "receipts", "reset", "touched", "version")
 
     def __init__(self, cells: Cells) -> None:
         self.cells = cells
         self.kind = 0
+        self.numbers: Numbers
         self.receipts: Cells | None = None
-        """The receipts of the key, if it has any. Set with `kind` by `use_receipts`."""
+        """The receipts of the key, if it has any. Set with `kind` and `numbers` by `use_receipts`."""
         self.reset: list[tuple[bytes, bytes]] | None = None
         """(name, total) for each total that the present command has removed, and that may need a receipt."""
         self.touched = Changes()
@@ -93,12 +96,22 @@ class Part:
     def after_undo(self) -> None:
         """Forget what was concluded from changes that have been taken back."""
 
-    def use_receipts(self, kind: int, cells: Cells | None) -> None:
-        self.kind, self.receipts = kind, cells
+    def use_receipts(self, kind: int, numbers: Numbers, cells: Cells | None) -> None:
+        self.kind, self.numbers, self.receipts = kind, numbers, cells
+
+    def follow_receipt(self, name: bytes) -> None:
+        """Take note that the receipts for an element have changed."""
+
+    def build_order(self) -> None:
+        """Build what a large part needs beside its cells before it is changed."""
+
+    def build_order_gradually(self) -> Iterator[None]:
+        """Build all that it keeps beside its cells, in steps between which other threads can run."""
+        yield None
 
     def counted(self, name: bytes, cell: Cell) -> Cell:
         """Return a cell without the increments that were removed, to read it."""
-        return cell if self.receipts is None else remainder(self.kind, name, cell, self.receipts)
+        return cell if self.receipts is None else remainder(self.kind, self.numbers, name, cell, receipts=self.receipts)
 
     def note_reset(self, name: bytes, totals: list[bytes]) -> None:
         """Note that the present change has removed some totals."""
@@ -159,6 +172,10 @@ class Part:
             return cell[VERSION_BYTES:]
         return value_of(cell if self.receipts is None else self.counted(name, cell))
 
+    def values(self) -> dict[bytes, bytes]:
+        """Return what `get` does for each name."""
+        return {name: self.get(name) or b"" for name in self.cells}
+
     def change(self, name: bytes, cell: Cell | None) -> Cell | None:
         """Replace a cell, and note it for the next delta."""
         old = self.replace(name, cell)
@@ -173,6 +190,10 @@ class Part:
         if isinstance(old, list):
             self.note_reset(name, old[1])
         return False
+
+    def put_copied(self, name: bytes, value: bytes) -> bool:
+        """Write an element that was read from another copy, where it had another version."""
+        return self.put(name, value)
 
     def rewrite(self, name: bytes, value: bytes) -> None:
         """Write an element. A field keeps its expiry."""
@@ -194,10 +215,27 @@ class Part:
     def copy_from(self, other: Part) -> None:
         """Write all elements of another part of the same type."""
         for name in other.cells:
-            self.put(name, other.get(name) or b"")
+            self.put_copied(name, other.get(name) or b"")
 
 
-def delta_of(kind: int, touched: list[Changes]) -> tuple[dict[bytes, Cell], list[tuple[int, bytes, bytes]]]:
+class Parts(ABC):
+    """All parts of one key. This is what the classes of the types know of a `Collection`."""
+
+    __slots__ = ("context", "parts")
+
+    def __init__(self, context: CausalContext) -> None:
+        self.context = context
+        self.parts: dict[int, Part] = {}
+        """By type. Beside hidden ones, there is more than one only after two leaders have written different types."""
+
+    @abstractmethod
+    def changing(self, kind: int) -> Part:
+        """Return the part of a hidden type, to write it in the present change. It is created if it is missing."""
+
+
+def delta_of(
+    kind: int, numbers: Numbers | None, touched: list[Changes]
+) -> tuple[dict[bytes, Cell], list[tuple[int, bytes, bytes]]]:
     """Return what was written to the cells of one type, and what was removed, as in `cells.Body`."""
     changes = touched[0]
     if len(touched) > 1:
@@ -223,9 +261,9 @@ def delta_of(kind: int, touched: list[Changes]) -> tuple[dict[bytes, Cell], list
             now = versions_in(cell) if cell is not None else []
             gone += [(kind, name, version) for version in before if version not in now]
             for total in old[1] if isinstance(old, list) and len(old[1]) > 1 else ():
-                if anchor_of(total) not in now:
+                if numbers is not None and anchor_of(total) not in now:
                     # A replica that has missed the fold still holds the totals.
-                    gone += [(kind, name, version) for version in replaced_by(kind, total)]
+                    gone += [(kind, name, version) for version in numbers.replaced_by(total)]
             if cell is not None:
                 # The entries that stay are not part of this change.
                 changed[name] = without(cell, before)

@@ -7,8 +7,8 @@ of it yet goes on with its running total (see `cells`), which includes the remov
 Receipts are the cells of a hidden type, `RECEIPTS`. They are merged, repaired and stored like all other cells.
 
     name    the type of the number (1 byte), the actor of the total (8 bytes), the name of the number
-    value   the stamp of the removed total, the stamp at which it began (8 bytes each), and its amount: digits, or a
-            double in a sorted set
+    value   the stamp of the removed total, the stamp at which it began (8 bytes each), and its amount (see
+            `numbers`)
 
 Rule 1: A leader's own total needs no receipt, because that leader begins a new one.
 Rule 2: An actor has one running total in a cell, and begins another only after that one was removed. So the latest
@@ -20,34 +20,28 @@ since when it may be unused.
 
 from __future__ import annotations
 
-import struct
 from typing import Final
 
 from respkv.datatypes.elements.cells import (
     NO_RESULT,
-    SCORE_TOTAL,
     TOTAL_BASE_AT,
     TOTAL_BEGAN_AT,
-    TOTAL_HEADER_BYTES,
     Cell,
-    difference,
     entries_of,
     is_sum,
 )
+from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.sections import Cells
-from respkv.versions.records import ACTOR_AT, HASH, SORTED_SET, STAMP_BYTES, STRING, VERSION_BYTES, have_same, stamp_at
+from respkv.versions.records import ACTOR_AT, STAMP_BYTES, VERSION_BYTES, have_same, stamp_at
 
 RECEIPTS: Final = ord("r")
 """The hidden type. No record has it as its own type: a key with nothing but receipts is a tombstone."""
-COUNTING: Final = (HASH, SORTED_SET, STRING)
-"""The types whose cells can have totals."""
 RECEIPTS_MAX = 100_000
 """With so many receipts in a key, resets add no further ones. It is not `Final`, because tests change it."""
 NAME_AT: Final = 9
 """Where the name of the number begins in the name of a receipt."""
 AMOUNT_AT: Final = 16
 """In the value of a receipt."""
-_DOUBLE: Final = struct.Struct(">d")
 
 
 def name_of(kind: int, name: bytes, total: bytes) -> bytes:
@@ -65,14 +59,9 @@ def latest_in(cell: Cell | None) -> bytes:
     return max(values)
 
 
-def receipt_for(kind: int, total: bytes) -> bytes:
+def receipt_for(numbers: Numbers, total: bytes) -> bytes:
     """Return the value of the receipt for a total."""
-    return total[:STAMP_BYTES] + total[TOTAL_BEGAN_AT:TOTAL_BASE_AT] + _amount_in(kind, total)
-
-
-def _amount_in(kind: int, total: bytes) -> bytes:
-    end = TOTAL_HEADER_BYTES + _DOUBLE.size if kind == SORTED_SET else total.index(b" ", TOTAL_HEADER_BYTES)
-    return total[TOTAL_HEADER_BYTES:end]
+    return total[:STAMP_BYTES] + total[TOTAL_BEGAN_AT:TOTAL_BASE_AT] + numbers.amount_in(total)
 
 
 def applies_to(receipt: bytes, total: bytes) -> bool:
@@ -80,7 +69,7 @@ def applies_to(receipt: bytes, total: bytes) -> bool:
     return len(receipt) > 0 and stamp_at(total, TOTAL_BEGAN_AT) <= stamp_at(receipt, 0)
 
 
-def remainder(kind: int, name: bytes, cell: Cell, receipts: Cells | dict[bytes, Cell]) -> Cell:
+def remainder(kind: int, numbers: Numbers, name: bytes, cell: Cell, *, receipts: Cells | dict[bytes, Cell]) -> Cell:
     """Return a cell whose totals have only what no reset has removed, to read it. That may be the cell itself."""
     if isinstance(cell, bytes):
         return cell
@@ -90,21 +79,15 @@ def remainder(kind: int, name: bytes, cell: Cell, receipts: Cells | dict[bytes, 
         receipt = latest_in(receipts.get(name_of(kind, name, total)))
         if applies_to(receipt, total):
             left = totals.copy() if left is totals else left
-            left[place] = total[:TOTAL_BASE_AT] + NO_RESULT + _numbers_beyond(kind, total, receipt)
+            left[place] = total[:TOTAL_BASE_AT] + NO_RESULT + _numbers_beyond(numbers, total, receipt)
     return cell if left is totals else [cell[0], left]
 
 
-def _numbers_beyond(kind: int, total: bytes, receipt: bytes) -> bytes:
+def _numbers_beyond(numbers: Numbers, total: bytes, receipt: bytes) -> bytes:
     """Return the numbers of a total without the amount of its receipt."""
     # A copy that lacks some deltas may hold an earlier total than the removed one.
     is_later = stamp_at(total, 0) > stamp_at(receipt, 0) and have_same(total, TOTAL_BEGAN_AT, receipt, STAMP_BYTES)
-    if kind == SORTED_SET:
-        amount: float = _DOUBLE.unpack_from(total, TOTAL_HEADER_BYTES)[0] - _DOUBLE.unpack_from(receipt, AMOUNT_AT)[0]
-        # Nothing is known of what was added to an infinite total.
-        return SCORE_TOTAL.pack(amount if is_later and amount == amount else 0.0, 0.0)  # noqa: PLR0124
-    if not is_later:
-        return b"0 "
-    return difference(_amount_in(kind, total), receipt[AMOUNT_AT:]) + b" "
+    return numbers.beyond(total, receipt[AMOUNT_AT:]) if is_later else numbers.nothing()
 
 
 def has_other_totals(cells: Cells, actor: bytes) -> bool:

@@ -1,6 +1,6 @@
 """The format of Redis for DUMP, RESTORE and backups. Pure.
 
 `encoding` reads and writes lengths and strings, and `listpacks` the packed forms of small values.
-`values` converts the value of one key, and `streams` that of a stream.
+`values` has what the payloads of several types share, and `streams` converts a stream.
 `files` reads and writes whole files, and `layouts` finds where each value in them ends.
 """

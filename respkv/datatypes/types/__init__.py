@@ -1,6 +1,5 @@
-"""The types, and what only one of them needs.
+"""The parts of the types, and what only one of them needs.
 
-`kinds`            which part each type has, and which type clients see
 `lists`            the part of a list, and the places of its elements
 `sorted_sets`      the part of a sorted set, and its scores; `ranking` has the members in their order
 `streams`          the part of a stream; `entry_ids` and `consumer_groups` belong to it

@@ -27,7 +27,6 @@ from typing import Final, NamedTuple
 
 from respkv.datatypes.elements.causal_context import CausalContext, unpack_context
 from respkv.datatypes.elements.cells import entries_of, versions_in
-from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.types.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID
 from respkv.datatypes.types.streams import GROUP, LATE, SEEN_AT, STATE, Stream
 from respkv.versions.records import ACTOR_AT, INTERVAL_BYTES, VERSION_BYTES
@@ -303,18 +302,17 @@ def groups_of(stream: Stream) -> list[Group]:
     return [Group(stream, name[len(GROUP) :]) for name in stream.group_names()]
 
 
-def keep_late_entries(original: Part, known: CausalContext, *, copy: Part) -> None:
+def keep_late_entries(original: Stream, known: CausalContext, *, copy: Stream) -> None:
     """Note the late entries of a stream in a copy of it.
 
     There they have new versions, which do not show that they are late.
     """
-    if isinstance(original, Stream) and isinstance(copy, Stream):
-        for group in groups_of(original):
-            if late_ids := group.late_ids(known):
-                position, copied = group.position(), Group(copy, group.name)
-                copied.start(position.last_id, position.read_count)
-                for entry_id in late_ids:
-                    copied.put_late(entry_id)
+    for group in groups_of(original):
+        if late_ids := group.late_ids(known):
+            position, copied = group.position(), Group(copy, group.name)
+            copied.start(position.last_id, position.read_count)
+            for entry_id in late_ids:
+                copied.put_late(entry_id)
 
 
 def is_of_group(name: bytes, value: bytes) -> bool:

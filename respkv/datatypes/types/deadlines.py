@@ -26,7 +26,7 @@ from typing import Final
 
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST, NO_VERSION, Cell, counting, entries_of, is_sum, joined
-from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.types.ranking import Ranking, ranked, scored
 from respkv.datatypes.types.sorted_sets import RANKED_BYTES
@@ -129,7 +129,7 @@ class Times(Ranking):
         return [name for _, name in self.slice(0, count)] if count else []
 
 
-class Schedule:
+class ExpiryOrder:
     """The fields with a deadline, in the order of time."""
 
     __slots__ = ("expiring", "expiring_count", "stale")
@@ -160,17 +160,17 @@ class Schedule:
 class Deadlines(Part):
     """The hidden part with the deadlines. Their order is only kept once it was needed."""
 
-    __slots__ = ("_hash", "_schedule")
+    __slots__ = ("_hash", "_order")
 
     def __init__(self, cells: Cells) -> None:
         super().__init__(cells)
         self._hash: Hash | None = None
-        self._schedule: Schedule | None = None
+        self._order: ExpiryOrder | None = None
 
     def link(self, fields: Hash | None) -> None:
         """Take these fields for those of the key."""
         if fields is not self._hash or (fields is not None and fields.deadlines is not self):
-            self._hash, self._schedule = fields, None
+            self._hash, self._order = fields, None
         if fields is not None:
             fields.deadlines = self
 
@@ -181,40 +181,40 @@ class Deadlines(Part):
         old = super().replace(name, cell)
         if self._hash is not None and self._hash.deadlines is not self:
             # This part was removed from its key, and has missed changes of the fields.
-            self._schedule = None
-        if self._schedule is not None:
+            self._order = None
+        if self._order is not None:
             field = self._field(name)
-            self._schedule.change(name, field, old, adds=False)
-            self._schedule.change(name, field, cell, adds=True)
+            self._order.change(name, field, old, adds=False)
+            self._order.change(name, field, cell, adds=True)
         return old
 
     def follow_field(self, fields: Hash, name: bytes, old: Cell | None, field: Cell | None) -> None:
-        if self._schedule is not None and fields is self._hash:
+        if self._order is not None and fields is self._hash:
             cell = self.cells.get(name)
-            self._schedule.change(name, old, cell, adds=False)
-            self._schedule.change(name, field, cell, adds=True)
+            self._order.change(name, old, cell, adds=False)
+            self._order.change(name, field, cell, adds=True)
 
-    def schedule(self) -> Schedule:
-        if self._schedule is None:
-            for _ in self.schedule_gradually():
+    def order(self) -> ExpiryOrder:
+        if self._order is None:
+            for _ in self.build_order_gradually():
                 pass
-        assert self._schedule is not None
-        return self._schedule
+        assert self._order is not None
+        return self._order
 
-    def schedule_gradually(self) -> Iterator[None]:
+    def build_order_gradually(self) -> Iterator[None]:
         """Build the order section by section, so that other threads can run."""
-        schedule = self._schedule = Schedule()
+        order = self._order = ExpiryOrder()
         for _, section in self.cells.sections():
             for name, cell in section.view().items():
-                schedule.change(name, self._field(name), cell, adds=True)
+                order.change(name, self._field(name), cell, adds=True)
             yield None
 
     def memory_bytes(self) -> int:
         return super().memory_bytes() + RANKED_BYTES * len(self.cells)
 
     def free(self) -> bool:
-        schedule = self._schedule
-        if schedule is not None and (schedule.expiring.free() or schedule.stale.free()):
+        order = self._order
+        if order is not None and (order.expiring.free() or order.stale.free()):
             return True
         return super().free()
 
@@ -251,28 +251,44 @@ class Deadlines(Part):
 
     def first_due_ms(self) -> int:
         """Return when the first field or stale deadline is to be removed, or FOREVER."""
-        schedule = self.schedule()
-        return min(schedule.expiring.first_ms(), schedule.stale.first_ms())
+        order = self.order()
+        return min(order.expiring.first_ms(), order.stale.first_ms())
 
     def last_expiry_ms(self) -> int:
         """Return when the last field expires, or FOREVER if one never does."""
-        schedule = self.schedule()
-        are_all = self._hash is not None and schedule.expiring_count == len(self._hash.cells)
-        return schedule.expiring.last_ms() if are_all else FOREVER
+        order = self.order()
+        are_all = self._hash is not None and order.expiring_count == len(self._hash.cells)
+        return order.expiring.last_ms() if are_all else FOREVER
 
     def next_expiry_ms(self, now_ms: int) -> int:
         """Return when the next field expires after a time, or FOREVER."""
         start = self.expired_count(now_ms)
-        found = self.schedule().expiring.slice(start, start + 1)
+        found = self.order().expiring.slice(start, start + 1)
         return int(found[0][0]) if found else FOREVER
 
     def expired_count(self, now_ms: int) -> int:
-        return self.schedule().expiring.count_until(now_ms)
+        return self.order().expiring.count_until(now_ms)
 
     def expired(self, now_ms: int, count_max: int) -> list[bytes]:
         """Return the fields that have expired first."""
-        return self.schedule().expiring.names_until(now_ms, count_max)
+        return self.order().expiring.names_until(now_ms, count_max)
 
     def stale(self, now_ms: int, count_max: int) -> list[bytes]:
         """Return fields whose stale deadlines may be removed."""
-        return self.schedule().stale.names_until(now_ms, count_max)
+        return self.order().stale.names_until(now_ms, count_max)
+
+
+def deadlines_of(parts: Parts) -> Deadlines | None:
+    part = parts.parts.get(DEADLINES)
+    return part if isinstance(part, Deadlines) else None
+
+
+def has_deadlines(parts: Parts) -> bool:
+    return DEADLINES in parts.parts and len(parts.parts[DEADLINES]) > 0
+
+
+def changing_deadlines(parts: Parts) -> Deadlines:
+    """Return the deadlines, to write them as a part of the present change."""
+    part = parts.changing(DEADLINES)
+    assert isinstance(part, Deadlines)
+    return part

@@ -12,11 +12,10 @@ import random
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements.cells import NO_VERSION, Cell, entries_of, joined
-from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.types.deadlines import DEADLINES, SET_AT, TIME_AT, Deadlines
+from respkv.datatypes.types.deadlines import SET_AT, TIME_AT, Deadlines, changing_deadlines, deadlines_of
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import FOREVER, HASH, STAMP_BYTES, VERSION_BYTES, pack_stamp, stamp_at
 
@@ -26,11 +25,6 @@ REMOVED_MIN: Final = 500
 REMOVED_MAX: Final = 5000
 BACKLOG_SHARE: Final = 16
 """One step removes this share of the expired fields, within these limits. So it keeps up with long pipelines."""
-
-
-def deadlines_of(collection: Collection) -> Deadlines | None:
-    part = collection.parts.get(DEADLINES)
-    return part if isinstance(part, Deadlines) else None
 
 
 class UnexpiredCells(Cells):
@@ -78,22 +72,22 @@ class UnexpiredCells(Cells):
 class Fields(Part):
     """Stands for the part of a hash during one command. To change it, `Collection.part` must have begun a change."""
 
-    __slots__ = ("_collection", "_hash", "_now_ms", "on_expired")
+    __slots__ = ("_hash", "_now_ms", "_parts", "on_expired")
 
-    def __init__(self, collection: Collection, now_ms: int) -> None:
-        fields, deadlines = collection.parts[HASH], deadlines_of(collection)
+    def __init__(self, parts: Parts, now_ms: int) -> None:
+        fields, deadlines = parts.parts[HASH], deadlines_of(parts)
         cells = fields.cells
         if deadlines is not None and deadlines.first_due_ms() <= now_ms:
             cells = UnexpiredCells(cells, deadlines, now_ms)
         super().__init__(cells)
-        self._collection = collection
+        self._parts = parts
         self._hash = fields
         self._now_ms = now_ms
         self.on_expired: Callable[[], None] | None = None
         """Is called for each expired field that a write removes."""
 
     def _entry_of(self, name: bytes) -> bytes:
-        deadlines = deadlines_of(self._collection)
+        deadlines = deadlines_of(self._parts)
         return b"" if deadlines is None else deadlines.entry_of(name)
 
     def get(self, name: bytes) -> bytes | None:
@@ -106,12 +100,10 @@ class Fields(Part):
 
     def expiries(self) -> dict[bytes, int]:
         """Return the times of all fields that have yet to expire."""
-        deadlines = deadlines_of(self._collection)
+        deadlines = deadlines_of(self._parts)
         found: dict[bytes, int] = {}
         if deadlines is not None:
-            for at_ms, name in deadlines.schedule().expiring.slice(
-                deadlines.expired_count(self._now_ms), len(deadlines)
-            ):
+            for at_ms, name in deadlines.order().expiring.slice(deadlines.expired_count(self._now_ms), len(deadlines)):
                 found[name] = int(at_ms)
         return found
 
@@ -137,7 +129,7 @@ class Fields(Part):
             self._remove_deadlines(name)
         elif milliseconds(stamp_at(self._hash.version, 0)) >= stamp_at(entry, TIME_AT):
             # Otherwise the increment would make the deadline void.
-            self._collection.deadlines().put(name, entry[SET_AT:])
+            changing_deadlines(self._parts).put(name, entry[SET_AT:])
         self._hash.add(name, amount, result)
 
     def remove(self, name: bytes) -> bool:
@@ -162,9 +154,9 @@ class Fields(Part):
 
     def set_expiry(self, name: bytes, at_ms: int, bound: bytes = b"") -> None:
         """Let a field expire, which exists. With AT_LEAST or AT_MOST, a concurrent deadline beyond this one stays."""
-        base, deadlines = self._keep_latest_value(name), self._collection.deadlines()
+        base, deadlines = self._keep_latest_value(name), changing_deadlines(self._parts)
         # Without a value, all deadlines of the field apply to it, so this one has to replace them.
-        early = [] if base == NO_VERSION else deadlines.early_entries(name, self._collection.context)
+        early = [] if base == NO_VERSION else deadlines.early_entries(name, self._parts.context)
         entry = deadlines.version + deadlines.version[:STAMP_BYTES] + pack_stamp(at_ms) + base + bound
         deadlines.change(name, joined([*early, entry], []))
 
@@ -186,18 +178,18 @@ class Fields(Part):
         return values[-1][:VERSION_BYTES] if values else NO_VERSION
 
     def _remove_deadlines(self, name: bytes) -> None:
-        deadlines = deadlines_of(self._collection)
+        deadlines = deadlines_of(self._parts)
         if deadlines is not None and name in deadlines.cells:
             deadlines.remove(name)
 
     def _remove_seen_deadlines(self, name: bytes) -> None:
-        deadlines = deadlines_of(self._collection)
+        deadlines = deadlines_of(self._parts)
         if deadlines is not None and name in deadlines.cells:
-            deadlines.change(name, joined(deadlines.early_entries(name, self._collection.context), []))
+            deadlines.change(name, joined(deadlines.early_entries(name, self._parts.context), []))
 
     def remove_expired(self) -> int:
         """Remove some expired fields and stale deadlines. Returns the number of these fields."""
-        deadlines = self._collection.deadlines()
+        deadlines = changing_deadlines(self._parts)
         count_max = min(max(deadlines.expired_count(self._now_ms) // BACKLOG_SHARE, REMOVED_MIN), REMOVED_MAX)
         expired = deadlines.expired(self._now_ms, count_max)
         for name in expired:

@@ -7,24 +7,23 @@ from respkv.datatypes.elements.cells import Cell, is_sum
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.elements.receipts import NAME_AT, applies_to, latest_in, name_of, receipt_for
 from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.types.sorted_sets import SortedSet
-from respkv.versions.records import SORTED_SET
 
 
 class Receipts(Part):
     """What resets have removed of the totals in the other parts."""
 
-    __slots__ = ("members",)
+    __slots__ = ("counting",)
 
     def __init__(self, cells: Cells) -> None:
         super().__init__(cells)
-        self.members: SortedSet | None = None
-        """The sorted set of the key, whose order depends on these cells."""
+        self.counting: dict[int, Part] = {}
+        """The parts of the key that can have totals, by type."""
 
     def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
         old = super().replace(name, cell)
-        if self.members is not None and name[0] == SORTED_SET:
-            self.members.rank_again(name[NAME_AT:])
+        part = self.counting.get(name[0])
+        if part is not None:
+            part.follow_receipt(name[NAME_AT:])
         return old
 
     def write(self, kind: int, name: bytes, total: bytes, *, may_continue: bool) -> None:
@@ -36,4 +35,4 @@ class Receipts(Part):
         else:
             is_needed = bool(old) or (may_continue and not is_sum(total) and len(self.cells) < receipts.RECEIPTS_MAX)
         if is_needed:
-            self.put(place, max(old, receipt_for(kind, total)))
+            self.put(place, max(old, receipt_for(self.counting[kind].numbers, total)))

@@ -15,21 +15,22 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from math import isinf
+from math import isfinite, isinf, isnan
 from typing import Final
 
 from respkv.datatypes.elements.cells import (
     AT_LEAST,
     NO_RESULT,
-    SCORE_TOTAL,
     TOTAL_HEADER_BYTES,
     Cell,
     counting,
     entries_of,
     is_result_current,
+    is_sum,
     joined,
     next_total,
 )
+from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.elements.receipts import NAME_AT
 from respkv.datatypes.elements.sections import Cells
@@ -39,6 +40,10 @@ from respkv.versions.records import STAMP_BYTES, VERSION_BYTES
 _SCORE: Final = struct.Struct(">d")
 SCORE_END: Final = VERSION_BYTES + 8
 """Where the score ends in a value."""
+SCORE_TOTAL: Final = struct.Struct(">dd")
+"""The numbers in a total: the sum of the increments, and the score after the last one."""
+SCORE_TOTAL_BYTES: Final = TOTAL_HEADER_BYTES + 16
+_ROUNDINGS_MAX: Final = 3
 RANKED_BYTES: Final = 75
 """The memory that the order of a sorted set takes for each member."""
 
@@ -85,18 +90,17 @@ class SortedSet(Part):
             self._reduced[name] = score
         return score
 
-    def rank_again(self, name: bytes) -> None:
-        """Follow a change of the receipts for a member."""
+    def follow_receipt(self, name: bytes) -> None:
         cell = None if self._ranking is None else self.cells.get(name)
         if self._ranking is not None and isinstance(cell, list):
             self._move(self._ranking, name, cell, cell)
 
-    def use_receipts(self, kind: int, cells: Cells | None) -> None:
+    def use_receipts(self, kind: int, numbers: Numbers, cells: Cells | None) -> None:
         is_other = cells is not self.receipts
-        super().use_receipts(kind, cells)
+        super().use_receipts(kind, numbers, cells)
         if is_other and self._ranking is not None:
             for name in [*(self._reduced or ()), *([] if cells is None else [each[NAME_AT:] for each in cells])]:
-                self.rank_again(name)
+                self.follow_receipt(name)
 
     def memory_bytes(self) -> int:
         return super().memory_bytes() + (RANKED_BYTES * len(self.cells) if self._ranking is not None else 0)
@@ -121,6 +125,9 @@ class SortedSet(Part):
     def put_bound(self, name: bytes, score: float, bound: bytes) -> None:
         """Write a member. With AT_LEAST or AT_MOST as `bound`, a concurrent score beyond this one stays."""
         self.put(name, pack_score(score) + bound)
+
+    def add(self, name: bytes, amount: bytes, result: bytes) -> None:
+        self.increase(name, unpack_score(amount), unpack_score(result))
 
     def increase(self, name: bytes, amount: float, result: float | None = None) -> float:
         """Add to a score, and return the new one. The caller has checked that it is a number.
@@ -159,7 +166,10 @@ class SortedSet(Part):
     def scores(self) -> dict[bytes, float]:
         return {name: score_of(self.counted(name, cell)) for name, cell in self.cells.items()}
 
-    def rank_gradually(self) -> Iterator[None]:
+    def build_order(self) -> None:
+        self.ranking()
+
+    def build_order_gradually(self) -> Iterator[None]:
         """Build the order section by section. A single sort would keep other threads from running until its end."""
         ranking = self._ranking = Ranking([])
         for _, section in self.cells.sections():
@@ -173,6 +183,74 @@ class SortedSet(Part):
                 [ranked_as(self._score_to_rank(name, cell), name) for name, cell in self.cells.items()]
             )
         return self._ranking
+
+
+class Doubles(Numbers):
+    """Two doubles. Only a `SortedSet` reads and writes them."""
+
+    def amount_in(self, total: bytes) -> bytes:
+        return total[TOTAL_HEADER_BYTES : TOTAL_HEADER_BYTES + _SCORE.size]
+
+    def replaced_at(self, total: bytes) -> int:
+        return SCORE_TOTAL_BYTES
+
+    def is_amount(self, amount: bytes) -> bool:
+        return len(amount) == _SCORE.size and is_score_at(amount, 0)
+
+    def has_increment(self, total: bytes) -> bool:
+        is_whole = len(total) == SCORE_TOTAL_BYTES or (len(total) > SCORE_TOTAL_BYTES and is_sum(total))
+        return is_whole and is_score_at(total, TOTAL_HEADER_BYTES) and is_score_at(total, SCORE_TOTAL_BYTES - 8)
+
+    def beyond(self, total: bytes, amount: bytes) -> bytes:
+        left = unpack_score(self.amount_in(total)) - unpack_score(amount)
+        # Nothing is known of what was added to an infinite total.
+        return self.nothing() if isnan(left) else SCORE_TOTAL.pack(left, 0.0)
+
+    def nothing(self) -> bytes:
+        return SCORE_TOTAL.pack(0.0, 0.0)
+
+    def counting_totals(self, cell: Cell) -> list[bytes]:
+        return scoring(cell)[1]
+
+    def sum_for(self, cell: Cell, replaced: list[bytes], *, header: bytes, versions: bytes) -> bytes:
+        kept = [total for total in cell[1] if total not in replaced]
+        amount = 0.0
+        for total in replaced:
+            amount += unpack_score(self.amount_in(total))
+        # Doubles that are added in another order may be rounded differently. The sum makes up for that.
+        for _ in range(_ROUNDINGS_MAX):
+            if isnan(amount):
+                break
+            made = header + SCORE_TOTAL.pack(amount, 0.0) + versions
+            score = score_of(joined(cell[0], [*kept, made]))
+            if score == score_of(cell):
+                return made
+            amount += score_of(cell) - score
+        return b""
+
+    def increment_between(self, old: bytes | None, new: bytes | None) -> bytes | None:
+        score = 0.0 if new is None else unpack_score(new) + 0.0
+        amount = score - (0.0 if old is None else unpack_score(old))
+        return SCORE_TOTAL.pack(amount, score) if isfinite(amount) else None
+
+    def split(self, increment: bytes) -> tuple[bytes, bytes]:
+        return increment[: _SCORE.size], increment[_SCORE.size :]
+
+    def bound_in(self, entry: bytes) -> bytes:
+        return entry[SCORE_END:]
+
+
+DOUBLES: Final = Doubles()
+
+
+def is_score_at(packed: bytes, at: int) -> bool:
+    """Return whether the double that begins at this place is a number."""
+    # Most numbers are neither infinite nor NaN.
+    return packed[at] & 127 != 127 or not isnan(_SCORE.unpack_from(packed, at)[0])
+
+
+def unpack_score(value: bytes) -> float:
+    return float(_SCORE.unpack(value)[0])
 
 
 def pack_score(score: float) -> bytes:

@@ -133,10 +133,6 @@ class Stream(Part):
         """Return which writes this copy has seen."""
         return self.context.floor + self.context.pack()
 
-    def copy_from(self, other: Part) -> None:
-        for name in other.cells:
-            self.put_copied(name, other.get(name) or b"")
-
     def put_copied(self, name: bytes, value: bytes) -> bool:
         """Write a cell of another copy. Its entries get new versions here, which groups must not take for late ones."""
         return self.put(name, value[:SEEN_AT] + self.seen() if name.startswith(GROUP) else value)

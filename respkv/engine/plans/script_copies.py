@@ -13,15 +13,13 @@ from itertools import chain
 
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.elements.parts import Part
-from respkv.datatypes.types.fields import deadlines_of
-from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.context import Request
 from respkv.engine.plans.scratch import Scratch
 from respkv.keyspace.patches import Patch, as_plain_string, patch_between
 from respkv.leader.host import scripts_in
 from respkv.storage.section_rows import read_sections
 from respkv.transport.turn import Turn
-from respkv.versions.records import ABSENT, SORTED_SET
+from respkv.versions.records import ABSENT
 
 
 class ScriptCopies(Scratch):
@@ -43,11 +41,7 @@ class ScriptCopies(Scratch):
         """Add the large collections."""
         for key in self._sections:
             collection = self._original(key)
-            members, deadlines = collection.parts.get(SORTED_SET), deadlines_of(collection)
-            for _ in chain(
-                members.rank_gradually() if isinstance(members, SortedSet) else (),
-                () if deadlines is None else deadlines.schedule_gradually(),
-            ):
+            for _ in chain.from_iterable(part.build_order_gradually() for part in collection.parts.values()):
                 if is_killed():
                     return
             self._large_parts[key] = collection.parts.get(collection.kind())

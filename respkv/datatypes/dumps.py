@@ -1,0 +1,80 @@
+"""Values as DUMP returns them and RESTORE takes them: a type, the value, and the footer of `rdb.encoding`. Pure.
+
+Redis has several types for each kind of collection, because it saves small ones in packed forms. respkv reads all of
+them. It writes the oldest one that can hold the value, so that as many versions of Redis as possible read it.
+"""
+
+from __future__ import annotations
+
+import struct
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from respkv.datatypes.kinds.base import Kind
+from respkv.datatypes.kinds.strings import dump_string
+from respkv.datatypes.kinds.table import KINDS
+from respkv.datatypes.rdb.encoding import Reader, opened, sealed
+from respkv.datatypes.rdb.layouts import MODULE_VALUE, module_name, remembers_producers
+from respkv.errors import MalformedDumpError
+from respkv.resp.budget import Budget
+
+
+class Value(NamedTuple):
+    """What a payload holds."""
+
+    kind: Kind[Any, Any]
+    elements: Any
+    """What `Kind.restore` takes."""
+
+
+def dumped_string(value: bytes) -> bytes:
+    return sealed(dump_string(value))
+
+
+def restored(payload: bytes, budget: Budget | None = None) -> Value:
+    """Return what a payload holds. Raises ClientError with Redis's text if it is damaged."""
+    body = opened(payload)
+    reader = Reader(body, 1)
+    reader.budget = budget or reader.budget
+    try:
+        number = _type_in(body)
+        kind = KINDS.by_reader[number]
+        elements = kind.readers[number](reader)
+    except (KeyError, IndexError, ValueError, struct.error):
+        raise MalformedDumpError from None
+    if not elements:
+        raise MalformedDumpError
+    return Value(kind, elements)
+
+
+def _type_in(payload: bytes) -> int | str:
+    """Return the number of the type, or the name of its module."""
+    if payload[0] == MODULE_VALUE:
+        with suppress(MalformedDumpError):
+            return module_name(Reader(payload, 1).length())
+    return payload[0]
+
+
+def why_refused(payload: bytes) -> str:
+    """Explain why `restored` has refused a payload. RESTORE itself only says what Redis says."""
+    number = _type_in(payload)
+    if number in KINDS.by_reader:
+        return "the value is damaged or too large, or a node is too old to read it"
+    what = f"module {number}" if isinstance(number, str) else f"type {number} of the RDB format"
+    return f"respkv cannot hold values of this type ({what})"
+
+
+def why_incomplete(payload: bytes) -> str:
+    """Explain what `restored` leaves out of a payload that it has accepted.
+
+    Returns an empty string if that is nothing.
+    """
+    try:
+        is_complete = not remembers_producers(Reader(payload))
+    except MalformedDumpError:
+        # `restored` does not read so far.
+        is_complete = False
+    reason = (
+        "what XADD IDMP remembers of its producers, because respkv has no such option. Entries and groups have arrived"
+    )
+    return "" if is_complete else reason

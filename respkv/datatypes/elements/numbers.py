@@ -1,0 +1,133 @@
+"""How a type writes the numbers in its totals, sums and receipts (see `cells`). Pure.
+
+Each type that can be incremented names one of these classes. `Doubles` is in `types.sorted_sets`.
+"""
+
+from __future__ import annotations
+
+import re
+from abc import ABC, abstractmethod
+from typing import Final
+
+from respkv.datatypes.elements.cells import (
+    TOTAL_HEADER_BYTES,
+    Cell,
+    counting,
+    difference,
+    is_sum,
+    joined,
+    sum_of,
+    value_of,
+)
+from respkv.versions.records import VERSION_BYTES
+
+_is_decimal: Final = re.compile(rb"[+-]?(?:[0-9.]+(?:[eE][+-]?[0-9]{1,5})?|[0.]+[eE][+-]?[0-9]+)").fullmatch
+"""A longer exponent would make the sum of a few bytes very long."""
+
+
+class Numbers(ABC):
+    """An *increment* is what follows the header of a total: the amount, and the result."""
+
+    @abstractmethod
+    def amount_in(self, total: bytes) -> bytes:
+        """Return the sum of the increments in a total."""
+
+    @abstractmethod
+    def replaced_at(self, total: bytes) -> int:
+        """Return where the versions begin that a sum has replaced."""
+
+    def replaced_by(self, total: bytes) -> list[bytes]:
+        """Return the versions of the totals that a sum has replaced, as long as a replica may still hold them."""
+        if not is_sum(total):
+            return []
+        return [total[at : at + VERSION_BYTES] for at in range(self.replaced_at(total), len(total), VERSION_BYTES)]
+
+    # --- from other nodes
+
+    @abstractmethod
+    def is_amount(self, amount: bytes) -> bool:
+        """Return whether a receipt can have this amount."""
+
+    @abstractmethod
+    def has_increment(self, total: bytes) -> bool:
+        """Return whether a total or a sum has well-formed numbers behind its header."""
+
+    # --- receipts
+
+    @abstractmethod
+    def beyond(self, total: bytes, amount: bytes) -> bytes:
+        """Return the increment of a total without an amount that was removed. It has no result."""
+
+    @abstractmethod
+    def nothing(self) -> bytes:
+        """Return the increment of a total that was removed whole."""
+
+    # --- folds
+
+    @abstractmethod
+    def counting_totals(self, cell: Cell) -> list[bytes]:
+        """Return the totals that add to the value of a cell."""
+
+    @abstractmethod
+    def sum_for(self, cell: Cell, replaced: list[bytes], *, header: bytes, versions: bytes) -> bytes:
+        """Return the sum that replaces some totals of a cell, or nothing if each would change the number."""
+
+    # --- patches
+
+    @abstractmethod
+    def increment_between(self, old: bytes | None, new: bytes | None) -> bytes | None:
+        """Return the increment that leads from one result of `Part.get` to another, or None if there is none."""
+
+    @abstractmethod
+    def split(self, increment: bytes) -> tuple[bytes, bytes]:
+        """Return the amount and the result, as `Part.add` takes them."""
+
+    @abstractmethod
+    def bound_in(self, entry: bytes) -> bytes:
+        """Return the byte that makes a value a bound, or nothing."""
+
+
+class Decimals(Numbers):
+    """Digits with a blank between them, which add up exactly. A plain `Part` reads and writes them."""
+
+    def amount_in(self, total: bytes) -> bytes:
+        return total[TOTAL_HEADER_BYTES : total.index(b" ", TOTAL_HEADER_BYTES)]
+
+    def replaced_at(self, total: bytes) -> int:
+        return total.index(b" ", TOTAL_HEADER_BYTES) + 1
+
+    def is_amount(self, amount: bytes) -> bool:
+        return _is_decimal(amount) is not None
+
+    def has_increment(self, total: bytes) -> bool:
+        amount, blank, _ = total[TOTAL_HEADER_BYTES:].partition(b" ")
+        return bool(blank) and self.is_amount(amount)
+
+    def beyond(self, total: bytes, amount: bytes) -> bytes:
+        return difference(self.amount_in(total), amount) + b" "
+
+    def nothing(self) -> bytes:
+        return b"0 "
+
+    def counting_totals(self, cell: Cell) -> list[bytes]:
+        return counting(cell)[1]
+
+    def sum_for(self, cell: Cell, replaced: list[bytes], *, header: bytes, versions: bytes) -> bytes:
+        kept = [total for total in cell[1] if total not in replaced]
+        made = b"%b%b %b" % (header, sum_of([self.amount_in(total) for total in replaced]), versions)
+        return made if value_of(joined(cell[0], [*kept, made])) == value_of(cell) else b""
+
+    def increment_between(self, old: bytes | None, new: bytes | None) -> bytes | None:
+        result = new or b"0"
+        amount = difference(result, old or b"0")
+        return b"%b %b" % (amount, result) if self.is_amount(amount) else None
+
+    def split(self, increment: bytes) -> tuple[bytes, bytes]:
+        amount, _, result = increment.partition(b" ")
+        return amount, result
+
+    def bound_in(self, entry: bytes) -> bytes:
+        return b""
+
+
+DECIMALS: Final = Decimals()

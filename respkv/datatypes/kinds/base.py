@@ -1,0 +1,167 @@
+"""What the class of a type has to answer. Pure.
+
+Merging, storing and repair are the same for all types. A type says what its cells mean.
+
+Rule 1: Nothing here has a default if a wrong answer could lose data.
+Rule 2: Code outside `commands` asks the class, and does not compare types. The exceptions are strings and the timer of
+a hash, because the head of a record has them (see `versions.records`).
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable
+from typing import Final, Generic, TypeVar, cast
+
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import Cell
+from respkv.datatypes.elements.numbers import Numbers
+from respkv.datatypes.elements.parts import Part, Parts
+from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.rdb.encoding import Reader
+from respkv.formats import Feature
+
+P = TypeVar("P", bound=Part)
+"""The class through which commands read and change the elements of a type."""
+V = TypeVar("V")
+"""A value as a payload of DUMP has it, without versions. It is false if it has no elements."""
+
+LISTPACK_ELEMENT_BYTES_MAX: Final = 64
+"""Redis does not keep a hash, a set or a sorted set in a listpack if one of its elements is longer."""
+
+
+class PartKind(ABC):
+    """The type of any part of a collection."""
+
+    def __init__(self, *, code: int, is_ordered: bool, numbers: Numbers | None) -> None:
+        self.code = code
+        """The letter that stands for it in records."""
+        self.is_ordered = is_ordered
+        """Whether its cells are in the order of their names. If not, they are in the order of hashes."""
+        self.numbers = numbers
+        """How its totals are written, or None if it is never incremented. Replicas refuse totals then."""
+
+    @abstractmethod
+    def new_part(self, cells: Cells) -> Part:
+        """Return the part that holds these cells."""
+
+    @abstractmethod
+    def are_valid(self, cells: dict[bytes, Cell]) -> bool:
+        """Return whether cells from another node have names and values of this type.
+
+        The caller has checked their versions and their totals.
+        """
+
+    def empty_part(self) -> Part:
+        return self.new_part(Cells(is_ordered=self.is_ordered))
+
+
+class HiddenKind(PartKind):
+    """A type whose cells belong to other parts. A key with nothing else does not exist."""
+
+    def __init__(self, *, code: int, is_ordered: bool, numbers: Numbers | None) -> None:
+        super().__init__(code=code, is_ordered=is_ordered, numbers=numbers)
+        self.followed: dict[int, PartKind] = {}
+        """The types that it `follows`, by code. Set by the table."""
+
+    @abstractmethod
+    def follows(self, kind: PartKind) -> bool:
+        """Return whether its cells belong to the elements of a type."""
+
+    @abstractmethod
+    def link(self, parts: dict[int, Part]) -> None:
+        """Connect its part with those that it follows. Any of them may have come or gone."""
+
+    @abstractmethod
+    def early_cells(self, part: Part, seen: CausalContext) -> dict[bytes, Cell]:
+        """Return the cells that a deletion of the key spares, because they belong to writes that it has not seen."""
+
+
+class Pieces(ABC, Generic[V]):
+    """How backups and imports move a large value with ordinary commands. An element is a tuple of words."""
+
+    def __init__(self, *, measure: bytes, scan: bytes, write: bytes, words_count: int) -> None:
+        self.measure, self.scan, self.write = measure, scan, write
+        """The commands that count the elements, read some with a cursor, and add some."""
+        self.words_count = words_count
+        """How many words of a reply to `scan` make an element."""
+
+    @abstractmethod
+    def divide(self, value: V) -> Iterable[tuple[bytes, ...]]:
+        """Return the elements of a value."""
+
+    @abstractmethod
+    def dump(self, elements: Iterable[tuple[bytes, ...]]) -> bytes | None:
+        """Return what `Kind.dump` would for these elements, or None without any. A scan may repeat them."""
+
+    def arguments(self, words: list[bytes]) -> list[bytes]:
+        """Return the words of some elements in the order in which `write` takes them."""
+        return words
+
+
+class Kind(PartKind, Generic[P, V]):
+    """A type that clients see."""
+
+    def __init__(
+        self,
+        *,
+        code: int,
+        name: str,
+        is_ordered: bool,
+        numbers: Numbers | None,
+        feature: Feature | None,
+        is_patched_whole: bool,
+        readers: dict[int | str, Callable[[Reader], V]],
+        pieces: Pieces[V] | None,
+    ) -> None:
+        super().__init__(code=code, is_ordered=is_ordered, numbers=numbers)
+        self.name = name
+        """The reply to TYPE."""
+        self.feature = feature
+        """What a cluster needs before such a key is created, or None if every format has this type."""
+        self.is_patched_whole = is_patched_whole
+        """Whether a long script writes back the whole value, as RESTORE would, instead of the changed cells. It has to
+        if the type has hidden cells, or if its cells name versions (see `keyspace.patches`)."""
+        self.readers = readers
+        """What reads a payload of DUMP, by the number of its type in Redis, or by the name of its module. That of a
+        module begins with the module's id. They raise MalformedDumpError."""
+        self.pieces = pieces
+        """None if even a large value travels in one RESTORE."""
+        self.empty = cast("P", self.empty_part())
+        """Stands for a missing key in commands that read. It must not be changed."""
+
+    def part_in(self, parts: Parts) -> P:
+        return cast("P", parts.parts[self.code])
+
+    def for_reading(self, parts: Parts, now_ms: int) -> P | None:
+        """Return what commands read of a key of this type, or None if nothing of it is left to see."""
+        return self.part_in(parts)
+
+    def for_writing(self, part: Part, parts: Parts) -> P:
+        """Return what commands change, given the part on which a change has begun."""
+        return cast("P", part)
+
+    def may_grow(self, *, written_count: int, removed_count: int) -> bool:
+        """Return whether a key may have more elements after so many of its cells were written and removed."""
+        return written_count > 0
+
+    @abstractmethod
+    def encoding(self, part: P) -> bytes:
+        """Return the reply to OBJECT ENCODING: how Redis would store these elements."""
+
+    @abstractmethod
+    def dump(self, part: P, seen: CausalContext) -> bytes:
+        """Return a payload that one of the `readers` reads, without its footer. `seen` is the key's context."""
+
+    @abstractmethod
+    def restore(self, value: V, part: P) -> None:
+        """Write what one of the `readers` has returned into an empty key."""
+
+    @abstractmethod
+    def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
+        """Write the elements of a key into an empty one, on whose part a change has begun. They get new versions."""
+
+
+def have_short_names(cells: Cells, *, count_max: int) -> bool:
+    """Return whether Redis would keep these names in a listpack."""
+    return len(cells) <= count_max and all(len(name) <= LISTPACK_ELEMENT_BYTES_MAX for name in cells)

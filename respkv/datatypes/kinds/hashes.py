@@ -1,0 +1,167 @@
+"""Hashes. The name of a cell is the field. Pure.
+
+Commands get `Fields` in place of the part if fields have deadlines. For writes `keyspace.hashes` sees to that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import Cell
+from respkv.datatypes.elements.numbers import DECIMALS
+from respkv.datatypes.elements.parts import Part, Parts
+from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.kinds.base import LISTPACK_ELEMENT_BYTES_MAX, Kind, Pieces, have_short_names
+from respkv.datatypes.rdb.encoding import Reader, length, string
+from respkv.datatypes.rdb.listpacks import listpack_elements, ziplist_elements, zipmap_elements
+from respkv.datatypes.rdb.values import ExpiringFields, counted_payload, named, paired, with_expiries
+from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX, Hash, has_deadlines
+from respkv.datatypes.types.fields import Fields
+from respkv.errors import MalformedDumpError
+from respkv.versions.records import HASH
+
+LISTPACK_FIELDS_MAX: Final = 512
+_EXPIRING_HASH: Final = b"\x18"
+"""What respkv writes for a hash whose fields expire. Redis reads it since 7.4, and Valkey does not."""
+
+
+class HashKind(Kind[Part, dict[bytes, bytes]]):
+    """The value in a payload has the fields and their values. It is `ExpiringFields` if some of them expire."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            code=HASH,
+            name="hash",
+            is_ordered=False,
+            numbers=DECIMALS,
+            feature=None,
+            is_patched_whole=False,
+            readers={
+                4: _strings,
+                9: _zipmap,
+                13: _ziplist,
+                16: _listpack,
+                22: _expiring_strings_of_valkey,
+                24: _expiring_strings,
+                25: _expiring_listpack,
+            },
+            pieces=HashPieces(measure=b"HLEN", scan=b"HSCAN", write=b"HSET", words_count=2),
+        )
+
+    def new_part(self, cells: Cells) -> Part:
+        return Hash(cells)
+
+    def are_valid(self, cells: dict[bytes, Cell]) -> bool:
+        return True
+
+    def for_reading(self, parts: Parts, now_ms: int) -> Part | None:
+        if not has_deadlines(parts):
+            return self.part_in(parts)
+        fields = Fields(parts, now_ms)
+        return fields if len(fields) else None
+
+    def encoding(self, part: Part) -> bytes:
+        if not have_short_names(part.cells, count_max=LISTPACK_FIELDS_MAX):
+            return b"hashtable"
+        if any(len(value) > LISTPACK_ELEMENT_BYTES_MAX for value in part.values().values()):
+            return b"hashtable"
+        return b"listpackex" if isinstance(part, Fields) else b"listpack"
+
+    def dump(self, part: Part, seen: CausalContext) -> bytes:
+        return _dump(part.values(), part.expiries() if isinstance(part, Fields) else {})
+
+    def restore(self, value: dict[bytes, bytes], part: Part) -> None:
+        """`ExpiringFields` need `Fields` as the part."""
+        for name, text in value.items():
+            part.put(name, text)
+        if isinstance(value, ExpiringFields):
+            assert isinstance(part, Fields)
+            for name, at_ms in value.expiries.items():
+                part.set_expiry(name, at_ms)
+
+    def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
+        if has_deadlines(source):
+            Fields(target, now_ms).copy_from(Fields(source, now_ms))
+        else:
+            self.part_in(target).copy_from(self.part_in(source))
+
+
+class HashPieces(Pieces[dict[bytes, bytes]]):
+    """An element is a field and its value. One that expires also has the digits of that time, in unix ms."""
+
+    def divide(self, value: dict[bytes, bytes]) -> Iterable[tuple[bytes, ...]]:
+        expiries: dict[bytes, int] = value.expiries if isinstance(value, ExpiringFields) else {}
+        for name, text in value.items():
+            if name in expiries:
+                yield name, text, b"%d" % expiries[name]
+            else:
+                yield name, text
+
+    def dump(self, elements: Iterable[tuple[bytes, ...]]) -> bytes | None:
+        fields = {element[0]: element[1:] for element in elements}
+        expiries = {name: int(rest[1]) for name, rest in fields.items() if len(rest) > 1}
+        return _dump({name: rest[0] for name, rest in fields.items()}, expiries) if fields else None
+
+
+def _dump(values: dict[bytes, bytes], expiries: dict[bytes, int]) -> bytes:
+    if not expiries:
+        return counted_payload(4, [string(name) + string(value) for name, value in values.items()])
+    first_ms = min(expiries.values())
+    packed = [
+        length(expiries.get(name, first_ms - 1) - first_ms + 1) + string(name) + string(value)
+        for name, value in values.items()
+    ]
+    return _EXPIRING_HASH + first_ms.to_bytes(8, "little") + length(len(values)) + b"".join(packed)
+
+
+def _strings(reader: Reader) -> dict[bytes, bytes]:
+    return paired([reader.string() for _ in range(2 * reader.length())])
+
+
+def _zipmap(reader: Reader) -> dict[bytes, bytes]:
+    return paired(reader.elements(zipmap_elements))
+
+
+def _ziplist(reader: Reader) -> dict[bytes, bytes]:
+    return paired(reader.elements(ziplist_elements))
+
+
+def _listpack(reader: Reader) -> dict[bytes, bytes]:
+    return paired(reader.elements(listpack_elements))
+
+
+def _expiring_strings(reader: Reader) -> dict[bytes, bytes]:
+    """Read the earliest expiry, and then each field behind its own: 0 for none, otherwise 1 more than the distance."""
+    first_ms = int.from_bytes(reader.take(8), "little")
+    fields = [(reader.length(), reader.string(), reader.string()) for _ in range(reader.length())]
+    return _expiring([(name, value, first_ms + later - 1 if later else None) for later, name, value in fields])
+
+
+def _expiring_listpack(reader: Reader) -> dict[bytes, bytes]:
+    """Read a listpack that has an expiry after each value, or 0."""
+    reader.skip(8)  # The earliest expiry.
+    words = reader.elements(listpack_elements)
+    times = [int(word) or None for word in words[2::3]]
+    return _expiring(list(zip(words[::3], words[1::3], times, strict=True)))
+
+
+def _expiring_strings_of_valkey(reader: Reader) -> dict[bytes, bytes]:
+    """Read a hash that has an expiry after each value, or -1."""
+    fields: list[tuple[bytes, bytes, int | None]] = []
+    for _ in range(reader.length()):
+        name, value, at_ms = reader.string(), reader.string(), int.from_bytes(reader.take(8), "little", signed=True)
+        fields.append((name, value, None if at_ms == -1 else at_ms))
+    return _expiring(fields)
+
+
+def _expiring(fields: list[tuple[bytes, bytes, int | None]]) -> dict[bytes, bytes]:
+    """Valkey allows later times than Redis and respkv. They become the latest possible one."""
+    expiries = {name: min(at_ms, DEADLINE_MS_MAX) for name, _, at_ms in fields if at_ms is not None}
+    if min(expiries.values(), default=0) < 0:
+        raise MalformedDumpError
+    return with_expiries(named([(name, value) for name, value, _ in fields]), expiries)
+
+
+HASH_KIND: Final = HashKind()

@@ -1,0 +1,93 @@
+"""Lists. The name of a cell is the place of its element (see `types.lists`). Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import Cell
+from respkv.datatypes.elements.parts import Part, Parts
+from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.kinds.base import Kind, Pieces
+from respkv.datatypes.rdb.encoding import Reader, string
+from respkv.datatypes.rdb.listpacks import listpack_elements, ziplist_elements
+from respkv.datatypes.rdb.values import counted_payload, read_strings
+from respkv.datatypes.types.lists import List
+from respkv.versions.records import LIST
+
+LISTPACK_BYTES_MAX: Final = 8192
+ELEMENT_OVERHEAD_BYTES: Final = 2
+"""What a short element of a listpack takes in addition to its text."""
+_PLAIN_NODE: Final = 1
+"""A node of a list that is a single long element, rather than a listpack."""
+
+
+class ListKind(Kind[List, list[bytes]]):
+    """The value in a payload has the elements in their order."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            code=LIST,
+            name="list",
+            is_ordered=True,
+            numbers=None,
+            feature=None,
+            is_patched_whole=False,
+            readers={1: read_strings, 10: _ziplist, 14: _ziplist_nodes, 18: _listpack_nodes},
+            pieces=ListPieces(measure=b"LLEN", scan=b"LRANGE", write=b"RPUSH", words_count=1),
+        )
+
+    def new_part(self, cells: Cells) -> Part:
+        return List(cells)
+
+    def are_valid(self, cells: dict[bytes, Cell]) -> bool:
+        return True
+
+    def encoding(self, part: List) -> bytes:
+        if len(part) * ELEMENT_OVERHEAD_BYTES > LISTPACK_BYTES_MAX:
+            return b"quicklist"
+        size = sum([len(element) + ELEMENT_OVERHEAD_BYTES for element in part.slice(0, len(part))])
+        return b"listpack" if size <= LISTPACK_BYTES_MAX else b"quicklist"
+
+    def dump(self, part: List, seen: CausalContext) -> bytes:
+        return _dump(part.slice(0, len(part)))
+
+    def restore(self, value: list[bytes], part: List) -> None:
+        part.push(value, left=False)
+
+    def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
+        self.part_in(target).copy_from(self.part_in(source))
+
+
+class ListPieces(Pieces[list[bytes]]):
+    """A list has no cursor, so it is read by index."""
+
+    def divide(self, value: list[bytes]) -> Iterable[tuple[bytes, ...]]:
+        return zip(value)
+
+    def dump(self, elements: Iterable[tuple[bytes, ...]]) -> bytes | None:
+        words = [element[0] for element in elements]
+        return _dump(words) if words else None
+
+
+def _dump(elements: list[bytes]) -> bytes:
+    return counted_payload(1, [string(element) for element in elements])
+
+
+def _ziplist(reader: Reader) -> list[bytes]:
+    return reader.elements(ziplist_elements)
+
+
+def _ziplist_nodes(reader: Reader) -> list[bytes]:
+    return [element for _ in range(reader.length()) for element in _ziplist(reader)]
+
+
+def _listpack_nodes(reader: Reader) -> list[bytes]:
+    elements: list[bytes] = []
+    for _ in range(reader.length()):
+        elements += [reader.string()] if reader.length() == _PLAIN_NODE else reader.elements(listpack_elements)
+    return elements
+
+
+LIST_KIND: Final = ListKind()

@@ -1,0 +1,110 @@
+"""Sets. The name of a cell is the member, and it has no value. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import Cell
+from respkv.datatypes.elements.parts import Part, Parts
+from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.kinds.base import Kind, Pieces, have_short_names
+from respkv.datatypes.rdb.encoding import Reader, string
+from respkv.datatypes.rdb.listpacks import intset_elements, listpack_elements
+from respkv.datatypes.rdb.values import counted_payload, named, read_strings
+from respkv.errors import NotAnIntegerError
+from respkv.resp.numbers import parse_integer
+from respkv.versions.records import SET, VERSION_BYTES
+
+LISTPACK_MEMBERS_MAX: Final = 128
+INTSET_MEMBERS_MAX: Final = 512
+
+
+class SetKind(Kind[Part, dict[bytes, bytes]]):
+    """The value in a payload has the members, each with an empty value."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            code=SET,
+            name="set",
+            is_ordered=False,
+            numbers=None,
+            feature=None,
+            is_patched_whole=False,
+            readers={2: _strings, 11: _intset, 20: _listpack},
+            pieces=SetPieces(measure=b"SCARD", scan=b"SSCAN", write=b"SADD", words_count=1),
+        )
+
+    def new_part(self, cells: Cells) -> Part:
+        return Part(cells)
+
+    def are_valid(self, cells: dict[bytes, Cell]) -> bool:
+        for cell in cells.values():
+            if isinstance(cell, bytes):
+                if len(cell) != VERSION_BYTES:
+                    return False
+            elif any(len(entry) != VERSION_BYTES for entry in cell[0]):
+                return False
+        return True
+
+    def encoding(self, part: Part) -> bytes:
+        if is_intset(part.cells):
+            return b"intset"
+        return b"listpack" if have_short_names(part.cells, count_max=LISTPACK_MEMBERS_MAX) else b"hashtable"
+
+    def dump(self, part: Part, seen: CausalContext) -> bytes:
+        return _dump(list(part.cells))
+
+    def restore(self, value: dict[bytes, bytes], part: Part) -> None:
+        for member in value:
+            part.put(member, b"")
+
+    def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
+        self.part_in(target).copy_from(self.part_in(source))
+
+
+class SetPieces(Pieces[dict[bytes, bytes]]):
+    """An element is a member."""
+
+    def divide(self, value: dict[bytes, bytes]) -> Iterable[tuple[bytes, ...]]:
+        return zip(value)
+
+    def dump(self, elements: Iterable[tuple[bytes, ...]]) -> bytes | None:
+        members = {element[0]: None for element in elements}
+        return _dump(list(members)) if members else None
+
+
+def is_intset(members: Cells | list[bytes]) -> bool:
+    """Return whether Redis would keep these members as sorted integers."""
+    if len(members) > INTSET_MEMBERS_MAX:
+        return False
+    try:
+        for member in list(members):
+            parse_integer(member)
+    except NotAnIntegerError:
+        return False
+    return True
+
+
+def _dump(members: list[bytes]) -> bytes:
+    return counted_payload(2, [string(member) for member in members])
+
+
+def _strings(reader: Reader) -> dict[bytes, bytes]:
+    return _set(read_strings(reader))
+
+
+def _intset(reader: Reader) -> dict[bytes, bytes]:
+    return _set(reader.elements(intset_elements))
+
+
+def _listpack(reader: Reader) -> dict[bytes, bytes]:
+    return _set(reader.elements(listpack_elements))
+
+
+def _set(members: list[bytes]) -> dict[bytes, bytes]:
+    return named([(member, b"") for member in members])
+
+
+SET_KIND: Final = SetKind()

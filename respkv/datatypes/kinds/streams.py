@@ -1,0 +1,87 @@
+"""Streams. Pure.
+
+name of a cell                         value
+the ID of an entry                     its fields and values, as clients receive them
+`STATE`                                what is known of removed entries
+longer names, see `consumer_groups`    consumer groups
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import Cell, entries_of
+from respkv.datatypes.elements.parts import Part, Parts
+from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.kinds.base import Kind
+from respkv.datatypes.rdb.streams import packed_stream, read_stream
+from respkv.datatypes.types.consumer_groups import is_of_group, keep_late_entries
+from respkv.datatypes.types.streams import STATE, STATE_BYTES, Stream
+from respkv.resp.replies import are_replies, blobs_in
+from respkv.resp.writer import bulks
+from respkv.versions.records import STREAM, VERSION_BYTES
+
+_VERSIONS: Final = {15: 1, 19: 2, 21: 3, 26: 4, 27: 5}
+"""The versions of `rdb.streams`, by the number of the type in Redis."""
+_WRITTEN: Final = b"\x13"
+"""The oldest type lacks some of the counters."""
+
+
+class StreamKind(Kind[Stream, Stream]):
+    """The value in a payload is a part of its own, whose cells have no real versions."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            code=STREAM,
+            name="stream",
+            is_ordered=True,
+            numbers=None,
+            feature=None,
+            is_patched_whole=False,
+            readers={number: partial(read_stream, version=version) for number, version in _VERSIONS.items()},
+            pieces=None,
+        )
+
+    def new_part(self, cells: Cells) -> Part:
+        return Stream(cells)
+
+    def are_valid(self, cells: dict[bytes, Cell]) -> bool:
+        return all(_is_of_stream(name, entry[VERSION_BYTES:]) for name in cells for entry in entries_of(cells[name])[0])
+
+    def may_grow(self, *, written_count: int, removed_count: int) -> bool:
+        # It also writes its state when entries are removed.
+        return written_count > removed_count
+
+    def encoding(self, part: Stream) -> bytes:
+        return b"stream"
+
+    def dump(self, part: Stream, seen: CausalContext) -> bytes:
+        return _WRITTEN + packed_stream(part, seen)
+
+    def restore(self, value: Stream, part: Stream) -> None:
+        part.copy_from(value)
+
+    def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
+        original, copy = self.part_in(source), self.part_in(target)
+        copy.copy_from(original)
+        keep_late_entries(original, source.context, copy=copy)
+
+
+def _is_of_stream(name: bytes, value: bytes) -> bool:
+    if name == STATE:
+        return len(value) == STATE_BYTES
+    return _are_fields(value) if len(name) == len(STATE) else name.startswith(STATE) and is_of_group(name, value)
+
+
+def _are_fields(value: bytes) -> bool:
+    """Return whether clients can be sent this as the fields of an entry."""
+    words = value.split(b"\r\n")[2::2]
+    if bulks(words) != value:
+        # One of the words has line breaks.
+        words = blobs_in(value) if are_replies(value) else []
+    return len(words) > 0 == len(words) % 2 and bulks(words) == value
+
+
+STREAM_KIND: Final = StreamKind()

@@ -1,0 +1,77 @@
+"""Strings that are collections: counters, and the bitmaps and HyperLogLogs of `types.unions`. Pure.
+
+Most strings are plain records, which have no part. So commands reach all strings through `keyspace.strings`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import Cell
+from respkv.datatypes.elements.numbers import DECIMALS
+from respkv.datatypes.elements.parts import Part, Parts
+from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.kinds.base import Kind
+from respkv.datatypes.rdb.encoding import Reader, string
+from respkv.datatypes.types.unions import BASE, StringView, are_of_string, copy_union, string_of, view_of
+from respkv.errors import NotAnIntegerError
+from respkv.resp.numbers import parse_integer
+from respkv.versions.records import STRING
+
+EMBSTR_BYTES_MAX: Final = 44
+
+
+class StringKind(Kind[Part, list[bytes]]):
+    """The value in a payload is a list of one element, so that an empty string is not taken for nothing."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            code=STRING,
+            name="string",
+            is_ordered=True,
+            numbers=DECIMALS,
+            feature=None,
+            is_patched_whole=False,
+            readers={0: _read},
+            pieces=None,
+        )
+
+    def new_part(self, cells: Cells) -> Part:
+        return Part(cells)
+
+    def are_valid(self, cells: dict[bytes, Cell]) -> bool:
+        return are_of_string(cells)
+
+    def encoding(self, part: Part) -> bytes:
+        return encoding_of(view_of(part))
+
+    def dump(self, part: Part, seen: CausalContext) -> bytes:
+        return dump_string(string_of(part) or b"")
+
+    def restore(self, value: list[bytes], part: Part) -> None:
+        part.put(BASE, value[0])
+
+    def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
+        copy_union(self.part_in(target), self.part_in(source))
+
+
+def encoding_of(view: StringView) -> bytes:
+    if view.length > EMBSTR_BYTES_MAX or view.is_union:
+        return b"raw"
+    try:
+        parse_integer(view.whole())
+    except NotAnIntegerError:
+        return b"embstr"
+    return b"int"
+
+
+def dump_string(value: bytes) -> bytes:
+    return b"\x00" + string(value)
+
+
+def _read(reader: Reader) -> list[bytes]:
+    return [reader.string()]
+
+
+STRING_KIND: Final = StringKind()
