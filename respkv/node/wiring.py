@@ -279,12 +279,15 @@ class Wiring:
             live=self.live,
             rpc=self.operations.rpc,
             on_new_link=lambda: self.tracking.forget_all(),  # noqa: PLW0108 - it is built later
+            on_tracked=lambda: self.tracking.listen(),  # noqa: PLW0108
         )
         self.messages = Messages(self.subscriptions, turn=self._turn)
         self.notifications = Notifications(
             self.messages, show_line=lambda line: show_line(self.context, line), events_of=events_of
         )
-        self.tracking = Tracking(self.subscriptions, clients=self.clients, settings=self.settings, turn=self._turn)
+        self.tracking = Tracking(
+            self.subscriptions, store=self.store, clients=self.clients, settings=self.settings, turn=self._turn
+        )
         peers = Peers(
             near=lambda: sorted(self.live.near() - {self.me}),
             far=lambda: sorted(self.live.usable() & self.live.far_members()),
@@ -764,7 +767,6 @@ class Wiring:
             self.operations.start(self._texts.fetch([*libraries.values()]))
         follow_users(self.context)
         if risen := self.flush.raise_flush_stamps(flush_stamps_in(cluster.config)):
-            self.tracking.forget_all()
             self._out.purge_below = (self._out.purge_below or {}) | risen
         self.admission.follow_ring()
         self.rebuild.follow_ring()

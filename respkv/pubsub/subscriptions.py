@@ -7,6 +7,8 @@ exists.
 Rule 1: A client gets the confirmation of its subscription when the other nodes of its region know of it. It receives
 every message that is published after that, on whichever of them. Other regions learn of it half a round trip later.
 Rule 2: A node that has not yet told its subscriptions gets all messages.
+Rule 3: The first tracking client of a node is announced at once, so that the link has this before its reads. A replica
+that learns of it later would not report what it has changed in between.
 """
 
 from __future__ import annotations
@@ -119,11 +121,14 @@ class HeldReplies:
 class Subscriptions:
     """The subscribers of all nodes."""
 
-    def __init__(self, *, live: LiveNodes, rpc: RpcClient, on_new_link: Callable[[], None]) -> None:
+    def __init__(
+        self, *, live: LiveNodes, rpc: RpcClient, on_new_link: Callable[[], None], on_tracked: Callable[[], None]
+    ) -> None:
         """`on_new_link` is called when a node that reports changed keys has opened a link to this one.
 
-        Some of what it sent before may be lost.
+        Some of what it sent before may be lost. `on_tracked` is called when `is_tracked` has changed.
         """
+        self._on_tracked = on_tracked
         self._on_new_link = on_new_link
         self._live = live
         self._rpc = rpc
@@ -151,6 +156,7 @@ class Subscriptions:
         Nodes report changes to each other only while there is one.
         """
         clients = self.here[TRACKING].setdefault(b"", {})
+        is_first = is_on and not clients
         if is_on:
             clients[client] = None
             self._announcement.hold(client)
@@ -158,6 +164,8 @@ class Subscriptions:
             clients.pop(client, None)
         self._changed[TRACKING, b""] = None
         self._update_is_tracked()
+        if is_first:
+            self.send_collected()
 
     def tracking_nodes(self) -> list[NodeId]:
         return [node for node in list(self._live.links) if node in self.elsewhere and self.elsewhere[node][TRACKING]]
@@ -166,7 +174,10 @@ class Subscriptions:
         return node in self._live.far_members()
 
     def _update_is_tracked(self) -> None:
-        self.is_tracked = bool(self.here[TRACKING].get(b"")) or any(told[TRACKING] for told in self.elsewhere.values())
+        is_tracked = bool(self.here[TRACKING].get(b"")) or any(told[TRACKING] for told in self.elsewhere.values())
+        if is_tracked != self.is_tracked:
+            self.is_tracked = is_tracked
+            self._on_tracked()
 
     def remove(self, client: Subscriber, kind: int, name: bytes) -> None:
         if (kind, name) in client.topics:

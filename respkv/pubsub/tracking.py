@@ -1,7 +1,7 @@
 """Client-side caching (CLIENT TRACKING): tells clients when keys change that they have read. Pure.
 
 Every replica reports the keys that it changes to the nodes with tracking clients, and these tell their clients.
-Whatever changes a key, the change is in the log. So the log of a turn says what to report.
+While there are such clients, it listens to the feed of its store, which has every change.
 
 Rule 1: A replica reports a change over the same link as its answers to reads. So the report arrives after any answer
 with the old value, and no cached value stays outdated.
@@ -24,14 +24,14 @@ from respkv.databases import is_linearizable, shown
 from respkv.ids import NodeId
 from respkv.pubsub.subscriptions import TRACKING, Subscriptions
 from respkv.resp.writer import bulk, bulks, integer, null
-from respkv.storage.log_format import LOG_HINTS, LOG_WRITES
+from respkv.storage.changes import Change
+from respkv.storage.store import Store
 from respkv.transport import codec, frames
 from respkv.transport.turn import Turn
 
 CHANNEL: Final = b"__redis__:invalidate"
 """The channel whose subscribers in RESP2 get the invalidations of other connections (REDIRECT)."""
 _decode_keys: Final = codec.decoder(list[bytes])
-_decode_log: Final = msgspec.msgpack.Decoder().decode
 
 
 class Mode(NamedTuple):
@@ -73,10 +73,11 @@ class Tracking:
     """The keys that clients of this node may have cached."""
 
     def __init__(
-        self, subscriptions: Subscriptions, *, clients: Mapping[int, Any], settings: Settings, turn: Turn
+        self, subscriptions: Subscriptions, *, store: Store, clients: Mapping[int, Any], settings: Settings, turn: Turn
     ) -> None:
         """All `clients` are `TrackingClient`s."""
         self._subscriptions = subscriptions
+        self._store = store
         self._clients = clients
         self._settings = settings
         self._turn = turn
@@ -84,7 +85,8 @@ class Tracking:
         """The ids of the clients that have read each key since it was last invalidated. Some may be gone."""
         self.items_count = 0
         """How many ids there are for all keys."""
-        self._expired: list[bytes] = []
+        self._changed: list[bytes] = []
+        """The stored names of the keys that this turn has to report."""
         self._behind: set[NodeId] = set()
         """Nodes that have missed a report."""
 
@@ -118,21 +120,33 @@ class Tracking:
         if client.tracking is not None and client.tracking.is_caching:
             client.tracking = client.tracking._replace(is_caching=False)
 
-    def expired(self, keys: list[bytes]) -> None:
+    def listen(self) -> None:
+        """Begin or cease to listen to the store, because the first tracking client has come or the last has gone."""
         if self._subscriptions.is_tracked:
-            self._expired += keys
+            self._store.feed.add(self)
+        else:
+            self._store.feed.remove(self)
+            self._changed = []
+            self.forget_all()
+
+    def on_flush(self, flush_stamps: dict[range, bytes]) -> None:
+        self.forget_all()
+
+    def on_changes(self, changes: list[Change]) -> None:
+        """Note the keys to report. Clients see neither hidden records, nor that a tombstone or a copy is dropped."""
+        layout = self._store.layout
+        self._changed += [key for partition, key, record in changes if record and not layout.is_hidden(partition)]
+
+    def expired(self, key: bytes) -> None:
+        """Report a key that has expired although its record has to stay as it is."""
+        if self._subscriptions.is_tracked:
+            self._changed.append(key)
 
     def send_collected(self) -> None:
         """Report what this turn has changed on this node."""
-        if not self._subscriptions.is_tracked or not (self._turn.log or self._expired or self._behind):
+        if not self._subscriptions.is_tracked or not (self._changed or self._behind):
             return
-        keys, self._expired = self._expired, []
-        for kind, body in self._turn.log:
-            if kind == LOG_WRITES:
-                keys += _decode_log(body)[::2]
-            elif kind == LOG_HINTS:
-                keys += _decode_log(body)[1][::2]
-        changed = list(dict.fromkeys(keys))
+        changed, self._changed = list(dict.fromkeys(self._changed)), []
         self._invalidate_stored(changed)
         nodes, is_far = sorted(self._subscriptions.tracking_nodes()), self._subscriptions.is_far
         self._report(changed, [node for node in nodes if not is_far(node)])

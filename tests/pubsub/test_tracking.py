@@ -8,7 +8,7 @@ from collections import deque
 import pytest
 
 from respkv.node import turns
-from tests.support.harness import Connection, World, split_replies
+from tests.support.harness import Connection, World, packed, split_replies
 from tests.support.script import play
 
 KEYS = [b"a", b"b", b"c"]
@@ -160,3 +160,29 @@ def test_prefixes_of_one_client_add_up() -> None:
     assert invalidated(client) == {"user:1", "other"}
     many = " ".join(f"PREFIX {number:03}" for number in range(257))
     assert world.connect().ask(f"CLIENT TRACKING ON BCAST {many}") == b"-ERR a client can have at most 256 prefixes\r\n"
+
+
+def test_a_write_in_the_turn_in_which_tracking_begins_is_reported() -> None:
+    """The replica gets the read, the write and the news of the client in one frame."""
+    world = World(2, replication_factor="1")
+    index = 1 - world.leader_of(b"k")
+    reader, writer = world.connect(index), world.connect(index)
+    reader.ask("HELLO 3", "SET k old")
+    world.arrive(
+        index,
+        (turns.CLIENT_DATA, reader.client_id, packed("CLIENT TRACKING ON") + packed("GET k")),
+        (turns.CLIENT_DATA, writer.client_id, packed("SET k new")),
+    )
+    world.run(0.1)
+    assert b"invalidate" in reader.take().partition(b"old")[2]
+
+
+@pytest.mark.slow
+def test_only_changes_that_clients_can_see_are_reported() -> None:
+    """A linearizable database has hidden records, and its leader undoes each command until that is decided."""
+    world = World(3, db2_consistency="linearizable")
+    client, writer = tracking(world, 0, "BCAST"), world.connect(1)
+    writer.ask("SET gone v", "DEL gone", "SELECT 2", "SET decided v")
+    assert invalidated(client) == {"gone", "decided"}
+    assert world.run_until(lambda: not any(node.store.get(b"gone") for node in world.nodes), within_s=600)
+    assert invalidated(client) == set()

@@ -270,7 +270,6 @@ class Expiry:
         store, coordinator, wall_ms = self._store, self._coordinator, self._wall_ms()
         expired = store.expire_keys([key for key in keys if not is_linearizable(key)], wall_ms)
         self._statistics.expired_keys += len(expired)
-        self._tracking.expired(expired)
         if self._notifications.is_on:
             # All replicas see that a string has expired. Its leader says so.
             self._notifications.publish(
@@ -293,7 +292,7 @@ class Expiry:
             self._key_counts.overdue.waiting.add(partition)
             if self._leads(partition):
                 # Clients must not cache it.
-                self._tracking.expired([key])
+                self._tracking.expired(key)
             at_ms = wall_ms + RETRY_MS_MAX
         elif at_ms <= wall_ms:
             at_ms = _until_hidden_ms(record, _retry_ms(at_ms, wall_ms), wall_ms=wall_ms)
@@ -306,7 +305,7 @@ class Expiry:
         if self._may_miss_writes(partition) or not self._has_far_writes(key, record):
             # The other side of a network cut may have changed the expiry. Clients do not see the key meanwhile, nor may
             # they cache it.
-            self._tracking.expired([key])
+            self._tracking.expired(key)
             return hashes.next_field_expiry_ms(self._executor.keyspace, key)
         # After an error it is tried again when the key comes up next.
         with suppress(ClientError):
@@ -358,8 +357,6 @@ class Expiry:
     def _deleted(self, key: bytes, reply: bytes) -> None:
         self._deleting.discard(key)
         self._statistics.expired_keys += reply == ONE
-        if reply in {ONE, _FIELDS_DELETED} and is_linearizable(key):
-            self._tracking.expired([key])
         partition = self._store.partition(key)
         if reply == _FIELDS_DELETED and key in self._key_counts.volatile[partition]:
             # More may have expired, and need not wait for a retry.
