@@ -44,6 +44,7 @@ from respkv.storage.small_files import (
     decode_format,
     encode_format,
 )
+from respkv.storage.store import Store
 from respkv.versions.clock import LOGIC_BITS
 
 FILES_ABOUT_DATA = (COMPLETE_NAME, COPIED_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE, DEAD_KEYS_FILE)
@@ -215,8 +216,18 @@ class Startup:
         if problem := replicas_problem(self._settings, members=members):
             raise ConfigurationError(problem)
 
-    def restore(self, log: Iterable[LogRecord], rows: Iterable[Row], *, now: float) -> Restoration:
-        """Rebuild the node's memory. Raises DamageError if the log or the tables cannot be understood."""
+    def restore(
+        self,
+        log: Iterable[LogRecord],
+        rows: Iterable[Row],
+        *,
+        now: float,
+        listen: Callable[[Store], None] | None = None,
+    ) -> Restoration:
+        """Rebuild the node's memory. Raises DamageError if the log or the tables cannot be understood.
+
+        `listen` gets the store while it is empty, to add listeners that need all its records.
+        """
         restoration = Restoration(
             ring_size=self._ring.size,
             flush_stamps=shared_config.flush_stamps_in(self._config),
@@ -226,6 +237,8 @@ class Startup:
         )
         if self._dead_before_ms is not None and not self.set_aside_reason:
             restoration.leave_dead_keys(before_ms=self._dead_before_ms)
+        if listen is not None:
+            listen(restoration.store)
         restoration.replay(log)
         restoration.read_tables(rows)
         return restoration

@@ -15,6 +15,7 @@ A seed decides everything, so each failure can be repeated.
 `clients`     the connections that send them and record the replies
 `history`     the recorded requests, and what they tell about each key
 `copies`      checks of what nodes hold
+`feed_copy`   a copy of each store that follows its feed of changes, and is compared after every turn
 `promises`    checks of what clients were told
 `elements`    checks of the elements of sets, hashes, sorted sets and lists
 `field_deadlines`  checks of the times at which the fields of hashes expire

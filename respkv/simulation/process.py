@@ -22,11 +22,13 @@ from respkv.node.node import Node
 from respkv.node.startup import Startup
 from respkv.simulation.disk import Disk
 from respkv.simulation.features import Feature
+from respkv.simulation.feed_copy import FeedCopy
 from respkv.simulation.long_scripts import ticking_clock
 from respkv.simulation.network import Machine, Network
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.schedule import Schedule, Trace
 from respkv.storage.small_files import COMPLETE_NAME, DAMAGE_KNOWN_NAME
+from respkv.storage.store import Store
 
 EPOCH_MS: Final = 1_700_000_000_000
 MAIL_PER_TURN_MAX: Final = 512
@@ -110,6 +112,7 @@ class Process(Machine):
         self.channels: dict[int, Channel] = {}
         self.on_turn: Callable[[turns.Departures], None] = lambda departures: None
         """Lets a check look at the node after each turn."""
+        self._feed_copy: FeedCopy | None = None
         self.starts: list[float] = []
         """When each process of this node was started."""
         self.power_cuts: list[float] = []
@@ -170,7 +173,7 @@ class Process(Machine):
             self.wipes.append(self._schedule.now)
             disk.set_aside(*startup.obsolete_files)
         disk.files.update(startup.new_files)
-        restoration = startup.restore(disk.records(), disk.rows(), now=now)
+        restoration = startup.restore(disk.records(), disk.rows(), now=now, listen=self._listen)
         damages, disk.damages = disk.damages, []
         if damages:
             disk.files.pop(COMPLETE_NAME, None)
@@ -182,6 +185,12 @@ class Process(Machine):
         if Feature.LONG_SCRIPTS in self._scenario.features:
             node.scripts.clock = ticking_clock()
         return node
+
+    def _listen(self, store: Store) -> None:
+        self._feed_copy = FeedCopy(store, self.disk, report=self._report)
+
+    def _report(self, problem: str) -> None:
+        self._trace.problems.append(f"n{self.index} at {self._schedule.now:.3f} s: {problem}")
 
     def kill(
         self, *, power_lost: bool = False, wiped: bool = False, emptied: bool = False, damaged: bool = False
@@ -319,6 +328,8 @@ class Process(Machine):
         arrivals, self._mail = mail[:MAIL_PER_TURN_MAX], mail[MAIL_PER_TURN_MAX:]
         departures = node.turn(now + self.monotonic_offset, self.clock.read(now), arrivals)
         self._busy_until = now + self._rng.uniform(*self._scenario.turn_s)
+        assert self._feed_copy is not None
+        self._feed_copy.check()
         self.on_turn(departures)
         self._obey(departures)
         if self.node is None:
@@ -363,7 +374,7 @@ class Process(Machine):
         for level, text in departures.events:
             self._note(f"{level}: {text}")
             if level == "warning" and text.startswith(("internal error", "closing the link")):
-                self._trace.problems.append(f"n{self.index} at {self._schedule.now:.3f} s: {text}")
+                self._report(text)
         if departures.stop is not None:
             self.kill()
             self._schedule.after(self._restart_after_s, self._restart, self.incarnation)

@@ -98,3 +98,46 @@ def cold_taken_for_absent() -> list[Patch]:
 def empty_node_counts() -> list[Patch]:
     """A node that lost its directory counts towards quorums before it has copied anything."""
     return [(Rebuild, "begin", lambda self, reason, **_: None)]
+
+
+def _unheard(name: str) -> list[Patch]:
+    """Return the patch with which a method of the store does not tell the feed."""
+    method = getattr(Store, name)
+
+    def unheard(self: Store, *arguments: Any, **options: Any) -> Any:
+        was_on, self.feed.is_on = self.feed.is_on, False
+        result = method(self, *arguments, **options)
+        self.feed.is_on = was_on
+        return result
+
+    return [(Store, name, unheard)]
+
+
+@bug("feed misses repairs", faults=("cut",))
+def feed_misses_repairs() -> list[Patch]:
+    """Records that come from repairs, hints and fallbacks skip the feed."""
+    return _unheard("merge_pairs")
+
+
+@bug("feed misses collections")
+def feed_misses_collections() -> list[Patch]:
+    """A collection that is changed in place skips the feed."""
+    return _unheard("update")
+
+
+@bug("feed misses dropped copies", faults=("cut",), directives=SLOPPY, nodes=5)
+def feed_misses_dropped_copies() -> list[Patch]:
+    """A copy that was handed on, or a tombstone that was reaped, leaves without a word to the feed."""
+    return _unheard("forget")
+
+
+@bug("feed misses flushes", flushes=True)
+def feed_misses_flushes() -> list[Patch]:
+    """FLUSHALL skips the feed."""
+    return _unheard("raise_flush_stamps")
+
+
+@bug("feed misses rows", faults=("kill",), directives={"maxmemory": "2000"}, memtable_bytes=1 << 12)
+def feed_misses_rows() -> list[Patch]:
+    """The rows that a node reads at its start skip the feed."""
+    return _unheard("warm")

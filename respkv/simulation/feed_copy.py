@@ -1,0 +1,141 @@
+"""Keeps a copy of a store from its feed of changes alone, and checks after every turn that the two are equal.
+
+A turn changes few keys, so the check first compares whole dictionaries, which takes microseconds. It decodes only the
+records whose bytes differ, as after a collection was opened or a row was loaded.
+
+Rule: The check leaves the node as it is, so a seed plays the same events without it. Most methods that read an open
+collection also measure it, tidy it or note its use, so this file reads its fields.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from operator import attrgetter
+from typing import Any, Final
+
+import msgspec
+
+from respkv.datatypes.collection import Collection, identity_of, open_record, without_flushed
+from respkv.simulation.disk import Disk
+from respkv.storage.changes import Change
+from respkv.storage.store import Store
+from respkv.versions.records import ABSENT, describe, is_collection
+
+CHECKS_PER_AUDIT: Final = 200
+"""So often, the keys that are not in memory are compared with the tables."""
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_head_of: Final = attrgetter("expiry", "context.floor", "context.intervals")
+
+
+class FeedCopy:
+    """A listener that keeps all records of one process."""
+
+    def __init__(self, store: Store, disk: Disk, *, report: Callable[[str], None]) -> None:
+        """The store is still empty. `report` is called with each difference."""
+        self._store = store
+        self._disk = disk
+        self._report = report
+        self._records: dict[bytes, bytes] = {}
+        """The copy: whole records. Only the feed changes it."""
+        self._shards: list[dict[bytes, bytes]] = [{} for _ in store.shards]
+        self._open: dict[bytes, tuple[Any, ...]] = {}
+        """What the dictionaries and the open collections of the store were when they last equalled the copy."""
+        self._checks_count = 0
+        store.feed.add(self)
+
+    # --- The listener.
+
+    def on_flush(self, flush_stamps: dict[range, bytes]) -> None:
+        for key, record in self._records.items():
+            partition = self._store.partition(key)
+            for partitions, flush_stamp in flush_stamps.items():
+                if partition in partitions:
+                    self._records[key] = without_flushed(record, flush_stamp)
+
+    def on_changes(self, changes: list[Change]) -> None:
+        opened = self._store.elements.view()
+        for partition, key, record in changes:
+            whole = self._shards[partition][key] = record
+            if record and key in opened:
+                whole, self._open[key] = _packed(opened[key]), _snapshot(opened[key])
+            self._records[key] = without_flushed(whole, self._store.flush_stamps[partition])
+
+    # --- The check.
+
+    def check(self) -> None:
+        store = self._store
+        if store.shards != self._shards:
+            self._compare(list(self._replaced_keys()))
+        opened = store.elements.view()
+        if opened or self._open:
+            # Commands change these in place.
+            self._compare([key for key, each in opened.items() if self._open.get(key) != _state(each)])
+            if len(self._open) > len(opened):
+                self._open = {key: self._open[key] for key in opened}
+        if not self._checks_count % CHECKS_PER_AUDIT:
+            self._audit()
+        self._checks_count += 1
+
+    def _replaced_keys(self) -> Iterator[bytes]:
+        """Yield the keys that have come, gone or got other bytes, although the feed has not told that."""
+        for shard, checked in zip(self._store.shards, self._shards, strict=True):
+            if shard != checked:
+                yield from sorted({key for key, _ in shard.items() ^ checked.items()})
+                checked.clear()
+                checked.update(shard)
+
+    def _audit(self) -> None:
+        """Compare the keys that only the copy or the tables have. They cannot change while they are not in memory."""
+        store = self._store
+        stored = set() if store.resident else self._disk.row_keys()
+        self._compare(sorted(stored.union(self._records).difference(*store.shards)))
+
+    def _compare(self, keys: list[bytes]) -> None:
+        store, opened = self._store, self._store.elements.view()
+        for key in keys:
+            partition = store.partition(key)
+            held, copied = self._stored(partition, key), self._records.get(key, ABSENT)
+            if held != copied and _content(without_flushed(held, store.flush_stamps[partition])) != _content(copied):
+                self._report(f"the feed has missed a change of {key!r} from {describe(copied)} to {describe(held)}")
+            if not held and not copied:
+                self._records.pop(key, None)
+            if key in opened:
+                self._open[key] = _snapshot(opened[key])
+
+    def _stored(self, partition: int, key: bytes) -> bytes:
+        """Return the whole record of a key, from memory or from the tables."""
+        store = self._store
+        if not store.resident and key not in store.shards[partition]:
+            return self._disk.row(partition, key) or ABSENT
+        record, collection = store.held(partition, key), store.elements.view().get(key)
+        return _packed(collection) if record and collection is not None else record
+
+
+def _state(collection: Collection) -> tuple[Any, ...]:
+    """Return all that an open collection holds, without copying it."""
+    cells = [each.cells or each.packed for part in collection.parts.values() for _, each in part.cells.sections()]
+    return _head_of(collection), cells
+
+
+def _snapshot(collection: Collection) -> tuple[Any, ...]:
+    """Return what equals the `_state` of a collection until that changes."""
+    (expiry, floor, intervals), cells = _state(collection)
+    head = expiry, floor, {actor: list(stamps) for actor, stamps in intervals.items()}
+    return head, [each if isinstance(each, bytes) else dict(each) for each in cells]
+
+
+def _packed(collection: Collection) -> bytes:
+    """Return the record of an open collection, without its timer, which follows from the elements."""
+    cells = {kind: part.cells.together() for kind, part in collection.parts.items() if part.cells}
+    return identity_of(collection.context, collection.expiry, collection.kind()) + _encode((cells, []))
+
+
+def _content(record: bytes) -> object:
+    """Return what a record holds, in whichever order its elements were packed."""
+    if not is_collection(record):
+        return record
+    collection = open_record(record, is_divisible=False)
+    plain = collection.plain()
+    cells = {kind: part.cells.together() for kind, part in collection.parts.items() if part.cells}
+    return (_head_of(collection), cells) if plain is None else plain
