@@ -163,6 +163,7 @@ def _deltas(behind: Sequence[tuple[Member, int]]) -> list[Delta]:
 
 
 def _take(member: Member, delta: Delta) -> None:
+    assert delta.generation == member.generation  # Rule 1.
     if delta.since > member.state_version:
         return  # Values in between are missing. They will be requested.
     if delta.location is not None:

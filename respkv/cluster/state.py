@@ -367,6 +367,7 @@ class ClusterState:
 
         Otherwise a crash could leave acknowledged keys in a directory without a cluster.
         """
+        assert not self.is_founded  # Rule 3.
 
         def on_saved() -> None:
             if self.first_ring is ring:
@@ -467,6 +468,7 @@ class ClusterState:
         self.turn.events.append(("notice", "this node has left its cluster, and starts again without its data"))
 
     def _use_ring(self, ring: Ring, source: str) -> None:
+        assert not self.is_founded or ring.epoch > self.ring.epoch  # Rule 3: it never begins again with a first ring.
         if self.is_leaving:
             return
         # The partitions of the store and the databases of open connections depend on these.

@@ -106,6 +106,7 @@ class LeaderInEachRegion(Rules):
         return self._endings.may_delete(expiry)
 
     def delete_expired(self, collection: Collection, version: bytes) -> None:
+        assert self.may_delete(collection.expiry)  # Rule 3.
         end = end_of(collection.expiry)
         self.resets.end_at(collection, end, earliest_version(collection, end, version))  # Rule 4.
 
@@ -113,6 +114,7 @@ class LeaderInEachRegion(Rules):
         return min(now_ms, self._endings.fields_until_ms())
 
     def delete_expired_fields(self, collection: Collection, version: bytes, *, record: bytes, until_ms: int) -> int:
+        assert until_ms <= self._endings.fields_until_ms()  # Rule 3.
         # Rule 5. The expiry of the key stays, because another leader may have given it to the key's next life.
         collection.part(HASH, min(version, earliest_version(collection, fields_due_ms(record) << LOGIC_BITS, version)))
         return self._remove_fields(collection, until_ms)

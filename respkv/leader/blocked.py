@@ -322,6 +322,8 @@ class BlockedCommands:
 
     def _serve(self, waiting: Waiter, key: bytes) -> bool:
         """Run a waiting command on a key that holds something now. Returns whether that has ended the wait."""
+        assert key not in self._collecting  # Rule 1.
+        assert not waiting.is_away  # Rule 3: it was answered already, so its element would be lost.
         job, wait = waiting.job, waiting.wait
         if not job.is_wanted():
             self._waits.discard(waiting.wait.token)
@@ -376,6 +378,7 @@ class BlockedCommands:
         return self._turn.now if _has_failed(job) else job.write_by + CLAIM_S
 
     def expire(self) -> None:
+        assert self._reservations.reserved or self._is_released or not self._held  # Rule 4.
         now = self._turn.now
         freed = {key for key, until in self._collecting.items() if until <= now}
         for key in freed:

@@ -162,6 +162,7 @@ def _sync(
     source: _Peer, key: bytes, *, gives: bool, may_lack_data: bool, lets_take: bool
 ) -> Generator[Any, Any, bool | None]:
     """Return whether both have the same. With `lets_take`, None means that the peer is to take what it lacks."""
+    assert (source.node, key) in source.local.syncing  # Rule 2.
     local = source.local
     for _ in range(ATTEMPTS):
         theirs = yield from source.ask(BEGIN, (key, may_lack_data))

@@ -207,6 +207,7 @@ class Handoff:
 
     def _send(self, owner: NodeId, flow: _Flow, batch: _Batch, keys: list[bytes]) -> None:
         """Send the records of a batch, and deal with those hints that cannot be delivered in this way."""
+        assert flow.awaited is None  # Rule 2: nothing was sent while the records were loaded.
         pairs: list[bytes] = []
         gone: list[bytes] = []
         moved: list[bytes] = []

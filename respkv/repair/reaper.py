@@ -419,6 +419,7 @@ class Reaper:
         return bool(batch.candidates)
 
     def _reap(self, batch: _Batch) -> Steps:
+        assert batch.living is not None  # Rule 2 of `tombstones`: all members have answered a look.
         local = self._local
         if not self._is_current(batch.members, batch.epoch):
             return b""

@@ -175,6 +175,7 @@ class Rebuild:
 
     def _judge(self) -> None:
         """End the hold if a majority has the shared config of this node, which has no mark for it."""
+        assert self._mark() <= self.set_aside  # Rule 2: only a restart ends the hold of a marked node.
         local, name = self._local, published.CONFIG_HASH
         agrees_with_region = local.is_with_its_region() and self._all_agree(name)
         if self._agrees_with_majority(name) or agrees_with_region or not local.cluster.settings.max_downtime:
@@ -281,6 +282,7 @@ class Rebuild:
             return
         if self._is_copy and self._shares_linearizable():
             self._trust_copy()
+        assert self.needed  # Rule 1: this node has not counted during the copy.
         self.needed = self.is_damaged = False
         self._on_change()
         self._on_complete()

@@ -82,6 +82,7 @@ class RingChanges:
         return math.inf if self._is_proposing else self._look_at
 
     def tick(self) -> None:
+        assert not self._is_proposing  # Rule 1.
         local, ring = self._local, self._local.cluster.ring
         now = local.turn.now
         self._look_at = now + LOOK_S
@@ -182,6 +183,7 @@ class RingChanges:
 
     def _plan(self, ring: Ring) -> Steps:
         """Work out the next replica sets in small steps, and begin to move partitions."""
+        assert not ring.stage  # Rule 1.
         counts = next_counts(ring, self._local.cluster.settings.replication_factor)
         sets = yield from next_sets(ring, counts, self._local.turn)
         yield Rest(self._local.turn.now)

@@ -125,6 +125,7 @@ class Shortening:
                 for key, places in step.items()
                 if table.first_live[local.store.partition(key)] == local.me or (places and places[0][0] == RECEIPTS)
             }
+            assert not self._surveyed  # Rule 5: a second pass would release the keys of the first.
             self._surveyed = frozenset(led)
             try:
                 is_done = yield from self._shorten(led, table, folded)
@@ -221,6 +222,7 @@ class Shortening:
 
     def _fold(self, key: bytes, places: list[Place], survey: Survey, folded: dict[bytes, int]) -> bytes:
         """Return the delta, or nothing. `folded` has the stamp of the last fold of each key in this pass."""
+        assert key in self._surveyed  # Rule 5.
         store, upgrades = self._local.store, self._local.upgrades
         collection = store.open(store.partition(key), key)
         if not upgrades.has(formats.FOLDS):

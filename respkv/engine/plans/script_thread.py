@@ -253,6 +253,8 @@ class _LongScript:
 
     def write_back(self, run: _Run) -> Generator[Step, Any, bool]:
         """Write what the script has changed, unless others have changed its keys. Returns whether that is done."""
+        assert run.ended.is_set  # Rule 1.
+        assert not run.is_killed
         self._last = None  # Its changes can be taken once only.
         keys, db = self.keys, run.keyspace
         if not (db.pairs or db.collections) and not (keys and is_linearizable(keys[0])):

@@ -280,6 +280,7 @@ class Topology:
         self._is_recompute_due = False
         cluster, coordinator = self._cluster, self._coordinator
         usable = self._live.usable()
+        assert all(node == cluster.me or node in self._live.links for node in usable)  # Rule 1.
         stopping = self._stopping_among(usable)
         abstaining = self._abstaining_among(usable)
         news = (stopping - self._stopping) | usable.intersection([node for node, _ in abstaining ^ self._abstaining])

@@ -75,6 +75,7 @@ class LateCalls:
         turn, timeout_s, answer_s = self._turn, self._operations.coordinator.request_timeout_s, ANSWER_S
         far_peers = self._operations.coordinator.deadlines.far_peers
         while doubt.requests:
+            assert self._doubts.get(peer) is doubt  # Rule 3: later RPCs wait behind these.
             asked_at = turn.now
             # Just after its start, a node may receive RPCs before it can send to their caller. A request that is sent
             # then is lost.
