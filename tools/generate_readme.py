@@ -16,6 +16,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
 import respkv.commands.registry  # noqa: E402, F401 - fills the table
+from respkv import formats  # noqa: E402
 from respkv.cli.console.exposition import exposition  # noqa: E402
 from respkv.config import legacy, redis_directives  # noqa: E402
 from respkv.config.directive import AnyDirective  # noqa: E402
@@ -136,6 +137,12 @@ def _names(names: Iterable[str]) -> str:
     return ", ".join(f"`{name}`" for name in names)
 
 
+def features_table() -> str:
+    """Return the features, with their formats."""
+    rows = [f"{feature.format} | {feature.name} | {feature.trigger}" for feature in formats.FEATURES]
+    return _table("format | feature | what begins the switch", rows)
+
+
 def metrics_table() -> str:
     """Return the metrics for Prometheus, with their types and help texts."""
     families = re.findall(r"^# HELP (\w+) (.*)\.\n# TYPE \w+ (\w+)$", exposition([], {}).decode(), re.MULTILINE)
@@ -191,6 +198,7 @@ TABLES: dict[str, Callable[[], str]] = {
     "directives without meaning": directives_without_meaning_table,
     "unsupported directives": unsupported_directives_table,
     "refused directives": refused_directives_table,
+    "features": features_table,
     "metrics": metrics_table,
     "commands of the command line": command_line_table,
     "options to connect": connection_options_table,

@@ -14,10 +14,11 @@ from respkv.engine.plans.script import run_without_leader
 from respkv.engine.spec import BOTH, FIRST, Access, Command, KeyPositions, Where, WhereOf
 from respkv.engine.syntax import arguments_of, key_positions, usage_of, words_count
 from respkv.engine.table import COMMANDS, INTERNAL, TABLE, find_shown, text_of
+from respkv.formats import Feature
 from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.leader.notifications import CLASS_OF, NO_EVENT, KeyEvents
-from respkv.resp.writer import array, simple
-from respkv.transport.steps import Steps
+from respkv.resp.writer import OK, array, simple
+from respkv.transport.steps import Steps, Write
 
 AnyHandler = TypeVar("AnyHandler", bound=Handler)
 AnyRun = TypeVar("AnyRun", bound=Run)
@@ -35,6 +36,7 @@ GROUPS = frozenset({
 class Facts(TypedDict, total=False):
     """What only some commands declare. `Command` explains each."""
 
+    needs: Feature
     immediate: bool
     waits: bool
     in_script: Run
@@ -70,6 +72,37 @@ def _events_of(name: str, event: str | KeyEvents | None) -> KeyEvents:
     if isinstance(events.names, str) and not CLASS_OF.keys() >= set(events.names.replace(",", " ").split()):
         raise ValueError(f"{name} has the event '{events.names}', which is not in `notifications.CLASS_OF`")
     return events
+
+
+def _after_switch(feature: Feature, handler: Handler) -> Handler:
+    """Return a handler that first has the cluster switch to the format of a feature, if it uses an earlier one."""
+
+    def switch_and_handle(request: Request) -> Steps:
+        yield from request.context.upgrades.require(feature)
+        result = handler(request)
+        if isinstance(result, Write):
+            yield result
+            return OK
+        if result is None or isinstance(result, bytes):
+            return result or b""
+        return (yield from result)
+
+    @functools.wraps(handler)
+    def handle(request: Request) -> bytes | Steps | Write | None:
+        return handler(request) if request.context.upgrades.has(feature) else switch_and_handle(request)
+
+    return handle
+
+
+def _checked(feature: Feature, run: Run) -> Run:
+    """The same for a command on its leader, in a script or in a transaction."""
+
+    @functools.wraps(run)
+    def check_and_run(db: Keyspace, words: list[bytes]) -> bytes:
+        db.features.check(feature)
+        return run(db, words)
+
+    return check_and_run
 
 
 def command(
@@ -115,7 +148,7 @@ def command(
             flags=frozenset(flags.split() + movable),
             keys=positions,
             group=group or COMMANDS[container_name].group,
-            handler=handler,
+            handler=_after_switch(facts["needs"], handler) if "needs" in facts else handler,
             where=where,
             syntax=arguments,
             since=since,
@@ -250,9 +283,9 @@ def at_leader(name: str) -> Callable[[AnyRun], AnyRun]:
     def add(run: AnyRun) -> AnyRun:
         entry = find_shown(name.encode())
         assert entry is not None
-        entry.run = run
+        entry.run = run if entry.needs is None else _checked(entry.needs, run)
         if entry.where is Where.LEADER and entry.keys == FIRST:
-            entry.quick = run
+            entry.quick = entry.run
         return run
 
     return add
@@ -298,7 +331,7 @@ def script_command(syntax: str, *, since: str, **facts: Unpack[Facts]) -> Callab
             access=BOTH if writes else None,
             **facts,
         )(run)
-        COMMANDS[name].quick = run
+        COMMANDS[name].quick = COMMANDS[name].run
         return run
 
     return add

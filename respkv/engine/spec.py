@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from respkv.databases import has_prefix, shown, stored
+from respkv.formats import Feature
 from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.leader.notifications import KeyEvents
 from respkv.metrics import LatencyHistogram
@@ -115,6 +116,8 @@ class Command:
     where: Where | WhereOf
     syntax: str = ""
     since: str = ""
+    needs: Feature | None = None
+    """The feature without which no call of it may run. A command that needs one only in some calls checks by itself."""
     immediate: bool = False
     """Whether it runs at once inside MULTI instead of being queued."""
     waits: bool = False
