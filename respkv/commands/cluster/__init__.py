@@ -4,5 +4,6 @@
 `admin` has RESPKV, `status` its STATUS, and `ring` its subcommands that change the ring.
 `sentinel` has SENTINEL, and `masters` decides which nodes it names.
 `members` and `databases` summarize the state of the members and of the databases.
-`reports` has the replies of RESPKV that are JSON.
+`reports` has the replies of RESPKV that are JSON, and `legacy_fields` those of their fields that are kept for
+programs written for earlier releases.
 """

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from respkv.commands.cluster import legacy_fields
 from respkv.commands.cluster.members import (
     find_node,
     members_by_id,
@@ -14,7 +15,6 @@ from respkv.commands.cluster.members import (
     yes_or_no,
 )
 from respkv.commands.cluster.reports import Replica, Whereabouts
-from respkv.commands.legacy import fields as legacy
 from respkv.commands.shared.options import options_in
 from respkv.config.checks import quorum_problems
 from respkv.config.directive import QUORUM_WORDS
@@ -285,7 +285,8 @@ def respkv_last(request: Request) -> bytes:
     if isinstance(last, str):
         return encode({"kind": "passed on", "node": last}, request.resp)
     batches = [
-        _describe_batch(batch) | legacy.batch_fields(batch) for batch in (last if isinstance(last, list) else [last])
+        _describe_batch(batch) | legacy_fields.batch_fields(batch)
+        for batch in (last if isinstance(last, list) else [last])
     ]
     # A command with several keys can have several batches. Show the one that is furthest from its quorum.
     return encode(min(batches, key=lambda batch: batch["answered"] - batch["needed"]), request.resp)

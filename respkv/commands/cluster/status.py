@@ -26,6 +26,7 @@ from respkv.cluster.published import (
     decode_lags,
 )
 from respkv.cluster.upgrades import release_of
+from respkv.commands.cluster import legacy_fields
 from respkv.commands.cluster.databases import count_with_quorum, databases_in_use, shares_in, size_of_region
 from respkv.commands.cluster.members import (
     change_progress,
@@ -36,7 +37,6 @@ from respkv.commands.cluster.members import (
     yes_or_no,
 )
 from respkv.commands.cluster.reports import Cluster, Node, Region, Status
-from respkv.commands.legacy import fields as legacy
 from respkv.config.shared_config import mark_of
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
@@ -86,7 +86,7 @@ def respkv_status(request: Request) -> bytes:
                 must_rebuild=bool(mark_of(context.cluster.config, node)),
                 behind=node in behind,
                 standing=standing[node],
-                resize=legacy.resize_of(context, node),
+                resize=legacy_fields.resize_of(context, node),
                 release=release.version or None,
                 newest_format=release.newest_format or None,
                 region=ring.region_of(node),
@@ -111,7 +111,7 @@ def _describe_cluster(context: Context, present: list[MemberView], down: set[Nod
     why_stuck = context.live.why_ring_is_stuck() if ring.epoch and not table.away_regions else ""
     return Cluster(
         **{name: getattr(context.coordinator.quorum, name) for name in ("n", "r", "w", "pr", "pw")},
-        **legacy.cluster_fields(context),
+        **legacy_fields.cluster_fields(context),
         sloppy=yes_or_no(table.sloppy),
         epoch=ring.epoch,
         agreed=f"{agreed}/{len(present)}",

@@ -1,6 +1,6 @@
 """Fields of replies that earlier releases offered, computed from what replaced them.
 
-`subcommands` has their subcommands.
+`subcommands` has their subcommands, and `cluster.legacy_fields` the fields of RESPKV.
 """
 
 from __future__ import annotations
@@ -10,16 +10,12 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from respkv.cluster.gossip import Membership
-from respkv.cluster.published import BEHIND, DONE, MOVES, RING_HASH
+from respkv.cluster.published import BEHIND, RING_HASH
+from respkv.commands.cluster.legacy_fields import describe_resize
 from respkv.commands.cluster.members import yes_or_no
 from respkv.config.legacy import IGNORED
-from respkv.coordinator.batches import ReadBatch, WriteBatch
 from respkv.engine.context import Context
-from respkv.ids import NodeId
-from respkv.placement.planning import wanted_counts
-from respkv.placement.ring import BOTH, Ring
-from respkv.repair.moving import progress_of
-from respkv.versions.records import newest_stamp_of
+from respkv.placement.ring import Ring
 
 
 def note_ignored(context: Context, given: Iterable[str]) -> None:
@@ -32,7 +28,7 @@ def note_ignored(context: Context, given: Iterable[str]) -> None:
         )
 
 
-# --- INFO and RESPKV STATUS
+# --- INFO
 
 
 def ring_hash(ring: Ring) -> str:
@@ -46,7 +42,7 @@ def publish_ring_hash(membership: Membership, ring: Ring) -> None:
 def info_fields(context: Context, section: str) -> dict[str, Any]:
     """Return further fields of a section of INFO, without their prefix."""
     if section == "quorum":
-        resize = _resize(context) or {}
+        resize = describe_resize(context) or {}
         return {
             "hinted_handoff": yes_or_no(context.settings.hinted_handoff),
             "resize": ",".join(f"{name}={value}" for name, value in resize.items()),
@@ -60,55 +56,7 @@ def info_fields(context: Context, section: str) -> dict[str, Any]:
     return {}
 
 
-def cluster_fields(context: Context) -> dict[str, Any]:
-    return {"handoff": yes_or_no(context.settings.hinted_handoff), "resize": _resize(context)}
-
-
-def _replica_counts(context: Context) -> tuple[int, int]:
-    """Return how many replicas a partition has, and how many it is to have."""
-    ring, factor = context.cluster.ring, context.settings.replication_factor
-
-    def count() -> tuple[int, int]:
-        return (ring.replica_count, sum(wanted_counts(ring.members, factor).values())) if ring.epoch else (0, 0)
-
-    counts: tuple[int, int] = context.cached("replica counts", (ring, factor), count)
-    return counts
-
-
-def _resize(context: Context) -> dict[str, int | str] | None:
-    """Describe the change of N that is due or under way."""
-    ring, (present, wanted) = context.cluster.ring, _replica_counts(context)
-    if present == wanted:
-        return None
-    done = sum(resize_of(context, node) == DONE for node in ring.active)
-    stage = "switched" if ring.stage == BOTH else "preparing"
-    return {"from": present, "to": wanted, "stage": stage, "done": f"{done}/{len(ring.active)}"}
-
-
-def resize_of(context: Context, node: NodeId) -> str:
-    """Return how far a node is with this stage of a change of N: a percentage, `done`, or nothing if N stays."""
-    ring, (present, wanted) = context.cluster.ring, _replica_counts(context)
-    if present == wanted:
-        return ""
-    if ring.stage and node not in ring.newcomers:
-        return DONE
-    return str(progress_of(context.membership.application_value(node, MOVES), ring.epoch) or 0)
-
-
-# --- RESPKV LAST and MEMORY STATS
-
-
-def batch_fields(batch: ReadBatch | WriteBatch) -> dict[str, int]:
-    if isinstance(batch, ReadBatch):
-        stamp = newest_stamp_of(batch.best[-1]) if batch.best else batch.stamp
-        return {
-            "asked": len(batch.asked) + batch.local,
-            "waiting": len(batch.waiting),
-            "keys": len(batch.keys) or batch.count,
-            "stamp": stamp,
-        }
-    asked = len(batch.route.write_peers) + len(batch.route.fallback_peers) + batch.route.local_write
-    return {"asked": asked, "waiting": len(batch.waiting), "keys": batch.count, "stamp": batch.stamp}
+# --- MEMORY STATS
 
 
 def memory_stats(context: Context, info: Mapping[str, Any]) -> dict[str, Any]:
