@@ -173,12 +173,13 @@ class CountedKey(bytes):
 
 def test_scripts_do_not_look_at_all_keys_again_and_again() -> None:
     """A script with 8,000 keys took seconds, and so did a transaction with 6,000 scripts."""
-    keyspace = World().nodes[0].executor.keyspace
+    executor = World().nodes[0].executor
+    keyspace = executor.keyspace
     keys: list[bytes] = [CountedKey(b"{k}%d" % number) for number in range(1000)]
     keyspace.asked = keys
     source = b"for _, key in ipairs(KEYS) do redis.call('SET', key, 1) end"
     assert eval_(keyspace, [b"EVAL", source, b"1000", *keys]) == NULL_2
-    keyspace.scripts.may_restart = False
+    executor.host.scripts.may_restart = False
     for key in keys[:]:
         assert eval_(keyspace, [b"EVAL", source, b"1", key]) == NULL_2
         assert eval_(keyspace, [b"EVAL", b"redis.call('GET', KEYS[1] .. 'x')", b"1", key]) == NULL_2

@@ -73,6 +73,7 @@ class Replica:
             replica=copies,
             operations=SimpleNamespace(start=_run_to_end),
             is_far=lambda _: False,
+            pace_for=lambda _: 1,
             syncing=set(),
             when_loaded=lambda keys, action: LocalNode.when_loaded(self.local, keys, action),
         )

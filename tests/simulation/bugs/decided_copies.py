@@ -79,6 +79,8 @@ def flush_hides_a_promise() -> list[Patch]:
     def hidden_too(self: Store, flush_stamps: Mapping[int, bytes]) -> Any:
         for partition in filter(self.layout.is_hidden, range(self.layout.count)):
             self.flush_stamps[partition] = max(self.flush_stamps[partition], flush_stamps.get(0, b""))
+            if hasattr(self, "feed") and self.feed.is_on:  # A store calls this while it is being built, too.
+                self.feed.note_flush({range(partition, partition + 1): self.flush_stamps[partition]})
         return set_stamps(self, flush_stamps)
 
     return [(Store, "_set_flush_stamps", hidden_too)]

@@ -96,7 +96,7 @@ def script_runs_on() -> list[Patch]:
 
     def run_on(self: Executor, job: Job) -> None:
         if not job.restarts_left:
-            self.keyspace.scripts.has_restarted = True
+            self.host.scripts.has_restarted = True
         execute(self, job)
 
     return [(Executor, "execute", run_on)]
