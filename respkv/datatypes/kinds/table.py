@@ -45,6 +45,10 @@ class Kinds:
         }
         for hidden in self.hidden:
             hidden.followed = {kind.code: kind for kind in kinds if hidden.follows(kind)}
+            # Patches have fields for deadlines, and the leader leaves the receipts itself.
+            if not isinstance(hidden, (DeadlineKind, ReceiptKind)):
+                owners = [kind for kind in self.visible.values() if kind.code in hidden.followed]
+                assert all(kind.is_patched_whole for kind in owners), "a type with hidden cells must be patched whole"
 
     def named(self, name: bytes) -> int:
         """Return the code for a reply to TYPE, in any case, or 0 if no type has that name."""
