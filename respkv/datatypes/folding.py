@@ -63,7 +63,7 @@ Place = tuple[int, bytes]
 """The type and the name of a cell."""
 
 
-class Crowded:
+class FoldCandidates:
     """The collections that a leader has changed and that may be worth shortening.
 
     What exceeds `NOTED_MAX` is noted at a later change.

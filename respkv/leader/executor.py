@@ -36,7 +36,7 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import Route
 from respkv.coordinator.tallies import NO_REPLICA
 from respkv.databases import is_linearizable, linearizable_prefix, prefix_for
-from respkv.datatypes.folding import Crowded
+from respkv.datatypes.folding import FoldCandidates
 from respkv.errors import (
     ClientError,
     ConsistencyChangedError,
@@ -156,7 +156,7 @@ class Executor:
             resume=self.resume,
             taking=taking,
         )
-        self.crowded = Crowded()
+        self.crowded = FoldCandidates()
         self.caught_up_total = 0
         """Keys of which a replica knew more than this node, their leader."""
         self._route: Route | None = None

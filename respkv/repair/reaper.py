@@ -32,7 +32,7 @@ from respkv.config.shared_config import marked_nodes
 from respkv.consensus.ballots import writes_in
 from respkv.coordinator.rpc import is_error
 from respkv.databases import database_of, is_linearizable
-from respkv.datatypes.folding import Crowded
+from respkv.datatypes.folding import FoldCandidates
 from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair import tombstones
 from respkv.repair.background import Arrears
@@ -97,7 +97,9 @@ class _Batch:
 class Reaper:
     """Goes through the partitions that this node leads, again and again, and reaps in batches."""
 
-    def __init__(self, local: LocalNode, *, crowded: Crowded, compare_far: Callable[[list[bytes]], None]) -> None:
+    def __init__(
+        self, local: LocalNode, *, crowded: FoldCandidates, compare_far: Callable[[list[bytes]], None]
+    ) -> None:
         """`compare_far` has some keys compared with the other regions."""
         self._local = local
         self._compare_far = compare_far

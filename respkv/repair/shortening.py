@@ -36,7 +36,7 @@ from respkv.coordinator.rpc import is_error
 from respkv.datatypes.collection import Collection, identity_of
 from respkv.datatypes.elements.causal_context import FOLDER, context_of
 from respkv.datatypes.elements.receipts import RECEIPTS
-from respkv.datatypes.folding import Crowded, Place, Survey, floor_for, fold, totals_count, unused_receipts
+from respkv.datatypes.folding import FoldCandidates, Place, Survey, floor_for, fold, totals_count, unused_receipts
 from respkv.datatypes.kinds.table import numbers_of
 from respkv.errors import PeerProtocolError
 from respkv.ids import ACTOR_BYTES, NodeId
@@ -76,7 +76,7 @@ class Shortening:
         self,
         local: LocalNode,
         *,
-        crowded: Crowded,
+        crowded: FoldCandidates,
         send_changes: Callable[[], None],
         members: Callable[[], list[NodeId]],
         ripe_age_ms: Callable[[], int | None],

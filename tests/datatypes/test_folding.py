@@ -12,7 +12,7 @@ from respkv.datatypes import comparison
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.causal_context import STAMP_MAX, CausalContext
-from respkv.datatypes.folding import TOTALS_MAX, Crowded, Survey, floor_for, fold
+from respkv.datatypes.folding import TOTALS_MAX, FoldCandidates, Survey, floor_for, fold
 from respkv.datatypes.validity import is_well_formed
 from respkv.versions.records import HASH, SORTED_SET, stamped
 from tests.datatypes.twins import KINDS, NAME, Twins, actor, counted, increment, numbers, removal, repairs
@@ -79,7 +79,7 @@ def test_a_sum_that_still_has_names_is_noted_at_the_next_change() -> None:
     for stamp in (50, 60):
         leader.merge_record(folded(leader, stamp=stamp, living=4))
         add(leader.part(HASH, stamped(stamp + 1, actor(4))), NAME, 1)
-        crowded = Crowded()
+        crowded = FoldCandidates()
         crowded.note(b"key", leader)
         leader.take_deltas()
         noted.append(crowded.take().get(b"key", set()))
