@@ -360,12 +360,14 @@ class Keyspace(KeyChanges):
 
         It is created if the key does not exist. Raises WrongTypeError, or what `check_kind` does.
         """
-        part = self.write_existing(key, kind)
+        part = self.write_again(key, kind)
         if part is not None:
             return part
-        self.check_kind(kind)
         partition, record = self.locate(key)
-        return self._begin_write(partition, key, record, kind=kind, is_new=True)
+        is_new = not self.holds(record, kind.code)
+        if is_new:
+            self.check_kind(kind)
+        return self._begin_write(partition, key, record, kind=kind, is_new=is_new)
 
     def write_existing(self, key: bytes, kind: Kind[P, Any]) -> P | None:
         """Return the elements of a collection to change them, or None if the key does not exist.
