@@ -125,6 +125,9 @@ class Acceptor:
     def grant(self, source: NodeId, question: Question, reply: Reply, *, decided: Write) -> None:
         """Carry out a question that was not refused in this turn. The store has the write that a proposal carries."""
         database, kind, record = question.database, question.kind, question.record
+        assert kind == Kind.SHOW or ballot_of(record) >= self.ballot(database), "rule 1: a low ballot is refused"
+        assert question.epoch == self._cluster.ring.epoch, "rule 3: only nodes with the same ring are answered"
+        assert not self._replica.rebuilding, "rule 3: a replica that lacks data grants nothing"
         if kind in {Kind.CANVASS, Kind.CONFIRM}:
             reply(Answer(Verdict.GRANTED))
             return

@@ -52,6 +52,8 @@ class Proposer:
         """What a majority has promised to this node, or nothing."""
         self._last = Proposal([], [])
         """The last proposal that was decided."""
+        self._is_proposing = False
+        """Whether the fate of a proposal is unknown."""
         self.known: set[bytes] = set()
         """Some of the keys of which the store has all decided writes (rule 3)."""
         self._known_bytes = 0
@@ -82,15 +84,20 @@ class Proposer:
 
     def propose(self, write: Write) -> Learning:
         """Decide the next write. An empty one only brings the last one into the stores."""
+        assert self._promise, "rule 2: a leader takes over before it proposes"
         return self._decide(self.ballot, Proposal(self._last.proposed, write))
 
     def _decide(self, ballot: bytes, proposal: Proposal) -> Learning:
+        assert not self._is_proposing, "rule 5: no write builds on one of unknown fate"
+        self._is_proposing = True
         yield Request(Kind.PROPOSE, new_proposal(ballot, self._clock.next(), proposal))
-        self._last = proposal
+        self._last, self._is_proposing = proposal, False
         yield proposal.proposed
 
     def confirm(self) -> Learning:
         """Make sure that no other leader had decided anything when this was called."""
+        assert self._promise, "rule 2: a leader takes over before it reads"
+        assert not self._is_proposing, "rule 5: no read builds on a write of unknown fate"
         yield Request(Kind.CONFIRM, self._promise)
 
     def unknown(self, keys: Iterable[bytes]) -> list[bytes]:
@@ -106,6 +113,7 @@ class Proposer:
 
     def give_up(self) -> None:
         self._promise, self._last = b"", Proposal([], [])
+        self._is_proposing = False
         self._forget_keys()
 
     def _forget_keys(self) -> None:

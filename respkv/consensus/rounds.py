@@ -147,6 +147,8 @@ class Rounds:
         if refusal is not None or len(route.counting) < needed:
             begun.set(Verdict.UNABLE if refusal is None else refusal.verdict)
             return
+        assert is_left_out or route.counting <= route.primary_set, "rule 4: no fallback counts"
+        assert 2 * needed > len(route.counting), "rule 2: any two rounds have a replica in common"
         tally = _Tally(route.counting, needed=needed, is_repeated=self._late is not None)
         attempts = self._attempts
         if attempts is None or attempts.epoch != question.epoch:

@@ -76,6 +76,7 @@ class Announcement:
 
     def hold(self, client: Subscriber) -> None:
         """Hold back the replies of a client until the changes are known."""
+        assert not self.is_known, "rule 1: a client waits for an announcement that has its change"
         if client.held is None:
             client.held = HeldReplies(self)
         elif client.held.announcement is self:
@@ -90,6 +91,7 @@ class Announcement:
 
     def answered(self, _: NodeId, __: Any) -> None:
         """A node knows the changes, or has not answered in time, or its link is closed."""
+        assert self._left > 0, "rule 1: each answer counts once"
         self._left -= 1
         if not self._left:
             self.is_known = True

@@ -84,7 +84,7 @@ class Feed:
                     changes.append((partition, key, record))
             if changes:
                 self.tell(changes)
-        assert not self._noted, "a listener has written to the store (rule 6)"
+        assert not self._noted, "rule 6: a listener does not write to the store"
 
     def tell(self, changes: list[Change]) -> None:
         """Publish changes at once. That is for rows at the start, which may not stay in memory."""

@@ -219,6 +219,7 @@ class CommitLog:
         return position
 
     def _write_mark(self, mark: Mark) -> None:
+        assert self._mark.position <= mark.position <= self.position, "rule 3: what was called durable stays so"
         mark = replace(mark, sequence=self._mark.sequence + 1)
         try:
             self._mark_file.write(mark)

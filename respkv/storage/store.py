@@ -277,7 +277,9 @@ class Store:
     def add_packed(self, key: bytes, elements: bytes) -> None:
         """Keep the elements of a collection that was closed."""
         partition = self.layout.partition(key)
-        self.shards[partition][key] += elements
+        record = self.shards[partition][key]
+        assert is_identity(record), "rule 5: of an open collection, the dictionary holds only the identity"
+        self.shards[partition][key] = record + elements
         self.key_counts.resize(partition, self.held(partition, key), len(elements))
         self._record_bytes += len(elements)
 
@@ -557,6 +559,9 @@ class Store:
 
     def _remove(self, partition: int, key: bytes) -> None:
         record = self.shards[partition].pop(key)
+        if record:
+            assert not self.is_on_its_way(partition, key), "rule 2: the tables have a record that leaves memory"
+            assert not self.elements.must_stay(key), "rule 2 of `open_collections`: a large collection stays"
         if self.elements.is_open(key) and record >= self.flush_stamps[partition]:
             self.key_counts.resize(partition, record, len(self.elements.whole(key, record)) - len(record))
         self.elements.forget(key)

@@ -99,9 +99,9 @@ class BallotScene(Scene):
     def end(self, reader: Reader) -> list[object]:
         """Wait for the replies to `begin`. An error is returned as its first word."""
         self.wait_until(lambda: not reader.waiting, step_s=0.001)
-        if self.world.trace.problems:
-            # No assertion: a planted bug that does not fit the code must not count as found.
-            raise RuntimeError(self.world.trace.problems[0])
+        for problem in self.world.trace.problems:
+            # A planted bug is found if it breaks a rule that the node asserts, but not if it does not fit the code.
+            raise (AssertionError if "AssertionError: rule" in problem else RuntimeError)(problem)
         return [str(reply).split()[0] if isinstance(reply, Exception) else reply for reply in reader.replies[1:]]
 
     def call(self, index: int, line: str) -> object:
