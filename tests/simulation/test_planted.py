@@ -21,6 +21,8 @@ SHOWN_BY = {
     "clock not absorbed": 1,
     "delta taken for the whole": 1,
     "fallback copy stays": 1,
+    "feed misses collections": 1,
+    "feed misses flushes": 1,
     "flush reaches another database": 1,
     "hint lost": 2,
     "late entries skipped": 1,
