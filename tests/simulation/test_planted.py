@@ -38,15 +38,15 @@ SHOWN_BY = {
 SEEDS_MAX = 12
 """Every change of the node changes what a seed does, so the next seeds are tried as well."""
 MIXED_SHOWN_BY = {
-    "change of kind waits for no write": (28, 148),
+    "change of kind waits for no write": (28, 148, 347),
     "copies never vote": (555, 925, 1992),
     "copy passes for the original": (2, 28, 65),
-    "later score beats a better one": (13, 107),
-    "long script knows no regions": (1554, 2049),
-    "old hints enter as late writes": (1214,),
+    "later score beats a better one": (13, 107, 147),
+    "long script knows no regions": (1554, 2049, 2763),
+    "old hints enter as late writes": (498, 1074, 1214),
     "refusal denies earlier steps": (22, 65),
-    "script refused midway": (26, 103),
-    "transaction refused midway": (26, 113),
+    "script refused midway": (26, 81, 103),
+    "transaction refused midway": (26, 105, 113),
 }
 """Mixed seeds that are tried first. If none shows its bug any more, the test searches, which can take minutes.
 `-rP` then prints the seed to put here."""
