@@ -1,7 +1,7 @@
 """A node as a synchronous object: departures = node.turn(now, arrivals). Pure.
 
-`node`        runs a turn; `turns` defines what goes in and what comes out.
-`wiring`      builds and connects everything.
+`node`        runs a turn, and has the order of the machines; `turns` defines what goes in and what comes out.
+`wiring`      builds and connects everything, from a `start_state`.
 `startup`     decides how a node starts, from what its directory holds; `restore` rebuilds its memory.
 `edits`       gives the cluster the lines of the configuration that were edited since the last start.
 `stopping`    decides when it stops, and what it finishes before.

@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, Protocol
 
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.node import turns
-from respkv.node.wiring import Waiting, Wiring
+from respkv.node.start_state import StartState
+from respkv.node.wiring import Wiring
 from respkv.repair.anti_entropy import CHANGES_MAX
 from respkv.transport import frames
 
@@ -27,8 +28,77 @@ SLACK_S: Final = 0.2
 than what the machine does."""
 
 
+class Timed(Protocol):
+    """Something that may need a turn even if nothing arrives."""
+
+    def next_due(self) -> float:
+        """Return when it needs the next turn, or `math.inf` if it waits for an arrival."""
+
+
+class Ticking(Timed, Protocol):
+    """A machine: something that runs a little whenever it is due."""
+
+    def tick(self) -> None:
+        """Run. This is only called when it is due."""
+
+
 class Node(Wiring):
     """A node without sockets, files and clocks."""
+
+    def __init__(self, start: StartState) -> None:
+        super().__init__(start)
+        self.machines: tuple[Ticking, ...] = (
+            self.topology.survey,
+            self.flush,
+            self.rows,
+            self.cron,
+            self.rebuild,
+            self.joining,
+            self.moving,
+            self.cleanup,
+            self.ring_changes,
+            self.upgrades,
+            self.regions.joining,
+            self.lowest_quorums,
+            self.dead_keys,
+            self.downtime,
+            self.anti_entropy,
+            self.regions.comparisons,
+            self.collection_sync_server,
+            self.reaper,
+            self.shortening,
+            self.caches,
+            self.regions.arrivals,
+            self.scripts.texts,
+            self.linearizable.leaderships,
+        )
+        """The background work, in the order in which it runs."""
+        self.patient: tuple[Ticking, ...] = (
+            self.cron,
+            self.joining,
+            self.ring_changes,
+            self.lowest_quorums,
+            self.dead_keys,
+            self.downtime,
+            self.anti_entropy,
+            self.regions.comparisons,
+            self.reaper,
+        )
+        """The machines that are due again and again, even if nothing happens. They wait a little for another turn."""
+        self.punctual: tuple[Timed, ...] = (
+            self.executor,
+            self.operations,
+            self.forwarding,
+            self.handoff,
+            self.expiry,
+            self.persistence,
+            self.schedule,
+            *[machine for machine in self.machines if machine not in self.patient],
+            self.stopping,
+        )
+        """All other parts with timers. They get a turn as soon as they are due."""
+        self._look_at = 0.0
+        """When to look at them next. Before that, turns only handle what arrives."""
 
     def turn(
         self, now: float, wall_ms: int, arrivals: Sequence[turns.Arrival], *, late_s: float = 0.0
@@ -213,7 +283,7 @@ class Node(Wiring):
         """
         if self.schedule.needs_turn():
             return self._turn.now
-        due = _first_due(self.waiting, min(self.membership.next_due, self.anti_entropy.follow_at))
+        due = _first_due(self.punctual, min(self.membership.next_due, self.anti_entropy.follow_at))
         patient_due = _first_due(self.patient, math.inf)
         self._look_at = min(due, patient_due)
         if patient_due > self._turn.now:
@@ -221,7 +291,7 @@ class Node(Wiring):
         return min(due, patient_due, self.framing.held_until)
 
 
-def _first_due(parts: tuple[Waiting, ...], first: float) -> float:
+def _first_due(parts: tuple[Timed, ...], first: float) -> float:
     for part in parts:
         first = min(first, part.next_due())
     return first

@@ -30,6 +30,7 @@ from respkv.node.edits import FACTOR, Edits
 from respkv.node.membership.addresses import ADDRESSES_FILE
 from respkv.node.node import Node
 from respkv.node.restore import LogRecord, Restoration, Row
+from respkv.node.start_state import StartState
 from respkv.node.upkeep.dead_keys import DEAD_KEYS_FILE, left_in_tables
 from respkv.placement.decoding import decode_ring, format_of_file
 from respkv.placement.ring import Member, Ring, unfounded_ring
@@ -268,7 +269,7 @@ class Startup:
                 "there is no other replica to copy it from; `--accept-data-loss yes` starts with what is left"
             )
         owed = restoration.owe_tail(me=self.me, replicas=self._recipients())
-        node = Node(
+        start = StartState(
             address=self._address,
             actor=new_actor(rng),
             settings=settings,
@@ -283,10 +284,11 @@ class Startup:
             rng=random.Random(rng.random()),
             now=now,
             wall_ms=wall_ms,
-            facts=facts,
+            facts={} if facts is None else facts,
             directory_format=self._format,
             newest_format=self._newest_format,
         )
+        node = Node(start)
         if not ring.epoch and not listed:
             node.schedule.founded_by = node.founding.not_before
         node.context.users.configured = self._users

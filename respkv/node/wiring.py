@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
-from respkv import formats
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
@@ -17,9 +16,7 @@ from respkv.cluster.upgrades import Upgrades
 from respkv.commands.cluster.masters import MasterSwitches
 from respkv.commands.legacy.fields import publish_ring_hash
 from respkv.commands.server.basic import SYNC, SYNCED
-from respkv.config.founders import MemberAddress
-from respkv.config.settings import Settings
-from respkv.config.shared_config import SharedConfig, flush_stamps_in, libraries_in
+from respkv.config.shared_config import flush_stamps_in, libraries_in
 from respkv.consensus.acceptor import Acceptor
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
@@ -35,7 +32,6 @@ from respkv.engine.renames import Renames
 from respkv.engine.snapshots import Snapshots
 from respkv.engine.table import COMMANDS, events_of
 from respkv.keyspace.resets import Resets
-from respkv.keyspace.room import DatabaseLimits
 from respkv.leader.executor import Executor, OtherWays
 from respkv.leader.notifications import Notifications
 from respkv.leader.renewals import ActorRenewal
@@ -59,15 +55,14 @@ from respkv.node.membership.topology import Topology
 from respkv.node.peers.frame_handlers import FrameHandlers, Framing
 from respkv.node.peers.rpc_server import RpcServer
 from respkv.node.peers.scans import Scans
+from respkv.node.start_state import StartState
 from respkv.node.stopping import Stopping
 from respkv.node.upkeep.caches import Caches
 from respkv.node.upkeep.cron import Cron
 from respkv.node.upkeep.dead_keys import DeadKeys
-from respkv.node.upkeep.eviction import Eviction
 from respkv.node.upkeep.expiry import Expiry
 from respkv.node.upkeep.flush import Flush
 from respkv.node.upkeep.persistence import Persistence, Pressure
-from respkv.placement.ring import Ring
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.subscriptions import Subscriptions
 from respkv.pubsub.tracking import Tracking
@@ -90,120 +85,69 @@ from respkv.repair.rebuild import Rebuild
 from respkv.repair.ring_changes import RingChanges
 from respkv.repair.rows import RowReader
 from respkv.repair.shortening import Shortening
-from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.small_files import COMPLETE_NAME
-from respkv.storage.store import Store
 from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import Steps
 from respkv.transport.turn import Turn
-from respkv.versions.clock import HybridClock
-
-
-class Waiting(Protocol):
-    """Something that may need a turn even if nothing arrives."""
-
-    def next_due(self) -> float:
-        """Return when it needs the next turn, or `math.inf` if it waits for an arrival."""
-
-
-class Machine(Waiting, Protocol):
-    """Something that runs a little whenever it is due."""
-
-    def tick(self) -> None:
-        """Run. This is only called when it is due."""
 
 
 class Wiring:
     """Everything that a node consists of."""
 
-    def __init__(  # noqa: PLR0913 - the one place that builds everything
-        self,
-        *,
-        address: MemberAddress,
-        actor: bytes,
-        settings: Settings,
-        ring: Ring,
-        config: SharedConfig,
-        founding_config: SharedConfig,
-        listed: Sequence[MemberAddress],
-        saved_addresses: bytes | None,
-        store: Store,
-        hints: HintBook,
-        clock: HybridClock,
-        rng: random.Random,
-        now: float,
-        wall_ms: int,
-        facts: dict[str, Any] | None = None,
-        directory_format: int = formats.BASE,
-        newest_format: int = formats.NEWEST,
-    ) -> None:
-        """`store`, `hints` and `clock` were restored from the disk.
-
-        `listed` is `cluster-nodes`. `facts` are shown by INFO.
-        """
-        self.me = address.node
-        self.settings = settings
-        self.store, self.hints, self.clock = store, hints, clock
-        clock.advance(wall_ms)
+    def __init__(self, start: StartState) -> None:
+        rng = start.rng
+        self.me = start.address.node
+        self.settings = start.settings
+        self.store, self.hints, self.clock = start.store, start.hints, start.clock
+        self.clock.advance(start.wall_ms)
         turn = self._turn = Turn()
-        turn.now, turn.wall_ms = now, wall_ms
+        turn.now, turn.wall_ms = start.now, start.wall_ms
         # Answers to requests of the last process may still arrive. They must not match a new request.
         turn.sequence = rng.randrange(1 << 31)
         self._out = turns.Departures()
         self.statistics = NodeStatistics()
-        self.load_queue = LoadQueue(store)
-        self._build_cluster(address, actor=actor, ring=ring, config=config, rng=rng, directory_format=directory_format)
+        self.load_queue = LoadQueue(self.store)
+        self._build_cluster(start)
         self._is_returning = self.cluster.is_founded
         """Whether it was a member before this start, so that others may lead its partitions."""
         self.upgrades = Upgrades(
-            self.cluster, self.ring_paxos, self.membership, start=self._start, newest=newest_format
+            self.cluster, self.ring_paxos, self.membership, start=self._start, newest=start.newest_format
         )
-        self._build_quorums(actor, random.Random(rng.random()))
+        self._build_quorums(start.actor, random.Random(rng.random()))
         self._build_background(rng)
         self._build_executor()
         self._build_routing()
         self._build_regions(rng)
         self._build_repair(rng)
         self._build_rebuilding()
-        self._build_joining(address, listed=listed, saved=saved_addresses, config=founding_config)
+        self._build_joining(start)
         self._build_linearizable()
-        self._build_context(rng=rng, facts=facts if facts is not None else {})
-        self._build_caches(random.Random(actor))
+        self._build_context(rng=rng, facts=start.facts)
         self._build_service()
         self._build_upkeep()
         self._connect()
-        self._list_machines()
         self._apply_changes()
 
-    def _build_cluster(
-        self,
-        address: MemberAddress,
-        *,
-        actor: bytes,
-        ring: Ring,
-        config: SharedConfig,
-        rng: random.Random,
-        directory_format: int,
-    ) -> None:
-        turn = self._turn
+    def _build_cluster(self, start: StartState) -> None:
+        turn, address, rng = self._turn, start.address, start.rng
         self.membership = Membership(
             address, generation=turn.wall_ms, settings=self.settings, rng=random.Random(rng.random()), now=turn.now
         )
         self.cluster = ClusterState(
             me=address.node,
-            actor=actor,
+            actor=start.actor,
             settings=self.settings,
             turn=self._turn,
             clock=self.clock,
-            ring=ring,
-            config=config,
+            ring=start.ring,
+            config=start.config,
             save=self._save,
             live_peers=lambda: sorted(self.membership.up()),
             on_change=self._apply_changes,
             on_removed=self._on_removed,
             start_again=self._start_again,
-            directory_format=directory_format,
+            directory_format=start.directory_format,
         )
         self.ring_paxos = RingPaxos(self.cluster, rng=random.Random(rng.random()))
         self.live = LiveNodes(membership=self.membership, cluster=self.cluster, hints=self.hints)
@@ -398,18 +342,22 @@ class Wiring:
         )
         self.downtime = Downtime(local, rebuild=self.rebuild, early_marks=self.early_marks, save_file=self._save)
 
-    def _build_joining(
-        self, me: MemberAddress, *, listed: Sequence[MemberAddress], saved: bytes | None, config: SharedConfig
-    ) -> None:
-        cluster, live = self.cluster, self.live
+    def _build_joining(self, start: StartState) -> None:
+        me, cluster, live = start.address, self.cluster, self.live
         self.addresses = Addresses(
-            me, saved=saved, listed=listed, cluster=cluster, live=live, membership=self.membership, save_file=self._save
+            me,
+            saved=start.saved_addresses,
+            listed=start.listed,
+            cluster=cluster,
+            live=live,
+            membership=self.membership,
+            save_file=self._save,
         )
         self.founding = Founding(
             me,
             cluster,
             listed=self.addresses.founders,
-            config=config,
+            config=start.founding_config,
             has_keys=self._has_keys,
             newest_format=self.upgrades.newest,
         )
@@ -493,25 +441,6 @@ class Wiring:
             repair_figures=self._repair_figures,
         )
 
-    def _build_caches(self, rng: random.Random) -> None:
-        room = DatabaseLimits(self.store, settings=self.settings, rng=rng)
-        eviction = Eviction(
-            executor=self.executor,
-            operations=self.operations,
-            rows=self.rows,
-            usage=room.usage,
-            settings=self.settings,
-            statistics=self.statistics,
-            rng=rng,
-        )
-        self.caches = Caches(
-            self.local,
-            room=room,
-            eviction=eviction,
-            keyspace=self.executor.keyspace,
-            on_tick=lambda: self.dispatcher.resume_writers(),  # noqa: PLW0108 - it is built later
-        )
-
     def _build_service(self) -> None:
         context = self.context
         self.scripts = Scripts(turn=self._turn, texts=self._texts, node=script_node_of(context))
@@ -524,6 +453,13 @@ class Wiring:
             schedule=self.schedule,
             forwarding=self.forwarding,
             client_writes=self.client_writes,
+        )
+        self.caches = Caches(
+            self.local,
+            self.executor,
+            statistics=self.statistics,
+            on_tick=self.dispatcher.resume_writers,
+            rng=random.Random(self.coordinator.actor),
         )
         self.admission = Admission(self.dispatcher)
         self.handover = Handover(
@@ -614,59 +550,6 @@ class Wiring:
         self.coordinator.writes.on_long_hinted = self.handoff.expect
         # The statistics of commands are in the context, which has the coordinator.
         self.coordinator.request_stats.on_ended = self.command_stats.plain_ended
-
-    def _list_machines(self) -> None:
-        self.machines: tuple[Machine, ...] = (
-            self.topology.survey,
-            self.flush,
-            self.rows,
-            self.cron,
-            self.rebuild,
-            self.joining,
-            self.moving,
-            self.cleanup,
-            self.ring_changes,
-            self.upgrades,
-            self.regions.joining,
-            self.lowest_quorums,
-            self.dead_keys,
-            self.downtime,
-            self.anti_entropy,
-            self.regions.comparisons,
-            self.collection_sync_server,
-            self.reaper,
-            self.shortening,
-            self.caches,
-            self.regions.arrivals,
-            self.scripts.texts,
-            self.linearizable.leaderships,
-        )
-        """The background work, in the order in which it runs."""
-        self.patient: tuple[Machine, ...] = (
-            self.cron,
-            self.joining,
-            self.ring_changes,
-            self.lowest_quorums,
-            self.dead_keys,
-            self.downtime,
-            self.anti_entropy,
-            self.regions.comparisons,
-            self.reaper,
-        )
-        """The machines that are due again and again, even if nothing happens. They wait a little for another turn."""
-        self.waiting: tuple[Waiting, ...] = (
-            self.executor,
-            self.operations,
-            self.forwarding,
-            self.handoff,
-            self.expiry,
-            self.persistence,
-            self.schedule,
-            *[machine for machine in self.machines if machine not in self.patient],
-            self.stopping,
-        )
-        self._look_at = 0.0
-        """When to look at them next. Before that, turns only handle what arrives."""
 
     def _rpc_handlers(self) -> list[RpcHandler]:
         """Return the handlers of the RPCs that nodes send to each other."""

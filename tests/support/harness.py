@@ -24,6 +24,7 @@ from respkv.engine.snapshots import BEGIN
 from respkv.node import turns
 from respkv.node.membership.addresses import encode_addresses
 from respkv.node.node import Node
+from respkv.node.start_state import StartState
 from respkv.placement.ring import Member, Ring, first_ring, unfounded_ring
 from respkv.resp.writer import bulks
 from respkv.storage.hints import HintBook
@@ -66,7 +67,7 @@ class Process:
         self.events: list[tuple[str, str]] = []
         self.snapshot_orders: list[str] = []
         rng = random.Random(f"{address.node} {world.seed}")
-        self.node = Node(
+        start = StartState(
             address=address,
             actor=rng.randbytes(8),
             settings=self.settings,
@@ -82,6 +83,7 @@ class Process:
             now=world.now,
             wall_ms=world.wall_ms,
         )
+        self.node = Node(start)
 
     def turn(self) -> None:
         """Run one turn, and carry out what the node asks for."""

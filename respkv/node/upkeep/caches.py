@@ -15,6 +15,7 @@ to shrink. They evict only what exceeds a limit by more than the slack, so they 
 from __future__ import annotations
 
 import math
+import random
 from collections.abc import Callable
 from typing import Final
 
@@ -25,9 +26,10 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.databases import DATABASES
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
-from respkv.keyspace.keyspace import Keyspace
 from respkv.keyspace.room import DatabaseLimits
 from respkv.keyspace.sample import SAMPLE_KEYS_MAX
+from respkv.leader.executor import Executor
+from respkv.metrics import NodeStatistics
 from respkv.node.upkeep.eviction import Eviction, Quota
 from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
@@ -89,18 +91,27 @@ class Caches:
     def __init__(
         self,
         local: LocalNode,
+        executor: Executor,
         *,
-        room: DatabaseLimits,
-        eviction: Eviction,
-        keyspace: Keyspace,
+        statistics: NodeStatistics,
         on_tick: Callable[[], None],
+        rng: random.Random,
     ) -> None:
         """`on_tick` lets the commands that wait for eviction try again."""
         self._local = local
         self._turn = local.turn
-        self._room = room
-        self._keyspace = keyspace
-        self._eviction = eviction
+        settings = local.cluster.settings
+        self._room = DatabaseLimits(local.store, settings=settings, rng=rng)
+        self._keyspace = executor.keyspace
+        self._eviction = Eviction(
+            executor=executor,
+            operations=local.operations,
+            rows=local.rows,
+            usage=self._room.usage,
+            settings=settings,
+            statistics=statistics,
+            rng=rng,
+        )
         self._on_tick = on_tick
         self._table: RouteTable | None = None
         """The routes from which the quotas were made. None if the settings have changed since."""

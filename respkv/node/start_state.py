@@ -1,0 +1,42 @@
+"""What a node is built from. Pure."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from respkv import formats
+from respkv.config.founders import MemberAddress
+from respkv.config.settings import Settings
+from respkv.config.shared_config import SharedConfig
+from respkv.placement.ring import Ring
+from respkv.storage.hints import HintBook
+from respkv.storage.store import Store
+from respkv.versions.clock import HybridClock
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StartState:
+    """What `startup` has found in the configuration and the directory, and the time of the start."""
+
+    address: MemberAddress
+    actor: bytes
+    settings: Settings
+    ring: Ring
+    config: SharedConfig
+    founding_config: SharedConfig
+    listed: Sequence[MemberAddress]
+    """The addresses in `cluster-nodes`."""
+    saved_addresses: bytes | None
+    store: Store
+    hints: HintBook
+    clock: HybridClock
+    rng: random.Random
+    now: float
+    wall_ms: int
+    facts: dict[str, Any] = field(default_factory=dict)
+    """What INFO shows of the process."""
+    directory_format: int = formats.BASE
+    newest_format: int = formats.NEWEST
