@@ -125,11 +125,10 @@ class RouteTable:
         shared = {partition_route.sharing: partition_route.route for partition_route in kept.values()}
         by_object: dict[object, PartitionRoute] = {}
         found: list[PartitionRoute] = []
-        spread_count = ring.size
         strict = replace(view, sloppy=False, hint_holders={}, forgotten=frozenset(), is_linearizable=True)
         for number, (preference, placement) in enumerate(zip(preferences, placements, strict=True)):
             # All spread partitions have the quorums of the first one.
-            first = ring.layout.partitions_of_set(number).start if spread_count <= number < len(ring.sets) else 0
+            first = ring.layout.partitions_of_set(number).start if ring.size <= number < len(ring.sets) else 0
             # Partitions with the same replicas have the same placement object, and comparing objects is faster.
             key: object = (id(placement), preference, first)
             partition_route = by_object.get(key)
@@ -145,10 +144,7 @@ class RouteTable:
         nowhere = found.pop()
         self.placed_routes = list(dict.fromkeys([each.route for each in found]))
         """The different routes of the partitions that have a replica set."""
-        if self.has_regions:
-            far = frozenset(self.far_members)
-            is_near = all(route.is_linearizable or far.isdisjoint(route.counting) for route in self.placed_routes)
-            assert is_near, "rule 2 of `relay`: the copies of other regions never count for W"
+        assert self._counts_only_near(), "rule 2 of `relay`: the copies of other regions never count for W"
         self.routes: list[Route] = ring.by_partition([each.route for each in found], missing=nowhere.route)
         self.first_live: list[NodeId] = self._leaders(found, nowhere)
         """The first live primary of each partition. It leads commands that read before they write, and clients see it
@@ -157,6 +153,10 @@ class RouteTable:
         """For each partition the range of the stream IDs that this node makes (see `datatypes.types.entry_ids`)."""
         self.holds: list[bool] = ring.by_partition([each.holds for each in found], missing=False)
         """For each partition whether this node is one of its primaries."""
+
+    def _counts_only_near(self) -> bool:
+        far = frozenset(self.far_members)
+        return not far or all(route.is_linearizable or far.isdisjoint(route.counting) for route in self.placed_routes)
 
     def _leaders(self, found: list[PartitionRoute], nowhere: PartitionRoute) -> list[NodeId]:
         ring, view = self.ring, self._view
