@@ -29,6 +29,7 @@ from tools.cluster.harness import Cluster, free_ports, wait_until
 pytestmark = [pytest.mark.cluster, pytest.mark.stock("redis-server")]
 
 
+@pytest.mark.slow
 def test_backups_go_to_redis_and_back(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -175,6 +176,7 @@ def write_fields(cluster, expiry_of, *, evicted_at=None):
     return tally
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("evicted_at", [COUNT_MAX, 2 * COUNT_MAX])
 @pytest.mark.parametrize(
     "expiry_of",

@@ -68,6 +68,7 @@ def test_a_backup_names_the_database_that_has_no_quorum(tmp_path, capsys, monkey
         assert not path.exists()
 
 
+@pytest.mark.slow
 def test_a_node_with_fewer_databases_hides_none_and_takes_none(tmp_path, capsys):
     with running_cluster(tmp_path, count=2, directives=["--replication-factor", "1"], start=False) as cluster:
         whole, limited, path = *cluster.nodes, tmp_path / "backup.rdb"

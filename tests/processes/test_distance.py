@@ -7,6 +7,7 @@ from tools.cluster.harness import running_cluster, wait_until
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.slow
 def test_nodes_half_a_second_apart_get_links_again_after_a_silent_cut(tmp_path):
     with running_cluster(tmp_path, count=2, regions=("eu", "us"), start=False) as cluster:
         cluster.link.set_delay(round_trip_ms=500, jitter_ms=10)

@@ -148,6 +148,7 @@ def test_endless_commands_are_closed(cluster: Cluster) -> None:
     assert cluster[0].rss_bytes() - before < 150 * MB
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("narrow_limits")
 def test_all_clients_together_have_a_limit(cluster: Cluster) -> None:
     """Each client is below its own limit, but all together exceed the common one."""

@@ -17,6 +17,7 @@ LINEARIZABLE = [f"--db{DATABASE}-consistency", "linearizable"]
 SUCCESSES = 100
 
 
+@pytest.mark.slow
 def test_locks_names_transfers_and_jobs_survive_the_death_of_the_leader(tmp_path):
     with running("respkv", tmp_path, LINEARIZABLE, count=3) as system, recording(system) as history:
 
@@ -53,6 +54,7 @@ def wait_locked(node):
     wait_until("the lock is set", lambda: ask(node, "SET", "lock", "one") == b"OK")
 
 
+@pytest.mark.slow
 def test_an_old_copy_of_a_directory_does_not_count_until_it_is_rebuilt(tmp_path):
     with running_cluster(tmp_path, count=3, directives=LINEARIZABLE) as cluster:
         first, second, third = cluster.nodes

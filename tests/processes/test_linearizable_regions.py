@@ -19,6 +19,7 @@ def attempt(client, *words):
         return error
 
 
+@pytest.mark.slow
 def test_a_lock_has_one_holder_while_each_region_is_cut_off_in_turn(tmp_path):
     with running_cluster(tmp_path, count=3, regions=REGIONS) as cluster:
         ports = {region: cluster.region(region)[0].port for region in REGIONS}

@@ -103,6 +103,7 @@ def test_a_copied_directory_is_not_used_beside_the_original(tmp_path: Path) -> N
         assert original.ask("GET", "key") == b"v"
 
 
+@pytest.mark.slow
 def test_two_of_five_nodes_go_on_without_the_others(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=5, directives=["--sloppy-quorum", "no"]) as cluster:
         with cluster[0].connect() as wire:

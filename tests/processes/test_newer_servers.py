@@ -146,6 +146,7 @@ def test_what_respkv_cannot_hold_is_named_and_the_rest_is_copied(
     assert ours.fcall("hello", 0) == b"hi"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", [REDIS, VALKEY])
 def test_they_start_from_a_backup(cluster: Cluster, ours: Any, program: str, tmp_path: Path) -> None:
     fill_with_streams(ours)
@@ -163,6 +164,7 @@ def test_they_start_from_a_backup(cluster: Cluster, ours: Any, program: str, tmp
         assert theirs.fcall("hello", 0) == b"hi"
 
 
+@pytest.mark.slow
 @pytest.mark.stock("valkey-9")
 def test_other_databases_of_a_valkey_cluster_are_not_passed_over(cluster: Cluster, ours: Any, tmp_path: Path) -> None:
     port, bus = free_ports(2)

@@ -63,6 +63,7 @@ def copies_count(node: NodeProcess) -> int:
     return next(int(each["keys"]) for each in node.status()["nodes"] if each["id"] == node.id)
 
 
+@pytest.mark.slow
 def test_no_acknowledged_write_is_lost_when_its_coordinator_dies(cluster: Cluster) -> None:
     victim = cluster[3]
     with Load(cluster.nodes, writers_count=5, name="coordinator") as load:

@@ -104,6 +104,7 @@ def test_no_setting_for_clients_keeps_a_snapshot_from_the_keys(tmp_path):
     assert keys_in(node.folder / "dump.rdb") == [b"a"]
 
 
+@pytest.mark.slow
 def test_a_file_of_redis_is_kept_and_the_own_one_is_mentioned_only_if_it_was_put_back(node):
     path, aside = node.folder / "dump.rdb", node.folder / "dump.rdb.set-aside"
     node.ask("SET", "a", 1)
@@ -128,6 +129,7 @@ def test_a_file_of_redis_is_kept_and_the_own_one_is_mentioned_only_if_it_was_put
     assert "Move one of them away" in str(node.ask("SAVE"))
 
 
+@pytest.mark.slow
 def test_a_failed_write_leaves_the_former_file(node):
     node.ask("SET", "a", 1)
     assert node.ask("SAVE") == b"OK"
@@ -139,6 +141,7 @@ def test_a_failed_write_leaves_the_former_file(node):
     assert [(each.name, keys_in(each)) for each in node.folder.glob("dump*")] == [("dump.rdb", [b"a"])]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["cancel", "stop", "kill"])
 def test_an_unfinished_snapshot_leaves_nothing_behind(node, end):
     node.ask("SET", "a", 1)

@@ -12,7 +12,7 @@ from tests.processes.load import Load
 from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
 from tools.cluster.wire import errors_in
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 KEYS_COUNT = 30_000
 MAXMEMORY = "2500kb"
@@ -48,7 +48,6 @@ def values(cluster: Cluster, indices: list[int], *, node: int = 0) -> list[objec
         return wire.ask_all([("GET", key(index)) for index in indices])
 
 
-@pytest.mark.slow
 def test_memory_is_bounded_and_every_key_is_readable(cluster: Cluster) -> None:
     def most_have_left(node: NodeProcess) -> bool:
         return int(node.info()["respkv_records_dropped_from_memory"]) > KEYS_COUNT // 4

@@ -122,6 +122,7 @@ def test_only_a_stale_socket_is_replaced(folder: Path) -> None:
         node.kill()
 
 
+@pytest.mark.slow
 def test_a_member_of_a_cluster_needs_a_tcp_port(folder: Path) -> None:
     with running_cluster(folder, count=2) as cluster:
         cluster[0].kill()
@@ -166,6 +167,7 @@ def test_a_daemon_listens_when_the_command_returns(folder: Path) -> None:
             os.kill(int(pidfile.read_text()), signal.SIGKILL)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["systemd", "auto"])
 def test_systemd_learns_when_the_node_is_ready_and_when_it_stops(folder: Path, mode: str) -> None:
     address = str(folder / "notify") if mode == "systemd" else f"@respkv-{uuid.uuid4()}"
