@@ -21,14 +21,17 @@ from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE
 from respkv.simulation.verdict import Verdict, play
 from tests.cluster import test_ring_paxos
+from tests.linearizable import test_linearizable_copies as decided
+from tests.linearizable import test_linearizable_leaders as leaders
 from tests.node import test_joining, test_rings
+from tests.regions import test_far_comparisons, test_far_reaping, test_regions, test_relay
+from tests.regions import test_regional_expiry as far_expiry
+from tests.regions import test_regional_streams as far_streams
 from tests.repair import test_ring_changes as moves
 from tests.simulation import (
     test_absences,
     test_anti_entropy,
     test_caches,
-    test_far_comparisons,
-    test_far_reaping,
     test_field_expiry,
     test_forgotten_nodes,
     test_handover,
@@ -36,8 +39,6 @@ from tests.simulation import (
     test_lost_disks,
     test_rare_orders,
     test_reaper,
-    test_regions,
-    test_relay,
     test_resets,
     test_returns,
     test_ring_changes,
@@ -45,11 +46,7 @@ from tests.simulation import (
     test_shortening,
     test_unions,
 )
-from tests.simulation import test_linearizable_copies as decided
-from tests.simulation import test_linearizable_leaders as leaders
 from tests.simulation import test_rare_ring_changes as rare_rings
-from tests.simulation import test_regional_expiry as far_expiry
-from tests.simulation import test_regional_streams as far_streams
 from tests.simulation.bug import BUGS, Bug
 from tests.simulation.bugs import (
     ballots,
