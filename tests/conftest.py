@@ -38,6 +38,8 @@ settings.load_profile("seeded")
 gc.set_threshold(20_000, 10, 10)
 
 NICENESS = 10
+QUICK_EXAMPLES_DIVISOR = 10
+QUICK_EXAMPLES_MIN = 5
 STOCK_DIRECTIVES = ("--proto-max-bulk-len", "64mb")
 """The limit decides about errors, so it is that of respkv."""
 SHARES_CLUSTER = pytest.StashKey[bool]()
@@ -55,7 +57,34 @@ def pytest_sessionstart() -> None:
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    mark_slow_cases(items)
+    if config.getoption("markexpr") == "not slow":
+        play_fewer_examples(items)
+    group_real_nodes(items)
+
+
+def mark_slow_cases(items: list[pytest.Item]) -> None:
+    """Mark all cases but the first as slow, in each test with the marker `slow_cases`."""
+    seen = set()
+    for item in items:
+        if item.get_closest_marker("slow_cases"):
+            test = item.nodeid.partition("[")[0]
+            if test in seen:
+                item.add_marker(pytest.mark.slow)
+            seen.add(test)
+
+
+def play_fewer_examples(items: list[pytest.Item]) -> None:
+    """Shorten the seeded property tests. A profile cannot do that, because most of them name their own number."""
+    for test in {item.function for item in items if isinstance(item, pytest.Function)}:
+        full = getattr(test, "_hypothesis_internal_use_settings", None)
+        if full is not None and full.derandomize and full.max_examples > QUICK_EXAMPLES_MIN:
+            count = max(QUICK_EXAMPLES_MIN, full.max_examples // QUICK_EXAMPLES_DIVISOR)
+            test._hypothesis_internal_use_settings = settings(full, max_examples=count)
+
+
+def group_real_nodes(items: list[pytest.Item]) -> None:
     """Keep tests with real nodes on one worker. Those with the shared cluster come first."""
     sharing = {item.path for item in items if "shared_cluster" in getattr(item, "fixturenames", ())}
     items.sort(key=lambda item: item.path not in sharing)
