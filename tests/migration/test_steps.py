@@ -210,7 +210,7 @@ def test_the_configuration_competes_with_a_value_that_no_command_has_made(folder
 
 def test_the_shared_config_keeps_its_floor_its_marks_and_a_transition(folder):
     rule = {"replication-factor": "4", "write-quorum": "4"}
-    change(folder, "cluster-value", OldConfig, flush_stamp=99, transition=(rule,), rebuilds={IDS[1]: (8, 3)})
+    change(folder, "cluster-value", OldConfig, flush_floor=99, transition=(rule,), rebuilds={IDS[1]: (8, 3)})
     value = shared_config.decode(migrated(folder)[0]["cluster-value"])
     assert (value.flush_stamp, value.transition, value.rebuilds) == (99, (rule,), {IDS[1]: (8, 3)})
 
