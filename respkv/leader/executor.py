@@ -156,7 +156,7 @@ class Executor:
             resume=self.resume,
             taking=taking,
         )
-        self.crowded = FoldCandidates()
+        self.fold_candidates = FoldCandidates()
         self.caught_up_total = 0
         """Keys of which a replica knew more than this node, their leader."""
         self._route: Route | None = None
@@ -328,7 +328,7 @@ class Executor:
 
     def _take_changes(self) -> list[bytes]:
         for key, collection in self.keyspace.collections.items():
-            self.crowded.note(key, collection)
+            self.fold_candidates.note(key, collection)
         return self.keyspace.take()
 
     def resume(self, jobs: list[Job]) -> None:

@@ -128,7 +128,7 @@ class Node(Wiring):
             self._timers(now, is_idle=not arrivals)
         else:
             self.topology.look()
-        if not arrivals or self.store.changes.count() > CHANGES_MAX:
+        if not arrivals or self.store.tree_changes.count() > CHANGES_MAX:
             self.anti_entropy.follow()
         self._seal()
         self.forwarding.send_collected()

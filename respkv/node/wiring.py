@@ -313,10 +313,10 @@ class Wiring:
             rng=rng,
         )
         self.collection_sync_server = CollectionSyncServer(local, may_set_aside=lambda: self.rebuild.may_set_aside)
-        self.reaper = Reaper(local, crowded=self.executor.crowded, compare_far=far.compare_keys)
+        self.reaper = Reaper(local, fold_candidates=self.executor.fold_candidates, compare_far=far.compare_keys)
         self.shortening = Shortening(
             local,
-            crowded=self.executor.crowded,
+            fold_candidates=self.executor.fold_candidates,
             send_changes=self.executor.send_changes,
             members=self.reaper.members,
             ripe_age_ms=self.reaper.ripe_age_ms,

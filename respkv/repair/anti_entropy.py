@@ -163,7 +163,7 @@ class AntiEntropy:
         costs nothing more.
         """
         store, now = self._local.store, self._local.turn.now
-        excess = store.changes.count() - CHANGES_MAX
+        excess = store.tree_changes.count() - CHANGES_MAX
         if excess > 0:
             store.update_trees(CHANGES_PER_TURN + excess // EXCESS_SHARE)
         elif now >= self.follow_at:
@@ -181,7 +181,7 @@ class AntiEntropy:
         self._look_at = now + LOOK_S
         self._is_sparing = self._local.background.pace().is_sparing
         may_lag = self._is_sparing and not self._local.table.whole.stage
-        self.follow_at = math.inf if may_lag or not self._local.store.changes.count() else now
+        self.follow_at = math.inf if may_lag or not self._local.store.tree_changes.count() else now
         self._look_at_pairs(now)
         self._publish()
         if self._exchange is not None:
@@ -209,7 +209,7 @@ class AntiEntropy:
             **msgspec.structs.asdict(self.figures),
             "pairs": len(self._pairs),
             "nodes_behind": len(self._local.live.behind() & self._local.live.usable()),
-            "tree_changes_waiting": store.changes.count(),
+            "tree_changes_waiting": store.tree_changes.count(),
             "tree_leaves_corrected": store.trees.corrected_total,
             "tree_partitions_unread": len(store.trees.spoilt),
         }

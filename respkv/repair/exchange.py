@@ -364,7 +364,7 @@ class ExchangeServer:
     def _current_roots(self, source: NodeId, wanted: RootsRequest) -> Steps:
         local = self._local
         if self._look is None:
-            self._look = local.store.changes.rounds
+            self._look = local.store.tree_changes.rounds
         is_current = yield from local.follow_changes(look=self._look, until=local.turn.now + FOLLOW_S)
         self._asked_at = local.turn.now
         if not is_current or (local.cluster.ring.stage and not local.cluster.is_ring_saved()):

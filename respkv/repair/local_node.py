@@ -181,8 +181,8 @@ class LocalNode:
         """
         store = self.store
         if look is None:
-            look = store.changes.rounds
-        while not store.update_trees(per_step) and not store.changes.are_up_to_date(look):
+            look = store.tree_changes.rounds
+        while not store.update_trees(per_step) and not store.tree_changes.are_up_to_date(look):
             if self.turn.now >= until:
                 return False
             yield from self.background.step()
@@ -240,7 +240,7 @@ class LocalNode:
     def _up_to_date(self, partition: int, first: int, end: int, *, must_check: bool) -> list[int] | None:
         """Return some leaves of the tree, or None if too many changes are waiting."""
         store = self.store
-        if not must_check and store.changes.count() > CHANGES_PER_READ:
+        if not must_check and store.tree_changes.count() > CHANGES_PER_READ:
             return None
         is_current = store.update_trees(CHANGES_PER_CHECK if must_check else CHANGES_PER_READ)
         return store.trees.part(partition, first, end) if is_current else None

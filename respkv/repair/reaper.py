@@ -98,12 +98,12 @@ class Reaper:
     """Goes through the partitions that this node leads, again and again, and reaps in batches."""
 
     def __init__(
-        self, local: LocalNode, *, crowded: FoldCandidates, compare_far: Callable[[list[bytes]], None]
+        self, local: LocalNode, *, fold_candidates: FoldCandidates, compare_far: Callable[[list[bytes]], None]
     ) -> None:
         """`compare_far` has some keys compared with the other regions."""
         self._local = local
         self._compare_far = compare_far
-        self._crowded = crowded
+        self._fold_candidates = fold_candidates
         self._look_at = 0.0
         self._calm = Calm()
         self._hinted_count = 0
@@ -541,5 +541,5 @@ class Reaper:
         collection = local.store.open(partition, key)
         collection.settle()
         if local.upgrades.has(formats.FOLDS) and local.table.first_live[partition] == local.me:
-            self._crowded.note_all(key, collection)
+            self._fold_candidates.note_all(key, collection)
         local.store.update(partition, key, collection)

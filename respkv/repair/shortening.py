@@ -76,7 +76,7 @@ class Shortening:
         self,
         local: LocalNode,
         *,
-        crowded: FoldCandidates,
+        fold_candidates: FoldCandidates,
         send_changes: Callable[[], None],
         members: Callable[[], list[NodeId]],
         ripe_age_ms: Callable[[], int | None],
@@ -86,7 +86,7 @@ class Shortening:
         `ripe_age_ms` tells how old a write must be so that no older one is under way, or None during unrest.
         """
         self._local = local
-        self._crowded = crowded
+        self._fold_candidates = fold_candidates
         self._send_changes = send_changes
         """Sends what the commands of this turn have changed."""
         self._members = members
@@ -98,28 +98,28 @@ class Shortening:
         """Whether a fold of this pass waits for a switch of the format that can succeed."""
 
     def next_due(self) -> float:
-        return self._due if self._crowded.places or self._crowded.with_receipts else math.inf
+        return self._due if self._fold_candidates.places or self._fold_candidates.with_receipts else math.inf
 
     def tick(self) -> None:
-        self._crowded.far_leaders_count = len(self._local.table.far_regions)
+        self._fold_candidates.far_leaders_count = len(self._local.table.far_regions)
         if self._ripe_age_ms() is None:
             self._pause()
         else:
             self._due = math.inf
-            self._local.operations.start(self._pass(self._crowded.take()), on_done=lambda _: self._pause())
+            self._local.operations.start(self._pass(self._fold_candidates.take()), on_done=lambda _: self._pause())
 
     def _pause(self) -> None:
         ring = self._local.table.whole
         self._due = self._local.turn.now + PAUSE_S * (1 + ring.regions.index(ring.region_of(self._local.me)) / 2)
 
-    def _pass(self, crowded: dict[bytes, set[Place]]) -> Steps:
+    def _pass(self, fold_candidates: dict[bytes, set[Place]]) -> Steps:
         """Shorten some keys. If the pass ends early, the others are noted again at their next change."""
         local = self._local
         table = local.table
         folded: dict[bytes, int] = {}
         self._is_switching = False
         unused = yield from self._find_unused_receipts()
-        for step in chain(_steps(crowded, CELLS_PER_STEP), _steps(unused, RECEIPTS_PER_STEP)):
+        for step in chain(_steps(fold_candidates, CELLS_PER_STEP), _steps(unused, RECEIPTS_PER_STEP)):
             led = {
                 key: places
                 for key, places in step.items()
@@ -136,9 +136,9 @@ class Shortening:
             yield from local.background.step()
         if self._is_switching or local.table.ring is not table.ring:
             # The switch makes a new ring. The folds that wait for it must not need another change of their keys.
-            for key, places in crowded.items():
+            for key, places in fold_candidates.items():
                 for place in [None, *places]:
-                    self._crowded.add(key, place)
+                    self._fold_candidates.add(key, place)
         return b""
 
     def _ripe_stamp(self, age_ms: int) -> int:
@@ -150,11 +150,11 @@ class Shortening:
         ripe = 0 if age_ms is None else self._ripe_stamp(age_ms)
         found: dict[bytes, set[Place]] = {}
         work = 0
-        for key in self._crowded.take_with_receipts(ripe):
+        for key in self._fold_candidates.take_with_receipts(ripe):
             collection = yield from local.when_loaded([key], partial(self._open_unless_reaped, key, ripe))
             for unused in [{}] if collection is None else unused_receipts(collection):
                 if unused:
-                    self._crowded.note_receipts(key, local.coordinator.clock.last)
+                    self._fold_candidates.note_receipts(key, local.coordinator.clock.last)
                 if places := {(RECEIPTS, name) for name, stamp in unused.items() if stamp <= ripe}:
                     found.setdefault(key, set()).update(places)
                 work += 1 + len(unused)
@@ -164,7 +164,7 @@ class Shortening:
                     if store.elements.get(key) is not collection:
                         # It was packed or dropped, and its sections may be freed.
                         if collection is not None and collection.is_divided():
-                            self._crowded.note_receipts(key, local.coordinator.clock.last)
+                            self._fold_candidates.note_receipts(key, local.coordinator.clock.last)
                         break
         return found
 
@@ -240,7 +240,7 @@ class Shortening:
             for name, cell in part.cells.items():
                 if numbers_of(kind).replaced_by(cell[1][0]):
                     # The next pass drops the names.
-                    self._crowded.add(key, (kind, name))
+                    self._fold_candidates.add(key, (kind, name))
         return delta.pack()
 
     def _raise_floors(self, keys: list[bytes], stamp: int) -> None:
@@ -304,9 +304,9 @@ def _context_only(record: bytes) -> bytes:
     return identity_of(context_of(record), NO_EXPIRY, 0) if record else ABSENT
 
 
-def _steps(crowded: dict[bytes, set[Place]], size: int) -> Iterator[dict[bytes, list[Place]]]:
+def _steps(fold_candidates: dict[bytes, set[Place]], size: int) -> Iterator[dict[bytes, list[Place]]]:
     """Divide the work into small steps."""
-    work = ((key, place) for key, places in crowded.items() for place in [None, *sorted(places)])
+    work = ((key, place) for key, places in fold_candidates.items() for place in [None, *sorted(places)])
     while items := list(islice(work, size)):
         step: dict[bytes, list[Place]] = {}
         for key, place in items:

@@ -155,7 +155,7 @@ def check_trees(world: World) -> Iterator[str]:
     """Check that the hash trees of each node match its records."""
     for process, node in world.nodes():
         trees, store = node.store.trees, node.store
-        while not store.update_trees(store.changes.count()):
+        while not store.update_trees(store.tree_changes.count()):
             pass
         roots = [0] * store.layout.count
         for key in _stored_keys(world):

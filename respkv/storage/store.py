@@ -96,7 +96,7 @@ class Store:
         """Keys with records above this are in `dirty` already. A comparison is cheaper than adding the key again."""
         self.frozen: Freeze | None = None
         self.trees = HashTrees(ring_size=ring_size)
-        self.changes = TreeChanges(self.trees)
+        self.tree_changes = TreeChanges(self.trees)
         self.feed = Feed()
         self.reaped_below = ABSENT
         """All tombstones that were deleted have stamps (8 bytes) below this. An older write of an absent key might undo
@@ -326,8 +326,8 @@ class Store:
         if old is None or old <= self.dirty_above:
             self.dirty[partition][key] = None
         self.newest = max(self.newest, record)
-        if old is None or old <= self.changes.above:
-            self.changes.note(key, old if old and old >= self.flush_stamps[partition] else ABSENT)
+        if old is None or old <= self.tree_changes.above:
+            self.tree_changes.note(key, old if old and old >= self.flush_stamps[partition] else ABSENT)
         self._record_bytes += len(record) - (len(old) if old is not None else -len(key) - ENTRY_OVERHEAD_BYTES)
 
     def forget(self, partition: int, key: bytes, *, by_all: bool = False, in_tables: bool = False) -> None:
@@ -343,7 +343,7 @@ class Store:
         if self.feed.is_on:
             self.feed.note(partition, key, self.held(partition, key))
         self.elements.forget(key)
-        self.changes.note(key, old if old and old >= self.flush_stamps[partition] else ABSENT)
+        self.tree_changes.note(key, old if old and old >= self.flush_stamps[partition] else ABSENT)
         if old:
             if not by_all:
                 self._partitions_dropped.add(partition)
@@ -376,7 +376,7 @@ class Store:
 
     def update_trees(self, keys_max: int) -> bool:
         """Update the hash trees with some of the changes. Returns whether that was all of them."""
-        return self.changes.update(keys_max, newest=self.newest, partition_of=self.partition, held=self.held)
+        return self.tree_changes.update(keys_max, newest=self.newest, partition_of=self.partition, held=self.held)
 
     def cold(self, keys: Iterable[bytes]) -> list[tuple[int, bytes]]:
         """The partitions and names of the keys that have to be loaded from the tables."""
@@ -403,8 +403,8 @@ class Store:
     def _came_unchanged(self, record: bytes) -> None:
         """Note that a record from the tables is in memory now, and neither in `changes` nor in `dirty`."""
         self.newest = max(self.newest, record)
-        if record > self.changes.above:
-            self.changes.above = record[:VERSION_BYTES] + HIGHEST_STAMP
+        if record > self.tree_changes.above:
+            self.tree_changes.above = record[:VERSION_BYTES] + HIGHEST_STAMP
         if record > self.dirty_above:
             self.dirty_above = record[:VERSION_BYTES] + HIGHEST_STAMP
 
@@ -566,7 +566,7 @@ class Store:
             self.key_counts.resize(partition, record, len(self.elements.whole(key, record)) - len(record))
         self.elements.forget(key)
         now = identity(record) if record >= self.flush_stamps[partition] else ABSENT
-        self.changes.apply(partition, key, now)
+        self.tree_changes.apply(partition, key, now)
         self._record_bytes -= len(key) + len(record) + ENTRY_OVERHEAD_BYTES
         self.removals[partition] += 1
         self.key_counts.unload(partition, key, record)
@@ -663,7 +663,7 @@ class Store:
         self.garbage.add_dictionaries(self.shards)
         self.shards = [{} for _ in self.flush_stamps]
         self._record_bytes = 0
-        self.changes.clear()
+        self.tree_changes.clear()
         self.trees.clear()
         self.elements.clear()
         self.note_resident()

@@ -79,10 +79,10 @@ def test_a_sum_that_still_has_names_is_noted_at_the_next_change() -> None:
     for stamp in (50, 60):
         leader.merge_record(folded(leader, stamp=stamp, living=4))
         add(leader.part(HASH, stamped(stamp + 1, actor(4))), NAME, 1)
-        crowded = FoldCandidates()
-        crowded.note(b"key", leader)
+        candidates = FoldCandidates()
+        candidates.note(b"key", leader)
         leader.take_deltas()
-        noted.append(crowded.take().get(b"key", set()))
+        noted.append(candidates.take().get(b"key", set()))
     assert noted == [{(HASH, NAME)}, set()]
 
 

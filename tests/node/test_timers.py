@@ -54,7 +54,7 @@ def test_hash_trees_take_in_changes_once_there_are_no_clients(nodes: int) -> Non
     for _ in range(30):
         client.ask(*[f"SET {number} v" for number in range(500)])
         world.run(0.1)
-    changes = [process.node.store.changes for process in world.processes]
+    changes = [process.node.store.tree_changes for process in world.processes]
     assert all(each.count() == 500 for each in changes)
     world.run(3.0)
     assert not any(each.count() for each in changes)
@@ -70,7 +70,7 @@ def test_hash_trees_follow_clients_while_partitions_move() -> None:
         client.ask(*[f"SET {number} v" for number in range(500)])
         world.run(0.1)
         node = world.processes[0].node
-        waiting[bool(node.cluster.ring.stage)].append(node.store.changes.count())
+        waiting[bool(node.cluster.ring.stage)].append(node.store.tree_changes.count())
     assert min(waiting[False][-3:]) > 300
     # The trees are brought up to date in every second round.
     assert min(waiting[True][-3:]) == 0

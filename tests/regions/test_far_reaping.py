@@ -118,4 +118,4 @@ def test_numbers_are_folded_while_two_regions_increment_them() -> None:
     scene.run(3.0)
     scene.send(0, "HINCRBY h f 1")
     scene.run(0.01)
-    assert not scene.node(0).executor.crowded.places
+    assert not scene.node(0).executor.fold_candidates.places

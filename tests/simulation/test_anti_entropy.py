@@ -295,7 +295,7 @@ def test_hashes_that_look_like_an_error_are_not_taken_for_one() -> None:
         assert scene.ask(0, f"SET k{number} v") == [b"OK"]
         partition = node.store.partition(b"k%d" % number)
         scene.run(0.1)
-        node.store.update_trees(node.store.changes.count())
+        node.store.update_trees(node.store.tree_changes.count())
         if node.local.packed_roots([partition]).startswith(b"-"):
             break
     keys = list(node.store.shards[partition])
@@ -370,7 +370,7 @@ def test_the_trees_are_rebuilt_after_flushall() -> None:
 def write_all(node: Node, keys: list[bytes]) -> None:
     """Have the trees take in a change of each of these keys."""
     for key in keys:
-        node.store.changes.keys.setdefault(key, identity(node.store.get(key)))
+        node.store.tree_changes.keys.setdefault(key, identity(node.store.get(key)))
 
 
 def test_the_trees_are_rebuilt_under_full_load(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -421,7 +421,7 @@ def test_a_node_asks_again_while_the_trees_of_the_other_one_are_behind(monkeypat
     monkeypatch.setattr(exchange, "FOLLOW_S", 0.0)
     scene = Scene(nodes=3, directives=NEVER)
     fill(scene, 60)
-    assert min(node.store.changes.count() for _, node in scene.world.nodes()) == 60
+    assert min(node.store.tree_changes.count() for _, node in scene.world.nodes()) == 60
     lose(scene.node(1), "k1", "k2")
     repair(scene)
     scene.run(3.0)
@@ -439,4 +439,4 @@ def test_the_changes_that_wait_for_the_trees_are_bounded(monkeypatch: pytest.Mon
             [word for key in keys for word in (key, records.string(b"v", stamp=turn + 1, actor=bytes(8)))]
         )
         node.anti_entropy.follow()
-    assert node.store.changes.count() < 20_000
+    assert node.store.tree_changes.count() < 20_000

@@ -122,7 +122,7 @@ def test_many_writes_to_a_key_are_one_change() -> None:
     store = Store(ring_size=RING_SIZE)
     for stamp in range(1, 50):
         write(store, b"k", stamp=stamp)
-    assert store.changes.keys == {b"k": ABSENT}
+    assert store.tree_changes.keys == {b"k": ABSENT}
     assert_right(store)
 
 
@@ -131,16 +131,16 @@ def test_trees_catch_up_although_there_are_always_new_changes() -> None:
     write(store, *(b"before%d" % number for number in range(20)))
     assert not store.update_trees(5)
     write(store, *(b"then%d" % number for number in range(20)), stamp=6)
-    noted, look = {*store.changes.taken, *store.changes.keys}, store.changes.rounds
+    noted, look = {*store.tree_changes.taken, *store.tree_changes.keys}, store.tree_changes.rounds
     assert len(noted) == 35
     rounds = 0
-    while not store.changes.are_up_to_date(look):
+    while not store.tree_changes.are_up_to_date(look):
         assert rounds < 40
         write(store, *(b"later%d.%d" % (rounds, number) for number in range(9)), stamp=7)
         store.update_trees(8)
         rounds += 1
-    assert store.changes.count()
-    assert noted.isdisjoint({*store.changes.taken, *store.changes.keys})
+    assert store.tree_changes.count()
+    assert noted.isdisjoint({*store.tree_changes.taken, *store.tree_changes.keys})
     while not store.update_trees(100):
         pass
     assert_right(store)

@@ -76,11 +76,11 @@ class Scans:
 
     def _count_partitions(self, wanted: CountRequest) -> Steps:
         store, turn = self._local.store, self._local.turn
-        look, give_up_at = store.changes.rounds, turn.now + self._local.coordinator.request_timeout_s / 2
+        look, give_up_at = store.tree_changes.rounds, turn.now + self._local.coordinator.request_timeout_s / 2
         is_current = store.update_trees(CHANGES_PER_COUNT)
         while wanted.is_thorough and not is_current and turn.now < give_up_at:
             yield Pause(turn.now)
-            is_current = store.update_trees(CHANGES_PER_CHECK) or store.changes.are_up_to_date(look)
+            is_current = store.update_trees(CHANGES_PER_CHECK) or store.tree_changes.are_up_to_date(look)
         self._check_role(wanted.role, wanted.partitions)
         size, trees = store.key_counts.size, store.trees
         roots = [

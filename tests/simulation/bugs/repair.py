@@ -27,10 +27,10 @@ def tree_misses_repairs() -> list[Patch]:
     merge_pairs = Store.merge_pairs
 
     def unseen(self: Store, pairs: Any) -> list[int]:
-        before = dict(self.changes.keys)
+        before = dict(self.tree_changes.keys)
         newer = merge_pairs(self, pairs)
-        self.changes.keys.clear()
-        self.changes.keys.update(before)
+        self.tree_changes.keys.clear()
+        self.tree_changes.keys.update(before)
         return newer
 
     return [(Store, "merge_pairs", unseen)]
