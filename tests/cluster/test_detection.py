@@ -26,6 +26,7 @@ def times_of(world: World, state: MemberState, *, target: int, since: float) -> 
     return list(times.values())
 
 
+@pytest.mark.slow_cases
 @PROTOCOLS
 @pytest.mark.parametrize(("count", "loss"), [(2, 0.0), (3, 0.2), (10, 0.0), (10, 0.2)])
 def test_a_killed_node_is_down_within_a_second_and_a_paused_one_within_six(
@@ -152,6 +153,7 @@ def test_a_quick_restart_is_reported_as_a_change() -> None:
     assert reasons.count("restarted") == 2
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("interval_s", [0.05, 0.5, 1.0])
 def test_deadlines_follow_from_the_gossip_interval(interval_s: float) -> None:
     beat_s = max(interval_s, 0.2)

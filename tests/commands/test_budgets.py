@@ -121,6 +121,7 @@ def test_a_command_that_multiplies_a_value_is_refused_and_changes_nothing(nodes:
         assert state(client) == before, name
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_repeated_keys_cost_nothing_if_the_result_is_short(nodes: int) -> None:
     client = filled(nodes)
@@ -178,6 +179,7 @@ def test_a_script_or_transaction_that_writes_too_much_is_undone(nodes: int, writ
     assert state(client) == before
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("other_key", ["{k}n", "other"])
 @pytest.mark.parametrize("read", ["GET {k}s", "HGET {k}h f"])
@@ -219,6 +221,7 @@ def test_a_pipeline_of_long_writes_takes_several_turns() -> None:
         )
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_message_for_many_patterns_closes_only_their_subscriber(nodes: int) -> None:
     publisher = filled(nodes)

@@ -164,6 +164,7 @@ def test_a_set_of_redis_7_2_is_read() -> None:
 VALUES = ["SET k 12", "RPUSH k a b -500 ccc", "SADD k 1 2 3", "HSET k a 1 b 70000", "ZADD k 1.5 a 2 b"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("words", VALUES)
 def test_damaged_values_are_refused_and_do_no_harm(stock: Path, words: str) -> None:
     """The checksum is right each time, as if somebody had made the payload on purpose."""

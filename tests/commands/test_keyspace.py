@@ -25,6 +25,7 @@ def scan_all(client: Connection, *options: str | int) -> list[bytes]:
     raise AssertionError("SCAN does not end")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("count", [1, 3, 5])
 def test_every_node_returns_all_keys(count: int) -> None:
     world = World(count)

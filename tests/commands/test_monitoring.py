@@ -68,6 +68,7 @@ SCRIPTS: list[str | Command] = [
 ]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("database", "user"), [(0, "default"), (1, "limited"), (2, "default")])
 def test_the_calls_of_a_script_are_shown_on_the_node_of_its_client(stock_newer: Path, database: int, user: str) -> None:
     world = World(3, db2_consistency="linearizable")

@@ -104,6 +104,7 @@ def events_in(data: bytes) -> list[tuple[bytes, bytes]]:
     return [(line[6].removeprefix(b"__keyevent@0__:"), line[8]) for line in lines if line[2] == b"pmessage"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.stock("redis-8")
 @pytest.mark.parametrize(("nodes", "database"), [(1, 0), (3, 0), (3, 1)])
 def test_events_of_keys_are_those_of_redis(tmp_path: Path, nodes: int, database: int) -> None:

@@ -163,6 +163,7 @@ SCRIPTS = {
 }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_conversation(world: World, name: str) -> None:
     play(world, SCRIPTS[name])
@@ -263,6 +264,7 @@ def test_a_set_whose_link_broke_can_be_repeated(line: str) -> None:
     assert siblings(world, "k") == {"unseen", "retried"}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("hops", [0, 1])
 @pytest.mark.parametrize("line", ["SET k retried", "MSET k retried {k}2 v"])
 def test_a_set_that_too_few_replicas_have_acknowledged_can_be_repeated(line: str, hops: int) -> None:
@@ -407,6 +409,7 @@ def test_a_replica_that_has_lost_a_copy_writes_as_another_actor() -> None:
     assert len({node.store.get(b"k") for node in world.nodes}) == 1
 
 
+@pytest.mark.slow_cases
 def test_a_vector_does_not_grow_with_what_happens_to_other_keys(world: World) -> None:
     """Only idle vectors are shortened, so that of a key that is written all the time would collect actors."""
     client = world.connect(0)

@@ -36,6 +36,7 @@ def test_keyspace_events_name_the_database_on_all_nodes(database, start):
         assert sorted(message[2:] for message in messages(world, listener)) == sorted(expected)
 
 
+@pytest.mark.slow_cases
 @PLACES
 @pytest.mark.parametrize("is_broadcast", [False, True])
 def test_tracking_ignores_the_database(database, start, is_broadcast):

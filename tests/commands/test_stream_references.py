@@ -97,6 +97,7 @@ def test_an_inexact_trim_heeds_its_mode(mode: str, removed: int) -> None:
     assert decoded(leader("XPENDING", "k", "g"))[0] == (0 if mode == "DELREF" else 5)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("database", [0, 1, 2])
 def test_a_waiting_consumer_claims_an_entry_when_it_has_been_idle_for_long_enough(database: int) -> None:
     world = World(3, db2_consistency="linearizable")

@@ -66,6 +66,7 @@ def play(rng: random.Random, peers: list[Peer], step: Callable[[int], None]) -> 
         peer.receive((b"k", whole))
 
 
+@pytest.mark.slow_cases
 @SIZES
 @pytest.mark.parametrize(("option", "extreme"), [("GT", max), ("LT", min)])
 def test_the_extreme_score_stays(option: str, extreme, cells_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -84,6 +85,7 @@ def test_the_extreme_score_stays(option: str, extreme, cells_max: int, monkeypat
         assert [scores(peer) for peer in peers] == [expected] * 3, seed
 
 
+@pytest.mark.slow_cases
 @SIZES
 @pytest.mark.parametrize(("option", "extreme"), [("GT", max), ("LT", min)])
 def test_the_extreme_deadline_stays(option: str, extreme, cells_max: int, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -115,6 +115,7 @@ def test_nothing_is_delivered_if_one_of_several_streams_cannot_be_read() -> None
     assert client.ask("XREADGROUP GROUP g c STREAMS q o > >") == NEW_ENTRY
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "ending", ["XGROUP DESTROY q g", "DEL q", "FLUSHALL", "PEXPIRE q 5", "SET q 1", "RENAME other q"]
 )

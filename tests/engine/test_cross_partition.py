@@ -100,6 +100,7 @@ def test_moving_elements_loses_and_repeats_none(seed: int) -> None:
     assert clients[0].ask("SINTER s t") == b"*0\r\n"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("line", ["LMOVE a b LEFT RIGHT", "BLMOVE a b LEFT RIGHT 0", "SMOVE s t {}"])
 def test_many_clients_can_move_elements_of_one_key_at_the_same_time(line: str) -> None:
     """They did so one after the other, and with a few hundred clients most of them timed out."""

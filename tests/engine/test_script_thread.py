@@ -125,6 +125,7 @@ def with_backlog(world: World, *, database: int = 0) -> Connection:
     return client
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_long_script_moves_a_backlog_between_large_collections(nodes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """It was ended after half a second at each try."""
@@ -143,6 +144,7 @@ def test_a_long_script_moves_a_backlog_between_large_collections(nodes: int, mon
     assert len(held) == 1
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("database", [0, 1])
 def test_replicas_get_more_time_for_what_a_script_has_changed_in_many_elements(database: int) -> None:
     world = with_slow_scripts(3, db1_consistency="linearizable")

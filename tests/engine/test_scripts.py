@@ -25,6 +25,7 @@ MOVE = (
 )
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", range(3))
 def test_no_increment_is_lost(seed: int) -> None:
     world = World(5, seed=seed)
@@ -267,6 +268,7 @@ def test_a_long_script_whose_key_expires_meanwhile_runs_again() -> None:
     assert decoded(client.ask("GET {a}n", "EXISTS {a}lock")) == [b"1", 0]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize(("kind", "other_kind"), [("SCRIPT", "FUNCTION"), ("FUNCTION", "SCRIPT")])
 def test_others_get_busy_until_a_long_script_is_killed(nodes: int, kind: str, other_kind: str) -> None:

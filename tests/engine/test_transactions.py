@@ -92,6 +92,7 @@ def test_a_transaction_takes_one_round_trip(nodes: int) -> None:
     assert world.now - began < 0.05
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("line", ["INCR k{}", "INCR one", "SET one {}", "PING"])
 def test_a_transaction_may_be_long(line: str) -> None:
     client = World(3).connect()

@@ -121,6 +121,7 @@ def compare(theirs, *, seed, nodes, packets_count, is_cooled):
     assert [text for level, text in world.events if level == "warning"] == []
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("seed", "nodes", "cells_max", "is_cooled"),
     [(1, 3, 4, False), (2, 3, 256, False), (3, 1, 4, False), (4, 3, 256, True)],

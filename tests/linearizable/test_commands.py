@@ -161,6 +161,7 @@ def listen(world, index):
     return lambda: [(message[2].partition(b":")[2], message[3]) for message in messages(world, listener)]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "line",
     [
@@ -281,6 +282,7 @@ def test_with_full_disks_reads_and_deletions_work(loses_leader):
     assert decoded(client.ask("FLUSHDB", "GET b")) == [b"OK", None]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("place", [0, 1], ids=["leader", "forwarded"])
 def test_only_a_write_that_is_too_long_by_itself_is_refused(place):
     world, indexes = cluster(proto_max_bulk_len="1mb", peer_queue_limit="4mb")

@@ -50,6 +50,7 @@ def is_action(message: Message, action: Action) -> bool:
     return message.rpc == CLOSE.name and argument_of(message, CLOSE).action == action
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("kind", "lines"),
     [

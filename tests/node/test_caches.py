@@ -45,6 +45,7 @@ def evicted_count(world):
     return sum(node.statistics.evicted_keys for node in world.nodes)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("database", [0, 1])
 @pytest.mark.parametrize("policy", [each for each in EVICTION_POLICIES if each != "noeviction"])
 def test_each_policy_evicts_down_to_the_limit_on_all_replicas(policy, database):
@@ -61,6 +62,7 @@ def test_each_policy_evicts_down_to_the_limit_on_all_replicas(policy, database):
     assert policy.startswith("allkeys") or left(cache, "lasting") == 20
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_cold", [False, True])
 @pytest.mark.parametrize(
     ("policy", "kept"),
@@ -215,6 +217,7 @@ def test_a_write_during_an_eviction_is_not_lost(delay_s):
     assert len({node.store.get(stored(prefix_for(1, is_spread=True), b"k")) for node in world.nodes}) == 1
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes_count", [1, 3])
 def test_keys_can_be_deleted_in_every_way_while_all_disks_are_full(nodes_count):
     world = World(nodes_count, tombstone_grace="1")

@@ -49,6 +49,7 @@ def test_flushdb_empties_one_database_and_flushall_all():
     assert [client("EXISTS", "string", "set") for client in clients] == [0, 0, 0]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("index", range(5))
 def test_scripts_and_transactions_use_any_keys(index):
     client = connect(World(5), 1, index)

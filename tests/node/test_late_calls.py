@@ -135,6 +135,7 @@ def test_late_increment_is_not_counted(world: FaultyWorld) -> None:
     assert left("INCR", key) == 3
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("prefix", "words"), [("cart:", ["SET", "late"]), ("cart:", ["MSET", "late"]), ("number:", ["INCR"])]
 )
@@ -154,6 +155,7 @@ def test_stopped_process_refuses_commands_that_have_timed_out(
     assert world.refused() == "1"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("asked", [LEFT, PRIMARY])
 def test_stopped_process_does_not_finish_commands_that_have_timed_out(world: FaultyWorld, asked: int) -> None:
     """Another node leads the key by then, and its writes must not be overwritten."""

@@ -60,6 +60,7 @@ def test_long_reads_are_sent_in_parts(*, is_replica: bool) -> None:
     assert 20 * MB < world.longest <= MESSAGE_BYTES_MAX + MB
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("keys_are_long", [False, True])
 def test_mget_that_exceeds_a_queue_is_refused_and_others_of_its_turn_are_answered(*, keys_are_long: bool) -> None:
     world = Links(3, proto_max_bulk_len="1mb", peer_queue_limit="48mb", request_timeout="300")

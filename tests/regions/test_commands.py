@@ -128,6 +128,7 @@ def test_settings_users_scripts_and_flushall_reach_all_regions(*, is_cut: bool) 
     ]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("write", ["SET k new", "INCR k", "DEL k"])
 def test_a_caching_client_is_told_when_a_far_write_has_entered_its_region(write: str) -> None:
     scene = Scene(regions="eu us us us us")

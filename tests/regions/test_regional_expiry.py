@@ -138,6 +138,7 @@ def evicted(scene: Scene, region: str) -> int:
     return sum(scene.node(index).statistics.evicted_keys for index in scene.indexes(region))
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("limit", ["db0-maxmemory", "maxmemory"])
 def test_the_first_region_evicts_for_all_and_spares_what_the_others_use(limit: str) -> None:
     scene = Scene(regions="eu us", directives={limit: "100000", "maxmemory-policy": "allkeys-lru"})

@@ -13,6 +13,7 @@ TWO = "eu eu eu us us us"
 LOCAL_S = 0.02
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("head_start_s", [0.0, 0.01])
 def test_a_write_that_waits_for_another_region_holds_up_no_other_client(head_start_s):
     """Later commands on its partition waited for it, and those in its batch shared its quorum."""
@@ -107,6 +108,7 @@ def test_a_claim_does_not_take_an_entry_on_its_way_for_a_deleted_one(claim):
     assert scene.ask(2, claim, "XPENDING s g")[1][:3] == [1, b"3-1", b"3-1"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_one_way", [False, True])
 @pytest.mark.parametrize(
     ("first", "second", "read", "expected"),

@@ -13,6 +13,7 @@ class Cycle:
         self.itself = self
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("cycles_count", "now"), [(2 * collector.GROWTH_MIN, 2.0), (0, collector.INTERVAL_MAX_S)])
 def test_it_runs_after_many_new_objects_or_a_long_time(monkeypatch, cycles_count, now):
     monkeypatch.setattr(collector, "SLOW_S", 3600.0)

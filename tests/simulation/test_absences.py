@@ -280,6 +280,7 @@ def test_damaged_node_brings_nothing_back(*, is_copied: bool) -> None:
     assert scene.differences() == []
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("more", [{}, {"write-quorum": "one"}])
 def test_damaged_node_keeps_what_may_be_the_last_copy(more: dict[str, str]) -> None:
     """All nodes are damaged at once, or a write quorum of one allows that other replicas lack a write."""

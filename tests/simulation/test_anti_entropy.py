@@ -77,6 +77,7 @@ def working(scene: Scene) -> int:
 # --- when replicas are compared
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("directives", [{}, ON_DISK], ids=["in memory", "on disk"])
 def test_a_replica_that_missed_writes_without_hints_is_repaired_when_it_returns(directives: dict[str, str]) -> None:
     scene = Scene(
@@ -160,6 +161,7 @@ def test_an_overdue_exchange_waits_for_gossip_about_hints() -> None:
     assert figures.exchanges == before + 1
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("flapping_s", [0.3, 1.5])
 def test_an_exchange_waits_for_hints_but_not_for_ever(flapping_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
     """A pair that was long overdue did not wait for hints, and each return of a flapping node restarted the wait."""

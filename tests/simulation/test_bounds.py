@@ -14,6 +14,7 @@ def in_use(scene: Scene) -> set[int]:
     return {node.upgrades.in_use for _, node in scene.world.nodes()}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("members_count", [0, 40], ids=["small", "large"])
 @pytest.mark.parametrize("has_hints", [True, False], ids=["hints", "comparisons"])
 @pytest.mark.parametrize("regions", ["eu us us", ""], ids=["regions", "cut"])

@@ -76,6 +76,7 @@ def freeze(scene: Scene) -> None:
     scene.run(3.0)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("from_tables", [False, True])
 def test_restart_of_all_nodes(*, from_tables: bool) -> None:
     scene = Scene()
@@ -92,6 +93,7 @@ def test_restart_of_all_nodes(*, from_tables: bool) -> None:
     check(scene)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_hints_for_a_node_that_was_away(nodes: int) -> None:
     scene = Scene(nodes=nodes, directives={"anti-entropy-interval": "0"})

@@ -193,6 +193,7 @@ def test_the_new_leader_waits_for_a_command_that_the_stopping_one_has_begun():
     assert (first.replies, second.replies) == ([1], [2])
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("change", ["stops", "returns"])
 def test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader(change):
     scene = Scene(nodes=5, directives={"request-timeout": "3000"})

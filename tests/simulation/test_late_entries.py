@@ -13,6 +13,7 @@ from respkv.simulation.clients import Reader
 from tests.simulation.scene import Scene, both_ways
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_noted", [False, True])
 def test_copies_of_a_stream_deliver_its_late_entries(*, is_noted: bool) -> None:
     scene = Scene(nodes=5)

@@ -13,6 +13,7 @@ FOUND = {
 }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", [*range(1, 11), *FOUND])
 def test_seed(seed):
     assert play(draw_linearizable(seed)).violations == [], f"python tools/simulate.py --linearizable --seed {seed} -v"

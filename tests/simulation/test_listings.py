@@ -59,6 +59,7 @@ def let_all_replicas_differ(scene: Scene) -> list[str]:
     return [f"k{away}:{number}" for away in range(3) for number in range(20)]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("more", [{}, {"sloppy-quorum": "no", "maxmemory": "2000"}])
 def test_keys_are_listed_that_each_replica_lacks_and_deleted_ones_are_not(more: dict[str, str]) -> None:
     scene = Scene(directives=NO_REPAIRS | more, memtable_bytes=1 << 11)

@@ -51,6 +51,7 @@ def test_few_long_elements_reach_a_replica_that_was_away(nodes: int, directives:
     assert scene.strays() == []
 
 
+@pytest.mark.slow_cases
 @pytest.mark.usefixtures("_short_frames")
 @pytest.mark.parametrize("away", [0, 1], ids=["leader", "other replica"])
 def test_a_command_repairs_few_long_elements(away: int) -> None:

@@ -162,6 +162,7 @@ def let_threads_take(takes_s: float, scene: Scene, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(Process, "_run_threads", run_slowly)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("jobs_count", "takes_s", "room"), [(400, 0.5, 9999), (400, 6.0, 9999), (400, 2.0, 0), (150, 6.0, 9999)]
 )

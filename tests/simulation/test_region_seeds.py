@@ -57,6 +57,7 @@ def test_a_comparison_in_pieces_brings_back_a_dropped_string_that_lives_longer()
     played(805568)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", [903367, 903880, 903882])
 def test_a_region_gets_the_deltas_that_it_ignored_for_an_expiry_which_was_taken_back(seed):
     played(seed)

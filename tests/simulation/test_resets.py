@@ -192,6 +192,7 @@ def test_a_flush_removes_the_total_that_another_region_is_adding_to(flush: str) 
     assert run_id in scene.ask(2, "INFO server")[0]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("has_regions", [True, False], ids=["regions", "ordinary cut"])
 def test_a_flush_beyond_a_cut_leaves_only_the_increments_that_it_has_not_seen(*, has_regions: bool) -> None:
     scene = Scene(regions=TWO) if has_regions else Scene(nodes=5)

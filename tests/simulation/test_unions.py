@@ -109,6 +109,7 @@ def test_a_long_bitmap_survives_restarts_and_reaches_a_replica_that_has_missed_a
     assert everywhere(scene, f"GET {key}", f"MGET {key} none") == [value, [value, None]]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("line", ["GETBIT {} 1", "RESPKV REPAIR"], ids=["a read", "anti-entropy"])
 def test_a_replica_that_gets_no_hints_is_repaired(line):
     scene = Scene(directives={"max-hint-window": "0", "anti-entropy-interval": "0"})

@@ -208,6 +208,7 @@ def test_tables_that_a_start_finds_damaged_are_rebuilt_by_a_second_recovery(path
     Node(path).stop()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("how", ["gone", "unreadable", "spoilt"])
 def test_damaged_tables_are_reported_until_a_start_has_succeeded(path: Path, how: str) -> None:
     """A recovery replaces damaged tables, and the start may be killed or refused after that."""
