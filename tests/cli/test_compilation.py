@@ -155,7 +155,8 @@ def test_no_interpreted_class_inherits_from_a_compiled_one() -> None:
 
 def test_no_compiled_class_inherits_from_an_interpreted_one() -> None:
     # mypyc put the attributes of such an exception where its base keeps weak references. The collector then crashed.
-    harmless = {*HOT, "builtins", "enum", "typing"}
+    # `abc.ABC` and `typing.Generic` have empty `__slots__`, so they claim no place in an instance.
+    harmless = {*HOT, "abc", "builtins", "enum", "typing"}
     inheriting = [
         each
         for name in HOT

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import dataclasses
 import hashlib
-from typing import Any
 
 from respkv.keyspace.actor import LocalActor
 from respkv.node.node import Node
+from respkv.node.start_state import StartState
 from respkv.simulation.scenario import SIBLINGS_PREFIXES
 from respkv.versions import vectors
 from tests.simulation.bug import SLOPPY, Patch, bug
@@ -19,8 +20,8 @@ def actor_reused() -> list[Patch]:
     """A node keeps its actor id although it lost its last writes: the oldest bug of Dynamo's kind."""
     begin = Node.__init__
 
-    def reuse(self: Node, **arguments: Any) -> None:
-        begin(self, **{**arguments, "actor": hashlib.sha1(arguments["address"].node.encode()).digest()[:8]})
+    def reuse(self: Node, start: StartState) -> None:
+        begin(self, dataclasses.replace(start, actor=hashlib.sha1(start.address.node.encode()).digest()[:8]))
 
     return [(Node, "__init__", reuse)]
 
