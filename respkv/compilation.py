@@ -61,7 +61,7 @@ _HOT_BY_PACKAGE: Final = {
     "commands.shared": "elements expiry options",
     "commands.sorted_sets": "basic",
     "commands.strings": "counters basic",
-    "node.clients": "schedule redirects command_stats session transaction dispatch admission",
+    "node.clients": "schedule redirects command_stats shortcuts session transaction dispatch admission",
     "node.membership": "topology clock_watch",
     "node.peers": "late_calls rpc_server frame_handlers",
     "node.upkeep": "expiry caches eviction unloading persistence cron",

@@ -119,6 +119,11 @@ POOLED_POLICIES: Final = Feature(
     "eviction for `maxmemory` from a database with its own policy",
     "none is needed once the leader is upgraded",
 )
+BLIND_EXPIRY: Final = Feature(
+    7,
+    "a `SET` that does not pass the leader while `expired` events are on",
+    "none is needed once the leader is upgraded",
+)
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
 """All of the above. The table in docs/upgrading.md is generated from it."""
 

@@ -87,11 +87,14 @@ class RequestStats:
         self.on_ended: Callable[[Ended], None]
         """Called with plain GETs and SETs that were slow or failed, and with errors that only other commands got.
         Set by the node."""
+        self.on_refused_get: Callable[[bytes], None] = lambda error: None
+        """Counts the error of a plain GET whose read has succeeded."""
 
     def answer(self, key: bytes, record: bytes, reply_slot: ReplySlot, conn: ReplyQueue) -> None:
         """Answer a plain GET. Only the leader of a key knows the value of a string that is a collection."""
         if is_collection_of(record, STRING) and is_visible(record, self._turn.wall_ms):
             asked_at = self._turn.now
+            self.statistics.keys.hits_total += 1
 
             def on_reply(reply: bytes) -> None:
                 if reply.startswith(b"-"):
@@ -106,8 +109,11 @@ class RequestStats:
     def reply(self, record: bytes, conn: ReplyQueue) -> bytes:
         """Return the reply to a plain GET, and count a hit or a miss."""
         if is_collection(record) and is_visible(record, self._turn.wall_ms):
-            self.statistics.keys.hits_total += conn is not NOBODY
-            return WrongTypeError().reply()
+            error = WrongTypeError().reply()
+            if conn is not NOBODY:
+                self.statistics.keys.hits_total += 1
+                self.on_refused_get(error)
+            return error
         value = value_of(record, self._turn.wall_ms)
         if value is not None:
             self.statistics.keys.hits_total += conn is not NOBODY

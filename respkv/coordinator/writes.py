@@ -145,7 +145,7 @@ class Writes:
         clock.last += 1
         record = stamped(clock.last, self._local_actor.string_tail) + value
         if route.local_write:
-            self._store.merge(partition, key, record)
+            self._store.take_in(partition, key, record)
         items = batch.items
         items.append(key)
         items.append(record)

@@ -9,7 +9,7 @@ from typing import Final
 
 from respkv.config.founders import is_unix_address
 from respkv.coordinator.batches import ReplyQueue
-from respkv.databases import SPREAD, database_of, is_linearizable
+from respkv.databases import SPREAD, database_of
 from respkv.engine.read_contexts import CausalContexts
 from respkv.engine.spec import Command, Queued
 from respkv.engine.users import DEFAULT_USER, User
@@ -44,7 +44,6 @@ class Client(ReplyQueue):
         "contexts",
         "created",
         "has_ended",
-        "has_fast_path",
         "has_hung_up",
         "held",
         "id",
@@ -108,8 +107,6 @@ class Client(ReplyQueue):
         self.transaction: Queued | None = None
         """The commands that were queued since MULTI, or None."""
         self.transaction_bytes, self.transaction_failed = 0, False
-        self.has_fast_path = False
-        """Whether the next command may skip the general path, which `update_fast_path` decides."""
         self.contexts = CausalContexts()
         """What the connection has read of keys that keep siblings."""
         self.watched: dict[bytes, tuple[bytes, bool]] = {}
@@ -198,20 +195,8 @@ class Client(ReplyQueue):
         self.update_fast_path()
 
     def update_fast_path(self) -> None:
-        """Decide whether the next command may skip the general path.
-
-        The session calls this after each command on the general path, because it may have changed the client.
-        """
+        """Follow a change of the client. The session calls this after each command on the general path."""
         self.nil = null(self.resp)
-        is_plain = (
-            self.authenticated
-            and not self.is_restricted
-            and self.transaction is None
-            and self.chosen_quorums is None
-            and not (self.readonly or self.no_touch)
-        )
-        is_usual = self.tracking is None and not self.is_only_subscriber and not is_linearizable(self.prefix)
-        self.has_fast_path = is_plain and is_usual and self.reply_mode == "on" and not self.closing
 
     def reply(self, reply: bytes) -> None:
         """Send a reply after those that are pending."""

@@ -69,9 +69,9 @@ def find_forwarded(words: list[bytes]) -> Command | None:
 
 
 def events_of(words: list[bytes]) -> KeyEvents | None:
-    """Return the keyspace events that a command has declared."""
+    """Return the keyspace events that a command has declared. None if it writes nothing by itself."""
     command = find_forwarded(words)
-    return None if command is None else command.events
+    return command.events if command is not None and command.is_write else None
 
 
 def find_shown(name: bytes) -> Command | None:

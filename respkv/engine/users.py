@@ -112,6 +112,8 @@ def access_of(command: Command, words: list[bytes]) -> list[str]:
 # --- users
 
 _KEY_RULE: Final = re.compile(rb"(?:~|%(R|W|RW|WR)~)(.*)", re.DOTALL | re.IGNORECASE)
+_PREFIX: Final = re.compile(rb"[^*?[\\]*\*")
+"""A pattern that only says how a key begins."""
 _BLANK: Final = re.compile(rb"[\s\0]")
 _PASSWORD: Final = re.compile(rb"(?<![^( ])([<>#!]).*", re.DOTALL)
 _HIDDEN: Final = rb"\1(redacted)"
@@ -388,6 +390,17 @@ class User:
                 return None
             denials.append(denial)
         return max(denials)
+
+    def prefixes_for(self, command: Command) -> list[bytes]:
+        """Return how keys begin on which a command may run, whatever its other words are. `denial` may allow more."""
+        selector, access = self.selectors[0], READ if command.access is None else command.access
+        if command.channels is not None or not (selector.commands is None or command.name in selector.commands):
+            return []
+        if selector.keys is None:
+            return [b""]
+        needed = access if isinstance(access, str) else BOTH
+        patterns = [pattern for pattern, allowed in selector.keys.items() if needed in allowed]
+        return [pattern[:-1] for pattern in patterns if _PREFIX.fullmatch(pattern)]
 
     def may_hear(self, channel: bytes, *, is_pattern: bool) -> bool:
         return any(selector.may_hear(channel, is_pattern=is_pattern) for selector in self.selectors)

@@ -77,6 +77,8 @@ class KeyChanges:
         """During a rehearsal: keys that need no version check."""
         self.makes_events = False
         """Whether keyspace notifications are on."""
+        self.is_watched = False
+        """Whether the observer will ask for `changed_since`, so that each change has to add to `pairs`."""
         self.events: list[Event | Message] = []
         """What the observer has found and scripts have published. The caller of a command takes it from here."""
 
@@ -153,7 +155,7 @@ class KeyChanges:
         if (
             pairs
             and pairs[-2] == key
-            and not self.makes_events
+            and not self.is_watched
             and records.is_plain(record)
             and records.is_plain(pairs[-1])
         ):

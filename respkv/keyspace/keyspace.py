@@ -157,7 +157,7 @@ class Keyspace(KeyChanges):
             made := expiring(record, self.next_version(partition, record), at_ms)
         ):
             self.store.replace(partition, key, made)
-            if self.pairs and self.pairs[-1] is record and self.observer is None:
+            if self.pairs and self.pairs[-1] is record and not self.is_watched:
                 self.pairs[-1] = made  # An INCR has just written the whole record.
             else:
                 self.pairs += (key, delta_of_expiry(record, made))

@@ -29,9 +29,13 @@ class Sample:
         self._counts: dict[bytes, int] = {}
         self._bytes = 0
 
+    def counts(self, key: bytes) -> bool:
+        """Return whether the uses of a key are counted."""
+        return self.databases >> database_of(key) & 1 != 0
+
     def note(self, key: bytes, *, is_blind: bool) -> None:
         """Count a use of a key, unless the sample is full. `is_blind`: it is written without being read."""
-        if not self.databases >> database_of(key) & 1:
+        if not self.counts(key):
             return
         count = self._counts.get(key, 0)
         if count:

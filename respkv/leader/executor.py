@@ -60,7 +60,7 @@ from respkv.leader.batching import CommandBatch, PartitionQueue, VersionCheck, q
 from respkv.leader.blocked import BlockedCommands
 from respkv.leader.host import CommandHost
 from respkv.leader.internal_names import ELSEWHERE, WAIT
-from respkv.leader.jobs import HOPS_MAX, Job, extra_time_s, is_deletion
+from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, extra_time_s, is_deletion
 from respkv.leader.notifications import EXPIRED
 from respkv.leader.reservations import Reservations
 from respkv.resp.writer import INTERNAL_ERROR
@@ -310,7 +310,7 @@ class Executor:
         if self._store.elements.is_full:
             self.check_room(run, [key])
         try:
-            return run(keyspace, words)
+            return run(keyspace, words) if keyspace.observer is None else keyspace.call(run, words, [key])
         except NotReadyError:
             return None
         finally:
@@ -592,7 +592,9 @@ class Executor:
         """Run all calls of a job. Returns it, or a job for each call if some of them have to wait."""
         keyspace, words = self.keyspace, job.words
         replies: list[bytes] = []
-        if not (keyspace.has_fragments or self.reservations.is_followed or keyspace.observer is not None):
+        events: list[Event | Message] = []
+        is_awaited = self.reservations.is_followed and (keyspace.rules.is_decided or self.waits.concern(job.keys[0]))
+        if not (keyspace.has_fragments or is_awaited):
             for call in job.calls():
                 job.words = call
                 try:
@@ -600,13 +602,18 @@ class Executor:
                 except NotReadyError:
                     break
                 replies.append(job.reply)
+                if job.events:
+                    events += job.events
+                    job.events = NO_ITEMS
                 bytes_max -= len(job.reply) + bytes_in(call) // WRITTEN_RATIO
                 if bytes_max <= 0 or keyspace.unions.unsent_bytes > RUN_BYTES_MAX * WRITTEN_RATIO:
                     break
             job.words = words
         if len(replies) < len(job.joined):
-            return job.split(replies, bytes_max=self.limits.reply_bytes_max)
-        job.reply = b"".join(replies)
+            calls = job.split(replies, bytes_max=self.limits.reply_bytes_max)
+            calls[0].events = events
+            return calls
+        job.reply, job.events = b"".join(replies), events
         return [job]
 
     def _merge(self, found: list[bytes]) -> None:

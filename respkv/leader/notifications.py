@@ -1,9 +1,12 @@
 """Keyspace notifications: messages about what commands do to keys (`notify-keyspace-events`). Pure.
 
 The leader of a key runs the commands on it, and publishes their events once the changes have a quorum. Subscribers on
-all nodes get them. While notifications are on, every write runs on the leader, even a plain SET.
+all nodes get them.
 
-A key expires in every region, so only the first live one publishes `expired`.
+Rule 1: A blind write, such as SET, runs on the leader only if one of its own events is chosen.
+Rule 2: Otherwise it may replace a value that has expired before the leader has removed it. The leader publishes the end
+of that value when it merges the write, so that it is neither lost nor published twice.
+Rule 3: A key expires in every region, so only the first live one publishes `expired`.
 """
 
 from __future__ import annotations
@@ -16,11 +19,16 @@ from respkv.config.directive import USUAL_EVENTS
 from respkv.config.settings import Settings
 from respkv.coordinator.route_table import RouteTable
 from respkv.databases import database_of, is_linearizable, shown
+from respkv.ids import NodeId
 from respkv.keyspace import hashes
 from respkv.keyspace.events import CALLED, Event, Message
 from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.subscriptions import CHANNEL
+from respkv.storage.store import Store
+from respkv.transport.turn import Turn
+from respkv.versions.clock import milliseconds
+from respkv.versions.records import has_lapsed, has_only_expired_fields, holds_value, is_plain, is_visible, stamp_of
 
 EXPIRED: Final = b"@EXPIRED"
 """The internal command that removes a key that has expired."""
@@ -40,6 +48,8 @@ _CLASSES: Final = {
     "n": "new",
 }
 CLASS_OF: Final = {event: letter for letter, events in _CLASSES.items() for event in events.split()}
+_OF_COMMANDS: Final = frozenset(_CLASSES) - {"x", "e"}
+"""The classes of which a command can have events if its keys have not expired."""
 _REPLACING: Final = frozenset(("rename_to", "copy_to", "move_to", "restore"))
 """A key with such an event is `new` even if it existed, and that comes before all other events of the command."""
 
@@ -81,6 +91,8 @@ class Notifications:
         self,
         messages: Messages,
         *,
+        store: Store,
+        turn: Turn,
         show_line: Callable[[bytes], None],
         events_of: Callable[[list[bytes]], KeyEvents | None],
     ) -> None:
@@ -88,22 +100,72 @@ class Notifications:
         self._events_of = events_of
         self._messages = messages
         self._show_line = show_line
+        self._store = store
+        self._turn = turn
         self._flags = ""
         self._is_first_region = True
+        self._leads: list[bool] = []
+        """For each partition whether this node leads it."""
+        self._chosen: dict[str, bool] = {}
+        """What `_is_chosen` has found."""
+        self.is_on = False
+        self.leads_sets = self.leads_expiring_sets = False
+        """Whether a SET has to run on the leader of its key (rule 1): any, and one that has an expiry."""
+        self.reports_ends = False
+        """Whether events of expired keys are chosen (rule 2)."""
+        self._reports_removals = self._reports_commands = False
+        """Whether `del` is chosen, and whether any of `_OF_COMMANDS` is."""
 
-    def use_routes(self, table: RouteTable) -> None:
+    def use_routes(self, table: RouteTable, *, me: NodeId) -> None:
         self._is_first_region = table.is_first_region
+        self._leads = [leader == me for leader in table.first_live]
 
     def apply_settings(self, settings: Settings) -> None:
         """Take over `notify-keyspace-events`."""
-        self._flags = settings.notify_keyspace_events.replace("A", USUAL_EVENTS)
+        flags = settings.notify_keyspace_events.replace("A", USUAL_EVENTS)
+        self.is_on = "K" in flags or "E" in flags
+        self._flags, self._chosen = flags if self.is_on else "", {}
+        self._reports_removals = "g" in self._flags
+        self._reports_commands = not _OF_COMMANDS.isdisjoint(self._flags)
+        self.leads_sets, self.leads_expiring_sets = self._is_chosen("set"), self._is_chosen("set,expire")
+        self.reports_ends = any(CLASS_OF[event] in self._flags for event in ("expired", "hexpired", "del"))
+        self._store.note_overwritten(is_on=self.reports_ends)
 
-    @property
-    def is_on(self) -> bool:
-        return not {"K", "E"}.isdisjoint(self._flags)
+    def _is_chosen(self, names: str) -> bool:
+        """Return whether one of these events is published, or `new`, which any write can cause."""
+        is_chosen = self._chosen.get(names)
+        if is_chosen is None:
+            events = ["new", *names.replace(",", " ").split()]
+            is_chosen = self._chosen[names] = any(CLASS_OF[event] in self._flags for event in events)
+        return is_chosen
+
+    def needs_leader(self, declared: KeyEvents | None, words: list[bytes]) -> bool:
+        """Return whether a blind write has to run on the leader of its keys (rule 1)."""
+        if declared is None or not self._reports_commands:
+            return False
+        names = declared.names
+        return self._is_chosen(names if isinstance(names, str) else names(words))
+
+    def publish_overwritten(self) -> None:
+        """Publish the ends of the expired values that merged records have replaced (rule 2)."""
+        events: list[Event | Message] = []
+        for partition, key, old, merged, new in self._store.take_overwritten():
+            # The clock of the writer may be ahead.
+            at_ms = min(milliseconds(stamp_of(merged)), self._turn.wall_ms)
+            # In a linearizable database, the leader deletes an expired key before any command on it.
+            if not self._leads[partition] or is_linearizable(key) or has_lapsed(new, at_ms):
+                continue
+            if not has_only_expired_fields(old, at_ms):
+                events += [("expired", key)] if has_lapsed(old, at_ms) else []
+            elif is_plain(merged) and self._is_first_region and not self.leads_sets:
+                # Any other write has run on a leader, which has published these.
+                events += [("hexpired", key), ("del", key)]
+        self.publish(events)
 
     def publish(self, events: Iterable[Event | Message]) -> None:
         """Publish events and messages whose changes have a quorum."""
+        if self._store.overwritten:
+            self.publish_overwritten()  # They came first.
         flags, publish = self._flags, self._messages.publish
         for each in events:
             if len(each) == 3:
@@ -124,6 +186,32 @@ class Notifications:
         if declared is None:
             # The commands inside it are watched one by one.
             return run(db, words)
+        if len(names) == 1 and declared is not _EXPIRY and not self._may_be_chosen(declared):
+            key = names[0]
+            record = db.locate(key)[1]
+            if is_visible(record, db.now_ms):
+                reply = run(db, words)
+                if self._reports_removals and not declared.omits_del:
+                    db.end()
+                    db.events += [] if db.exists(key) else [("del", key)]
+                return reply
+            if not holds_value(record):
+                return run(db, words)
+        db.is_watched = True
+        try:
+            return self._compare(run, db, words, names, declared=declared)
+        finally:
+            db.is_watched = False
+
+    def _may_be_chosen(self, declared: KeyEvents) -> bool:
+        """Return whether a command can have a chosen event, other than `del` and those of an expired key."""
+        if not self._reports_commands:
+            return False
+        names = declared.names
+        return not isinstance(names, str) or names == NO_EVENT or self._is_chosen(names)
+
+    def _compare(self, run: Run, db: Keyspace, words: list[bytes], names: list[bytes], *, declared: KeyEvents) -> bytes:
+        """Run a command, and find all its events by comparing its keys before and after."""
         before = {key: db.exists(key) for key in names}
         ended = {key: _end_of(db, key) for key in names if not before[key]} if declared is not _EXPIRY else {}
         named = declared.names if declared.names_before is None else declared.names_before(db, words)

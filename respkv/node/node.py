@@ -132,6 +132,8 @@ class Node(Wiring):
             self.anti_entropy.follow()
         self._seal()
         self.forwarding.send_collected()
+        if self.store.overwritten:
+            self.notifications.publish_overwritten()
         if self.store.feed.is_on:
             self.store.publish_changes()
         self.tracking.send_collected()

@@ -227,7 +227,11 @@ class Wiring:
         )
         self.messages = Messages(self.subscriptions, turn=self._turn)
         self.notifications = Notifications(
-            self.messages, show_line=lambda line: show_line(self.context, line), events_of=events_of
+            self.messages,
+            store=self.store,
+            turn=self._turn,
+            show_line=lambda line: show_line(self.context, line),
+            events_of=events_of,
         )
         self.tracking = Tracking(
             self.subscriptions, store=self.store, clients=self.clients, settings=self.settings, turn=self._turn
@@ -295,8 +299,6 @@ class Wiring:
             self.ring_paxos,
             returns=self.topology.returns,
             figures=self._exchange_figures,
-            before_entering=lambda pairs: self.expiry.before_entering(pairs),  # noqa: PLW0108 - it is built later
-            after_entering=lambda: self.expiry.after_entering(),  # noqa: PLW0108
             rng=rng,
         )
 
@@ -550,6 +552,7 @@ class Wiring:
         self.coordinator.writes.on_long_hinted = self.handoff.expect
         # The statistics of commands are in the context, which has the coordinator.
         self.coordinator.request_stats.on_ended = self.command_stats.plain_ended
+        self.coordinator.request_stats.on_refused_get = self.command_stats.get_refused
 
     def _rpc_handlers(self) -> list[RpcHandler]:
         """Return the handlers of the RPCs that nodes send to each other."""
@@ -607,7 +610,7 @@ class Wiring:
     def _follow_routes(self) -> None:
         self.master_switches.follow_routes()
         self.clock_watch.far_members = self.coordinator.table.far_members
-        self.notifications.use_routes(self.coordinator.table)
+        self.notifications.use_routes(self.coordinator.table, me=self.me)
         self.regions.follow_routes()
         self.renewals.follow_routes()
         self.linearizable.follow_routes()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 
 from respkv import formats
@@ -36,18 +36,10 @@ class Regions:
         *,
         returns: Mapping[NodeId, int],
         figures: ExchangeStats,
-        before_entering: Callable[[list[bytes]], None],
-        after_entering: Callable[[], None],
         rng: random.Random,
     ) -> None:
-        """`returns` counts how many times each node has returned, and `figures` what exchanges do.
-
-        `before_entering` is called with [key, record, ...] of another region before this node merges them, and
-        `after_entering` afterwards.
-        """
+        """`returns` counts how many times each node has returned, and `figures` what exchanges do."""
         self._coordinator = local.coordinator
-        self._before_entering = before_entering
-        self._after_entering = after_entering
         self._waking = Waking(executor)
         self.joining = RegionJoining(local.cluster, ring_paxos, local.upgrades)
         self.comparisons = FarComparisons(local, returns=returns, figures=figures, rng=rng)
@@ -56,7 +48,7 @@ class Regions:
             local.operations,
             local.replica,
             isolated=executor.reservations.isolated,
-            on_entering=self._on_entering,
+            on_entering=self._waking.before_entering,
             on_entered=self.on_entered,
         )
         self._exchange_server = FarExchangeServer(local, spread=self.entrance.spread, figures=figures)
@@ -74,11 +66,6 @@ class Regions:
     def follow_routes(self) -> None:
         self.arrivals.follow_routes()
 
-    def _on_entering(self, pairs: list[bytes]) -> None:
-        self._before_entering(pairs)
-        self._waking.before_entering(pairs)
-
     def on_entered(self, keys: list[bytes]) -> None:
         """Note that this node has merged what another region has written to some keys."""
-        self._after_entering()
         self._waking.wake(keys)

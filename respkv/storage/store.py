@@ -29,6 +29,7 @@ from respkv.storage.hash_trees import HashTrees
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, KeyCounts
 from respkv.storage.open_collections import OpenCollections
 from respkv.storage.tree_changes import HIGHEST_STAMP, TreeChanges
+from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
     ABSENT,
     FORM_AT,
@@ -40,17 +41,23 @@ from respkv.versions.records import (
     context_end,
     floor_of,
     flushed_floor,
+    has_lapsed,
     holds_value,
     identity,
     is_collection,
     is_identity,
     is_plain,
+    stamp_of,
     without_expired_value,
 )
 from respkv.versions.vectors import merge
 
 ABSENT_KEYS_MAX: Final = 1 << 16
 """How many keys are remembered not to exist, in addition to those that the tables may still have."""
+
+
+Overwritten = tuple[int, bytes, bytes, bytes, bytes]
+"""A partition, a key, its record before a merge, the record that was merged, and the result."""
 
 
 class Flushed(NamedTuple):
@@ -98,6 +105,9 @@ class Store:
         self.trees = HashTrees(ring_size=ring_size)
         self.tree_changes = TreeChanges(self.trees)
         self.feed = Feed()
+        self.overwritten: list[Overwritten] = []
+        """The merges of `take_in` into a value that had expired when the merged record was written."""
+        self._notes_overwritten = False
         self.reaped_below = ABSENT
         """All tombstones that were deleted have stamps (8 bytes) below this. An older write of an absent key might undo
         a deletion."""
@@ -212,6 +222,24 @@ class Store:
             return self._merge_other(partition, key, record)
         return old != record or record < flush_stamp
 
+    def take_in(self, partition: int, key: bytes, record: bytes) -> bool:
+        """Do what `merge` does, with a record that no command has made on this node as the leader of its key."""
+        if not self._notes_overwritten:
+            return self.merge(partition, key, record)
+        old = self.held(partition, key)
+        has_lost = self.merge(partition, key, record)
+        if old and old[FORM_AT] != VALUE and has_lapsed(old, milliseconds(stamp_of(record))):
+            self.overwritten.append((partition, key, old, record, self.held(partition, key)))
+        return has_lost
+
+    def note_overwritten(self, *, is_on: bool) -> None:
+        """While this is on, the owner calls `take_overwritten` in each turn."""
+        self._notes_overwritten = is_on
+
+    def take_overwritten(self) -> list[Overwritten]:
+        overwritten, self.overwritten = self.overwritten, []
+        return overwritten
+
     def merge_pairs(self, pairs: list[bytes]) -> list[int]:
         """Merge [key, record, key, record, ...]. Returns the numbers of the pairs that lose to another version."""
         return self.merge_many([self.layout.partition(key) for key in pairs[::2]], pairs)
@@ -220,7 +248,7 @@ class Store:
         return [
             index
             for index, partition in enumerate(partitions)
-            if self.merge(partition, pairs[2 * index], pairs[2 * index + 1])
+            if self.take_in(partition, pairs[2 * index], pairs[2 * index + 1])
         ]
 
     def _merge_other(self, partition: int, key: bytes, record: bytes) -> bool:

@@ -158,9 +158,16 @@ def string_tail(actor: bytes) -> bytes:
 
 
 def string(value: bytes, *, stamp: int, actor: bytes, expire_at_ms: int | None = None) -> bytes:
-    if expire_at_ms is None:
-        return pack_stamp(stamp) + actor + _VALUE_HEADER + value
-    return pack_stamp(stamp) + actor + b"\x02s" + _EXPIRY.pack(stamp, expire_at_ms) + b"\x01" + value
+    writer = BytesWriter()
+    write_u64_be(writer, stamp)
+    writer.write(actor)
+    writer.append(VALUE if expire_at_ms is None else VALUE_EXPIRING)
+    writer.append(STRING)
+    if expire_at_ms is not None:
+        write_u64_be(writer, stamp)
+        write_u64_be(writer, expire_at_ms)
+        writer.append(1)
+    return writer.getvalue() + value
 
 
 def tombstone(*, stamp: int, actor: bytes) -> bytes:
@@ -363,6 +370,11 @@ def is_visible(record: bytes, now_ms: int) -> bool:
             return False
         return kind != 0 and (at_ms > now_ms or at_ms == 0)
     return form == VALUE or (form == SIBLINGS and any(is_visible(sibling, now_ms) for sibling in siblings_in(record)))
+
+
+def has_lapsed(record: bytes, now_ms: int) -> bool:
+    """Whether value bytes are still stored, although the key or all of its fields have expired."""
+    return not is_visible(record, now_ms) and holds_value(record)
 
 
 def expiry_of(record: bytes, now_ms: int = 0) -> int | None:

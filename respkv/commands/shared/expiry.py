@@ -7,7 +7,7 @@ from typing import Final
 
 from respkv.commands.shared.options import Options, Parsers, parse_options
 from respkv.errors import ClientError, SyntaxProblemError, as_text
-from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, parse_integer
+from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, parse_integer, plain_number
 
 
 class Unit:
@@ -44,6 +44,7 @@ SET_OPTIONS: Final[Parsers] = {
 }
 GETEX_OPTIONS: Final[Parsers] = {**dict.fromkeys(UNITS, bytes), b"PERSIST": None}
 _EXCLUSIVE: Final = frozenset((*UNITS, b"KEEPTTL", b"PERSIST"))
+_USUAL_MAX: Final = 10**15
 _CONDITIONS: Final[Parsers] = dict.fromkeys((b"NX", b"XX", b"GT", b"LT"))
 
 
@@ -54,6 +55,15 @@ def moment(text: bytes, unit: Unit, *, command: bytes, now_ms: int) -> int:
     if number_ms < INTEGER_MIN or when > INTEGER_MAX:
         raise _invalid(command)
     return when
+
+
+def usual_moment(text: bytes, unit: Unit | None, *, now_ms: int) -> int:
+    """Return the time of a SET if it is certainly valid and lies ahead, and otherwise 0. This raises no error."""
+    number = plain_number(text)
+    if unit is None or not 0 < number < _USUAL_MAX:
+        return 0
+    when = number * unit.length_ms + (now_ms if unit.is_relative else 0)
+    return when if when > now_ms else 0
 
 
 def _invalid(command: bytes) -> ClientError:

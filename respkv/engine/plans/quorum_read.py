@@ -29,8 +29,12 @@ def run_on_records(request: Request, command: Command) -> Steps:
     step = Read(distinct)
     if len(distinct) > 1:
         step.keep = request.context.limits.budget().keep if command.shows_values else heading
-    found = dict(zip(distinct, (yield step), strict=True))
-    records = found.copy()
+    return (yield from reply_from(request, command, dict(zip(distinct, (yield step), strict=True))))
+
+
+def reply_from(request: Request, command: Command, found: dict[bytes, bytes]) -> Steps:
+    """Run a command on the records that were read of its keys."""
+    keys, records = command.keys.of(request.words), found.copy()
     statistics, now_ms = request.context.statistics, request.now_ms
     hits = sum([is_visible(record, now_ms) for record in map(found.__getitem__, keys)])
     statistics.keyspace_hits += hits

@@ -2,6 +2,7 @@
 
 `admission`      accepts and closes them.
 `session`        runs the commands of one client and sends the replies in order.
+`shortcuts`      decides which commands may skip the general path.
 `schedule`       decides which sessions go on.
 `redirects`      sends cluster clients to other nodes.
 `dispatch`       runs a command here or on the leader of its key.

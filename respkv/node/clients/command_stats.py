@@ -59,6 +59,11 @@ class CommandStats:
                 )
         self._record_latency("quorum-timeout" if ended.error else "command", ended.microseconds)
 
+    def get_refused(self, error: bytes) -> None:
+        """Count a plain GET of a key that holds no string."""
+        self._get.statistics.failed += 1
+        self._count_error(self._get, error)
+
     def ended(
         self,
         command: Command,

@@ -12,6 +12,7 @@ from respkv.engine.context import Context, Request
 from respkv.engine.forwarding import CommandJob, Forwarding
 from respkv.engine.monitor import asking_for_calls, show, show_calls
 from respkv.engine.plans.cross_partition import joined
+from respkv.engine.plans.quorum_read import reply_from
 from respkv.engine.plans.script import TAKES_LONG, with_rights
 from respkv.engine.plans.script_thread import run_in_thread
 from respkv.engine.plans.transaction import with_stored_names
@@ -19,14 +20,15 @@ from respkv.engine.spec import Command, Queued, Where
 from respkv.engine.table import INTERNAL
 from respkv.engine.uses import note_uses, with_no_touch
 from respkv.errors import ClientError, ConsistencyChangedError, OverloadedError, error_from
-from respkv.keyspace.room import DatabaseLimits
 from respkv.leader.jobs import NO_ITEMS, is_deletion
 from respkv.node.clients.client_writes import ClientWrites, written_databases
 from respkv.node.clients.command_stats import CommandStats
-from respkv.node.clients.redirects import as_cluster_down, is_cut_off
+from respkv.node.clients.redirects import as_cluster_down
 from respkv.node.clients.schedule import ClientSchedule, ScheduledClient
-from respkv.resp.writer import OK
+from respkv.node.clients.shortcuts import Shortcuts
+from respkv.resp.writer import OK, bulks
 from respkv.transport.steps import Lead, Steps, Write
+from respkv.versions.records import ABSENT, STRING, is_collection_of, is_visible, string, value_of
 
 DISK_OVERLOADED: Final = "too many requests wait for the disk; nothing was done"
 OVERLOADED: Final = "too many requests wait for their quorum; nothing was done"
@@ -41,7 +43,6 @@ class Dispatcher:
     """Runs commands for sessions."""
 
     __slots__ = (
-        "_closed",
         "_held_writers",
         "client_writes",
         "command_stats",
@@ -50,10 +51,8 @@ class Dispatcher:
         "executor",
         "forwarding",
         "overloaded",
-        "redirects",
-        "room",
-        "runs_plain",
         "schedule",
+        "shortcuts",
     )
 
     def __init__(
@@ -74,20 +73,9 @@ class Dispatcher:
         self.client_writes = client_writes
         self.overloaded = ""
         """Why commands with keys are refused in this turn, or empty."""
-        self.runs_plain = True
-        """Whether sessions may run commands without the general path in this turn."""
-        self.redirects = False
-        """The value of `cluster-redirect` at the beginning of this turn."""
-        self.room: DatabaseLimits | None = None
-        """Set in turns that begin while a database has a limit, or its uses are counted."""
-        self._closed: Collection[int] = ()
+        self.shortcuts = Shortcuts(context)
         self._held_writers: dict[ScheduledClient, None] = {}
         """Sessions whose next command waits for eviction."""
-
-    @property
-    def notifies(self) -> bool:
-        """Whether keyspace notifications are on, so that all writes run on the leaders of their keys."""
-        return self.executor.keyspace.observer is not None
 
     def begin_turn(self) -> None:
         """Check whether this node can take more requests."""
@@ -97,46 +85,13 @@ class Dispatcher:
         else:
             is_overloaded = coordinator.request_stats.waiting_count > WAITING_MAX
             self.overloaded = OVERLOADED if is_overloaded else ""
-        self.runs_plain = (
-            not (self.overloaded or self.context.monitors or self.notifies) and self.context.pause.until is None
-        )
-        self._closed = self.context.linearizable.closings.closed
-        self.runs_plain = self.runs_plain and not (self._closed or self.context.logs_all())
-        self.room = self.executor.keyspace.room
-        self.redirects = self.context.settings.cluster_redirect
-        if self.redirects and is_cut_off(self.context):
-            self.runs_plain = False
-
-    def is_plain(self, key: bytes) -> bool:
-        """Return whether commands on a key may skip the general path, which keeps siblings and redirects clients."""
-        coordinator = self.coordinator
-        if self.redirects and not coordinator.table.holds[coordinator.store.partition(key)]:
-            return False
-        policy = coordinator.local_actor.policy
-        return not (policy.is_used and policy.keeps_siblings(key))
-
-    def admits_plain(self, key: bytes, *, is_set: bool) -> bool:
-        """Return whether a GET or SET may skip the general path. If so, it counts as a use of its key."""
-        room = self.room
-        if not self.is_plain(key) or (room is not None and is_set and room.is_short(key)):
-            return False
-        if room is not None:
-            room.sample.note(key, is_blind=is_set)
-        return True
-
-    def admits_quick(self, command: Command, key: bytes) -> bool:
-        """The same for another command on one key."""
-        if self.room is not None and command.is_write and self.room.is_short(key):
-            return False
-        if self.redirects and not self.is_plain(key):
-            return False
-        self.note_quick(command, key)
-        return True
+        self.shortcuts.begin_turn(is_overloaded=len(self.overloaded) > 0)
 
     def note_quick(self, command: Command, key: bytes) -> None:
-        """Count a command that skips the general path as a use of its key."""
-        if self.room is not None:
-            self.room.sample.note_command(command.shown_name, command.group, [key], is_blind=False, no_touch=False)
+        """Count a command on the quick way as a use of its key."""
+        room = self.shortcuts.room
+        if room is not None and room.sample.counts(key):
+            room.sample.note_command(command.shown_name, command.group, [key], is_blind=False, no_touch=False)
 
     def must_wait_for_eviction(self, command: Command, words: list[bytes], session: ScheduledClient) -> bool:
         """Let a command wait if it may add data faster than it is evicted. `words` are the client's.
@@ -144,7 +99,7 @@ class Dispatcher:
         Raises OutOfMemoryError if it may add to a database that is full. A transaction is checked as a whole, at EXEC,
         and a script at its first write.
         """
-        room, lines = self.room, [(command, words)]
+        room, lines = self.shortcuts.room, [(command, words)]
         if session.transaction is not None:
             lines = session.transaction if command.runs_queued else []
         if room is None or not room.has_shortage() or session.is_admitted:
@@ -183,15 +138,16 @@ class Dispatcher:
         if self.overloaded and keys and not session.is_admitted:
             raise OverloadedError(self.overloaded)
         queued, selected = session.transaction if command.runs_queued else None, session.database
-        is_checked = bool(self._closed) and not session.is_admitted
-        if is_checked and any(each in self._closed for each in self._written(command, request, queued, selected)):
+        closed = self.shortcuts.closed
+        is_checked = bool(closed) and not session.is_admitted
+        if is_checked and not closed.isdisjoint(self._written(command, request, queued, selected)):
             session.end_transaction()
             raise ConsistencyChangedError
         if self.context.monitors and "skip_monitor" in command.flags:
             # MONITOR shows a script before the commands that it calls.
             show(self.context, session.subject, command, command.with_shown_names(request.words))
         request.may_wait = not session.is_admitted
-        if self.room is not None:
+        if self.shortcuts.room is not None:
             note_uses(self.context, session.subject, command, request.words)
         if self.is_led(command, request.words, keys) and not (command.blocks and request.may_wait):
             # Only MSET writes several keys blindly. A client reads keys that keep siblings one by one, so each is
@@ -207,7 +163,7 @@ class Dispatcher:
             return result
         if isinstance(result, Write):
             if self.coordinator.load_queue.is_unneeded():
-                return self._write(command, request, result, session)
+                return self._write(command, request.words, result.pairs, session, quorum=request.quorum)
             result = _writing(result)
         return self._run(command, request, result, session, written=self._written(command, request, queued, selected))
 
@@ -219,18 +175,25 @@ class Dispatcher:
         return written_databases(self.context, lines, selected=selected)
 
     def is_led(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
-        """Return whether a command runs on the leader of its keys. Values that keep siblings are written there, too."""
+        """Return whether a command runs on the leader of its keys."""
         if command.run is None:
             return False
         where = command.where_of(words)
         if where is Where.COPIES:
             return False
-        if where is Where.HERE and not _are_linearizable(command, keys):
-            policy = self.coordinator.local_actor.policy
-            needs_leader = self.notifies or (policy.is_used and any(map(policy.keeps_siblings, keys)))
-            if not (command.is_write and needs_leader):
-                return False
+        is_local = where is Where.HERE and not _are_linearizable(command, keys)
+        if is_local and not (command.is_write and self._needs_leader(command, words, keys)):
+            return False
         return self._are_together(keys) or command.splits
+
+    def _needs_leader(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
+        """Return whether a blind write has to run on the leader, for the events or the siblings of its keys."""
+        policy, notifications = self.coordinator.local_actor.policy, self.context.notifications
+        if notifications.is_on and (
+            notifications.needs_leader(command.events, words) or any(map(self.shortcuts.leader_may_miss_end, keys))
+        ):
+            return True
+        return policy.is_used and any(map(policy.keeps_siblings, keys))
 
     def users_of(self, command: Command, words: list[bytes], keys: list[bytes]) -> dict[bytes, str]:
         """Return who uses each key of a command, as in `ReplyQueue.busy`."""
@@ -266,6 +229,21 @@ class Dispatcher:
             self._note_writing(job.waiting, (session.database,))
         return job
 
+    def set_expiring(
+        self, command: Command, words: list[bytes], session: ScheduledClient, *, value: bytes, at_ms: int
+    ) -> ReplySlot:
+        """Carry out a SET with an expiry on the plain way. Raises ClientError."""
+        coordinator = self.coordinator
+        record = string(value, stamp=coordinator.clock.next(), actor=coordinator.actor, expire_at_ms=at_ms)
+        return self._write(command, words, [(words[1], record)], session, quorum=None)
+
+    def get_many(self, command: Command, words: list[bytes], keys: list[bytes], session: ScheduledClient) -> ReplySlot:
+        """Carry out an MGET of distinct keys on the plain way. Raises ClientError."""
+        reader = _Reader(self, command, words, session)
+        if batches := self.coordinator.reads.read(reader, keys, None):
+            session.subject.last = batches
+        return reader.reply_slot
+
     def _split(self, command: Command, request: Request, keys: list[bytes]) -> Steps:
         """Run a command on each partition with its share of the keys, and join the replies."""
         self.coordinator.reads.check(keys, request.quorum)
@@ -278,12 +256,18 @@ class Dispatcher:
             shares.setdefault(share, [words[0]]).extend(words[place : place + step])
         return joined((yield Lead(list(shares.values()))))
 
-    def _write(self, command: Command, request: Request, step: Write, session: ScheduledClient) -> ReplySlot:
-        """Run a command that only writes, while all keys are in memory."""
-        writer = _Writer(self, command, request.words, session)
-        batches = self.coordinator.writes.write(writer, step.pairs, request.quorum)
-        if request.client is not None:
-            request.client.last = batches
+    def _write(
+        self,
+        command: Command,
+        words: list[bytes],
+        pairs: list[tuple[bytes, bytes]],
+        session: ScheduledClient,
+        *,
+        quorum: Quorums | None,
+    ) -> ReplySlot:
+        """Run a command that only writes, and whose keys need not be loaded."""
+        writer = _Writer(self, command, words, session)
+        batches = session.subject.last = self.coordinator.writes.write(writer, pairs, quorum)
         writer.left = sum([not batch.instant for batch in batches])
         if not writer.left:
             writer.end(OK)
@@ -341,7 +325,7 @@ class _Waiting:
             )
         elif session.is_dismissed and reply == DISMISSED:
             self.end_calls(NO_ITEMS, b"")
-        elif self._dispatcher.redirects and reply.startswith(b"-NOQUORUM"):
+        elif self._dispatcher.shortcuts.redirects and reply.startswith(b"-NOQUORUM"):
             self.end_calls(
                 NO_ITEMS, as_cluster_down(self._dispatcher.context, session, command, error_from(reply)).reply()
             )
@@ -386,6 +370,52 @@ class _Writer(_Waiting):
     def failed(self, error: ClientError) -> None:
         if self.left > 0:
             self.left = 0
+            self.end(error.reply())
+
+
+class _Reader(_Waiting):
+    """An MGET on the plain way, which waits for the records of its keys."""
+
+    __slots__ = ("_budget", "_left", "_records")
+
+    def __init__(self, dispatcher: Dispatcher, command: Command, words: list[bytes], session: ScheduledClient) -> None:
+        super().__init__(dispatcher, command, words, session)
+        self._left = len(words) - 1
+        """How many records are still to come. 0 once it has ended."""
+        self._records = [ABSENT] * self._left
+        self._budget = dispatcher.context.limits.budget()
+
+    def receive(self, index: int, record: bytes) -> None:
+        if not self._left:
+            return
+        try:
+            self._records[index] = self._budget.keep(record)
+        except ClientError as error:
+            self.failed(error)
+            return
+        self._left -= 1
+        if not self._left:
+            self._answer()
+
+    def _answer(self) -> None:
+        context, session = self._dispatcher.context, self.session
+        records, self._records = self._records, []
+        now_ms, hits_count = context.turn.wall_ms, 0
+        for record in records:
+            if is_collection_of(record, STRING):
+                # Only the leader knows the value of a counter.
+                request = Request(context, self._words, client=session.subject, resp=session.resp, quorum=None)
+                steps = reply_from(request, self._command, dict(zip(self._words[1:], records, strict=True)))
+                context.operations.start(steps, on_done=self.end, client=session.subject)
+                return
+            hits_count += is_visible(record, now_ms)
+        context.statistics.keyspace_hits += hits_count
+        context.statistics.keyspace_misses += len(records) - hits_count
+        self.end(bulks([value_of(record, now_ms) for record in records], session.resp))
+
+    def failed(self, error: ClientError) -> None:
+        if self._left:
+            self._left, self._records = 0, []
             self.end(error.reply())
 
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
+from respkv.commands.shared.expiry import MILLISECONDS, SECONDS, UNITS, usual_moment
 from respkv.coordinator.batches import BLIND_WRITES, LONG_VALUE_BYTES, ONE_COMMAND, READS, ReplySlot
 from respkv.databases import stored
 from respkv.engine.acl import check
@@ -27,11 +28,15 @@ from respkv.errors import ArgumentCountError, ClientError, TransactionAbortedErr
 from respkv.node.clients.dispatch import ClientJob, Dispatcher
 from respkv.node.clients.redirects import check_cluster_support, check_membership, check_place, is_redirected
 from respkv.node.clients.schedule import ScheduledClient
+from respkv.node.clients.shortcuts import Rights, is_usual
 from respkv.resp.reader import RequestReader
 from respkv.resp.writer import QUEUED
 
 SET: Final = COMMANDS["SET"]
 GET: Final = COMMANDS["GET"]
+MGET: Final = COMMANDS["MGET"]
+SETEX: Final = COMMANDS["SETEX"]
+PSETEX: Final = COMMANDS["PSETEX"]
 RESUMED_AT_ONCE: Final = 64
 WINDOW_START: Final = 16
 IN_FLIGHT_MAX: Final = 256
@@ -57,10 +62,12 @@ class Session(ScheduledClient):
         "_is_held",
         "_is_overfull",
         "_is_running",
+        "_is_usual",
         "_joinable",
         "_joined_count",
         "_own_messages",
         "_postponed",
+        "_rights",
         "_schedule",
         "_table",
         "_unsent_bytes",
@@ -78,6 +85,10 @@ class Session(ScheduledClient):
         self._schedule, self.reader = dispatcher.schedule, reader
         self._table = TABLE if reader is None else dispatcher.context.renames.unchanged
         """The commands whose names need no translation. Those of a transaction were translated when it queued them."""
+        self._is_usual = False
+        """Whether the state of this connection lets the next command take a shortcut."""
+        self._rights: Rights | None = None
+        """Set while the user is restricted."""
         self._is_batch = False
         """Whether all pending commands have arrived together."""
         self._is_held = False
@@ -111,10 +122,15 @@ class Session(ScheduledClient):
     def set_user(self, user: User, *, authenticated: bool = True) -> None:
         """Run the next commands as this user. Without authentication, only commands that need no password."""
         self.user, self.is_restricted = user, user.is_restricted
+        self._rights = Rights(user) if self.is_restricted else None
         self.authenticated = authenticated
         if self.reader is not None:
             self.reader.authenticated = authenticated
         self.update_fast_path()
+
+    def update_fast_path(self) -> None:
+        super().update_fast_path()
+        self._is_usual = is_usual(self)
 
     def make_internal(self) -> None:
         """Give the client all rights, and all commands under their true names. Its reads are no uses."""
@@ -145,17 +161,14 @@ class Session(ScheduledClient):
         elif (begun := self.run(commands)) < len(commands):
             self.backlog.extend(commands[begun:])
 
-    def run(self, commands: list[list[bytes]]) -> int:  # noqa: PLR0912, PLR0915 - a call would cost as much as a plain GET
+    def run(self, commands: list[list[bytes]]) -> int:  # noqa: C901, PLR0912, PLR0915 - a call costs as much as a GET
         """Begin commands until one has to wait, and return how many have begun."""
         dispatcher, schedule = self._dispatcher, self._schedule
         coordinator, in_flight_max = dispatcher.coordinator, 0 if self._is_held or self._postponed else self._window
         out, pending, busy, table = self.out, self.pending, self.busy, self._table
-        may_be_plain = dispatcher.runs_plain and not schedule.is_starting
-        long_bytes_max = schedule.long_bytes_max()
-        in_memory = coordinator.load_queue.is_unneeded()
-        last_wins = not coordinator.local_actor.policy.is_used
-        all_plain = last_wins and not dispatcher.redirects and dispatcher.room is None
-        may_be_quick = may_be_plain and in_memory and last_wins
+        shortcuts, long_bytes_max = dispatcher.shortcuts, schedule.long_bytes_max()
+        are_open, room = shortcuts.are_open and not schedule.is_starting, shortcuts.room
+        admits_all = are_open and shortcuts.admit_all()
         position = sets = gets = quick = 0
         self._schedule.touch(self)
         command = None
@@ -163,15 +176,18 @@ class Session(ScheduledClient):
             command = table.get(words[0])
             if len(pending) + self._joined_count >= in_flight_max:
                 break
-            if self.has_fast_path and may_be_plain and (command is SET or command is GET) and not self._barrier:
-                is_set = command is SET
-                is_simple = len(words) == (3 if is_set else 2)
-                key = stored(self.prefix, words[1]) if is_simple else b""
-                is_ready = is_simple and (in_memory or coordinator.is_ready(key))
-                if is_ready and (all_plain or dispatcher.admits_plain(key, is_set=is_set)):
+            may_skip = are_open and self._is_usual and not self._barrier
+            is_set = command is SET
+            if may_skip and command is not None and (len(words) == 3 if is_set else command is GET and len(words) == 2):
+                key = stored(self.prefix, words[1])
+                if (self._rights is None or self._rights.allow(command, words, [key])) and (
+                    admits_all or (shortcuts.admit_set(key, expires=False) if is_set else shortcuts.admit_read(key))
+                ):
                     user = BLIND_WRITES if is_set else READS
                     if pending and busy.get(key, user) != user:
                         break
+                    if room is not None:
+                        room.sample.note(key, is_blind=is_set)
                     try:
                         if is_set:
                             sets += 1
@@ -192,7 +208,7 @@ class Session(ScheduledClient):
                             out.append(reply)
                     position += 1
                     continue
-            if may_be_quick and command is not None and command.quick is not None and self._run_now(command, words):
+            if may_skip and command is not None and self._take_shortcut(command, words, long_bytes_max=long_bytes_max):
                 quick += 1
                 position += 1
                 continue
@@ -209,17 +225,81 @@ class Session(ScheduledClient):
         """Return a command that is renamed or written in mixed case, and the words with its true name."""
         return (find(words[0]), words) if self._table is TABLE else self._dispatcher.context.renames.look_up(words)
 
+    def _take_shortcut(self, command: Command, words: list[bytes], *, long_bytes_max: int) -> bool:
+        """Begin a command other than GET and SET without options. Returns False if it needs the general path."""
+        if self._schedule.is_full or not command.accepts(len(words)):
+            return False
+        self.silent = False  # The last command may have followed CLIENT REPLY SKIP.
+        if command.quick is not None:
+            return self._run_now(command, words)
+        if command is MGET:
+            has_room = self._dispatcher.coordinator.request_stats.long_bytes <= long_bytes_max
+            return has_room and self._get_many(words)
+        now_ms = self._dispatcher.context.turn.wall_ms
+        if command is SET and len(words) == 5:
+            at_ms = usual_moment(words[4], UNITS.get(words[3]) or UNITS.get(words[3].upper()), now_ms=now_ms)
+            return at_ms > 0 and self._set_expiring(command, words, value=words[2], at_ms=at_ms)
+        if command is SETEX or command is PSETEX:
+            at_ms = usual_moment(words[2], SECONDS if command is SETEX else MILLISECONDS, now_ms=now_ms)
+            return at_ms > 0 and self._set_expiring(command, words, value=words[3], at_ms=at_ms)
+        return False
+
+    def _set_expiring(self, command: Command, words: list[bytes], *, value: bytes, at_ms: int) -> bool:
+        dispatcher, named = self._dispatcher, command.with_stored_names(self.prefix, words)
+        keys = [named[1]]
+        if not (dispatcher.shortcuts.admit_set(keys[0], expires=True) and self._may_use(command, words, keys)):
+            return False
+        try:
+            self._wait_plainly(command, dispatcher.set_expiring(command, named, self, value=value, at_ms=at_ms), keys)
+        except ClientError as error:
+            self._fail_plainly(command, error)
+        return True
+
+    def _get_many(self, words: list[bytes]) -> bool:
+        dispatcher, prefix = self._dispatcher, self.prefix
+        keys = [stored(prefix, words[place]) for place in range(1, len(words))]
+        if not (dispatcher.shortcuts.admit_reads(keys) and self._may_use(MGET, words, keys)):
+            return False
+        try:
+            self._wait_plainly(MGET, dispatcher.get_many(MGET, [words[0], *keys], keys, self), keys)
+        except ClientError as error:
+            self._fail_plainly(MGET, error)
+        return True
+
+    def _may_use(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
+        """Return whether a command on the plain way may use its keys now. If so, that is counted for eviction."""
+        if self._rights is not None and not self._rights.allow(command, words, keys):
+            return False
+        user, room = BLIND_WRITES if command.is_write else READS, self._dispatcher.shortcuts.room
+        if self.pending:
+            for key in keys:
+                if self.busy.get(key, user) != user:
+                    return False
+        if room is not None:
+            for key in keys:
+                room.sample.note(key, is_blind=command.is_write)
+        self.last_command = command.shown_name
+        return True
+
+    def _wait_plainly(self, command: Command, reply_slot: ReplySlot, keys: list[bytes]) -> None:
+        if reply_slot[0] is not None:
+            self._add_reply(reply_slot[0])
+            return
+        self.pending.append(reply_slot)
+        user, busy = BLIND_WRITES if command.is_write else READS, self.busy
+        for key in keys:
+            busy[key] = user
+
+    def _fail_plainly(self, command: Command, error: ClientError) -> None:
+        command.statistics.calls += 1
+        self.reply(self._dispatcher.command_stats.failed(command, error))
+
     def _run_now(self, command: Command, words: list[bytes]) -> bool:
         """Begin a command on one key without the checks of the general path. Returns False if it needs them."""
-        if (
-            not self.has_fast_path
-            or self._barrier
-            or self._schedule.is_full
-            or not command.accepts(len(words))
-            or not command.quick
-        ):
+        assert command.quick is not None
+        sent, words, rights = words, command.with_stored_names(self.prefix, words), self._rights
+        if rights is not None and not rights.allow(command, sent, [words[1]]):
             return False
-        words = command.with_stored_names(self.prefix, words)
         job = self._joinable
         if job is not None:
             if self.pending and self.pending[-1] is job.waiting.reply_slot and job.join(words):
@@ -236,10 +316,9 @@ class Session(ScheduledClient):
         dispatcher, reply = self._dispatcher, None
         user = self.busy.get(key) if self.busy else None
         is_taken = user is not None and self._is_taken(key, dispatcher.executor.leader_of(key), is_write=is_write)
-        if is_taken or (
-            (dispatcher.redirects or dispatcher.room is not None) and not dispatcher.admits_quick(command, key)
-        ):
+        if is_taken or not dispatcher.shortcuts.admit_quick(command, key, is_restricted=rights is not None):
             return False
+        dispatcher.note_quick(command, key)
         try:
             if user is None or user == READS:
                 reply = dispatcher.executor.run_now(command.quick, words, key, is_write=is_write, resp=self.resp)
@@ -366,7 +445,8 @@ class Session(ScheduledClient):
             return True
         try:
             command = resolve(command, words, self, dispatcher.context)
-            is_behind = dispatcher.room is not None and dispatcher.must_wait_for_eviction(command, words, self)
+            has_limits = dispatcher.shortcuts.room is not None
+            is_behind = has_limits and dispatcher.must_wait_for_eviction(command, words, self)
         except ClientError as error:
             if self.pending and command is not None and command.runs_queued:
                 # A pending WATCH would take effect after this EXEC, which has to end it.

@@ -43,7 +43,7 @@ from respkv.regions.arrivals import FarArrivals
 from respkv.repair.background import Arrears
 from respkv.repair.rows import RowReader, Rows
 from respkv.resp.writer import ONE, ZERO
-from respkv.storage.key_counts import entry_bytes, first_due_ms, first_expiry_ms
+from respkv.storage.key_counts import entry_bytes, first_due_ms
 from respkv.storage.timetables import NEVER_MS, TICK_MS, tick_of
 from respkv.transport.steps import Pause, Steps
 from respkv.versions.clock import milliseconds
@@ -55,7 +55,6 @@ from respkv.versions.records import (
     hidden_from_ms,
     is_collection,
     is_timed,
-    stamp_of,
 )
 
 INTERVAL_S: Final = 0.03
@@ -137,8 +136,6 @@ class Expiry:
         """For each load that is under way, the time of its first key."""
         self._sweep_from_ms = NEVER_MS
         """The time of the first key that the present sweep may find."""
-        self._overwritten: list[bytes] = []
-        """Expired keys for which a later write of another region is being merged."""
         self.due = turn.now
         self._has_started = False
         self._ahead_ms: int | None = None
@@ -362,24 +359,6 @@ class Expiry:
             # More may have expired, and need not wait for a retry.
             due_ms = first_due_ms(self._store.records(partition)[key])
             self._key_counts.postpone(partition, key, due_ms, now_ms=self._wall_ms())
-
-    # --- keys that another region has written after their end
-
-    def before_entering(self, pairs: list[bytes]) -> None:
-        """Look at [key, record, ...] of another region. If they end expired keys, `after_entering` publishes that."""
-        if self._notifications.is_on and self._coordinator.table.is_first_region:
-            keyspace = self._executor.keyspace
-            self._overwritten = [
-                key
-                for key, record in zip(pairs[::2], pairs[1::2], strict=True)
-                if keyspace.has_expired(key) and milliseconds(stamp_of(record)) >= first_expiry_ms(self._store.get(key))
-            ]
-
-    def after_entering(self) -> None:
-        if self._overwritten:
-            keys, self._overwritten = dict.fromkeys(self._overwritten), []
-            has_expired = self._executor.keyspace.has_expired
-            self._notifications.publish([("expired", key) for key in keys if not has_expired(key)])
 
     # --- keys that the timetable has left out
 

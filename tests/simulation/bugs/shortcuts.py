@@ -6,18 +6,17 @@ from typing import Any
 
 from respkv.coordinator import writes
 from respkv.coordinator.routes import Route
-from respkv.engine import client
 from respkv.errors import NoMajorityError
 from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
 from respkv.linearizable.leadership import NO_MAJORITY, _Leadership
-from respkv.node.clients import dispatch
+from respkv.node.clients import dispatch, shortcuts
 from tests.simulation.bug import Patch, bug
 
 
 def _fast_path() -> Patch:
-    return client, "is_linearizable", lambda prefix: False
+    return shortcuts, "is_linearizable", lambda prefix: False
 
 
 def _blind_writes() -> Patch:

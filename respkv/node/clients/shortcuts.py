@@ -1,0 +1,177 @@
+"""Decides which commands may skip the general path. Pure.
+
+There are two shortcuts. On the *plain* way, the client's node reads or writes strings with a quorum: GET, MGET, and SET
+without a condition. On the *quick* way, a command on one key goes straight to its leader, or runs at once.
+
+Rule 1: A shortcut gives the replies, events and statistics of the general path. In doubt it steps aside.
+Rule 2: All reasons for stepping aside stand in this file, except for the order of a pipeline, which the session keeps.
+Rule 3: A feature closes a shortcut only for the clients, commands and keys that use it. Only what concerns every
+command closes them for the whole node.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv import formats
+from respkv.coordinator.route_table import RouteTable
+from respkv.databases import database_of, is_linearizable, shown
+from respkv.engine.client import Client
+from respkv.engine.context import Context
+from respkv.engine.spec import Command
+from respkv.engine.users import User
+from respkv.ids import NodeId
+from respkv.keyspace.room import DatabaseLimits
+from respkv.node.clients.redirects import is_cut_off
+
+RELEASES_LOOK_S: Final = 1.0
+"""How often to look which releases the leaders run, until the cluster has switched its format."""
+
+
+def is_usual(client: Client) -> bool:
+    """Return whether the state of a connection lets its next command take a shortcut."""
+    return (
+        client.authenticated
+        and client.transaction is None
+        and client.chosen_quorums is None
+        and client.tracking is None
+        and client.reply_mode == "on"
+        and not (client.readonly or client.no_touch or client.closing or client.is_only_subscriber)
+        and not is_linearizable(client.prefix)
+    )
+
+
+class Rights:
+    """What a restricted user may do on one connection. The general path reports what is refused."""
+
+    __slots__ = ("_prefixes", "_user")
+
+    def __init__(self, user: User) -> None:
+        self._user = user
+        self._prefixes: dict[Command, list[bytes]] = {}
+
+    def allow(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
+        """`words` are the client's, and `keys` are stored names."""
+        prefixes = self._prefixes.get(command)
+        if prefixes is None:
+            prefixes = self._prefixes[command] = self._user.prefixes_for(command)
+        for key in keys:
+            if not _begins_with_any(shown(key), prefixes):
+                return self._user.denial(command, words) is None
+        return True
+
+
+def _begins_with_any(name: bytes, prefixes: list[bytes]) -> bool:
+    for prefix in prefixes:  # noqa: SIM110 - compiled, a generator would cost more than the rest
+        if name.startswith(prefix):
+            return True
+    return False
+
+
+class Shortcuts:
+    """What the state of the node allows. The session has checked `is_usual`, and the `Rights` of the user."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._coordinator = context.coordinator
+        self._notifications = context.notifications
+        self.are_open = True
+        """Whether any command may take a shortcut in this turn."""
+        self.redirects = False
+        """The value of `cluster-redirect` at the beginning of this turn."""
+        self.room: DatabaseLimits | None = None
+        """Set in turns that begin while a database has a limit, or its uses are counted."""
+        self.closed: frozenset[int] = frozenset()
+        """The databases that refuse writes in this turn, because their consistency changes."""
+        self._is_paused = False
+        self._old_leaders: frozenset[NodeId] = frozenset()
+        """The leaders whose release would lose the event of an expired key that a blind write replaces."""
+        self._table: RouteTable | None = None
+        self._look_at = 0.0
+        """The routes from which they were found, and when to look again."""
+
+    def begin_turn(self, *, is_overloaded: bool) -> None:
+        context = self._context
+        self.redirects = context.settings.cluster_redirect
+        self.room = context.executor.keyspace.room
+        self.closed = context.linearizable.closings.closed
+        self._is_paused = context.pause.until is not None
+        self.are_open = not (
+            is_overloaded
+            or context.monitors
+            or context.logs_all()
+            or (self._is_paused and context.pause.is_for_all)
+            or (self.redirects and is_cut_off(context))
+        )
+
+    def admit_all(self) -> bool:
+        """Return whether GET and SET without options need not ask `admit_read` and `admit_set` at present."""
+        coordinator, notifications = self._coordinator, self._notifications
+        return (
+            coordinator.load_queue.is_unneeded()
+            and not (self.redirects or self._is_paused or self.closed or coordinator.local_actor.policy.is_used)
+            and (self.room is None or not self.room.has_shortage())
+            and not (notifications.leads_sets or self._doubts_leaders())
+        )
+
+    def admit_read(self, key: bytes) -> bool:
+        """Return whether a key may be read on the plain way."""
+        return self._coordinator.is_ready(key) and self._is_ordinary(key)
+
+    def admit_reads(self, keys: list[bytes]) -> bool:
+        """The same for the keys of an MGET. Only the general path reads a repeated one once."""
+        return len(set(keys)) == len(keys) and (self.admit_all() or all(map(self.admit_read, keys)))
+
+    def admit_set(self, key: bytes, *, expires: bool) -> bool:
+        """Return whether a key may be written on the plain way."""
+        notifications = self._notifications
+        if notifications.leads_expiring_sets if expires else notifications.leads_sets:
+            return False
+        return self.admit_read(key) and self._takes_write(key) and not self.leader_may_miss_end(key)
+
+    def admit_quick(self, command: Command, key: bytes, *, is_restricted: bool) -> bool:
+        """Return whether a command that has `Command.quick` may take the quick way. `key` is its first one."""
+        coordinator = self._coordinator
+        if not coordinator.load_queue.is_unneeded():
+            return False
+        # These may use any key, so they need the rights and the causal contexts of their client.
+        uses_others = command.keys.count_at > 0 or command.has_patterns
+        if uses_others and (is_restricted or coordinator.local_actor.policy.is_used):
+            return False
+        return self._is_ordinary(key) and (not (command.is_write or command.may_replicate) or self._takes_write(key))
+
+    def _is_ordinary(self, key: bytes) -> bool:
+        """Only the general path redirects clients, and remembers which siblings they have read."""
+        coordinator = self._coordinator
+        if self.redirects and not coordinator.table.holds[coordinator.store.partition(key)]:
+            return False
+        policy = coordinator.local_actor.policy
+        return not (policy.is_used and policy.keeps_siblings(key))
+
+    def _takes_write(self, key: bytes) -> bool:
+        """Only the general path holds and refuses writes."""
+        if self._is_paused or (self.closed and database_of(key) in self.closed):
+            return False
+        return self.room is None or not self.room.is_short(key)
+
+    def leader_may_miss_end(self, key: bytes) -> bool:
+        """Return whether a blind write has to run on the leader, so that the events of an expired key are right.
+
+        A leader that is suspected to be away may get the write too late, and report that the old value has expired.
+        """
+        if not self._doubts_leaders():
+            return False
+        leader = self._context.executor.leader_of(key)
+        return leader in self._coordinator.table.suspects or leader in self._old_leaders
+
+    def _doubts_leaders(self) -> bool:
+        if not self._notifications.reports_ends:
+            return False
+        context, table = self._context, self._coordinator.table
+        if table is not self._table or context.turn.now >= self._look_at:
+            self._table, self._look_at = table, context.turn.now + RELEASES_LOOK_S
+            others = set(table.first_live) - {context.me}
+            self._old_leaders = frozenset(
+                [node for node in others if not context.upgrades.is_read_by(node, feature=formats.BLIND_EXPIRY)]
+            )
+        return len(table.suspects) > 0 or len(self._old_leaders) > 0
