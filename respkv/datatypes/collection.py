@@ -717,14 +717,14 @@ def merge(left: bytes, right: bytes) -> bytes:
     return merged.pack()
 
 
-def without_flushed(record: bytes, floor: bytes) -> bytes:
-    """Return what FLUSHALL leaves of a record: nothing that was written below the stamp `floor` (8 bytes, or none)."""
-    if record < floor:
+def without_flushed(record: bytes, flush_stamp: bytes) -> bytes:
+    """Return what FLUSHALL leaves of a record: nothing that was written below a flush stamp (8 bytes, or none)."""
+    if record < flush_stamp:
         return ABSENT
-    if not floor or record[FORM_AT] != COLLECTION:
-        return vectors.without_flushed(record, floor)
-    if record[HEADER_BYTES:EXPIRED_BYTES] >= flushed_floor(floor):
+    if not flush_stamp or record[FORM_AT] != COLLECTION:
+        return vectors.without_flushed(record, flush_stamp)
+    if record[HEADER_BYTES:EXPIRED_BYTES] >= flushed_floor(flush_stamp):
         return record
     collection = open_record(record)
-    collection.flush(floor)
+    collection.flush(flush_stamp)
     return collection.pack()

@@ -172,14 +172,14 @@ def settled(record: bytes) -> bytes:
     return put_together(parts._replace(floor=min(parts.siblings) if parts.siblings else record[:VERSION_BYTES]))
 
 
-def without_flushed(record: bytes, floor: bytes) -> bytes:
-    """What FLUSHALL leaves of a record: nothing that was written below the stamp `floor` (8 bytes, or none)."""
-    if record < floor:
+def without_flushed(record: bytes, flush_stamp: bytes) -> bytes:
+    """What FLUSHALL leaves of a record: nothing that was written below a flush stamp (8 bytes, or none)."""
+    if record < flush_stamp:
         return ABSENT
-    if not floor or is_plain(record):
+    if not flush_stamp or is_plain(record):
         return record
     low, vector, siblings = take_apart(record)
-    lifted = max(low, floor + bytes(8))
+    lifted = max(low, flush_stamp + bytes(8))
     return put_together(Dotted(lifted, vector, {dot: sibling for dot, sibling in siblings.items() if dot >= lifted}))
 
 
