@@ -106,7 +106,7 @@ def results(rules, way):
 def test_the_lines_have_every_command_that_writes_keys():
     commands = [each for command in COMMANDS.values() for each in (command, *command.subcommands.values())]
     writes = {each.name for each in commands if "write" in each.flags and each.run and not each.name.startswith("@")}
-    # MOVE needs two databases, and a linearizable one has no siblings.
+    # MOVE has keys of two homes, so no one set of rules runs it. A linearizable database has no siblings to resolve.
     assert writes - {find_with_subcommand(words).name for words in COMMAND_LINES if words != [b"RUN"]} == {
         "MOVE",
         "RESPKV|RESOLVE",

@@ -4,7 +4,8 @@ Merging, storing and repair are the same for all types. A type says what its cel
 
 Rule 1: Nothing here has a default if a wrong answer could lose data.
 Rule 2: Code outside `commands` asks the class, and does not compare types. The exceptions are strings and the timer of
-a hash, because the head of a record has them (see `versions.records`).
+a hash, because the head of a record has them (see `versions.records`); the hidden part for receipts; and the code that
+serves blocked commands, each of which waits for one type.
 """
 
 from __future__ import annotations
