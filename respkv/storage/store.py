@@ -28,7 +28,7 @@ from respkv.storage.garbage import FREED_PER_TURN, Garbage
 from respkv.storage.hash_trees import HashTrees
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, KeyCounts
 from respkv.storage.open_collections import OpenCollections
-from respkv.storage.tree_changes import HIGHEST_STAMP, TreeChanges
+from respkv.storage.tree_changes import TreeChanges, ceiling_of
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
     ABSENT,
@@ -354,8 +354,7 @@ class Store:
         if old is None or old <= self.dirty_above:
             self.dirty[partition][key] = None
         self.newest = max(self.newest, record)
-        if old is None or old <= self.tree_changes.above:
-            self.tree_changes.note(key, old if old and old >= self.flush_stamps[partition] else ABSENT)
+        self.tree_changes.note(partition, key, old or ABSENT, record, flush_stamp=self.flush_stamps[partition])
         self._record_bytes += len(record) - (len(old) if old is not None else -len(key) - ENTRY_OVERHEAD_BYTES)
 
     def forget(self, partition: int, key: bytes, *, by_all: bool = False, in_tables: bool = False) -> None:
@@ -371,7 +370,7 @@ class Store:
         if self.feed.is_on:
             self.feed.note(partition, key, self.held(partition, key))
         self.elements.forget(key)
-        self.tree_changes.note(key, old if old and old >= self.flush_stamps[partition] else ABSENT)
+        self.tree_changes.note(partition, key, old or ABSENT, ABSENT, flush_stamp=self.flush_stamps[partition])
         if old:
             if not by_all:
                 self._partitions_dropped.add(partition)
@@ -404,7 +403,21 @@ class Store:
 
     def update_trees(self, keys_max: int) -> bool:
         """Update the hash trees with some of the changes. Returns whether that was all of them."""
-        return self.tree_changes.update(keys_max, newest=self.newest, partition_of=self.partition, held=self.held)
+        return self.tree_changes.update(keys_max, newest=self.newest, shards=self.shards, stamps=self.flush_stamps)
+
+    def current_root(self, partition: int, keys_max: int) -> int | None:
+        """Update the hash tree of one partition with up to `keys_max` changes, and return its root.
+
+        Returns None if more changes wait, or if the tree is spoilt.
+        """
+        is_current = self.tree_changes.update_one(
+            partition,
+            keys_max,
+            newest=self.newest,
+            shard=self.shards[partition],
+            flush_stamp=self.flush_stamps[partition],
+        )
+        return self.trees.roots[partition] if is_current and partition not in self.trees.spoilt else None
 
     def cold(self, keys: Iterable[bytes]) -> list[tuple[int, bytes]]:
         """The partitions and names of the keys that have to be loaded from the tables."""
@@ -424,17 +437,16 @@ class Store:
         elif self.flush_stamps[partition]:
             record = without_flushed(record, self.flush_stamps[partition])
         shard[key] = record
-        self._came_unchanged(record)
+        self._came_unchanged(partition, record)
         self._record_bytes += len(key) + len(record) + ENTRY_OVERHEAD_BYTES
         self.key_counts.load(partition, key, record)
 
-    def _came_unchanged(self, record: bytes) -> None:
-        """Note that a record from the tables is in memory now, and neither in `changes` nor in `dirty`."""
+    def _came_unchanged(self, partition: int, record: bytes) -> None:
+        """Note that a record from the tables is in memory now, and neither in `tree_changes` nor in `dirty`."""
         self.newest = max(self.newest, record)
-        if record > self.tree_changes.above:
-            self.tree_changes.above = record[:VERSION_BYTES] + HIGHEST_STAMP
+        self.tree_changes.note_unchanged(partition, record)
         if record > self.dirty_above:
-            self.dirty_above = record[:VERSION_BYTES] + HIGHEST_STAMP
+            self.dirty_above = ceiling_of(record)
 
     def warm(self, partition: int, key: bytes, record: bytes, *, memory_bytes_max: int) -> None:
         """Count a row of the tables when the node starts, after the log was replayed.
@@ -451,7 +463,7 @@ class Store:
         if self.feed.is_on:
             self.feed.tell([(partition, key, record)])
         self.trees.replace(partition, key, ABSENT, identity(record))
-        self._came_unchanged(record)
+        self._came_unchanged(partition, record)
         is_dead = self.unloads_dead and self._is_dead(key, record)
         if (is_dead or 0 < memory_bytes_max < self.used_bytes) and not self.layout.is_hidden(partition):
             self.resident, self.has_all_values = False, self.has_all_values and is_dead
@@ -612,7 +624,7 @@ class Store:
             self.get_whole, self._section_rows, keys=self.dirty, extra=extra, lists_deleted=self.bounded
         )
         self.dirty = [{} for _ in self.shards]
-        self.dirty_above = self.newest[:VERSION_BYTES] + HIGHEST_STAMP if self.newest else ABSENT
+        self.dirty_above = ceiling_of(self.newest)
         return self.frozen
 
     def _section_rows(self, partition: int, key: bytes) -> Iterator[Row] | None:

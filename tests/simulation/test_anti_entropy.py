@@ -15,7 +15,6 @@ from respkv.repair.background import Background
 from respkv.simulation.copies import check_trees, held_record
 from respkv.transport.steps import Rest
 from respkv.versions import records
-from respkv.versions.records import identity
 from tests.simulation.scene import Scene, both_ways
 
 NO_HINTS = {"max-hints-size": "1", "speculative-retry": "0", "sloppy-quorum": "no"}
@@ -372,7 +371,8 @@ def test_the_trees_are_rebuilt_after_flushall() -> None:
 def write_all(node: Node, keys: list[bytes]) -> None:
     """Have the trees take in a change of each of these keys."""
     for key in keys:
-        node.store.tree_changes.keys.setdefault(key, identity(node.store.get(key)))
+        if record := node.store.get(key):
+            node.store.replace(node.store.partition(key), key, record)
 
 
 def test_the_trees_are_rebuilt_under_full_load(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -423,6 +423,7 @@ def test_a_node_asks_again_while_the_trees_of_the_other_one_are_behind(monkeypat
     monkeypatch.setattr(exchange, "FOLLOW_S", 0.0)
     scene = Scene(nodes=3, directives=NEVER)
     fill(scene, 60)
+    fill(scene, 60)
     assert min(node.store.tree_changes.count() for _, node in scene.world.nodes()) == 60
     lose(scene.node(1), "k1", "k2")
     repair(scene)
@@ -437,8 +438,8 @@ def test_the_changes_that_wait_for_the_trees_are_bounded(monkeypatch: pytest.Mon
     node = Scene(nodes=1, directives=NEVER).node(0)
     for turn in range(300):
         keys = [b"%d:%d" % (turn, number) for number in range(600)]
-        node.store.merge_pairs(
-            [word for key in keys for word in (key, records.string(b"v", stamp=turn + 1, actor=bytes(8)))]
-        )
+        for stamp in (2 * turn + 1, 2 * turn + 2):
+            record = records.string(b"v", stamp=stamp, actor=bytes(8))
+            node.store.merge_pairs([word for key in keys for word in (key, record)])
         node.anti_entropy.follow()
     assert node.store.tree_changes.count() < 20_000

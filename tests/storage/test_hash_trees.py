@@ -122,27 +122,41 @@ def test_many_writes_to_a_key_are_one_change() -> None:
     store = Store(ring_size=RING_SIZE)
     for stamp in range(1, 50):
         write(store, b"k", stamp=stamp)
-    assert store.tree_changes.keys == {b"k": ABSENT}
+        assert store.tree_changes.count() == (stamp > 1)
     assert_right(store)
+
+
+def test_the_tree_of_one_partition_is_updated_alone() -> None:
+    store, other = Store(ring_size=RING_SIZE), Store(ring_size=RING_SIZE)
+    keys, partition = [b"{a}%d" % number for number in range(10)], store.partition(b"a")
+    write(store, b"b", *keys, stamp=4)
+    write(store, b"b", *keys)
+    write(other, *keys)
+    assert store.current_root(partition, 6) is None
+    assert store.current_root(partition, 4) == other.current_root(partition, 0) != 0
+    assert store.tree_changes.count() == 1
+    store.trees.spoil([partition])
+    assert store.current_root(partition, 10) is None
 
 
 def test_trees_catch_up_although_there_are_always_new_changes() -> None:
     store = Store(ring_size=RING_SIZE)
-    write(store, *(b"before%d" % number for number in range(20)))
+    before, then = ([b"%b%d" % (name, number) for number in range(20)] for name in (b"before", b"then"))
+    busy = store.partition(b"a")
+    write(store, *before, *then, stamp=4)
+    write(store, *before)
     assert not store.update_trees(5)
-    write(store, *(b"then%d" % number for number in range(20)), stamp=6)
-    noted, look = {*store.tree_changes.taken, *store.tree_changes.keys}, store.tree_changes.rounds
-    assert len(noted) == 35
+    write(store, *then)
+    look = store.tree_changes.rounds
+    assert store.tree_changes.count() == 35
     rounds = 0
     while not store.tree_changes.are_up_to_date(look):
         assert rounds < 40
-        write(store, *(b"later%d.%d" % (rounds, number) for number in range(9)), stamp=7)
+        for stamp in (6, 7):
+            write(store, *(b"{a}%d.%d" % (rounds, number) for number in range(9)), stamp=stamp)
         store.update_trees(8)
         rounds += 1
-    assert store.tree_changes.count()
-    assert noted.isdisjoint({*store.tree_changes.taken, *store.tree_changes.keys})
-    while not store.update_trees(100):
-        pass
+    assert [number for number in range(RING_SIZE) if store.current_root(number, 0) is None] == [busy]
     assert_right(store)
 
 
@@ -150,7 +164,9 @@ def test_trees_catch_up_although_there_are_always_new_changes() -> None:
 @settings(max_examples=200)
 @given(
     steps=st.lists(
-        st.tuples(st.sampled_from(["merge", "merge many", "look", "expire", "forget", "bound", "unload"]), PAIRS),
+        st.tuples(
+            st.sampled_from(["merge", "merge many", "look", "root", "expire", "forget", "bound", "unload"]), PAIRS
+        ),
         max_size=12,
     ),
     taken=st.integers(1, 5),
@@ -168,6 +184,9 @@ def test_trees_are_right_whatever_happens_during_an_update(
                 fill(store, pairs, at_once=name == "merge many")
             case "look":
                 store.update_trees(taken)
+            case "root":
+                for key, _ in pairs[:2]:
+                    store.current_root(store.partition(key), taken)
             case "expire":
                 store.expire_keys(store.key_counts.timetable.take(NOW_MS + TICK_MS, 100), NOW_MS)
             case "forget":

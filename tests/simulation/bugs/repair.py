@@ -12,8 +12,10 @@ from respkv.repair.exchange import Exchange
 from respkv.repair.reaper import Reaper
 from respkv.repair.rebuild import Rebuild
 from respkv.simulation.disk import Disk
+from respkv.storage.hash_trees import HashTrees
 from respkv.storage.log_format import LOG_KEYS_DROPPED
 from respkv.storage.store import Store
+from respkv.storage.tree_changes import TreeChanges
 from respkv.versions.records import newest_stamp_of
 from tests.simulation.bug import STRICT, Patch, bug
 
@@ -27,10 +29,9 @@ def tree_misses_repairs() -> list[Patch]:
     merge_pairs = Store.merge_pairs
 
     def unseen(self: Store, pairs: Any) -> list[int]:
-        before = dict(self.tree_changes.keys)
+        seen, self.tree_changes = self.tree_changes, TreeChanges(HashTrees(ring_size=self.layout.ring_size))
         newer = merge_pairs(self, pairs)
-        self.tree_changes.keys.clear()
-        self.tree_changes.keys.update(before)
+        self.tree_changes = seen
         return newer
 
     return [(Store, "merge_pairs", unseen)]
