@@ -38,7 +38,7 @@ _HOT_BY_PACKAGE: Final = {
     "datatypes.types": "deadlines lists sorted_sets streams unions ranking receipt_part fields",
     "datatypes.elements": "causal_context cells numbers sections parts receipts names",
     "datatypes.kinds": "base strings hashes sets sorted_sets lists streams hidden table",
-    "datatypes": "collection folding packed packed_totals validity",
+    "datatypes": "collection folding packed packed_hashes packed_totals validity",
     "scripting": "machine",
     "storage": "log_format log timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes changes store load_queue tables",
@@ -50,7 +50,7 @@ _HOT_BY_PACKAGE: Final = {
     "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
     "pubsub": "subscriptions messages tracking",
     "keyspace": "host strings hashes copying keyspace key_changes undo events limits resets endings room usage sample "
-    "rules actor",
+    "rules actor field_values",
     "linearizable": "leadership majority_read",
     "leader": "host reservations script_cache jobs batching executor notifications takeovers internal_names",
     "engine": "spec client context forwarding catching_up",

@@ -9,9 +9,10 @@ from respkv.datatypes.kinds.hashes import HASH_KIND
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import BOTH, EITHER, WRITE
 from respkv.errors import ArgumentCountError, ClientError
+from respkv.keyspace.field_values import get_all, get_value, get_values, put_value
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, add_floats, format_float, parse_float, parse_integer
-from respkv.resp.writer import OK, ONE, ZERO, array, bulk, bulks, integer, mapping
+from respkv.resp.writer import OK, ONE, ZERO, array, bulk, bulk_mapping, bulks, integer, mapping
 
 
 @write_command(
@@ -21,9 +22,9 @@ def hset(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates or modifies the value of a field in a hash."""
     if len(words) % 2:
         raise ArgumentCountError(words[0])
-    fields = db.write(words[1], HASH_KIND)
     if len(words) == 4:
-        return ONE if fields.put(words[2], words[3]) else ZERO
+        return ONE if put_value(db, words[1], name=words[2], value=words[3]) else ZERO
+    fields = db.write(words[1], HASH_KIND)
     added = [fields.put(words[place], words[place + 1]) for place in range(2, len(words), 2)]
     return integer(sum(added))
 
@@ -57,21 +58,19 @@ def hsetnx(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command("HGET key field", flags="readonly fast", group="hash", since="2.0.0")
 def hget(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the value of a field in a hash."""
-    return bulk(elements_of(db, words[1], HASH_KIND).get(words[2]), db.resp)
+    return bulk(get_value(db, words[1], words[2]), db.resp)
 
 
 @key_command("HMGET key field ...", flags="readonly fast", group="hash", since="2.0.0")
 def hmget(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the values of all fields in a hash."""
-    fields = elements_of(db, words[1], HASH_KIND)
-    return bulks(db.limits.budget().look_up(words[2:], fields.get), db.resp)
+    return bulks(get_values(db, words[1], words[2:]), db.resp)
 
 
 @key_command("HGETALL key", flags="readonly", group="hash", since="2.0.0")
 def hgetall(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns all fields and values in a hash."""
-    fields = elements_of(db, words[1], HASH_KIND)
-    return mapping([(bulk(name), bulk(fields.get(name))) for name in fields.cells], db.resp)
+    return bulk_mapping(get_all(db, words[1]), db.resp)
 
 
 @key_command("HKEYS key", flags="readonly", group="hash", since="2.0.0")

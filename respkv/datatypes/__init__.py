@@ -9,6 +9,7 @@
 `folding`        replaces the totals of dead leaders by their sum
 `packed`         the most frequent changes of small collections, without opening them
 `packed_totals`  the same for a counter that several leaders increment
+`packed_hashes`  the same for the fields of a small hash
 `validity`       checks collections that come from other nodes
 `dumps`          values as DUMP returns them
 """

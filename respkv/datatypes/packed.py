@@ -65,6 +65,7 @@ from respkv.versions.records import (
     expiry_of,
     has_timer,
     have_same,
+    have_same_version,
     intervals_count,
     is_collection,
     pack_stamp,
@@ -80,6 +81,8 @@ ALIKE: Final = 2
 _NONE: Final = b"\x90"
 _END: Final = 0x90
 """`_NONE` as a number."""
+_MAP: Final = 0xDE
+"""A map of 16 items or more. Their number follows (2 bytes)."""
 _NOTHING: Final = b"\x92\x80\x90"
 """The elements of a delta that only changes the expiry."""
 _NOTHING_FORM: Final = COLLECTION_FORMS[0] + NO_FLOOR
@@ -104,9 +107,9 @@ def value_in(elements: bytes) -> bytes:
     """Return the value of a string, given the elements of its collection."""
     at = _find_total(elements)
     if at and (
-        _have_version(elements, at + TOTAL_BASE_AT, elements, _VALUE_AT)
+        have_same_version(elements, at + TOTAL_BASE_AT, elements, _VALUE_AT)
         if at > _TOTAL_AT
-        else _have_version(elements, at + TOTAL_BASE_AT, NO_VERSION, 0)
+        else have_same_version(elements, at + TOTAL_BASE_AT, NO_VERSION, 0)
     ):
         return elements[end_of_number(elements, at + TOTAL_HEADER_BYTES, _BLANK) + 1 : -1]
     parts = decode(elements)[0]
@@ -120,10 +123,6 @@ def value_in(elements: bytes) -> bytes:
     if RECEIPTS in parts:
         part.use_receipts(STRING, DECIMALS, Cells(parts[RECEIPTS], is_divisible=False))
     return string_of(part) or b""
-
-
-def _have_version(one: bytes, place: int, other: bytes, other_place: int) -> bool:
-    return have_same(one, place, other, other_place) and have_same(one, place + ACTOR_AT, other, other_place + ACTOR_AT)
 
 
 def _find_total(packed: bytes, start: int = 0) -> int:
@@ -222,7 +221,7 @@ def is_counter(record: bytes) -> bool:
     if not at or first >= len(record) or record[-1] != _END:
         return False
     if (
-        not _have_version(record, at, record, 0)
+        not have_same_version(record, at, record, 0)
         or not (have_same(record, INTERVAL_LAST_AT, record, 0) and have_same(record, INTERVALS_AT, record, ACTOR_AT))
         or not stamp_at(record, FLOOR_AT) <= stamp_at(record, INTERVAL_AFTER_AT) < stamp_at(record, INTERVAL_LAST_AT)
         or (
@@ -231,7 +230,7 @@ def is_counter(record: bytes) -> bool:
         )
         or (
             at > FIRST_INTERVAL_END + _TOTAL_AT
-            and not _have_version(record, FIRST_INTERVAL_END + _VALUE_AT, record, FLOOR_AT)
+            and not have_same_version(record, FIRST_INTERVAL_END + _VALUE_AT, record, FLOOR_AT)
         )
     ):
         return False
@@ -332,6 +331,8 @@ def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FL
         return None
     if len(elements) + len(delta) > (PACKED_BYTES_MAX if delta[TYPE_AT] == STRING else sections.BYTES_MAX):
         return None
+    if _begins_with_many_cells(elements):
+        return None
     if is_collection(record) and intervals_count(record) > 1:
         return _merged_among_others(record, elements, delta)
     changed, gone = take_body(delta)
@@ -394,6 +395,11 @@ def _merged_among_others(record: bytes, elements: bytes, delta: bytes) -> bytes 
         parts = {kind: cells for kind, cells in parts.items() if cells}
         now, header = _encode((parts, unseen)), COLLECTION_FORMS[first_kind(parts)] + header[HEADER_BYTES - FORM_AT :]
     return b"%b%b%b%b%b" % (version, header, delta[:STAMP_BYTES], rest, now)
+
+
+def _begins_with_many_cells(elements: bytes) -> bool:
+    """Return whether the first type has too many cells for `_are_small`. Decoding them to find out takes long."""
+    return len(elements) > 5 and elements[3] == _MAP and (elements[4] << 8 | elements[5]) > SMALL_CELLS_MAX
 
 
 def _are_small(parts: dict[int, Any]) -> bool:

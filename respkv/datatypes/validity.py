@@ -21,6 +21,7 @@ from respkv.datatypes.elements.receipts import NAME_AT, RECEIPTS
 from respkv.datatypes.kinds.base import PartKind
 from respkv.datatypes.kinds.table import KINDS, first_kind
 from respkv.datatypes.packed import is_counter
+from respkv.datatypes.packed_hashes import is_field_write
 from respkv.datatypes.packed_totals import is_increment
 from respkv.datatypes.types.deadlines import DEADLINES
 from respkv.versions import records
@@ -55,7 +56,7 @@ _PLAIN_DELTA: Final = NO_EXPIRY + ONE_INTERVAL
 
 def is_well_formed(record: bytes) -> bool:
     """Return whether a node can have written a record of any form."""
-    if is_counter(record) or is_increment(record):
+    if is_counter(record) or is_field_write(record) or is_increment(record):
         return True
     if not records.is_well_formed(record):
         return False

@@ -323,14 +323,15 @@ class Keyspace(KeyChanges):
             records.string(value, stamp=self.clock.next(), actor=self.local_actor.actor, expire_at_ms=expire_at_ms),
         )
 
-    def packed_elements(self, key: bytes, record: bytes) -> bytes | None:
-        """Return the elements of a key to change them in packed form, if possible.
+    def may_change_packed(self, key: bytes) -> bool:
+        """Return whether a key may be changed in packed form. One that changes often in a turn is opened instead."""
+        if not self.rules.merges_writes or key in self.collections:
+            return False
+        return not ((len(self.pairs) > 5 and self.pairs[-6] == key) or self.keeps_siblings(key))
 
-        One that changes often in a turn is opened instead.
-        """
-        if not self.rules.merges_writes:
-            return None
-        if key in self.collections or (len(self.pairs) > 5 and self.pairs[-6] == key) or self.keeps_siblings(key):
+    def packed_elements(self, key: bytes, record: bytes) -> bytes | None:
+        """Return the elements of a key to change them in packed form, if possible."""
+        if not self.may_change_packed(key):
             return None
         return self.store.packed(self.partition(key), record) if records.is_collection(record) else b""
 

@@ -67,7 +67,16 @@ def array(parts: Sequence[bytes]) -> bytes:
 
 
 def bulks(values: Sequence[bytes | None], resp: int = 2) -> bytes:
-    parts = [b"*%d" % len(values)]
+    return _bulks_behind(b"*%d" % len(values), values, resp)
+
+
+def bulk_mapping(words: list[bytes], resp: int) -> bytes:
+    """Encode [name, value, ...] as a map."""
+    return _bulks_behind(b"%%%d" % (len(words) >> 1) if resp == 3 else b"*%d" % len(words), words, resp)
+
+
+def _bulks_behind(header: bytes, values: Sequence[bytes | None], resp: int) -> bytes:
+    parts = [header]
     for value in values:
         if value is None:
             parts.append(b"_" if resp == 3 else b"$-1")

@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from respkv.datatypes.collection import Collection, open_record, without_flushed
 from respkv.datatypes.packed import ALIKE, merged, replaces
+from respkv.datatypes.packed_hashes import after_field_write
 from respkv.placement.layout import Layout
 from respkv.storage.changes import Feed
 from respkv.storage.freeze import REAPED_PARTITION, Freeze, Row
@@ -259,9 +260,7 @@ class Store:
         old = self.shards[partition].get(key, ABSENT)
         if is_collection(record) or is_collection(old):
             self.merges_total += 1
-            now = self._merge_packed(partition, old, record)
-            if now is not None:
-                self.replace(partition, key, now)
+            if self._merge_packed(partition, key, old, record):
                 return False
             was_open = self.elements.is_open(key)
             collection = self.open(partition, key)
@@ -275,12 +274,17 @@ class Store:
                 self.replace(partition, key, now)
         return is_plain(record) and now[:VERSION_BYTES] != record[:VERSION_BYTES]
 
-    def _merge_packed(self, partition: int, old: bytes, delta: bytes) -> bytes | None:
-        """Merge a delta into a packed collection, or into nothing. Returns None if the collection has to be opened."""
-        if old and (old < self.flush_stamps[partition] or not is_collection(old)):
-            return None
-        elements = self.packed(partition, old) if old else b""
-        return None if elements is None else merged(old, elements, delta, floor=self.lowest_version(partition))
+    def _merge_packed(self, partition: int, key: bytes, old: bytes, delta: bytes) -> bool:
+        """Merge a delta into a packed collection, or into nothing. Returns False if the collection has to be opened."""
+        if old and (old < self.flush_stamps[partition] or not is_collection(old) or not self.is_packed(partition, old)):
+            return False
+        now = after_field_write(old, delta)
+        is_alike = now is not None
+        if now is None:
+            now = merged(old, old[context_end(old) :] if old else b"", delta, floor=self.lowest_version(partition))
+        if now is not None:
+            self.replace(partition, key, now, is_alike=is_alike)
+        return now is not None
 
     # --- collections
 

@@ -149,6 +149,11 @@ def have_same(one: bytes, place: int, other: bytes, other_place: int) -> bool:
     return read_u64_be(one, place) == read_u64_be(other, other_place)
 
 
+def have_same_version(one: bytes, place: int, other: bytes, other_place: int) -> bool:
+    """Whether the same version begins at both places."""
+    return have_same(one, place, other, other_place) and have_same(one, place + ACTOR_AT, other, other_place + ACTOR_AT)
+
+
 # --- making records
 
 
