@@ -2,7 +2,8 @@
 
     python tools/benchmark.py                 one node (N=1) and three (N=3, R=W=2): SET and GET, -P 1 and -P 16
     python tools/benchmark.py --types         INCR, MSET, commands on lists, sets, hashes and sorted sets, and a script
-    python tools/benchmark.py --idle          the processor time of a node without clients
+    python tools/benchmark.py --loads         caches, queues, YCSB, Celery, BullMQ: processor time, latency, memory
+    python tools/benchmark.py --idle          what idling and a request cost with 1, 3, 9 and 32 nodes
     python tools/benchmark.py --large         a million elements in one key: cost of one more, memory, stalls, a restart
     python tools/benchmark.py --bitmaps       one SETBIT on 1 KB and on 4 MB, and one PFADD
     python tools/benchmark.py --cjson         the processor time of decoding and encoding JSON in a script
@@ -46,7 +47,6 @@ from tools.benchmarks import (  # noqa: E402
     cache,
     changes,
     databases,
-    idle,
     json_scripts,
     large,
     linearizable,
@@ -55,6 +55,7 @@ from tools.benchmarks import (  # noqa: E402
     repair,
     returns,
 )
+from tools.benchmarks.loads import table as loads  # noqa: E402
 from tools.benchmarks.regions import table as regions  # noqa: E402
 from tools.benchmarks.servers import VALKEY, valkey_servers  # noqa: E402
 from tools.cluster.harness import running_cluster  # noqa: E402
@@ -80,7 +81,6 @@ TYPES = (
 )
 SCRIPT = "redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 100) return redis.call('GET', KEYS[1])"
 MEASUREMENTS = {
-    "idle": idle.run,
     "large": large.run,
     "bitmaps": bitmaps.run,
     "cjson": json_scripts.run,
@@ -198,15 +198,21 @@ def main() -> None:
     """Parse the arguments and measure."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--scale", type=float, default=1, help="shrinks or enlarges --loads and --regions")
     parser.add_argument("--nodes", type=int, action="append", help="cluster sizes to measure (default 1 and 3)")
     parser.add_argument("--json", type=Path, help="also write the figures to this file")
     parser.add_argument("--types", action="store_true")
     parser.add_argument("--test", action="append", choices=PLAIN + TYPES, help="measure only these")
     for name, measurement in MEASUREMENTS.items():
         parser.add_argument(f"--{name}", action="append_const", dest="chosen", const=measurement)
+    loads.add_options(parser)
     regions.add_options(parser)
     arguments = parser.parse_args()
+    if arguments.rounds < 1 or arguments.scale <= 0:
+        parser.error("--rounds and --scale must be above 0")
     print(machine())
+    if arguments.loads is not None:
+        sys.exit(0 if loads.run(arguments) else 1)
     if arguments.regions:
         sys.exit(0 if regions.run(arguments) else 1)
     if arguments.chosen:

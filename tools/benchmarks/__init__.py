@@ -1,8 +1,9 @@
 """The further measurements of `tools/benchmark.py`.
 
-`servers` starts the peers. `operations`, `large`, `bitmaps` and `publish` measure commands, and `idle` a node
-without clients.
-`databases` measures a database that is together, and `linearizable` a linearizable one, with the client `load.c`.
+`servers` starts the peers, `replay` runs the client `load.c`, and `rows` prints tables whose figures have goals.
+`loads/` measures what the requests of real programs cost. `operations`, `large`, `bitmaps` and `publish` measure
+commands.
+`databases` measures a database that is together, and `linearizable` a linearizable one.
 `repair`, `returns` and `changes` measure what repairs, returning nodes and changes of the ring cost clients.
 `json_scripts` measures `cjson` in scripts.
 `cache` measures the hit rate of a cache, and whether its memory and its disk level off.

@@ -7,7 +7,7 @@ import statistics
 import tempfile
 from pathlib import Path
 
-from tools.benchmarks.idle import processor_s
+from tools.benchmarks.servers import processor_s
 from tools.cluster.harness import HOST, NodeProcess, running_cluster, wait_until
 from tools.faults import systems
 

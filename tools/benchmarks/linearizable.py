@@ -14,14 +14,16 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
+from random import Random
 
 from tools import programs
 from tools.benchmarks.databases import leader_of
+from tools.benchmarks.replay import Replayer, encode
 from tools.benchmarks.servers import Etcd, etcd_cluster, redis_server
 from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
 
 DATABASE = 2
-CLIENTS = 50
+VALUE = "0123456789abcdef" * 4
 KEYS = int(os.environ.get("LINEARIZABLE_KEYS", "100000"))
 SECONDS = float(os.environ.get("LINEARIZABLE_SECONDS", "2"))
 ROUNDS = int(os.environ.get("LINEARIZABLE_ROUNDS", "5"))
@@ -29,19 +31,24 @@ ATTEMPT_S = 0.1
 """The timeout of a write after the leader was killed. A write that was sent to the dead leader may never return."""
 
 
-def _rate(client: Path, protocol: str, port: int, *, operation: str, seconds: float) -> float:
-    arguments = (client, protocol, operation, port, DATABASE, CLIENTS, KEYS, seconds)
-    return float(subprocess.run(list(map(str, arguments)), stdout=subprocess.PIPE, check=True, timeout=600).stdout)
+def _load(operation: str) -> bytes:
+    """Return operations that use each key once, in a random order."""
+    names = [b"key:%012d" % number for number in Random(operation).sample(range(KEYS), KEYS)]
+    return encode([("SET", name, VALUE) if operation == "write" else ("GET", name)] for name in names)
 
 
 def _summary(figures: Sequence[float]) -> str:
     return f"{statistics.median(figures):.2f} ({min(figures):.2f}-{max(figures):.2f})"
 
 
-def _compare_rates(client: Path, cluster: Cluster, etcd: Etcd, redis_port: int) -> None:
+def _compare_rates(folder: Path, cluster: Cluster, etcd: Etcd, redis_port: int) -> None:
+    replay = partial(Replayer(folder).play, greeting=[("SELECT", DATABASE)])
+    loads = {operation: _load(operation) for operation in ("write", "read")}
+
     def rates(operation: str, seconds: float) -> list[float]:
-        leaders = ("resp", leader_of(cluster, DATABASE).port), ("grpc", etcd.leader().port), ("resp", redis_port)
-        return [_rate(client, protocol, port, operation=operation, seconds=seconds) for protocol, port in leaders]
+        play = partial(replay, loads[operation], seconds=seconds, expected=VALUE if operation == "read" else "")
+        runs = play([leader_of(cluster, DATABASE).port]), play([etcd.leader().port], is_grpc=True), play([redis_port])
+        return [run.operations / run.seconds for run in runs]
 
     # Each key is written once, so that every read finds a value.
     rates("write", 0)
@@ -89,8 +96,6 @@ def run() -> None:
     print(subprocess.run([program, "--version"], capture_output=True, text=True, check=True).stdout.splitlines()[0])
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        client = folder / "load"
-        subprocess.run(["cc", "-O2", "-o", client, Path(__file__).with_name("load.c")], check=True)
         directives = [f"--db{DATABASE}-consistency", "linearizable"]
         with (
             running_cluster(folder / "respkv", count=3, directives=directives) as cluster,
@@ -98,5 +103,5 @@ def run() -> None:
             redis_server(folder / "redis", "--appendfsync", "always") as redis_port,
         ):
             wait_until("the database has a leader", partial(_write, cluster[0], 10 * ATTEMPT_S))
-            _compare_rates(client, cluster, etcd, redis_port)
+            _compare_rates(folder, cluster, etcd, redis_port)
             _compare_failovers(cluster, etcd)

@@ -1,10 +1,13 @@
-"""The servers that tools/benchmark.py compares with: Valkey, redis-server and etcd."""
+"""The servers that tools/benchmark.py compares with: Valkey, redis-server and etcd. Also the time of a server."""
 
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import http.client
 import json
+import os
+import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -15,6 +18,16 @@ from tools.cluster.harness import HOST, NodeProcess, free_ports, wait_until
 from tools.faults import systems
 
 VALKEY = "valkey-9"
+LIBC = ctypes.CDLL(None)
+
+
+def processor_s(pid: int) -> float:
+    """Return how long all threads of a process have run, and its children that have ended, such as Valkey's forks."""
+    clock = ctypes.c_int()
+    if error := LIBC.clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, f"process {pid} has no clock")
+    fields = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
+    return time.clock_gettime(clock.value) + (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
 
 
 @contextlib.contextmanager
@@ -54,6 +67,27 @@ def valkey_servers(directory: Path, *, count: int) -> Iterator[list[NodeProcess]
 
 def _is_in_sync(node: NodeProcess) -> bool:
     return node.info("replication").get("master_link_status", "up") == "up"
+
+
+@contextlib.contextmanager
+def valkey_sentinel(primary: NodeProcess, *, name: str) -> Iterator[NodeProcess]:
+    """Run a Sentinel that knows a primary of Valkey under a name."""
+    node = systems.redis_server(primary.folder.parent, "sentinel", HOST)
+    configuration = node.folder / "sentinel.conf"
+    lines = [
+        f"port {node.port}",
+        f"bind {HOST}",
+        f"dir {node.folder}",
+        f"sentinel monitor {name} {HOST} {primary.port} 1",
+    ]
+    configuration.write_text("\n".join(lines) + "\n")
+    node.entry, node.arguments = [find_valkey()], [str(configuration), "--sentinel"]
+    node.start()
+    try:
+        wait_until("the Sentinel reaches the primary", lambda: b"master" in node.ask("SENTINEL", "MASTER", name))
+        yield node
+    finally:
+        node.kill()
 
 
 class Etcd:

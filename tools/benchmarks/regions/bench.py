@@ -1,4 +1,4 @@
-"""What all rows share: the layout, fresh clusters, and the form of a figure."""
+"""What all rows share: the layout, and fresh clusters."""
 
 from __future__ import annotations
 
@@ -8,26 +8,12 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
 
 from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
 
 REGIONS = ("eu", "us", "asia", "africa", "oceania")
 SETTLING_S = 2.0
 """New nodes compare their data once, and learn how fast the others answer."""
-
-
-class Figure(NamedTuple):
-    """A line of the table."""
-
-    name: str
-    measured: str
-    goal: str = ""
-    is_met: bool | None = None
-    """None if there is no goal."""
-
-
-Figures = Iterator[Figure]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -92,7 +78,3 @@ def is_at_rest(nodes: Sequence[NodeProcess]) -> bool:
 def total(nodes: Sequence[NodeProcess], field: str) -> int:
     """Return the sum of a field of INFO."""
     return sum(int(node.info()[f"respkv_{field}"]) for node in nodes)
-
-
-def percentile(values: Sequence[float], ratio: float) -> float:
-    return sorted(values)[min(int(len(values) * ratio), len(values) - 1)]

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from typing import Any, NamedTuple
 
-from tools.benchmarks.regions.bench import Figure
+from tools.benchmarks.rows import Figure
 from tools.cluster.harness import NodeProcess
 from tools.cluster.wire import Wire, Word, is_error
 

@@ -7,8 +7,9 @@ import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from tools.benchmarks.regions.bench import Bench, Figure, Figures
+from tools.benchmarks.regions.bench import Bench
 from tools.benchmarks.regions.clients import LOOK_S, Call, Clients, disturbance, missing, wait_arrived
+from tools.benchmarks.rows import Figure, Figures
 from tools.cluster.harness import Cluster, NodeProcess
 
 CUT_S = 20.0

@@ -8,8 +8,9 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from tools.benchmarks.regions.bench import Bench, Figure, Figures, percentile
+from tools.benchmarks.regions.bench import Bench
 from tools.benchmarks.regions.clients import Clients, Words, checked
+from tools.benchmarks.rows import Figure, Figures, percentile
 from tools.cluster.harness import Cluster, wait_until
 
 WRITING_S = 2.0

@@ -10,8 +10,9 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 
-from tools.benchmarks.regions.bench import Bench, Figure, Figures, percentile
+from tools.benchmarks.regions.bench import Bench
 from tools.benchmarks.regions.clients import Words, checked
+from tools.benchmarks.rows import Figure, Figures, percentile
 from tools.cluster.harness import Cluster, NodeProcess
 from tools.cluster.wire import Wire, packed
 

@@ -11,8 +11,9 @@ from functools import partial
 from respkv.cli.processes import respkv_command
 from respkv.config.settings import Settings
 from respkv.versions.records import HEADER_BYTES
-from tools.benchmarks.regions.bench import Bench, Figure, Figures, is_at_rest, total
+from tools.benchmarks.regions.bench import Bench, is_at_rest, total
 from tools.benchmarks.regions.clients import Clients, Words, disturbance, wait_arrived
+from tools.benchmarks.rows import Figure, Figures
 from tools.cluster.harness import ROOT, Cluster, NodeProcess, wait_until
 
 REAPING_S = 30

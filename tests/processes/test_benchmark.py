@@ -1,0 +1,99 @@
+"""The rows of `tools/benchmark.py --loads` work at a tiny scale, and its client lets no failure pass."""
+
+from __future__ import annotations
+
+import tempfile
+
+import pytest
+
+from tests.support.client_programs import PATIENT
+from tools.benchmarks.loads import cliffs, mixes
+from tools.benchmarks.loads.bench import Bench, SharedServers
+from tools.benchmarks.loads.table import CLIFFS, ROWS, chosen_tables
+from tools.benchmarks.replay import Replayer, ReplayError, encode
+from tools.benchmarks.rows import Figure, Table, print_tables
+from tools.benchmarks.servers import valkey_servers
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.stock("valkey-9", "gcc")]
+
+MARKS = {"bullmq": pytest.mark.stock("node", "bullmq")}
+LEFT_OUT = {"nodes-9", "nodes-32", *CLIFFS} - {"cliff-acl"}
+"""They differ from another row only in their size or their feature."""
+TINY = {"rounds": 1, "scale": 0.01, "directives": PATIENT}
+
+
+@pytest.fixture(scope="module")
+def tables():
+    with chosen_tables(list(ROWS), **TINY) as prepared:
+        yield {name: table for table in prepared for name in table.rows}
+
+
+@pytest.fixture(scope="module")
+def play(tmp_path_factory):
+    """Replay operations against Valkey."""
+    folder = tmp_path_factory.mktemp("replay")
+    replayer = Replayer(folder)
+    with valkey_servers(folder, count=1) as (server,):
+        yield lambda operations, **options: replayer.play(
+            encode(operations), [server.port], greeting=[("SELECT", 1)], **options
+        )
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=MARKS.get(name, ())) for name in ROWS if name not in LEFT_OUT]
+)
+def test_row_fills_the_columns_of_its_table(tables, name, tmp_path):
+    table = tables[name]
+    assert {1 + len(figure.measured) for figure in table.rows[name](tmp_path)} == {len(table.heads)}
+
+
+def test_features_of_cliffs_take_effect_and_outlast_a_load(tmp_path):
+    """Each feature has its own assertions."""
+    bench = Bench(**TINY, replayer=Replayer(tmp_path), shared=SharedServers(tmp_path), folder=tmp_path)
+    directives = [word for feature in cliffs.FEATURES.values() for word in feature.directives.split()]
+    with bench.respkv(*directives) as system:
+        for feature in cliffs.FEATURES.values():
+            with feature.in_use(system):
+                assert bench.costs(mixes.INCR, [system])[0][0].processor_us > 0
+
+
+def test_client_sends_each_operation_once(play):
+    assert play([[("INCR", "sent")]] * 1001, clients=7, depth=16).operations == 1001
+    assert play([[("GET", "sent")]], expected="$4\r\n1001").operations == 1
+
+
+@pytest.mark.parametrize(
+    ("operation", "message"),
+    [
+        ([("MULTI",), ("SET", "text", "a"), ("INCR", "text"), ("EXEC",)], "an error reply: ERR value is not"),
+        ([("MGET", "missing")], "an empty reply"),
+        ([("HGETALL", "missing")], "an empty reply"),
+    ],
+)
+def test_client_fails_at_errors_and_misses(play, operation, message):
+    with pytest.raises(ReplayError, match=message):
+        play([operation])
+
+
+def test_latency_counts_from_when_a_request_was_due(play):
+    """All are due within 0.1 s, but the only connection is stalled for 0.5 s."""
+    run = play([[("CLIENT", "PAUSE", 500)], *[[("SET", "key", 1)]] * 99], clients=1, rate=1000)
+    assert len(run.latencies_s) == 100
+    assert min(run.latencies_s[1:]) > 0.3
+
+
+def test_failing_row_does_not_stop_the_others(tmp_path, monkeypatch, capsys):
+    def failing(_):
+        raise ReplayError("no reply")
+
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    rows = {"first": failing, "second": lambda _: iter([Figure("time", "1").at_most(2, 1)])}
+    assert not print_tables(Table(rows))
+    assert capsys.readouterr().out.splitlines()[1:-1] == [
+        "| figure | measured | goal | verdict |",
+        "|---|---|---|---|",
+        "| first | FAILED: ReplayError: no reply |",
+        "| time | 1 | at most 2 | met |",
+        "",
+        f"not met: first; logs: {next(tmp_path.iterdir())}",
+    ]
