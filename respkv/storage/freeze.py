@@ -41,14 +41,14 @@ def from_tables(number: int) -> tuple[int, bool]:
 class Freeze:
     """The keys that were written since the last freeze, on their way to the tables."""
 
-    __slots__ = ("_extra", "_get", "_get_sections", "_lists_deleted", "deleted", "keys")
+    __slots__ = ("_extra", "_get", "_get_sections", "_keys", "_lists_deleted", "deleted")
 
     def __init__(
         self,
         get: Callable[[bytes], bytes],
         get_sections: Callable[[int, bytes], Iterator[Row] | None],
         *,
-        keys: list[dict[bytes, None]],
+        keys: Iterable[list[bytes]],
         extra: Iterable[Row],
         lists_deleted: bool,
     ) -> None:
@@ -59,7 +59,7 @@ class Freeze:
         """
         self._get = get
         self._get_sections = get_sections
-        self.keys = keys
+        self._keys = keys
         self._extra = extra
         self._lists_deleted = lists_deleted
         self.deleted: list[tuple[int, bytes]] = []
@@ -84,7 +84,7 @@ class Freeze:
 
     def _rows(self) -> Iterator[Row]:
         yield from self._extra
-        for partition, keys in enumerate(self.keys):
+        for partition, keys in enumerate(self._keys):
             for key in keys:
                 sections = self._get_sections(partition, key)
                 if sections is not None:

@@ -24,12 +24,13 @@ from respkv.datatypes.packed import ALIKE, merged, replaces
 from respkv.datatypes.packed_hashes import after_field_write
 from respkv.placement.layout import Layout
 from respkv.storage.changes import Feed
+from respkv.storage.dirty_keys import DirtyKeys
 from respkv.storage.freeze import REAPED_PARTITION, Freeze, Row
 from respkv.storage.garbage import FREED_PER_TURN, Garbage
 from respkv.storage.hash_trees import HashTrees
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, KeyCounts
 from respkv.storage.open_collections import OpenCollections
-from respkv.storage.tree_changes import TreeChanges, ceiling_of
+from respkv.storage.tree_changes import TreeChanges
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
     ABSENT,
@@ -98,10 +99,7 @@ class Store:
         self.key_counts = KeyCounts(partitions_count=count)
         self.counting: int | None = None
         """The partition whose keys in the tables are being counted. Until that is done its records stay in memory."""
-        self.dirty: list[dict[bytes, None]] = [{} for _ in range(count)]
-        """Keys that were written since the last freeze, by partition."""
-        self.dirty_above = ABSENT
-        """Keys with records above this are in `dirty` already. A comparison is cheaper than adding the key again."""
+        self.dirty = DirtyKeys(partitions_count=count)
         self.frozen: Freeze | None = None
         self.trees = HashTrees(ring_size=ring_size)
         self.tree_changes = TreeChanges(self.trees)
@@ -355,8 +353,7 @@ class Store:
         if self.feed.is_on:
             self.feed.note(partition, key, self.held(partition, key))
         self.shards[partition][key] = record
-        if old is None or old <= self.dirty_above:
-            self.dirty[partition][key] = None
+        self.dirty.note(partition, key, old)
         self.newest = max(self.newest, record)
         self.tree_changes.note(partition, key, old or ABSENT, record, flush_stamp=self.flush_stamps[partition])
         self._record_bytes += len(record) - (len(old) if old is not None else -len(key) - ENTRY_OVERHEAD_BYTES)
@@ -379,12 +376,13 @@ class Store:
             if not by_all:
                 self._partitions_dropped.add(partition)
             self.key_counts.replace(partition, key, old, ABSENT, flush_stamp=self.flush_stamps[partition])
+        self.dirty.list_new(partition, shard)
         # Without this entry the key would be loaded from the tables again, if records may leave memory.
         shard[key] = ABSENT
         self._record_bytes -= len(old) if old is not None else -len(key) - ENTRY_OVERHEAD_BYTES
         if self.resident and not self.bounded:
             self._remove(partition, key)
-        self.dirty[partition][key] = None
+        self.dirty.add(partition, key)
 
     def needs_new_actor(self, partition: int) -> bool:
         """Whether this node has dropped copies that told what its actor wrote.
@@ -440,17 +438,18 @@ class Store:
             self._absent.append((partition, key))
         elif self.flush_stamps[partition]:
             record = without_flushed(record, self.flush_stamps[partition])
-        shard[key] = record
-        self._came_unchanged(partition, record)
-        self._record_bytes += len(key) + len(record) + ENTRY_OVERHEAD_BYTES
+        self._add_unchanged(partition, key, record)
         self.key_counts.load(partition, key, record)
 
-    def _came_unchanged(self, partition: int, record: bytes) -> None:
-        """Note that a record from the tables is in memory now, and neither in `tree_changes` nor in `dirty`."""
+    def _add_unchanged(self, partition: int, key: bytes, record: bytes) -> None:
+        """Add a record to memory that the tables and the trees have already."""
+        shard = self.shards[partition]
+        self.dirty.list_new(partition, shard)
+        shard[key] = record
+        self._record_bytes += len(key) + len(record) + ENTRY_OVERHEAD_BYTES
         self.newest = max(self.newest, record)
         self.tree_changes.note_unchanged(partition, record)
-        if record > self.dirty_above:
-            self.dirty_above = ceiling_of(record)
+        self.dirty.note_unchanged(record)
 
     def warm(self, partition: int, key: bytes, record: bytes, *, memory_bytes_max: int) -> None:
         """Count a row of the tables when the node starts, after the log was replayed.
@@ -467,16 +466,15 @@ class Store:
         if self.feed.is_on:
             self.feed.tell([(partition, key, record)])
         self.trees.replace(partition, key, ABSENT, identity(record))
-        self._came_unchanged(partition, record)
         is_dead = self.unloads_dead and self._is_dead(key, record)
         if (is_dead or 0 < memory_bytes_max < self.used_bytes) and not self.layout.is_hidden(partition):
             self.resident, self.has_all_values = False, self.has_all_values and is_dead
             if is_dead and holds_value(record):
                 self.key_counts.overdue.waiting.add(partition)
+            self.newest = max(self.newest, record)
             self.key_counts.count_row(partition, key, record)
             return
-        shard[key] = record
-        self._record_bytes += len(key) + len(record) + ENTRY_OVERHEAD_BYTES
+        self._add_unchanged(partition, key, record)
         self.key_counts.replace(partition, key, ABSENT, record, flush_stamp=self.flush_stamps[partition])
 
     def warm_divided(self, partition: int, key: bytes, collection: Collection, rows: set[int]) -> None:
@@ -491,7 +489,7 @@ class Store:
     def delete_rows(self, partition: int, key: bytes, rows: set[int]) -> None:
         """Let the next freeze delete rows to which nothing refers any more."""
         self.elements.rows[key] = rows
-        self.dirty[partition][key] = None
+        self.dirty.add(partition, key)
 
     def bound(self, memory_bytes_max: int) -> None:
         """Follow a change of `maxmemory`. Unloaded records come back only when they are needed."""
@@ -519,7 +517,7 @@ class Store:
         """Let memory say of some partitions which keys were deleted. Returns whether records may leave it now."""
         while self.resident and self._checked_count < self.layout.count and partitions_max:
             partition, self._checked_count = self._checked_count, self._checked_count + 1
-            keys = [*self.dirty[partition], *(self.frozen.keys[partition] if self.frozen is not None else ())]
+            keys = self.dirty.all_listed(partition)
             for key in keys:
                 self.loaded(partition, key, None)
             partitions_max -= bool(keys)
@@ -602,6 +600,7 @@ class Store:
                 self._remove(partition, key)
 
     def _remove(self, partition: int, key: bytes) -> None:
+        self.dirty.list_new(partition, self.shards[partition])
         record = self.shards[partition].pop(key)
         if record:
             assert not self.is_on_its_way(partition, key), "rule 2: the tables have a record that leaves memory"
@@ -624,12 +623,13 @@ class Store:
         assert self.frozen is None
         if self.reaped_below:
             extra = chain(extra, [(REAPED_PARTITION, b"below", self.reaped_below)])
-        self.frozen = Freeze(
-            self.get_whole, self._section_rows, keys=self.dirty, extra=extra, lists_deleted=self.bounded
-        )
-        self.dirty = [{} for _ in self.shards]
-        self.dirty_above = ceiling_of(self.newest)
+        self.dirty.freeze(self.newest)
+        keys = map(self._frozen_keys, range(len(self.shards)))
+        self.frozen = Freeze(self.get_whole, self._section_rows, keys=keys, extra=extra, lists_deleted=self.bounded)
         return self.frozen
+
+    def _frozen_keys(self, partition: int) -> list[bytes]:
+        return self.dirty.frozen_keys(partition, self.shards[partition])
 
     def _section_rows(self, partition: int, key: bytes) -> Iterator[Row] | None:
         record = self.held(partition, key) if self.resident or key in self.shards[partition] else None
@@ -637,13 +637,13 @@ class Store:
 
     def is_on_its_way(self, partition: int, key: bytes) -> bool:
         """Whether the tables may lack what memory holds of a key."""
-        return key in self.dirty[partition] or (self.frozen is not None and key in self.frozen.keys[partition])
+        return self.dirty.has(partition, key, self.shards[partition])
 
     def written_out(self) -> None:
         """Note that the tables have all rows of the last freeze."""
         assert self.frozen is not None
         self._absent += self.frozen.deleted
-        self.garbage.add_dictionaries(self.frozen.keys)
+        self.garbage.add_dictionaries(self.dirty.end_freeze())
         self.frozen = None
 
     def expire_keys(self, keys: Iterable[bytes], now_ms: int) -> list[bytes]:
@@ -661,7 +661,7 @@ class Store:
                     self.feed.note(partition, key, self.held(partition, key))
                 # The hash trees need no update, because the identity stays the same.
                 self.shards[partition][key] = new
-                self.dirty[partition][key] = None
+                self.dirty.add(partition, key)
                 self.key_counts.replace(partition, key, old, new, flush_stamp=self.flush_stamps[partition])
                 self._record_bytes += len(new) - len(old)
                 expired.append(key)
@@ -694,7 +694,7 @@ class Store:
             self.counting = None
         for key in self.elements.rows:
             # The next freeze deletes the rows of large collections that are gone.
-            self.dirty[self.partition(key)][key] = None
+            self.dirty.add(self.partition(key), key)
         if not all(
             highest < flush_stamp or self.is_unused(partition)
             for partition, flush_stamp in enumerate(self.flush_stamps)
@@ -707,6 +707,7 @@ class Store:
         self.garbage.add_dictionaries(self.shards)
         self.shards = [{} for _ in self.flush_stamps]
         self._record_bytes = 0
+        self.dirty.forget_new()
         self.tree_changes.clear()
         self.trees.clear()
         self.elements.clear()
@@ -723,6 +724,7 @@ class Store:
         `elsewhere` are keys with a value in the tables, with their `entry_bytes`. They count, too.
         """
         shard, flush_stamp = self.shards[partition], self.flush_stamps[partition]
+        self.dirty.list_new(partition, shard)
         # Keys that are known to be absent stay in memory, because the tables may still have old records of them.
         kept: dict[bytes, bytes] = {}
         for key, record in shard.items():

@@ -413,12 +413,45 @@ def test_the_keys_of_a_freeze_are_freed_little_by_little() -> None:
     for key in keys:
         store.merge_pairs([key, records.tombstone(stamp=5, actor=ACTOR)])
         store.forget(store.partition(key), key, by_all=True)
-    freeze = store.freeze([])
+    listed, freeze = list(store.dirty.listed), store.freeze([])
     assert sum(map(len, freeze.batches())) == len(keys)
     store.written_out()
     assert freeze.deleted == []
     store.garbage.free_some()
-    assert sum(map(len, freeze.keys)) == len(keys) - FREED_PER_TURN
+    assert sum(map(len, listed)) == len(keys) - FREED_PER_TURN
+
+
+@pytest.mark.parametrize("during", ["nothing", "deletion", "load", "sweep"])
+def test_new_keys_are_only_counted_and_a_freeze_writes_no_others(during: str) -> None:
+    store = Store(ring_size=RING_SIZE)
+    partition = store.partition(b"a")
+
+    def write(*names: bytes, stamp: int) -> None:
+        for name in names:
+            store.merge(partition, b"{a}" + name, records.string(b"v", stamp=stamp, actor=ACTOR))
+
+    def written(batches: Iterator[list[Row]]) -> list[bytes]:
+        names = sorted(key[3:] for batch in batches for _, key, _ in batch)
+        store.written_out()
+        return names
+
+    write(b"1", b"2", b"3", stamp=5)
+    write(b"1", stamp=6)
+    assert store.dirty.all_listed(partition) == []
+    assert written(store.freeze([]).batches()) == [b"1", b"2", b"3"]
+    write(b"4", b"2", b"5", stamp=7)
+    batches = store.freeze([]).batches()
+    write(b"6", stamp=8)
+    if during == "deletion":
+        store.forget(partition, b"{a}6")
+    elif during == "load":
+        store.loaded(partition, b"{a}0", records.string(b"v", stamp=1, actor=ACTOR))
+    elif during == "sweep":
+        store.raise_flush_stamps({0: records.pack_stamp(6)}, highest=records.pack_stamp(8))
+        store.sweep(partition)
+    write(b"7", b"5", stamp=9)
+    assert written(batches) == [b"2", b"4", b"5"]
+    assert written(store.freeze([]).batches()) == [b"5", b"6", b"7"]
 
 
 def test_what_a_flush_leaves_of_collections_is_reaped_or_removed() -> None:

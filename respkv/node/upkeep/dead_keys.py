@@ -118,7 +118,7 @@ class DeadKeys:
             self._hints.give_up_some(dead_count=self._count())
         memory_bytes = self._memory_bytes()
         is_crowded = memory_bytes > limit and not self._local.live.usable() >= self._local.cluster.members
-        if (is_crowded or store.unloads_dead) and sum(map(len, store.dirty)) * ENTRY_OVERHEAD_BYTES > limit:
+        if (is_crowded or store.unloads_dead) and store.dirty.count() * ENTRY_OVERHEAD_BYTES > limit:
             # Until a freeze, memory and the log also keep the names of reaped keys and of dropped hints.
             self._freeze()
         if self._is_working:

@@ -135,7 +135,7 @@ class Persistence:
         store, settings = self._store, self._settings
         # Large collections stay in memory in any case.
         limit = max(settings.maxmemory, store.elements.large_bytes) + memtable_bytes(settings)
-        return settings.maxmemory > 0 and store.used_bytes > limit and any(store.dirty)
+        return settings.maxmemory > 0 and store.used_bytes > limit and store.dirty.count() > 0
 
     def _unload(self) -> None:
         store, memory_bytes_max = self._store, self._settings.maxmemory

@@ -75,7 +75,7 @@ class Unloading:
                 store.records(partition),
                 islice(reversed(store.key_counts.reapable[partition].items()), TOMBSTONES_PER_PARTITION),
             )
-            dirty = store.dirty[partition]
+            dirty = store.dirty.listed[partition]
             young = [
                 key
                 for key, since_ms in newest

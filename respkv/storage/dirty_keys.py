@@ -1,0 +1,92 @@
+"""Which keys the tables lack: those written since the last freeze, and those of a freeze that is under way. Pure.
+
+A new key takes no memory here. The dictionary of its partition keeps the order of insertion, so it is enough to count
+how many of its last keys are new. Other keys are listed.
+
+Rule: The store calls `list_new` before it removes a key from a dictionary, or adds one that was not written.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from respkv.storage.tree_changes import ceiling_of
+from respkv.versions.records import ABSENT
+
+
+class DirtyKeys:
+    """All lists have one item for each partition. `shard` is the store's dictionary of that partition."""
+
+    __slots__ = ("_above", "_frozen", "_frozen_counts", "_new_counts", "listed")
+
+    def __init__(self, *, partitions_count: int) -> None:
+        self.listed: list[dict[bytes, None]] = [{} for _ in range(partitions_count)]
+        self._new_counts: list[int] = [0] * partitions_count
+        self._frozen: list[dict[bytes, None]] = [{} for _ in range(partitions_count)]
+        self._frozen_counts: list[int] = [0] * partitions_count
+        """The same for the freeze. Its new keys come just before those of `_new_counts`."""
+        self._above = ABSENT
+        """Keys with records above this are dirty already. A comparison is cheaper than adding the key again."""
+
+    def note(self, partition: int, key: bytes, old: bytes | None) -> None:
+        """Note a write, given what the dictionary held before."""
+        if old is None:
+            self._new_counts[partition] += 1
+        elif old <= self._above:
+            self.listed[partition][key] = None
+
+    def add(self, partition: int, key: bytes) -> None:
+        self.listed[partition][key] = None
+
+    def note_unchanged(self, record: bytes) -> None:
+        """Note that a record is in memory which the tables have already."""
+        if record > self._above:
+            self._above = ceiling_of(record)
+
+    def list_new(self, partition: int, shard: dict[bytes, bytes]) -> None:
+        """List the new keys of a partition, so that their places in the dictionary no longer matter."""
+        new_count, frozen_count = self._new_counts[partition], self._frozen_counts[partition]
+        if new_count or frozen_count:
+            last = list(islice(reversed(shard), new_count + frozen_count))
+            self.listed[partition].update(dict.fromkeys(reversed(last[:new_count])))
+            self._frozen[partition].update(dict.fromkeys(reversed(last[new_count:])))
+            self._new_counts[partition] = self._frozen_counts[partition] = 0
+
+    def forget_new(self) -> None:
+        """Note that all dictionaries are empty after a flush."""
+        self._new_counts, self._frozen_counts = [0] * len(self.listed), [0] * len(self.listed)
+
+    def has(self, partition: int, key: bytes, shard: dict[bytes, bytes]) -> bool:
+        if key in shard:
+            self.list_new(partition, shard)
+        return key in self.listed[partition] or key in self._frozen[partition]
+
+    def all_listed(self, partition: int) -> list[bytes]:
+        """Return the listed keys, frozen or not. The deleted keys are among them."""
+        return [*self.listed[partition], *self._frozen[partition]]
+
+    def count(self) -> int:
+        """Return about how many keys were written since the last freeze."""
+        return sum(map(len, self.listed)) + sum(self._new_counts)
+
+    def freeze(self, newest: bytes) -> None:
+        """Begin a freeze, given the newest record of the store."""
+        self.listed, self._frozen = self._frozen, self.listed
+        self._new_counts, self._frozen_counts = self._frozen_counts, self._new_counts
+        self._above = ceiling_of(newest)
+
+    def frozen_keys(self, partition: int, shard: dict[bytes, bytes]) -> list[bytes]:
+        listed, count = self._frozen[partition], self._frozen_counts[partition]
+        if not count:
+            return list(listed)
+        later_count = self._new_counts[partition]
+        new = list(islice(reversed(shard), later_count, later_count + count))
+        new.reverse()
+        return [key for key in new if key not in listed] + list(listed) if listed else new
+
+    def end_freeze(self) -> list[dict[bytes, None]]:
+        """Return the listed keys of the freeze, for the caller to free."""
+        written = [keys for keys in self._frozen if keys]
+        self._frozen = [{} if keys else keys for keys in self._frozen]
+        self._frozen_counts = [0] * len(self._frozen)
+        return written
