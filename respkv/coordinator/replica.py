@@ -131,15 +131,20 @@ class Replica:
         if self.writes_disabled and self.refusal_to_store(pairs):
             self._take_deletions(pairs)
             self.refuse(peer, sequence, self.writes_disabled)
-        elif self._load_queue.is_unneeded():
-            self._merge(peer, sequence, pairs, body)
-        elif self._load_queue.has_room_for(pairs[::2]):
-            self._load_queue.when_loaded(pairs[::2], lambda: self._merge(peer, sequence, pairs, body), len(body))
+            return
+        keys = pairs[::2]
+        partitions = self._partitions(keys)
+        if self._load_queue.are_clear(keys, partitions):
+            self._merge(peer, sequence, pairs, body, partitions=partitions)
+        elif self._load_queue.has_room_for(keys):
+            self._load_queue.when_loaded(
+                keys, lambda: self._merge(peer, sequence, pairs, body, partitions=partitions), len(body)
+            )
         else:
             self.refuse(peer, sequence, QUEUE_FULL)
 
-    def _merge(self, peer: NodeId, sequence: int, pairs: list[bytes], body: bytes) -> None:
-        holds, partitions = self.holds, self._partitions(pairs[::2])
+    def _merge(self, peer: NodeId, sequence: int, pairs: list[bytes], body: bytes, *, partitions: list[int]) -> None:
+        holds = self.holds
         for partition in partitions:
             if not holds[partition]:
                 self.refuse(peer, sequence, NOT_HELD)
@@ -350,7 +355,7 @@ class Replica:
             self.refuse(peer, sequence, "rebuilding: keys that are missing here may exist")
         elif not as_fallback and not all(self.holds[partition] for partition in partitions):
             self.refuse(peer, sequence, NOT_HELD)
-        elif self._load_queue.is_unneeded():
+        elif self._load_queue.are_clear(keys, partitions):
             self._answer(peer, sequence, partitions, keys, identities=identities)
         elif self._load_queue.has_room_for(keys):
             self._load_queue.when_loaded(

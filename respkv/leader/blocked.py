@@ -439,7 +439,7 @@ class BlockedCommands:
         self._look_at = self._turn.now + LOOK_S if waiting else math.inf
         # Thousands may wait for the same stream.
         keys = {key for each in waiting for key in each.wait.commands}
-        gone = {key for key in keys if keyspace.kind(key) != STREAM and keyspace.has_loaded([key])}
+        gone = {key for key in keys if keyspace.has_loaded([key]) and keyspace.kind(key) != STREAM}
         if gone:
             self._run_again([each for each in waiting if not gone.isdisjoint(each.wait.commands)])
 

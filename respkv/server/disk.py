@@ -3,7 +3,7 @@
 Rule 1: `obey` writes the log before the frames and replies of the turn are sent. All other work is done by the tasks of
 `run`.
 Rule 2: Calls that hold the GIL (writing and scanning tables) run on the event loop in short batches. Calls that release
-it (sync, reads of single keys, write_out) run in threads. Syncs have a thread of their own.
+it (sync, reads of single keys, write_out) run in threads. Syncs and loads have threads of their own.
 Rule 3: WRITTEN_OUT is reported after the results of all reads that began before `write_out` ended. The node may then
 drop the records from memory, and an older read may not have seen them in the tables.
 Rule 4: Errors are not handled: they end the process.
@@ -13,12 +13,13 @@ from __future__ import annotations
 
 import functools
 import math
+import threading
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import Final, Generic, TypeVar
 
 import trio
@@ -33,6 +34,8 @@ from respkv.storage.small_files import TABLES_DAMAGED_NAME
 from respkv.storage.tables import Tables
 
 T = TypeVar("T")
+Load = tuple[int, list[tuple[int, bytes]]]
+"""(token, [(partition, key), ...])."""
 
 LOAD_THREADS: Final = 2
 KEYS_PER_LOAD: Final = 256
@@ -108,7 +111,7 @@ class Disk:
         post_from_thread: Callable[[Arrival], None] | None = None,
         crash_hook: Callable[[str], None] = _no_crash,
     ) -> None:
-        """`post` receives the arrivals. With `post_from_thread`, the end of a sync does not pass through trio.
+        """`post` receives the arrivals. With `post_from_thread`, the end of a sync or load does not pass through trio.
 
         Tests can end the process in `crash_hook`, which is called with the name of each step.
         """
@@ -127,12 +130,14 @@ class Disk:
         self._purges: _Queue[dict[range, bytes]] = _Queue()
         self._flush_stamps: dict[range, bytes] = {}
         """The latest stamp below which some partitions are to be purged."""
-        self._loads: _Queue[tuple[trio.Event, int, list[tuple[int, bytes]]]] = _Queue()
-        """(end of the read, token, keys)."""
+        self._loads: SimpleQueue[Load | None] = SimpleQueue()
+        """None ends their threads."""
+        self._loading = [threading.Lock() for _ in range(LOAD_THREADS)]
+        """Each of these threads holds its lock from the beginning of a read until it has reported the result."""
         self._scans: _Queue[tuple[trio.Event, tuple[int, int, int, int]]] = _Queue()
         self._saves: _Queue[tuple[str, bytes]] = _Queue()
         self._reads: set[trio.Event] = set()
-        """The ends of the loads and scans whose results were not reported yet."""
+        """The ends of the scans whose results were not reported yet."""
         self._threads = trio.CapacityLimiter(math.inf)
         """Each task uses one thread at most. It must not wait for other users of trio's default limiter."""
         self._is_quiet = False
@@ -155,8 +160,9 @@ class Disk:
             self._crash_hook("after_rotate")
         if departures.sync:
             self._syncs.put(departures.sync)
-        for token, keys in departures.loads:
-            self._begin(self._loads, (self._begin_read(), token, keys))
+        for load in departures.loads:
+            self._keys_loaded_total += len(load[1])
+            self._loads.put(load)
         for scan in departures.scans:
             self._begin(self._scans, (self._begin_read(), scan))
         for save in departures.saves:
@@ -175,19 +181,20 @@ class Disk:
     def is_quiet(self) -> bool:
         """Whether no task has work. The reactor asks in every turn, so a yes is remembered."""
         if not self._is_quiet:
-            queues = (self._loads, self._freezes, self._drops, self._scans, self._purges, self._saves)
+            queues = (self._freezes, self._drops, self._scans, self._purges, self._saves)
             self._is_quiet = all(queue.is_idle for queue in queues)
         return self._is_quiet
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Work until cancelled. A StorageError is raised in an exception group."""
+        if self._post_from_thread is None:
+            token = trio.lowlevel.current_trio_token()
+            self._post_from_thread = lambda arrival: token.run_sync_soon(self._post, arrival)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._run_syncs)
+            nursery.start_soon(self._run_threads)
             nursery.start_soon(self._drops.serve, self._drop)
             nursery.start_soon(self._freezes.serve, self._write_freeze)
             nursery.start_soon(self._purges.serve, self._purge)
-            for _ in range(LOAD_THREADS):
-                nursery.start_soon(self._loads.serve, self._load)
             nursery.start_soon(self._scans.serve, self._scan)
             nursery.start_soon(self._saves.serve, self._save)
             nursery.start_soon(self._watch_pressure)
@@ -205,8 +212,8 @@ class Disk:
         return DiskStatistics(
             log=self._log.statistics(),
             tables=self._tables.statistics(),
-            keys_loaded_total=self._keys_loaded_total,
-            loads_waiting=len(self._loads.jobs),
+            keys_loaded_total=self._keys_loaded_total + self._tables.cached_reads_total,
+            loads_waiting=self._loads.qsize(),
             scans_waiting=len(self._scans.jobs),
             rows_written_total=self._rows_written_total,
             rows_scanned_total=self._rows_scanned_total,
@@ -215,20 +222,31 @@ class Disk:
             free_bytes=self._free_bytes,
         )
 
-    # --- the log
-
-    async def _run_syncs(self) -> None:
-        """Keep one thread for syncs. Clients wait for each, and the way through trio took longer than the disk."""
-        token = trio.lowlevel.current_trio_token()
-        post = self._post_from_thread or (lambda arrival: token.run_sync_soon(self._post, arrival))
+    async def _run_threads(self) -> None:
+        """Keep threads for syncs and loads. Clients wait, and the way through trio took longer than the disk."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(functools.partial(trio.to_thread.run_sync, self._sync, post, limiter=self._threads))
+            nursery.start_soon(self._in_thread, self._sync)
+            for lock in self._loading:
+                nursery.start_soon(self._in_thread, functools.partial(self._load, lock))
             try:
                 await trio.sleep_forever()
             finally:
                 self._syncs.put(None)
+                while self._next_load() is not None:
+                    pass
+                self._loads.put(None)
 
-    def _sync(self, post: Callable[[Arrival], None]) -> None:
+    async def _in_thread(self, work: Callable[[], None]) -> None:
+        await self._guarded(trio.to_thread.run_sync(work, limiter=self._threads))
+
+    def _report(self, arrival: Arrival) -> None:
+        """Post an arrival from any thread. Those that are posted in this way keep their order."""
+        assert self._post_from_thread is not None
+        self._post_from_thread(arrival)
+
+    # --- the log
+
+    def _sync(self) -> None:
         while True:
             turn = self._syncs.get()
             # Turns that have ended during a sync share the next one.
@@ -238,7 +256,7 @@ class Disk:
                 return
             self._log.sync()
             self._crash_hook("after_sync")
-            post((LOG_DURABLE, turn))
+            self._report((LOG_DURABLE, turn))
 
     async def _drop(self, segment: int) -> None:
         self._crash_hook("before_drop")
@@ -265,8 +283,14 @@ class Disk:
         for read in list(self._reads):  # Rule 3.
             if not read.is_set():
                 await read.wait()
-        self._post((WRITTEN_OUT,))
+        await trio.to_thread.run_sync(self._report_written_out, limiter=self._threads)
         self._begin(self._drops, segment)
+
+    def _report_written_out(self) -> None:
+        for lock in self._loading:
+            with lock:
+                pass  # Rule 3.
+        self._report((WRITTEN_OUT,))
 
     async def _write(self, write: Callable[[], bool]) -> float:
         """Write as soon as RocksDB accepts it, then let other tasks run.
@@ -307,23 +331,35 @@ class Disk:
         self._reads.remove(read)
         read.set()
 
-    async def _load(self, job: tuple[trio.Event, int, list[tuple[int, bytes]]]) -> None:
-        """Read single keys, together with those of the next jobs."""
-        jobs, waiting = [job], self._loads.jobs
-        keys = list(job[2])
-        while waiting and len(keys) + len(waiting[0][2]) <= KEYS_PER_LOAD:
-            jobs.append(waiting.popleft())
-            keys += jobs[-1][2]
+    def _load(self, lock: threading.Lock) -> None:
+        while (first := self._loads.get()) is not None:
+            with lock:
+                self._load_some(first)
+        self._loads.put(None)
+
+    def _load_some(self, first: Load) -> None:
+        """Read the keys of a load, together with those of the next ones."""
+        loads, keys = [first], list(first[1])
+        while len(keys) < KEYS_PER_LOAD and (load := self._next_load()) is not None:
+            loads.append(load)
+            keys += load[1]
         records: list[bytes | None] = []
         for start in range(0, len(keys), KEYS_PER_LOAD):
-            part = keys[start : start + KEYS_PER_LOAD]
-            records += await self._guarded(trio.to_thread.run_sync(self._tables.get_many, part, limiter=self._threads))
-        self._keys_loaded_total += len(keys)
+            records += self._tables.get_many(keys[start : start + KEYS_PER_LOAD])
         start = 0
-        for read, token, asked in jobs:
-            self._post((LOADED, token, records[start : start + len(asked)]))
+        for token, asked in loads:
+            self._report((LOADED, token, records[start : start + len(asked)]))
             start += len(asked)
-            self._end_read(read)
+
+    def _next_load(self) -> Load | None:
+        """Take a load if one waits. The None that ends the threads stays in the queue."""
+        try:
+            load = self._loads.get_nowait()
+        except Empty:
+            return None
+        if load is None:
+            self._loads.put(None)
+        return load
 
     async def _scan(self, job: tuple[trio.Event, tuple[int, int, int, int]]) -> None:
         read, (token, partition, first_hash, limit) = job

@@ -190,6 +190,7 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         supervision.report_loading()
         migrate(directory, settings, given=start.given, log=logfile.write)
         node, log, tables = build(start, logfile, directory, me)
+        node.store.cached_rows.connect(tables.get_cached)
         facts = node.context.facts
         facts.update(process_facts(), certificates=certificates, clients_max=clients_max)
         facts["supervisor"] = supervision.supervisor

@@ -23,7 +23,7 @@ from respkv.storage import copies
 from respkv.storage.copies import DirectoryIdentity
 from respkv.storage.freeze import PARTITIONS_MAX, Row
 from respkv.storage.small_files import COPIED_NAME
-from respkv.versions.records import STAMP_BYTES
+from respkv.versions.records import ABSENT, STAMP_BYTES
 
 RowKey = tuple[int, bytes]
 BATCH_PAUSE_S = 0.002
@@ -56,6 +56,7 @@ class Disk:
         self._rng = rng
         self.sync_s = scenario.sync_s
         self.read_s = scenario.read_s
+        self._cached_ratio = scenario.cached_ratio
         self.slowness = 1.0
         self.log: list[tuple[int, bytes]] = []
         self.log_start = 0
@@ -196,6 +197,12 @@ class Disk:
     def row_keys(self) -> set[bytes]:
         """Return the keys that reads find, or would find after a crash."""
         return {key for partition, key in self.tables.keys() | self._visible.keys() if partition < PARTITIONS_MAX}
+
+    def cached_row(self, partition: int, key: bytes) -> bytes | None:
+        """Answer like `Tables.get_cached`."""
+        if self._cached_ratio and self._rng.random() < self._cached_ratio:
+            return self._visible.get((partition, key), ABSENT)
+        return None
 
     def _load(self, token: int, keys: list[RowKey]) -> None:
         self._report((turns.LOADED, token, [self._visible.get(key) for key in keys]))

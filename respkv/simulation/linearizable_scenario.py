@@ -6,7 +6,7 @@ import random
 from dataclasses import replace
 
 from respkv.simulation.scenario import BUSY_TURN_S, TURN_S, Scenario
-from respkv.simulation.seeds import FAULTS, HALF_AN_HOUR_MS, draw
+from respkv.simulation.seeds import FAULTS, HALF_AN_HOUR_MS, draw, draw_cached_ratio
 
 ORDINARY_RATIO = 0.01
 """So many seeds are ordinary ones, with all their workloads beside the linearizable database."""
@@ -30,6 +30,7 @@ def draw_linearizable(seed: int, *, nodes: int | None = None) -> Scenario:
         nodes=count,
         directives=_directives(rng, factor=min(factor, count), database=database),
         linearizable=database,
+        cached_ratio=draw_cached_ratio(seed),
         skew_ms=rng.choice((0.0, 0.0, 5.0, 5.0, 100.0, 1500.0)),
         turn_s=rng.choice((TURN_S, BUSY_TURN_S, BUSY_TURN_S)),
         delay_s=(0.001, rng.choice((0.002, 0.01, 0.03))),

@@ -181,6 +181,7 @@ class Process(Machine):
         node = startup.build_node(
             restoration, files=disk.files, damages=damages, listed=self._listed, rng=self._rng, now=now, wall_ms=wall_ms
         )
+        node.store.cached_rows.connect(disk.cached_row)
         node.founding.newest_format = min(self.newest_format, self._scenario.first_format)
         if Feature.LONG_SCRIPTS in self._scenario.features:
             node.scripts.clock = ticking_clock()

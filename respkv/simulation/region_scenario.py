@@ -9,7 +9,7 @@ import random
 from dataclasses import replace
 
 from respkv.simulation.scenario import BUSY_TURN_S, SIBLINGS_PREFIXES, TURN_S, Scenario
-from respkv.simulation.seeds import HALF_AN_HOUR_MS, QUORUMS
+from respkv.simulation.seeds import HALF_AN_HOUR_MS, QUORUMS, draw_cached_ratio
 from respkv.simulation.workload import COLLECTION_KINDS, REMOVABLE, STRINGS_OF_ELEMENTS
 
 NAMES = ("eu", "us", "asia")
@@ -54,6 +54,7 @@ def draw_regions(seed: int) -> Scenario:
         seed=seed,
         nodes=len(regions),
         regions=regions,
+        cached_ratio=draw_cached_ratio(seed),
         round_trip_s=round_trip_s,
         jitter_s=round_trip_s * rng.choice((0.1, 0.5)) if round_trip_s < max(ROUND_TRIPS_S) else 0.01,
         spared=rng.choice(regions) if rng.random() < 0.4 else "",

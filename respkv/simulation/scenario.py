@@ -74,6 +74,8 @@ class Scenario:
     sync_s: tuple[float, float] = (0.0005, 0.01)
     read_s: tuple[float, float] = (0.0001, 0.005)
     """The shortest and longest time that a message, a sync and a read from the disk take."""
+    cached_ratio: float = 0.0
+    """How often the cache of the tables can answer for a key, so that a node need not wait for a read."""
     echoes: bool = False
     faults: tuple[str, ...] = ()
     """The kinds of fault that may happen: those of `faults`, and features that harm nodes. An empty tuple means a

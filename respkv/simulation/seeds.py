@@ -89,6 +89,7 @@ def _with_features(scenario: Scenario, forced: Collection[str]) -> Scenario:
     scenario = _with_factors(scenario, random.Random(f"factors {seed}"))
     if random.Random(f"sections {seed}").random() < 0.5:
         scenario = replace(scenario, section_cells=4)
+    scenario = replace(scenario, cached_ratio=draw_cached_ratio(seed))
     scenario = _with_databases(scenario, random.Random(f"databases {seed}"))
     for name, (ratio, change) in RARE.items():
         own = random.Random(f"{name} {seed}")
@@ -97,6 +98,10 @@ def _with_features(scenario: Scenario, forced: Collection[str]) -> Scenario:
         if (own.random() < ratio and not is_excluded) or name in forced:
             scenario = change(scenario, own)
     return scenario
+
+
+def draw_cached_ratio(seed: int) -> float:
+    return random.Random(f"cached rows {seed}").choice((0.0, 0.3, 0.9))
 
 
 def _with_databases(scenario: Scenario, rng: random.Random) -> Scenario:

@@ -12,6 +12,8 @@
 `hash_trees`        hashes of all records, with which two replicas find their differences. Pure
 `tree_changes`      which keys the hash trees have yet to take in. Pure
 `dirty_keys`        which keys the tables lack. Pure
+`cached_rows`       reads rows within a turn, if that needs no disk. Pure
+`reference_bits`    which records were used, and stay in memory longer. Pure
 `load_queue`        requests that wait for records from the tables. Pure
 `freeze`            rows on their way from memory to the tables. Pure
 `log`               the commit log: append, sync and delete

@@ -44,6 +44,7 @@ class LoadQueue:
         self.keys_waiting = 0
         self.bytes_waiting = 0
         self.keys: dict[bytes, int] = {}
+        store.cached_rows.leave_out(self.keys)
         self.requests: list[tuple[int, list[tuple[int, bytes]]]] = []
 
     @property
@@ -91,8 +92,16 @@ class LoadQueue:
         self.bytes_waiting += waiting.size
 
     def is_clear(self, key: bytes, partition: int) -> bool:
-        """Whether a request on this key could run at once."""
-        return key in self._store.records(partition) and key not in self.keys
+        """Whether a request on this key can run at once. It stays so until this turn unloads records."""
+        return self._store.recall(partition, key) and not (self.keys and key in self.keys)
+
+    def are_clear(self, keys: list[bytes], partitions: list[int]) -> bool:
+        if self.is_unneeded():
+            return True
+        for index, key in enumerate(keys):  # noqa: SIM110 - a generator is slow when compiled
+            if not self.is_clear(key, partitions[index]):
+                return False
+        return True
 
     def loaded(self, token: int, found: Sequence[bytes | None]) -> None:
         """Take in records from the tables, and run the requests at the front that have all their keys."""

@@ -1,7 +1,7 @@
 """The records in memory: a dictionary for each partition, and which of the records the tables lack. Pure.
 
 Rule 1: A record is merged only into a key that is in memory or known to be absent. The caller loads other keys from the
-tables first (`cold`, `loaded`), so an older version never hides or replaces a newer one.
+tables first (`recall`, `loaded`), so an older version never hides or replaces a newer one.
 Rule 2: A record stays in memory until the tables have it. Unloading it from memory never deletes data.
 Rule 3: Each partition has its own dictionary, so that resizing, copying or freeing one takes far less than a
 millisecond.
@@ -23,6 +23,7 @@ from respkv.datatypes.collection import Collection, open_record, without_flushed
 from respkv.datatypes.packed import ALIKE, merged, replaces
 from respkv.datatypes.packed_hashes import after_field_write
 from respkv.placement.layout import Layout
+from respkv.storage.cached_rows import CachedRows
 from respkv.storage.changes import Feed
 from respkv.storage.dirty_keys import DirtyKeys
 from respkv.storage.freeze import REAPED_PARTITION, Freeze, Row
@@ -30,6 +31,7 @@ from respkv.storage.garbage import FREED_PER_TURN, Garbage
 from respkv.storage.hash_trees import HashTrees
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, KeyCounts
 from respkv.storage.open_collections import OpenCollections
+from respkv.storage.reference_bits import ReferenceBits
 from respkv.storage.tree_changes import TreeChanges
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
@@ -60,6 +62,8 @@ ABSENT_KEYS_MAX: Final = 1 << 16
 
 Overwritten = tuple[int, bytes, bytes, bytes, bytes]
 """A partition, a key, its record before a merge, the record that was merged, and the result."""
+SPARING_SHARE: Final = 8
+"""Used records are unloaded like others while memory is more than this part above its limit."""
 
 
 class Flushed(NamedTuple):
@@ -104,6 +108,8 @@ class Store:
         self.trees = HashTrees(ring_size=ring_size)
         self.tree_changes = TreeChanges(self.trees)
         self.feed = Feed()
+        self.cached_rows = CachedRows()
+        self.reference_bits = ReferenceBits()
         self.overwritten: list[Overwritten] = []
         """The merges of `take_in` into a value that had expired when the merged record was written."""
         self._notes_overwritten = False
@@ -421,12 +427,28 @@ class Store:
         )
         return self.trees.roots[partition] if is_current and partition not in self.trees.spoilt else None
 
+    def recall(self, partition: int, key: bytes) -> bool:
+        """Bring a key into memory if that needs no disk. Returns whether it is there now, or known to be absent."""
+        if self.resident:
+            return True
+        if key in self.shards[partition]:
+            self.reference_bits.note_use(key)
+            return True
+        record = self.cached_rows.get(partition, key)
+        if record is not None:
+            self.loaded(partition, key, record or None)
+        return record is not None
+
     def cold(self, keys: Iterable[bytes]) -> list[tuple[int, bytes]]:
-        """The partitions and names of the keys that have to be loaded from the tables."""
+        """`recall` some keys. Returns the partitions and names of those that have to be loaded from the disk."""
         if self.resident:
             return []
-        located = [(self.layout.partition(key), key) for key in keys]
-        return [(partition, key) for partition, key in located if key not in self.shards[partition]]
+        cold: list[tuple[int, bytes]] = []
+        for key in keys:
+            partition = self.layout.partition(key)
+            if not self.recall(partition, key):
+                cold.append((partition, key))
+        return cold
 
     def loaded(self, partition: int, key: bytes, record: bytes | None) -> None:
         """Take in what the tables hold of a key."""
@@ -497,21 +519,29 @@ class Store:
             self._checked_count = 0
         self.bounded = bool(memory_bytes_max) or not self.resident or self.unloads_dead
         self.key_counts.cold_timetable.limit(memory_bytes_max)
+        self.reference_bits.limit(memory_bytes_max)
 
     def unload(self, memory_bytes_max: int, *, keep: Container[bytes], partitions_max: int = 8) -> int:
         """Remove some records that the tables have if memory is full, but not `keep`, for which requests wait.
 
-        Returns how many.
+        Records that were used since the last round stay as well. Returns how many were removed.
         """
-        unloaded = 0
+        unloaded, spared_until = 0, self.reference_bits.cleared_total
+        if self.used_bytes <= memory_bytes_max + memory_bytes_max // SPARING_SHARE:
+            spared_until += FREED_PER_TURN
         for _ in range(partitions_max if self.prepare_unloading(partitions_max) else 0):
             if self.used_bytes <= memory_bytes_max or unloaded >= FREED_PER_TURN:
                 break
             partition = self._victim = self.next_filled(self._victim)
-            unloaded += self.unload_keys(
-                partition, self.shards[partition], keep=keep, count_max=FREED_PER_TURN - unloaded
-            )
+            unused = self._unused(partition, spared_until)
+            unloaded += self.unload_keys(partition, unused, keep=keep, count_max=FREED_PER_TURN - unloaded)
         return unloaded
+
+    def _unused(self, partition: int, spared_until: int) -> Iterator[bytes]:
+        bits = self.reference_bits
+        for key in self.shards[partition]:
+            if bits.cleared_total >= spared_until or not bits.clear(key):
+                yield key
 
     def prepare_unloading(self, partitions_max: int = 8) -> bool:
         """Let memory say of some partitions which keys were deleted. Returns whether records may leave it now."""

@@ -8,6 +8,8 @@ These properties of rocksdict 0.3.29 were measured. They decide who may call wha
 - `write`, `purge_below` and scans hold the GIL while they work. The event loop calls them, in batches of far less than
 a millisecond.
   `get_many` and `write_out` release the GIL and belong in a thread.
+- `key_may_exist` looks only into the write buffers, the filters and the block cache, so it never waits for the disk.
+Blocks enter the cache when `get_many` or a scan has read them and checked their checksums.
 - If RocksDB would delay or stop a write, it fails with "Result incomplete" and has changed nothing. The batch has to be
 built again.
 - `items()` ends silently at a damaged block. Only an iterator from `iter()` can be asked for its status.
@@ -34,7 +36,7 @@ from xxhash import xxh64_digest
 from respkv.errors import DamageError, StorageError
 from respkv.storage.files import make_directory
 from respkv.storage.freeze import BATCH_BYTES, META_PARTITION, Row, in_tables
-from respkv.versions.records import STAMP_BYTES
+from respkv.versions.records import ABSENT, STAMP_BYTES
 
 _PREFIX = struct.Struct(">HQ")
 _PARTITION = struct.Struct(">H")
@@ -84,12 +86,24 @@ class Tables:
             # Without the second argument a database that exists would get a cache of 8 MiB.
             self._rocksdb = rocksdict.Rdict(str(directory), opened, {"default": opened})
         self._write_options = _write_options()
+        self.cached_reads_total = 0
+        """How often `get_cached` has had an answer."""
 
     def get_many(self, keys: Sequence[tuple[int, bytes]]) -> list[bytes | None]:
         """Read the records of (partition, key) pairs. Call it in a thread, because it waits for the disk."""
         with _explained("read from the tables"):
             found = self._rocksdb.get([row_key(in_tables(partition), key) for partition, key in keys])
         return cast("list[bytes | None]", found)
+
+    def get_cached(self, partition: int, key: bytes) -> bytes | None:
+        """Return a record without waiting: ABSENT if there is no such row, or None if only `get_many` can tell."""
+        found = self._rocksdb.key_may_exist(row_key(in_tables(partition), key), fetch=True)
+        may_exist, record = cast("tuple[bool, bytes | None]", found)
+        # No record is empty. Some versions of RocksDB give an empty value if they would have to read an index.
+        if may_exist and not record:
+            return None
+        self.cached_reads_total += 1
+        return record if may_exist else ABSENT
 
     def write(self, batch: Sequence[Row]) -> bool:
         """Write or delete rows in one step. Returns False if RocksDB takes no writes now; then nothing was written.

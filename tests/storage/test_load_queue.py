@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from respkv.storage.cached_rows import BYTES_PER_TURN
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
 from respkv.versions import records
@@ -22,6 +23,28 @@ def cold_store() -> Store:
 
 def string(stamp: int) -> bytes:
     return records.string(b"v", stamp=stamp, actor=bytes(8))
+
+
+def test_a_request_on_cached_rows_runs_at_once_unless_an_earlier_one_waits() -> None:
+    store, cache = cold_store(), {b"a": string(5), b"b": records.ABSENT}
+    store.cached_rows.connect(lambda _, key: cache.get(key))
+    load_queue, ran = LoadQueue(store), []
+    assert load_queue.when_loaded([b"a", b"b"], lambda: ran.append(store.get(b"a")))
+    assert not load_queue.when_loaded([b"c"], lambda: store.merge_pairs([b"c", string(7)]))
+    cache[b"c"] = string(6)
+    assert store.cold([b"c"]), "a script that has not declared the key would overtake the write"
+    assert not load_queue.when_loaded([b"c"], lambda: ran.append(store.get(b"c")))
+    for token, _ in load_queue.requests:
+        load_queue.loaded(token, [string(6)])
+    assert ran == [string(5), string(7)]
+
+
+def test_a_turn_reads_only_so_much_from_the_cache() -> None:
+    store = cold_store()
+    store.cached_rows.connect(lambda *_: string(5) + bytes(BYTES_PER_TURN // 2))
+    assert [key for _, key in store.cold(KEYS)] == KEYS[2:]
+    store.cached_rows.end_turn()
+    assert store.cold(KEYS) == []
 
 
 def test_a_request_waits_for_its_keys_and_behind_earlier_requests() -> None:

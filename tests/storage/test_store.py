@@ -408,6 +408,21 @@ def test_a_limit_that_is_set_later_unloads_only_some_records_at_once(monkeypatch
     assert store.cold(keys[:1]) == [], "the tables still have it"
 
 
+def test_records_that_are_used_stay_in_memory_while_others_come_and_go() -> None:
+    store, limit, record = Store(ring_size=RING_SIZE), 200_000, records.string(bytes(200), stamp=5, actor=ACTOR)
+    store.bound(limit)
+    store.resident = False
+    read: list[bytes] = []
+    store.cached_rows.connect(lambda _, key: read.append(key) or record)
+    hot = [b"hot:%d" % number for number in range(50)]
+    for turn in range(300):
+        assert not store.cold([*hot, *(b"%d:%d" % (turn, number) for number in range(10))])
+        store.cached_rows.end_turn()
+        store.unload(limit, keep={})
+        assert store.used_bytes <= limit
+    assert sum(key in hot for key in read) < 1.2 * len(hot)
+
+
 def test_the_keys_of_a_freeze_are_freed_little_by_little() -> None:
     store, keys = Store(ring_size=RING_SIZE), [b"k%d" % number for number in range(3 * FREED_PER_TURN)]
     for key in keys:

@@ -254,6 +254,39 @@ def make_damaged_tables(directory: Path) -> list[tuple[int, bytes]]:
     return keys
 
 
+@pytest.mark.parametrize("open_files_max", [12, 512])
+def test_the_cache_answers_as_the_disk_would_or_not_at_all(tmp_path: Path, open_files_max: int) -> None:
+    rng, options = random.Random(1), TablesOptions(block_cache_bytes=1 << 20, open_files_max=open_files_max)
+    tables, keys = Tables(tmp_path, options), [(number % 7, b"key:%d" % number) for number in range(1500)]
+    answers: set[tuple[bool, bool]] = set()
+    for step in range(12):
+        rows = [(*key, rng.choice([None, rng.randbytes(3000)])) for key in rng.sample(keys, 200)]
+        assert tables.write(rows)
+        assert [tables.get_cached(partition, key) for partition, key, _ in rows] == [row[2] or b"" for row in rows]
+        tables.write_out()
+        if step % 4 == 3:
+            tables.close()
+            tables = Tables(tmp_path, options)
+        for cached, record in zip([tables.get_cached(*key) for key in keys], tables.get_many(keys), strict=True):
+            assert cached in {None, record or b""}
+            answers.add((cached is None, record is None))
+    assert len(answers) == 4
+    tables.close()
+
+
+def test_the_cache_does_not_take_a_damaged_row_for_absent(tmp_path: Path) -> None:
+    keys = make_damaged_tables(tmp_path)
+    tables, damaged = Tables(tmp_path), []
+    assert [tables.get_cached(*key) for key in keys[:100]] == [None] * 100, "it does not read the disk"
+    for key in keys:
+        try:
+            assert tables.get_many([key]) == [tables.get_cached(*key)]
+        except DamageError:
+            damaged.append(tables.get_cached(*key))
+    assert set(damaged) == {None}
+    tables.close()
+
+
 def test_every_way_of_reading_reports_a_damaged_block(tmp_path: Path) -> None:
     keys = make_damaged_tables(tmp_path)
     tables = Tables(tmp_path)

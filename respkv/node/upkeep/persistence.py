@@ -143,6 +143,7 @@ class Persistence:
             self._is_packing = not store.elements.pack_unused(CELLS_PACKED_PER_TURN, store.add_packed)
             self._pack_at = self._turn.now + (PACK_PAUSE_S if self._is_packing else PACK_INTERVAL_S)
         store.elements.limit_large(memory_bytes_max)
+        store.cached_rows.end_turn()
         store.drop_absent(keep=self._load_queue.keys)
         if memory_bytes_max:
             self._unloading.unload()

@@ -24,7 +24,7 @@ PARTITIONS_PER_STEP: Final = 16
 TOMBSTONES_PER_PARTITION: Final = 1000
 PAUSE_S: Final = 0.005
 PATIENCE_S: Final = 0.1
-"""An idle node whose memory is full goes on as long as it has found something within this time."""
+"""An idle node whose memory is full goes on as long as it has unloaded or spared a record within this time."""
 
 
 class Unloading:
@@ -49,7 +49,7 @@ class Unloading:
     def unload(self) -> None:
         """Unload what is necessary. Call it in each turn while there is a limit."""
         store, now, maxmemory = self._store, self._turn.now, self._settings.maxmemory
-        count = 0
+        count, spared_total = 0, store.reference_bits.cleared_total
         if (
             now >= self._tombstones_at
             and not store.resident
@@ -59,7 +59,7 @@ class Unloading:
             count += self._unload_tombstones()
         if store.used_bytes > maxmemory:
             count += store.unload(maxmemory - maxmemory // STEP_SHARE, keep=self._needed_keys())
-        if count:
+        if count or spared_total != store.reference_bits.cleared_total:
             self._statistics.unloaded_records_total += count
             self._unloaded_at = now
 

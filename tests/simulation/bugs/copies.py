@@ -94,7 +94,7 @@ def expiry_from_arrival() -> list[Patch]:
         ttl_ms = when - (records.stamp_of(record) >> 16)
         return record[:26] + (wall_ms + ttl_ms).to_bytes(8, "big") + record[34:]
 
-    def from_arrival(self: Replica, *arguments: Any) -> None:
+    def from_arrival(self: Replica, *arguments: Any, **named: Any) -> None:
         peer, sequence, pairs, body = arguments
         wall_ms = self._turn.wall_ms
         merge(
@@ -103,6 +103,7 @@ def expiry_from_arrival() -> list[Patch]:
             sequence,
             [item if place % 2 == 0 else moved(item, wall_ms) for place, item in enumerate(pairs)],
             body,
+            **named,
         )
 
     return [(Replica, "_merge", from_arrival)]

@@ -94,6 +94,19 @@ def cold_taken_for_absent() -> list[Patch]:
     return [(Store, "cold", lambda self, keys: [])]
 
 
+@bug(
+    "uncached taken for absent",
+    directives={**STRICT, "maxmemory": "2000"},
+    memtable_bytes=1 << 12,
+    keys=10,
+    cached_ratio=0.3,
+)
+def uncached_taken_for_absent() -> list[Patch]:
+    """A key that the cache of the tables does not know counts as a key that does not exist."""
+    cached_row = Disk.cached_row
+    return [(Disk, "cached_row", lambda self, partition, key: cached_row(self, partition, key) or b"")]
+
+
 @bug("empty node counts", faults=("cut", "wipe", "wipe"), directives=STRICT, nodes=3, fault_pause_s=0.4)
 def empty_node_counts() -> list[Patch]:
     """A node that lost its directory counts towards quorums before it has copied anything."""

@@ -1,0 +1,48 @@
+"""Reads rows within a turn, as far as the tables can answer from memory. Pure: it is given the function that reads.
+
+Rule 1: That function never waits for the disk. If it does not know a row, the request waits in `LoadQueue`.
+Rule 2: A turn reads only a limited amount in this way, however large the cache is.
+Rule 3: A key for which a request waits is not read in this way. A later command could overtake that request otherwise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+ReadCached = Callable[[int, bytes], bytes | None]
+"""Takes a partition and a key. Returns the record, ABSENT if there is no such row, or None if the disk has to tell."""
+
+BYTES_PER_TURN: Final = 4 << 20
+READ_BYTES: Final = 2048
+"""Each read counts as so many bytes more. So all reads of a turn take about ten milliseconds at most."""
+
+
+class CachedRows:
+    """The way of a store to the cache of its tables."""
+
+    __slots__ = ("_awaited", "_left_bytes", "_read")
+
+    def __init__(self) -> None:
+        self._read: ReadCached | None = None
+        self._awaited: dict[bytes, int] = {}
+        self._left_bytes = BYTES_PER_TURN
+
+    def connect(self, read: ReadCached) -> None:
+        self._read = read
+
+    def leave_out(self, awaited: dict[bytes, int]) -> None:
+        """Never read the keys of this dictionary, which the caller keeps up to date (rule 3)."""
+        self._awaited = awaited
+
+    def get(self, partition: int, key: bytes) -> bytes | None:
+        """Return what `ReadCached` does, or None if a rule forbids the read."""
+        read = self._read
+        if read is None or self._left_bytes <= 0 or key in self._awaited:
+            return None
+        record = read(partition, key)
+        self._left_bytes -= READ_BYTES + (0 if record is None else len(record))
+        return record
+
+    def end_turn(self) -> None:
+        self._left_bytes = BYTES_PER_TURN
