@@ -281,7 +281,7 @@ class Executor:
     def run_now(self, run: Run, words: list[bytes], key: bytes, *, is_write: bool, resp: int) -> bytes | None:
         """Run a command on one key at once, if its reply needs no other node.
 
-        Returns None if it does. Raises a ClientError. All keys are in memory, and the command is at the default quorum.
+        Returns None if it does, or has to wait for the disk. Raises a ClientError. It is at the default quorum.
         """
         keyspace = self.keyspace
         partition = keyspace.partition(key)
@@ -290,6 +290,7 @@ class Executor:
             not route.instant_read
             or not self._queues[partition].is_idle()
             or (self.reservations.is_followed and self.waits.concern(key))
+            or not self._load_queue.is_clear(key, partition)
         ):
             return None
         if is_write:
@@ -426,7 +427,7 @@ class Executor:
 
     def version_to_forward(self, job: Job) -> bytes | None:
         """Return the version of a command's first key, or None if this node cannot answer as a replica at once."""
-        if not self._routes[job.partition].local_confirms or not self._load_queue.is_unneeded():
+        if not self._routes[job.partition].local_confirms or not self._load_queue.is_clear(job.keys[0], job.partition):
             return None
         return identity(self._store.held(job.partition, job.keys[0]))
 

@@ -34,6 +34,7 @@ SHOWN_BY = {
     "sibling dropped by a merge": 1,
     "total counted twice": 1,
     "tree misses repairs": 1,
+    "uncached taken for absent": 1,
 }
 SEEDS_MAX = 12
 """Every change of the node changes what a seed does, so the next seeds are tried as well."""

@@ -162,10 +162,15 @@ class Dispatcher:
         if result is None or isinstance(result, bytes):
             return result
         if isinstance(result, Write):
-            if self.coordinator.load_queue.is_unneeded():
+            if self._are_ready(result.pairs):
                 return self._write(command, request.words, result.pairs, session, quorum=request.quorum)
             result = _writing(result)
         return self._run(command, request, result, session, written=self._written(command, request, queued, selected))
+
+    def _are_ready(self, pairs: list[tuple[bytes, bytes]]) -> bool:
+        """Return whether a write need not wait for the disk."""
+        coordinator = self.coordinator
+        return coordinator.load_queue.is_unneeded() or all(coordinator.is_ready(key) for key, _ in pairs)
 
     def _written(self, command: Command, request: Request, queued: Queued | None, selected: int) -> Collection[int]:
         """Return the databases to which a command may write. `queued` are the commands that it runs, if it is EXEC."""

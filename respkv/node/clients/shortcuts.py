@@ -132,8 +132,6 @@ class Shortcuts:
     def admit_quick(self, command: Command, key: bytes, *, is_restricted: bool) -> bool:
         """Return whether a command that has `Command.quick` may take the quick way. `key` is its first one."""
         coordinator = self._coordinator
-        if not coordinator.load_queue.is_unneeded():
-            return False
         # These may use any key, so they need the rights and the causal contexts of their client.
         uses_others = command.keys.count_at > 0 or command.has_patterns
         if uses_others and (is_restricted or coordinator.local_actor.policy.is_used):
