@@ -31,7 +31,13 @@ def expiry_overtakes_far_writes() -> list[Patch]:
 @bug("two regions publish expired")
 def two_regions_publish_expired() -> list[Patch]:
     """Each region takes itself for the first one."""
-    return [(Notifications, "use_routes", lambda self, table: None)]
+    use_routes = Notifications.use_routes
+
+    def as_first(self: Notifications, table: route_table.RouteTable, *, me: str) -> None:
+        use_routes(self, table, me=me)
+        self._is_first_region = True
+
+    return [(Notifications, "use_routes", as_first)]
 
 
 @bug("two regions use the same stream IDs")
