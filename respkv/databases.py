@@ -62,6 +62,14 @@ def shown(key: bytes) -> bytes:
     return key[PREFIX_BYTES:] if has_prefix(key) else key
 
 
+def begins_with_any(name: bytes, prefixes: list[bytes]) -> bool:
+    """Return whether a name that clients know has one of some prefixes that they have chosen."""
+    for prefix in prefixes:  # noqa: SIM110 - compiled, this is faster than `startswith` with a tuple
+        if name.startswith(prefix):
+            return True
+    return False
+
+
 def is_together(key: bytes) -> bool:
     """Return whether a stored key belongs to a database that is together."""
     return has_prefix(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] < _KINDS_END

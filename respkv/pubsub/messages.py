@@ -30,6 +30,8 @@ SHARED_BYTES_MIN: Final = 1024
 _decode: Final = codec.decoder(list[tuple[Literal[0, 2], bytes, bytes]])
 _WORDS: Final = {CHANNEL: bulk(b"message"), SHARD_CHANNEL: bulk(b"smessage")}
 _PATTERN_WORD: Final = bulk(b"pmessage")
+_ARRAY_HEADERS: Final = {3: b"*3\r\n", 4: b"*4\r\n"}
+_PUSH_HEADERS: Final = {3: b">3\r\n", 4: b">4\r\n"}
 
 
 class Messages:
@@ -110,11 +112,13 @@ def _push(clients: Iterable[Subscriber], count: int, head: bytes, body: bytes) -
     """
     is_long = len(body) > SHARED_BYTES_MIN
     parts = head if is_long else head + body
-    forms = {2: b"", 3: b""}
+    as_array = as_push = b""
     for client in clients:
-        form = forms[client.resp]
-        if not form:
-            form = forms[client.resp] = (b">%d\r\n" if client.resp == 3 else b"*%d\r\n") % count + parts
-        client.push(form)
+        if client.resp == 3:
+            as_push = as_push or _PUSH_HEADERS[count] + parts
+            client.push(as_push)
+        else:
+            as_array = as_array or _ARRAY_HEADERS[count] + parts
+            client.push(as_array)
         if is_long:
             client.push(body)

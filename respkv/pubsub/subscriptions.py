@@ -14,7 +14,7 @@ that learns of it later would not report what it has changed in between.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, Literal, Protocol, cast
 
 from respkv.cluster.live_nodes import LiveNodes
@@ -141,6 +141,8 @@ class Subscriptions:
         pattern."""
         self.is_tracked = False
         """Whether any node has tracking clients."""
+        self.tracking_changes_total = 0
+        """How often a client of this node has begun or ended tracking, or changed its options."""
         self._changed: dict[Topic, None] = {}
         self._announcement = Announcement()
 
@@ -159,6 +161,7 @@ class Subscriptions:
         """
         clients = self.here[TRACKING].setdefault(b"", {})
         is_first = is_on and not clients
+        self.tracking_changes_total += 1
         if is_on:
             clients[client] = None
             self._announcement.hold(client)
@@ -170,7 +173,9 @@ class Subscriptions:
             self.send_collected()
 
     def tracking_nodes(self) -> list[NodeId]:
-        return [node for node in list(self._live.links) if node in self.elsewhere and self.elsewhere[node][TRACKING]]
+        nodes = [node for node, told in self.elsewhere.items() if told[TRACKING] and node in self._live.links]
+        nodes.sort()
+        return nodes
 
     def is_far(self, node: NodeId) -> bool:
         return node in self._live.far_members()
@@ -216,18 +221,20 @@ class Subscriptions:
         """Return the subscriptions on the other nodes that can be reached."""
         return [self.elsewhere[node] for node in list(self._live.links) if node in self.elsewhere]
 
-    def nodes_for(self, kind: int, channel: bytes) -> Iterator[tuple[NodeId, int]]:
+    def nodes_for(self, kind: int, channel: bytes) -> list[tuple[NodeId, int]]:
         """Return the nodes that need a message on this channel, and how many subscribers each has."""
-        for node in list(self._live.links):
+        found: list[tuple[NodeId, int]] = []
+        for node in self._live.links:
             told = self.elsewhere.get(node)
             if told is None:
-                yield node, 0
+                found.append((node, 0))
                 continue
             count = told[kind].get(channel, 0)
             if kind == CHANNEL and told[PATTERN]:
                 count += sum([number for pattern, number in told[PATTERN].items() if matches(pattern, channel)])
             if count:
-                yield node, count
+                found.append((node, count))
+        return found
 
     # --- telling other nodes
 

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import msgspec
 
 from respkv.config.settings import Settings
-from respkv.databases import is_linearizable, shown
+from respkv.databases import begins_with_any, is_linearizable, shown
 from respkv.ids import NodeId
 from respkv.pubsub.subscriptions import TRACKING, Subscriptions
 from respkv.resp.writer import bulk, bulks, integer, null
@@ -32,6 +32,7 @@ from respkv.transport.turn import Turn
 CHANNEL: Final = b"__redis__:invalidate"
 """The channel whose subscribers in RESP2 get the invalidations of other connections (REDIRECT)."""
 _decode_keys: Final = codec.decoder(list[bytes])
+_encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class Mode(NamedTuple):
@@ -89,6 +90,9 @@ class Tracking:
         """The stored names of the keys that this turn has to report."""
         self._behind: set[NodeId] = set()
         """Nodes that have missed a report."""
+        self._prefixes: list[bytes] = []
+        self._prefixes_as_of = 0
+        """What `_broadcast_prefixes` has found, and `Subscriptions.tracking_changes_total` at that time."""
 
     def follow(self, client: TrackingClient, keys: Iterable[bytes], *, reads: bool, writes: bool) -> None:
         """Remember which keys a client is about to read. With NOLOOP, forget those that it is about to write."""
@@ -134,8 +138,10 @@ class Tracking:
 
     def on_changes(self, changes: list[Change]) -> None:
         """Note the keys to report. Clients see neither hidden records, nor that a tombstone or a copy is dropped."""
-        layout = self._store.layout
-        self._changed += [key for partition, key, record in changes if record and not layout.is_hidden(partition)]
+        layout, changed = self._store.layout, self._changed
+        for partition, key, record in changes:
+            if record and not layout.is_hidden(partition):
+                changed.append(key)
 
     def expired(self, key: bytes) -> None:
         """Report a key that has expired although its record has to stay as it is."""
@@ -146,22 +152,26 @@ class Tracking:
         """Report what this turn has changed on this node."""
         if not self._subscriptions.is_tracked or not (self._changed or self._behind):
             return
-        changed, self._changed = list(dict.fromkeys(self._changed)), []
+        changed, self._changed = self._changed, []
         self._invalidate_stored(changed)
-        nodes, is_far = sorted(self._subscriptions.tracking_nodes()), self._subscriptions.is_far
-        self._report(changed, [node for node in nodes if not is_far(node)])
-        if far := [node for node in nodes if is_far(node)]:
+        near: list[NodeId] = []
+        far: list[NodeId] = []
+        for node in self._subscriptions.tracking_nodes():
+            (far if self._subscriptions.is_far(node) else near).append(node)
+        if near:
+            self._report(changed, near)
+        if far:
             shared = [key for key in changed if is_linearizable(key)]
             self._report(shared, far if shared else [node for node in far if node in self._behind])
 
     def _report(self, changed: list[bytes], nodes: list[NodeId]) -> None:
-        report = msgspec.msgpack.encode(changed)
+        report = _encode(changed)
         for node in nodes:
             if not self._turn.make_room(node, len(report)):
                 self._behind.add(node)
             elif node in self._behind:
                 self._behind.discard(node)
-                self._turn.post(node, frames.CHANGED, 0, msgspec.msgpack.encode([]))
+                self._turn.post(node, frames.CHANGED, 0, _encode([]))
             elif changed:
                 self._turn.post(node, frames.CHANGED, 0, report)
 
@@ -181,7 +191,27 @@ class Tracking:
             self._tell(client, None)
 
     def _invalidate_stored(self, keys: list[bytes]) -> None:
-        self._invalidate(list(dict.fromkeys(map(shown, keys))))
+        """Every write of the cluster comes here, and usually no client of this node follows its key."""
+        readers, prefixes = self.readers, self._broadcast_prefixes()
+        if not (readers or prefixes):
+            return
+        followed: dict[bytes, None] = {}
+        for key in keys:
+            name = shown(key)
+            if (readers and name in readers) or (prefixes and begins_with_any(name, prefixes)):
+                followed[name] = None
+        if followed:
+            self._invalidate(list(followed))
+
+    def _broadcast_prefixes(self) -> list[bytes]:
+        """Return the prefixes of all clients with BCAST."""
+        subscriptions = self._subscriptions
+        if self._prefixes_as_of != subscriptions.tracking_changes_total:
+            self._prefixes_as_of = subscriptions.tracking_changes_total
+            clients: Iterable[Any] = subscriptions.here[TRACKING].get(b"", ())
+            modes = [client.tracking for client in clients if client.tracking is not None]
+            self._prefixes = sorted({prefix for mode in modes for prefix in mode.prefixes})
+        return self._prefixes
 
     def _invalidate(self, keys: list[bytes]) -> None:
         found: dict[int, list[bytes]] = {}

@@ -15,7 +15,7 @@ from typing import Final
 
 from respkv import formats
 from respkv.coordinator.route_table import RouteTable
-from respkv.databases import database_of, is_linearizable, shown
+from respkv.databases import begins_with_any, database_of, is_linearizable, shown
 from respkv.engine.client import Client
 from respkv.engine.context import Context
 from respkv.engine.spec import Command
@@ -56,16 +56,9 @@ class Rights:
         if prefixes is None:
             prefixes = self._prefixes[command] = self._user.prefixes_for(command)
         for key in keys:
-            if not _begins_with_any(shown(key), prefixes):
+            if not begins_with_any(shown(key), prefixes):
                 return self._user.denial(command, words) is None
         return True
-
-
-def _begins_with_any(name: bytes, prefixes: list[bytes]) -> bool:
-    for prefix in prefixes:  # noqa: SIM110 - compiled, a generator would cost more than the rest
-        if name.startswith(prefix):
-            return True
-    return False
 
 
 class Shortcuts:
