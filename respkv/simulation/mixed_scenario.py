@@ -87,7 +87,8 @@ def _directives(rng: random.Random, features: Collection[Feature]) -> dict[str, 
     if Feature.MAXMEMORY in features:
         directives["maxmemory"] = rng.choice(("2000", "4000", "8000"))
     if Feature.NOTIFICATIONS in features:
-        directives["notify-keyspace-events"] = rng.choice(("EA", "KEA", "Egx"))
+        # No SET runs on the leader, all do, or those with an expiry.
+        directives["notify-keyspace-events"] = rng.choice(("Elshztxe", "KEA", "Egx"))
     if Feature.ABSENCE in features:
         directives |= {"tombstone-grace": "1", "anti-entropy-interval": "8", "gossip-interval": "500"}
         directives |= rng.choice(({}, {"max-downtime": "10"}, *[{"min-downtime": "3", "max-dead-keys-size": "1"}] * 3))

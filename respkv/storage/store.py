@@ -10,6 +10,8 @@ plain GETs.
 Rule 5: The dictionaries hold packed collections whole. Of an open one they hold the identity only, and `elements` has
 the rest.
 Rule 6: A method that changes what a key holds tells `feed`.
+Rule 7: A merge does not bring back a value that has expired here, although other replicas may still have it. It would
+expire again, and be counted and published again.
 """
 
 from __future__ import annotations
@@ -45,6 +47,7 @@ from respkv.versions.records import (
     context_end,
     floor_of,
     flushed_floor,
+    has_dropped_value,
     has_lapsed,
     holds_value,
     identity,
@@ -113,6 +116,7 @@ class Store:
         self.overwritten: list[Overwritten] = []
         """The merges of `take_in` into a value that had expired when the merged record was written."""
         self._notes_overwritten = False
+        self._expired_until_ms = 0
         self.reaped_below = ABSENT
         """All tombstones that were deleted have stamps (8 bytes) below this. An older write of an absent key might undo
         a deletion."""
@@ -209,6 +213,8 @@ class Store:
             if record < flush_stamp:
                 return True
             if not old or old[FORM_AT] != VALUE or record[FORM_AT] != VALUE or old < flush_stamp:
+                if old and has_dropped_value(old) and self._only_restores(old, record):
+                    return False
                 likeness = 0
                 if record[FORM_AT] > PLAIN_FORM_MAX or (old and old[FORM_AT] > PLAIN_FORM_MAX):
                     likeness = 0 if flush_stamp else replaces(old or ABSENT, record)
@@ -226,6 +232,14 @@ class Store:
         if old[FORM_AT] > PLAIN_FORM_MAX or record[FORM_AT] > PLAIN_FORM_MAX:
             return self._merge_other(partition, key, record)
         return old != record or record < flush_stamp
+
+    def _only_restores(self, old: bytes, new: bytes) -> bool:
+        """Return whether a record differs from the present one only by values that have expired (rule 7)."""
+        return without_expired_value(new, self._expired_until_ms) == old
+
+    def note_time(self, now_ms: int) -> None:
+        """Note the time for rule 7. It goes back with the clock, so that a value that was removed early can return."""
+        self._expired_until_ms = now_ms
 
     def take_in(self, partition: int, key: bytes, record: bytes) -> bool:
         """Do what `merge` does, with a record that no command has made on this node as the leader of its key."""
@@ -274,7 +288,7 @@ class Store:
                 self.elements.close(key, self.add_packed)
         else:
             now = without_flushed(merge(old, record), self.flush_stamps[partition])
-            if now != old:
+            if now != old and not self._only_restores(old, now):
                 self.replace(partition, key, now)
         return is_plain(record) and now[:VERSION_BYTES] != record[:VERSION_BYTES]
 

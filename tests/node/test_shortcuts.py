@@ -14,6 +14,7 @@ from respkv.leader.executor import Executor
 from respkv.leader.notifications import CLASS_OF, Notifications
 from respkv.node.clients import session
 from respkv.node.clients.session import Session
+from respkv.pubsub.tracking import Tracking
 from tests.support.harness import Connection, World, split_replies
 
 USUAL = ("SET k v", "GET k", "INCR n", "HSET h f v", "MGET k n h", "SET e v ex 100", "SETEX e 100 v", "PSETEX e 9000 v")
@@ -57,8 +58,17 @@ def listen(world: World) -> Connection:
         ({}, "ACL SETUSER app on nopass ~k* ~n* ~e* ~? +@all -@dangerous", "AUTH app any"),
         ({"conflict_resolution_prefix": "cart: siblings"}, "SET cart:1 v", "PING"),
         ({"cluster_redirect": "yes"}, "PING", "PING"),
+        ({}, "HELLO 3; CLIENT TRACKING ON BCAST PREFIX cart:", "PING"),
+        ({}, "WATCH k n; MULTI; INCR n", "WATCH other"),
+        ({}, "SUBSCRIBE news", "HELLO 3"),
+        ({"requirepass": "secret"}, "AUTH secret", "AUTH secret"),
+        ({"latency_monitor_threshold": "100", "slowlog_log_slower_than": "1000"}, "PING", "PING"),
+        ({}, "FLUSHALL", "PING"),
     ],
-    ids=["notifications", "tracking", "eviction", "linearizable", "blocked", "rights", "siblings", "redirects"],
+    ids=[
+        *("notifications", "tracking", "eviction", "linearizable", "blocked", "rights", "siblings", "redirects"),
+        *("broadcast", "watch", "subscriber", "password", "latencies", "flushed"),
+    ],
 )
 def test_a_feature_leaves_the_shortcuts_open_for_commands_that_do_not_use_it(
     monkeypatch: pytest.MonkeyPatch, directives: dict[str, Any], of_another_client: str, of_this_client: str
@@ -76,6 +86,20 @@ def test_a_feature_leaves_the_shortcuts_open_for_commands_that_do_not_use_it(
     alone.clear()
     assert client.ask("INCR n", "INCR n") == b":2\r\n:3\r\n"
     assert alone == [], "calls on one key still run as one job"
+
+
+def test_writes_of_other_keys_do_not_visit_the_tracking_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = World(3)
+    writer = world.connect(1)
+    world.connect(0).ask("HELLO 3", "CLIENT TRACKING ON", "GET cached")
+    world.connect(0).ask("HELLO 3", "CLIENT TRACKING ON BCAST PREFIX cart:")
+    visits = count_calls(monkeypatch, Tracking, "_invalidate")
+    writer.ask(*USUAL)
+    world.run(0.1)
+    assert visits == []
+    writer.ask("SET cached v", "SET cart:1 v", "SET other v")
+    world.run(0.1)
+    assert {key for (keys,) in visits for key in keys} == {b"cached", b"cart:1"}
 
 
 def test_a_pause_of_writes_leaves_the_shortcuts_open_for_reads(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -202,6 +226,31 @@ def test_a_blind_write_before_the_expiry_has_no_event_even_if_its_clock_is_ahead
     writer.ask("SET k 2")
     world.run(1.0)
     assert events_of(listener) == []
+
+
+@pytest.mark.parametrize(
+    ("nodes", "read", "directives"),
+    [
+        (3, "GET k", {}),
+        (5, "MGET k other", {}),
+        (3, "LLEN k", {}),
+        (3, "GET k", {"conflict_resolution_prefix": "k siblings"}),
+    ],
+)
+def test_reads_of_an_expired_key_do_not_end_it_again(nodes: int, read: str, directives: dict[str, Any]) -> None:
+    """Replicas remove the value at different times. Read repairs and version checks used to bring it back."""
+    world = World(nodes, notify_keyspace_events="Ex", **directives)
+    world.processes[follower_of(world, b"k")].skew_ms = -150
+    world.run(2.0)
+    listener, clients = listen(world), [world.connect(index) for index in range(nodes)]
+    clients[0].ask("SET k v PX 300")
+    world.run(0.3)
+    for step in range(40):
+        clients[step % nodes].ask(read)
+        world.run(0.005)
+    world.run(0.5)
+    assert events_of(listener) == [("expired", "k")]
+    assert max(process.node.statistics.expired_keys for process in world.processes) == 1
 
 
 def follower_of(world: World, key: bytes) -> int:

@@ -23,7 +23,7 @@ from respkv.simulation.verdict import Verdict, play
 from tests.cluster import test_ring_paxos
 from tests.linearizable import test_linearizable_copies as decided
 from tests.linearizable import test_linearizable_leaders as leaders
-from tests.node import test_joining, test_rings
+from tests.node import test_joining, test_rings, test_shortcuts
 from tests.regions import test_far_comparisons, test_far_reaping, test_regions, test_relay
 from tests.regions import test_regional_expiry as far_expiry
 from tests.regions import test_regional_streams as far_streams
@@ -100,6 +100,9 @@ SCENES: dict[str, Callable[[], None]] = {
     "accepted ring ignored": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
     "actor kept after a loss": test_rare_orders.test_a_fallback_does_not_replace_a_sibling_that_it_has_handed_on,
     "actor reused": test_rare_orders.test_a_leader_that_has_lost_its_last_write_does_not_remove_it_elsewhere,
+    "blind write hides an expiry": partial(
+        test_shortcuts.test_a_blind_write_over_an_expired_key_ends_it_once, "SET k 2", "SET k 1 PX 20", ["expired"]
+    ),
     "both of two vote": test_ring_changes.test_of_two_nodes_a_dead_one_leaves,
     "copied directory votes": rare_rings.test_the_votes_of_a_copied_directory_do_not_count,
     "empty node counts": test_rare_orders.test_a_node_that_has_lost_its_data_does_not_say_that_a_key_is_missing,
@@ -108,6 +111,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "deadline covers unseen values": test_field_expiry.test_the_table_of_cuts_holds_inside_a_region,
     "expired fields not decided": test_field_expiry.test_a_leader_with_a_slower_clock_does_not_see_expired_fields_again,
     "expired fields overtake far writes": test_field_expiry.test_removing_expired_fields_waits_for_far_writes,
+    "expired value repaired": partial(test_shortcuts.test_reads_of_an_expired_key_do_not_end_it_again, 3, "GET k", {}),
     "expiry overtakes far writes": partial(far_expiry.test_deleting_an_expired_key_spares_the_writes_on_their_way, 0.8),
     "expiry removed with a new version": far_expiry.test_the_end_of_a_key_does_not_remove_the_expiry_of_its_next_life,
     "floor rises while a region is away": partial(

@@ -157,6 +157,7 @@ class Expiry:
             self._has_started, self.due = True, turn.now + START_LOOK_S
             return
         self.due = turn.now + INTERVAL_S
+        self._store.note_time(self._wall_ms())
         self._follow_routes()
         self._follow_overdue()
         if self._first_ms() <= turn.wall_ms:
@@ -264,16 +265,15 @@ class Expiry:
         """Remove the values of these keys that have expired, and put those that keep a value back on the timetable."""
         if not keys:
             return
-        store, coordinator, wall_ms = self._store, self._coordinator, self._wall_ms()
+        store, wall_ms = self._store, self._wall_ms()
+        store.note_time(wall_ms)
         expired = store.expire_keys([key for key in keys if not is_linearizable(key)], wall_ms)
         self._statistics.expired_keys += len(expired)
-        if self._notifications.is_on:
+        partitions = {key: store.partition(key) for key in keys}
+        if self._notifications.reports_ends:
             # All replicas see that a string has expired. Its leader says so.
-            self._notifications.publish(
-                [("expired", key) for key in expired if self._executor.leader_of(key) == coordinator.me]
-            )
-        for key in keys:
-            partition = store.partition(key)
+            self._notifications.publish([("expired", key) for key in expired if self._leads(partitions[key])])
+        for key, partition in partitions.items():
             if key in self._key_counts.volatile[partition]:
                 self._check_later(partition, key, wall_ms)
 

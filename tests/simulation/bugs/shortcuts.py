@@ -1,4 +1,4 @@
-"""Planted bugs that leave a shortcut of available databases on in a linearizable one."""
+"""Planted bugs that break the rules of shortcuts. Most leave one on in a linearizable database."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
 from respkv.linearizable.leadership import NO_MAJORITY, _Leadership
 from respkv.node.clients import dispatch, shortcuts
+from respkv.storage.store import Store
 from tests.simulation.bug import Patch, bug
 
 
@@ -34,6 +35,18 @@ def plain_get_left_on() -> list[Patch]:
 def plain_set_left_on() -> list[Patch]:
     """SET writes to the stores of a majority."""
     return [_fast_path(), _blind_writes()]
+
+
+@bug("blind write hides an expiry")
+def blind_write_hides_an_expiry() -> list[Patch]:
+    """The leader does not notice that a plain SET replaces a value whose `expired` event is still due."""
+    return [(Store, "take_in", Store.merge)]
+
+
+@bug("expired value repaired")
+def expired_value_repaired() -> list[Patch]:
+    """A plain GET brings an expired value back to the leader, from a replica that has not removed it yet."""
+    return [(Store, "_only_restores", lambda self, old, new: False)]
 
 
 @bug("blind MSET left on")
