@@ -154,26 +154,28 @@ class Reads:
 
         Returns the batches. Keys are in memory if that matters.
         """
-        self.check(keys, quorum)
-        batches: dict[int, ReadBatch] = {}
+        partitions = [self._layout.partition(key) for key in keys]
+        self._check_all(partitions, quorum)
+        records = self._store.get_many(partitions, keys)
+        batches: dict[ReadBatch, None] = {}
         for index, key in enumerate(keys):
-            route = self.routes[self._layout.partition(key)]
-            record = self._store.get(key) if route.local_read else ABSENT
+            route = self.routes[partitions[index]]
+            record = records[index] if route.local_read else ABSENT
             if quorum is None and route.instant_read:
                 if len(record) > LONG_VALUE_BYTES:
                     self._tell_long(record)
                 operation.receive(index, record)
                 continue
             chosen = route.quorum_for(quorum)
-            if chosen == route.quorum:
+            if quorum is None or chosen == route.quorum:
                 batch = route.reading or self._open(route, None)
             else:
                 batch = route.read_batches.get(chosen) or self._open(route, chosen)
             if len(record) > LONG_VALUE_BYTES:
                 self._expect(batch, len(record))
-            batches[id(batch)] = batch
+            batches[batch] = None
             batch.add(key, record, index, operation)
-        return list(batches.values())
+        return list(batches)
 
     def compare(self, operation: Reading, keys: list[bytes], partitions: list[int], quorum: Quorums | None) -> None:
         """Ask the other replicas what they know of some keys that this node lacks. All keys have the same replicas.
@@ -208,8 +210,15 @@ class Reads:
 
     def check(self, keys: list[bytes], quorum: Quorums | None) -> None:
         """Raise NoQuorumError unless all these keys can be read now."""
-        for partition in {self._layout.partition(key) for key in keys}:
-            self.check_partition(partition, quorum)
+        self._check_all([self._layout.partition(key) for key in keys], quorum)
+
+    def _check_all(self, partitions: list[int], quorum: Quorums | None) -> None:
+        checked: Route | None = None
+        for partition in partitions:
+            route = self.routes[partition]
+            if route is not checked:
+                self._check(route, route.quorum_for(quorum))
+                checked = route
 
     def check_partition(self, partition: int, quorum: Quorums | None) -> None:
         route = self.routes[partition]

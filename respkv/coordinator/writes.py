@@ -167,7 +167,7 @@ class Writes:
         self._check_all(partitions, quorum)
         for partition in partitions:
             _check_available(self.routes[partition])
-        batches: dict[int, WriteBatch] = {}
+        batches: list[WriteBatch] = []
         local: list[int] = []
         merged: list[bytes] = []
         # Neighbours with the same route are added together.
@@ -180,16 +180,18 @@ class Writes:
             size += len(key) + len(record)
             if index + 1 == len(pairs) or size > MESSAGE_BYTES_MAX or self.routes[partitions[index + 1]] is not route:
                 batch = self._add(route, quorum, share, size)
-                batches[id(batch)] = batch
+                batches.append(batch)
                 if route.local_write:
                     local += partitions[index + 1 - (len(share) >> 1) : index + 1]
                     merged += share
                 share, size = [], 0
         self._store.merge_many(local, merged)
-        for batch in batches.values():
+        if len(batches) > 1:
+            batches = list(dict.fromkeys(batches))
+        for batch in batches:
             if not batch.instant:
                 batch.operations.append(operation)
-        return list(batches.values())
+        return batches
 
     def is_instant(self, route: Route) -> bool:
         """Return whether a write at the default quorum needs only this node's own log.
@@ -286,8 +288,12 @@ class Writes:
         self._check(route, route.quorum_for(quorum), is_deletion=is_deletion)
 
     def _check_all(self, partitions: list[int], quorum: Quorums | None, *, is_deletion: bool = False) -> None:
-        for route in dict.fromkeys([self.routes[partition] for partition in partitions]):
-            self._check(route, route.quorum_for(quorum), is_deletion=is_deletion)
+        checked: Route | None = None
+        for partition in partitions:
+            route = self.routes[partition]
+            if route is not checked:
+                self._check(route, route.quorum_for(quorum), is_deletion=is_deletion)
+                checked = route
 
     def _check(self, route: Route, quorum: Quorums, *, is_deletion: bool = False) -> None:
         if self.disabled and route.local_write and not (is_deletion and self.takes_deletions):
@@ -303,7 +309,7 @@ class Writes:
     def _add(self, route: Route, quorum: Quorums | None, pairs: list[bytes], size: int) -> WriteBatch:
         """Add what operations write to the batch of this turn for a route and a quorum, and return it."""
         chosen = route.quorum_for(quorum)
-        if chosen == route.quorum:
+        if quorum is None or chosen == route.quorum:
             batch = route.writing or self._open(route, None)
         else:
             batch = route.write_batches.get(chosen) or self._open(route, chosen)

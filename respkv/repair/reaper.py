@@ -24,7 +24,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-import msgspec
 from xxhash import xxh64_intdigest
 
 from respkv import formats
@@ -319,7 +318,8 @@ class Reaper:
     def _hash(self, key: bytes, record: bytes) -> int:
         """Return what all replicas must have in common: the record, and in a linearizable database the ballot."""
         ballot = self._local.acceptor.ballot(database_of(key)) if is_linearizable(key) else b""
-        return record_hash(key, record) ^ (xxh64_intdigest(ballot) if ballot else 0)
+        found = record_hash(key, record)
+        return found ^ xxh64_intdigest(ballot) if ballot else found
 
     def _decide(self, record: bytes, age_ms: int) -> int:
         """Return what to do with a record now: KEEP, REAP or SETTLE."""
@@ -472,10 +472,11 @@ class Reaper:
     def _agrees(self, candidate: Candidate, named: set[bytes]) -> bool:
         """`named` are the keys in this node's proposals, and in the writes that it passes on for other regions."""
         local, key = self._local, candidate.key
-        record = local.store.get(key)
+        partition = local.store.partition(key)
+        record = local.store.held(partition, key)
         if local.hints.rows and local.hints.is_held(key):
             return False
-        if not local.replica.holds[local.store.partition(key)]:
+        if not local.replica.holds[partition]:
             return not record
         return (
             self._hash(key, record) == candidate.hash
@@ -512,8 +513,10 @@ class Reaper:
         shortened: list[bytes] = []
         living = frozenset(reap.living)
         tombstones.raise_reaped_stamp(reap.below, store=store, turn=self._local.turn)
-        for key, expected, decided in map(msgspec.structs.astuple, reap.batch):
-            partition, record = store.partition(key), store.get(key)
+        for each in reap.batch:
+            key, expected, decided = each.key, each.hash, each.plan
+            partition = store.partition(key)
+            record = store.held(partition, key)
             if not self._local.replica.holds[partition] or self._hash(key, record) != expected:
                 continue
             if decided == REAP:

@@ -273,7 +273,8 @@ class Dispatcher:
         """Run a command that only writes, and whose keys need not be loaded."""
         writer = _Writer(self, command, words, session)
         batches = session.subject.last = self.coordinator.writes.write(writer, pairs, quorum)
-        writer.left = sum([not batch.instant for batch in batches])
+        for batch in batches:
+            writer.left += not batch.instant
         if not writer.left:
             writer.end(OK)
         return writer.reply_slot
