@@ -24,7 +24,7 @@ from respkv.datatypes.types.consumer_groups import Group
 from respkv.datatypes.types.entry_ids import NO_ID, format_id
 from respkv.engine.declare import internal
 from respkv.engine.plans.transaction import TOO_LONG, has_changed
-from respkv.engine.spec import KeyPositions, Where
+from respkv.engine.spec import Command, KeyPositions, Where
 from respkv.engine.table import find, find_forwarded, find_with_subcommand
 from respkv.errors import (
     ClientError,
@@ -98,9 +98,13 @@ _decode_patches: Final = codec.decoder(list[Patch])
 
 def _run(db: Keyspace, words: list[bytes]) -> bytes:
     command = find_forwarded(words)
-    if command is None or command.run is None:
+    return _call(db, command, words, [] if command is None else command.keys.of(words))
+
+
+def _call(db: Keyspace, command: Command | None, words: list[bytes], keys: list[bytes]) -> bytes:
+    if command is None or command.run is None or not command.accepts(len(words)):
         raise ClientError("this node does not know the command that was passed on to it")
-    return db.call(command.run, words, command.keys.of(words))
+    return db.call(command.run, words, keys)
 
 
 # --- whole values
@@ -349,7 +353,7 @@ def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max:
                 if undo is not None and command.is_write and command.group != "scripting":
                     for key in named:
                         undo.keep(db.partition(key), key)
-            reply = _run(db, line)
+            reply = _call(db, command, line, named)
         except ClientError as error:
             # One that starts again goes on, to find all keys that it needs.
             if writes and _ends_transaction(error) and not _starts_again(db, asked_count):

@@ -15,6 +15,7 @@ from respkv.engine.plans.transaction import (
     execute_apart,
     execute_together,
     execute_unless_changed,
+    has_write,
     together,
     watched_in,
     with_stored_names,
@@ -69,20 +70,20 @@ def exec_(request: Request) -> bytes | Steps:
             tracking.follow(client, entry.keys.of(words), reads=entry.is_tracked, writes=entry.is_write)
         tracking.end_exception(client)
     keys = together(request, named, watched)
-    is_exact = any(map(is_linearizable, [*watched, *(key for entry, words in named for key in entry.keys.of(words))]))
-    if is_exact and not keys:
+    if not keys and _has_linearizable_key(named, watched):
         raise TransactionAbortedError(_NOT_ONE_STEP)
     if keys or watched:
-        request.quorum = request.context.quorum_of(client, is_write=_writes(queued))
+        request.quorum = request.context.quorum_of(client, is_write=has_write(queued))
     if keys:
-        for entry, words in queued if request.context.monitors else ():
-            show(request.context, client, entry, words)
+        if request.context.monitors:
+            for entry, words in queued:
+                show(request.context, client, entry, words)
         return _or_apart(execute_together(request, named, watched, keys), request, queued, watched)
     return _apart(request, queued, watched) if queued or watched else EMPTY_ARRAY
 
 
-def _writes(queued: Queued) -> bool:
-    return any(command.is_write for command, _ in queued)
+def _has_linearizable_key(named: Queued, watched: Mapping[bytes, Watched]) -> bool:
+    return any(map(is_linearizable, [*watched, *[key for entry, words in named for key in entry.keys.of(words)]]))
 
 
 def _or_apart(steps: Steps, request: Request, queued: Queued, watched: Mapping[bytes, Watched]) -> Steps:
@@ -96,7 +97,7 @@ def _apart(request: Request, queued: Queued, watched: Mapping[bytes, Watched]) -
     if not watched:
         return execute_apart(request, queued)
     steps = execute_unless_changed(request, queued, watched)
-    return exclusively(request, min(watched), steps) if _writes(queued) else steps
+    return exclusively(request, min(watched), steps) if has_write(queued) else steps
 
 
 @command("DISCARD", flags=_FLAGS, group="transactions", since="2.0.0", immediate=True, waits=True)

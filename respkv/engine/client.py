@@ -18,6 +18,7 @@ from respkv.leader.wait_list import Wait
 from respkv.pubsub.subscriptions import HeldReplies, Topic
 from respkv.pubsub.tracking import Mode
 from respkv.resp.writer import NULL_2, null
+from respkv.transport.bounds import bytes_in
 
 _LOOPBACK: Final = ("127.", "[::1]:")
 MEASURED_MAX: Final = 16
@@ -160,7 +161,7 @@ class Client(ReplyQueue):
     def queue(self, command: Command, words: list[bytes], *, bytes_max: int) -> bool:
         """Keep a command until EXEC. Returns False if the transaction would take more than `bytes_max`."""
         assert self.transaction is not None
-        self.transaction_bytes += sum(map(len, words))
+        self.transaction_bytes += bytes_in(words)
         if self.transaction_bytes > bytes_max:
             return False
         self.transaction.append((command, words))

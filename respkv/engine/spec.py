@@ -69,16 +69,23 @@ class KeyPositions:
         found: list[int] = []
         if self.first:
             last = min(self.last, len(words) - 1) if self.last >= 0 else len(words) + self.last
-            found.extend(range(self.first, last + 1, self.step))
+            _add_places(found, self.first, last + 1, self.step)
         if self.count_at:
             start, word = self.count_at + 1, words[self.count_at]
             count = int(word) * self.count_step if word.isdigit() and len(word) < 10 else 0
             if not 0 < count <= len(words) - start:
                 return []
-            found.extend(range(start, start + count, self.count_step))
+            _add_places(found, start, start + count, self.count_step)
         if self.find_places is not None:
             found.extend(self.find_places(words))
         return found
+
+
+def _add_places(places: list[int], place: int, end: int, step: int) -> None:
+    """Compiled, this loop takes far less time than making a `range`."""
+    while place < end:
+        places.append(place)
+        place += step
 
 
 FIRST: Final = KeyPositions(1, 1, 1)
@@ -206,8 +213,9 @@ class Command:
 
     def may_write(self, queued: Queued | None) -> bool:
         """Return whether it may change data. `queued` are the commands that EXEC would run."""
-        commands = [self, *(each for each, _ in queued or ())] if self.runs_queued else [self]
-        return any(each.is_write or each.may_replicate for each in commands)
+        if self.runs_queued and queued is not None:
+            return any(each.may_write(None) for each, _ in queued)
+        return self.is_write or self.may_replicate
 
     def where_of(self, words: list[bytes]) -> Where:
         where = self.where
@@ -226,8 +234,10 @@ class Command:
         """Return a client's words with the stored names of its keys. Shard channels belong to all databases."""
         if self.keys is FIRST and not len(prefix) and not has_prefix(words[1]):
             return words
+        if self.group == "pubsub":
+            return words
         named = words
-        for place in self.keys.places(words) if self.group != "pubsub" else ():
+        for place in self.keys.places(words):
             if len(prefix) or has_prefix(words[place]):
                 named = words.copy() if named is words else named
                 named[place] = stored(prefix, words[place])

@@ -21,10 +21,10 @@ NAME_SHOWN_MAX: Final = 128
 ARGUMENTS_SHOWN_BYTES_MAX: Final = 128
 
 
-TABLE: dict[bytes, Command] = {}
+TABLE: Final[dict[bytes, Command]] = {}
 """Commands by name, in capitals and in small letters. Subcommands are inside their container."""
 
-INTERNAL: dict[bytes, Command] = {}
+INTERNAL: Final[dict[bytes, Command]] = {}
 """Commands on keys that only nodes send to each other."""
 
 COMMANDS: dict[str, Command] = {}

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from respkv.resp.numbers import plain_number
+from librt.strings import read_u16_be
+
+from respkv.resp.numbers import plain_number, read_integer
 from respkv.resp.writer import bulks
 
 _TEXTS: Final = frozenset(b"+-")
@@ -18,6 +20,8 @@ _NULLABLE: Final = frozenset(b"$*")
 _LISTS: Final = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2}
 """The number of replies for each unit of the length."""
 _DIGITS_MAX: Final = 10
+_DOUBLE: Final = 0x2C
+_CRLF: Final = 0x0D0A
 
 
 def are_replies(data: bytes, *, count: int = 1) -> bool:
@@ -47,10 +51,18 @@ def split_replies(data: bytes) -> list[bytes]:
     return found
 
 
+def _line_end(data: bytes, position: int) -> int:
+    """Return the place of the next CRLF, or -1. Compiled, this finds that of a header sooner than `bytes.find`."""
+    for place in range(position, min(position + _DIGITS_MAX, len(data) - 1)):
+        if read_u16_be(data, place) == _CRLF:
+            return place
+    return data.find(b"\r\n", position)
+
+
 def _end_of(data: bytes, position: int, wanted: int) -> int:
     """Return the end of `wanted` replies that begin at a position, or -1 if one is malformed or incomplete."""
     while wanted:
-        end = data.find(b"\r\n", position)
+        end = _line_end(data, position)
         if end <= position or wanted > len(data):
             return -1
         kind, rest = data[position], data[position + 1 : end]
@@ -65,11 +77,11 @@ def _end_of(data: bytes, position: int, wanted: int) -> int:
         if not rest.isdigit() or len(rest) > _DIGITS_MAX:
             return -1
         if kind in _BLOBS:
-            position += int(rest) + 2
+            position += read_integer(rest) + 2
             if data[position - 2 : position] != b"\r\n":
                 return -1
         elif kind in _LISTS:
-            wanted += int(rest) * _LISTS[kind]
+            wanted += read_integer(rest) * _LISTS[kind]
         else:
             return -1
     return position
@@ -80,12 +92,13 @@ def blobs_in(reply: bytes) -> list[bytes]:
     found: list[bytes] = []
     position = 0
     while position < len(reply):
-        end = reply.index(b"\r\n", position)
+        end = _line_end(reply, position)
         kind, text = reply[position], reply[position + 1 : end]
         position = end + 2
         if kind in _BLOBS and text != b"-1":
-            found.append(reply[position : position + int(text)])
-            position += int(text) + 2
-        elif kind == ord(","):
+            size = read_integer(text)
+            found.append(reply[position : position + size])
+            position += size + 2
+        elif kind == _DOUBLE:
             found.append(text)
     return found

@@ -52,19 +52,7 @@ class Range:
         self.is_scored = False
         self._offset = 0
         self._limit = -1
-        has_choice = not by
-        for option, arguments in options_in(words[2:], _OPTIONS):
-            if option == b"WITHSCORES" and name.upper() != b"ZRANGESTORE":
-                self.is_scored = True
-            elif option == b"LIMIT":
-                self._offset, self._limit = map(parse_integer, arguments)
-            elif option == b"REV" and has_choice and not self._is_reversed:
-                self._is_reversed = True
-            elif option in {_SCORE, _NAME} and not by:
-                by = option
-            else:
-                raise SyntaxProblemError
-        self._by = by or _RANK
+        self._by = (self._take_options(name, words[2:], by=by) if len(words) > 2 else by) or _RANK
         if self._by == _RANK and self._limit != -1:
             raise ClientError("syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX")
         if self._by == _NAME and self.is_scored:
@@ -81,6 +69,22 @@ class Range:
             low, high = high, low
         bound = _score_bound if self._by == _SCORE else _name_bound
         self._start, self._end = bound(low, is_end=False), bound(high, is_end=True)
+
+    def _take_options(self, name: bytes, words: list[bytes], *, by: bytes) -> bytes:
+        """Return the kind of the range, which an option may choose if `by` is empty."""
+        has_choice = not by
+        for option, arguments in options_in(words, _OPTIONS):
+            if option == b"WITHSCORES" and name.upper() != b"ZRANGESTORE":
+                self.is_scored = True
+            elif option == b"LIMIT":
+                self._offset, self._limit = map(parse_integer, arguments)
+            elif option == b"REV" and has_choice and not self._is_reversed:
+                self._is_reversed = True
+            elif option in {_SCORE, _NAME} and not by:
+                by = option
+            else:
+                raise SyntaxProblemError
+        return by
 
     def span(self, members: SortedSet) -> tuple[int, int]:
         """Return the ranks where the range begins and ends, after the offset of LIMIT.

@@ -28,6 +28,7 @@ from respkv.engine.spec import Queued, Where
 from respkv.engine.uses import note_uses, with_no_touch
 from respkv.errors import ClientError
 from respkv.leader.internal_names import APART, EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS
+from respkv.resp.numbers import digits
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import EMPTY_ARRAY, NULL_2, array, null_array
 from respkv.transport.steps import Lead, Read, Result, Steps
@@ -55,6 +56,10 @@ def with_stored_names(context: Context, prefix: bytes, queued: Queued) -> Queued
     return named
 
 
+def has_write(queued: Queued) -> bool:
+    return any(command.is_write for command, _ in queued)
+
+
 def together(request: Request, queued: Queued, watched: Mapping[bytes, Watched]) -> list[bytes]:
     """Return the keys of a transaction if it can run as one step on their leader, or nothing if it cannot.
 
@@ -71,51 +76,68 @@ def together(request: Request, queued: Queued, watched: Mapping[bytes, Watched])
         elif prefix and not found and (entry.group == "scripting" or entry.lists_keys):
             # It needs no key of its own to find the leader of the database.
             found = [prefix]
-        if entry.run is None or ((entry.keys or entry.lists_keys) and not found):
+        if entry.run is None or (not found and (entry.keys or entry.lists_keys)):
             return []
         if entry.where_of(words) is Where.COPIES and not (prefix and entry.further_keys):
             return []
         if entry.selects and words[1] != b"%d" % database_of(prefix):
             return []
-        keys.update(dict.fromkeys(found))
+        for key in found:
+            keys[key] = None
     if any(prefix_of(key) != prefix for key in keys):
         return []  # They were watched in another database.
-    are_plain = not any(map(coordinator.local_actor.policy.keeps_siblings, keys))
-    return [*keys] if are_plain and len(set(map(coordinator.store.layout.home_of, keys))) == 1 else []
+    policy, layout = coordinator.local_actor.policy, coordinator.store.layout
+    if policy.is_used and any(policy.keeps_siblings(key) for key in keys):
+        return []
+    return [*keys] if len(keys) == 1 or len({layout.home_of(key) for key in keys}) == 1 else []
 
 
 def execute_together(request: Request, queued: Queued, watched: Mapping[bytes, Watched], keys: list[bytes]) -> Steps:
     """Run a transaction as one step. Returns APART if its leader cannot do that."""
-    if not any(command.is_write for command, _ in queued):
-        name = EXECUTE_READS
-    elif not watched and all(command.is_blind(words) for command, words in queued):
-        name = EXECUTE_BLINDLY
-    else:
-        name = EXECUTE
-    payload = _encode(([(key, *version) for key, version in watched.items()], [words for _, words in queued]))
-    caller = [] if name == EXECUTE_BLINDLY else for_caller(request.client, is_write=name == EXECUTE)
-    sent, started = [*caller, name, b"%d" % len(keys), *keys, payload], request.context.turn.now
-    if any(command.group == "scripting" or command.further_keys for command, _ in queued):
-        sent = with_no_touch(request.context, request.client, sent)
-    if request.context.monitors and any(command.group == "scripting" for command, _ in queued):
-        sent = asking_for_calls(request.context, sent)
-    (reply,) = yield Lead([sent], request.resp)
+    started = request.context.turn.now
+    (reply,) = yield Lead([_as_one_command(request, queued, watched, keys)], request.resp)
     reply = show_calls(request.context, reply)
     if reply.startswith(b"-") or reply == APART:
         return bytes(reply)
     if reply == NULL_2:
         return null_array(request.resp)
     replies = blobs_in(reply)
-    del reply  # It can be very long.
-    request.context.statistics.commands_total += len(queued)
-    for (entry, words), each in zip(queued, replies, strict=True):
-        note_uses(request.context, request.connection, entry, words)
-        entry.statistics.calls += 1
-        entry.statistics.failed += each.startswith(b"-")
-    if request.context.logs_all():
-        for _, words in queued:
-            note_slow_command(request.context, words, request.client, int((request.context.turn.now - started) * 1e6))
+    reply = b""  # It can be very long.
+    _count_calls(request, queued, replies, started=started)
     return array(replies)
+
+
+def _as_one_command(
+    request: Request, queued: Queued, watched: Mapping[bytes, Watched], keys: list[bytes]
+) -> list[bytes]:
+    """Return the internal command that the leader runs."""
+    if not has_write(queued):
+        name = EXECUTE_READS
+    elif not watched and all(command.is_blind(words) for command, words in queued):
+        name = EXECUTE_BLINDLY
+    else:
+        name = EXECUTE
+    versions = [(key, *version) for key, version in watched.items()] if watched else []
+    payload = _encode((versions, [words for _, words in queued]))
+    caller = [] if name == EXECUTE_BLINDLY else for_caller(request.client, is_write=name == EXECUTE)
+    sent = [*caller, name, digits(len(keys)), *keys, payload]
+    if any(command.group == "scripting" or command.further_keys is not None for command, _ in queued):
+        sent = with_no_touch(request.context, request.client, sent)
+    if request.context.monitors and any(command.group == "scripting" for command, _ in queued):
+        sent = asking_for_calls(request.context, sent)
+    return sent
+
+
+def _count_calls(request: Request, queued: Queued, replies: list[bytes], *, started: float) -> None:
+    context = request.context
+    context.statistics.commands_total += len(queued)
+    for (entry, words), reply in zip(queued, replies, strict=True):
+        note_uses(context, request.connection, entry, words)
+        entry.statistics.calls += 1
+        entry.statistics.failed += reply.startswith(b"-")
+    if context.logs_all():
+        for _, words in queued:
+            note_slow_command(context, words, request.client, int((context.turn.now - started) * 1e6))
 
 
 def execute_apart(request: Request, queued: Queued) -> Steps:

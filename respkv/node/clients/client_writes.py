@@ -6,7 +6,6 @@ A change of `dbN-consistency` waits for them. Plain writes are not here: `coordi
 from __future__ import annotations
 
 from collections.abc import Collection
-from contextlib import suppress
 
 from respkv.engine.client import Client
 from respkv.engine.context import Context
@@ -18,13 +17,15 @@ def written_databases(context: Context, lines: Queued, *, selected: int) -> set[
     """Return the databases to which some commands may write. `selected` holds until the first SELECT."""
     written: set[int] = set()
     for command, words in lines:
-        # A command with a wrong number of a database fails by itself.
-        with suppress(ClientError):
+        try:
             if command.selects:
                 selected = context.parse_database(words[1])
             elif command.may_write(None):
                 written.add(selected)
-                written.update(map(context.parse_database, _destinations(command, words)))
+                for number in _destinations(command, words):
+                    written.add(context.parse_database(number))
+        except ClientError:
+            continue  # A command with a wrong number of a database fails by itself.
     return written
 
 
