@@ -52,7 +52,7 @@ _HOT_BY_PACKAGE: Final = {
     "keyspace": "host strings hashes copying keyspace key_changes undo events limits resets endings room usage sample "
     "rules actor field_values",
     "linearizable": "leadership majority_read",
-    "leader": "host reservations script_cache jobs batching executor notifications takeovers internal_names",
+    "leader": "host reservations script_cache jobs summaries batching executor notifications takeovers internal_names",
     "engine": "spec client context forwarding catching_up",
     "engine.plans": "script_thread script",
     "commands": "hashes hash_fields lists sets",

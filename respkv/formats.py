@@ -124,6 +124,9 @@ BLIND_EXPIRY: Final = Feature(
     "a `SET` that does not pass the leader while `expired` events are on",
     "none is needed once the leader is upgraded",
 )
+SUMMARIES: Final = Feature(
+    7, "scripts that use undeclared keys without starting again", "none is needed once the replicas are upgraded"
+)
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
 """All of the above. The table in docs/upgrading.md is generated from it."""
 

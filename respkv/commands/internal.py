@@ -39,7 +39,7 @@ from respkv.keyspace.events import CALLED
 from respkv.keyspace.keyspace import Keyspace
 from respkv.keyspace.limits import WRITTEN_BYTES_MAX
 from respkv.keyspace.patches import Patch, apply
-from respkv.leader.host import reservations_in, scripts_in
+from respkv.leader.host import reservations_in, scripts_in, unchecked
 from respkv.leader.internal_names import (
     APART,
     AS_READER,
@@ -310,7 +310,9 @@ def execute(db: Keyspace, words: list[bytes]) -> bytes:
 
 def _starts_again(db: Keyspace, asked_count: int) -> bool:
     """Return whether scripts or SORT have used keys in a transaction that the other replicas were not asked about."""
-    return bool(db.prefix) and len(db.asked or ()) > asked_count and not scripts_in(db).has_restarted
+    if not db.prefix or db.asked is None or len(db.asked) <= asked_count or scripts_in(db).has_restarted:
+        return False
+    return bool(unchecked(db, db.asked[asked_count:]))
 
 
 def _has_any_changed(db: Keyspace, watched: Watched) -> bool:

@@ -74,7 +74,8 @@ class KeyChanges:
         self._rehearsal: Undo | None = None
         """Undoes the commands since `begin_rehearsal`. It is told of each key before that changes."""
         self.known: Container[bytes] = ()
-        """During a rehearsal: keys that need no version check."""
+        """Further keys that need no version check: those that the leader of a linearizable database has asked about, or
+        those of `leader.summaries`."""
         self.makes_events = False
         """Whether keyspace notifications are on."""
         self.is_watched = False

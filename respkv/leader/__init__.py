@@ -2,6 +2,7 @@
 
 `executor`        runs commands in batches that share one version check and one write.
 `batching`        has these batches, and the queue of each partition.
+`summaries`       check all keys of a partition at once, for scripts that do not declare theirs.
 `jobs`            are commands on their way to the leader and back.
 `renewals`        begins new totals before a flush, and when other leaders are lost.
 `blocked`         has the commands that wait until their key holds something, or is released.

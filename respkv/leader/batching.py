@@ -14,6 +14,7 @@ from respkv.coordinator.routes import Route
 from respkv.errors import ClientError, QuorumTimeoutError
 from respkv.keyspace.events import Event, Message
 from respkv.leader.jobs import NO_ITEMS, Job
+from respkv.leader.summaries import EqualKeys
 from respkv.placement.layout import Layout
 from respkv.versions.records import is_identity
 
@@ -30,6 +31,7 @@ class CommandBatch:
         "_layout",
         "_publish",
         "_writes_left",
+        "equal_keys",
         "events",
         "jobs",
         "keys",
@@ -62,6 +64,8 @@ class CommandBatch:
         """How often it has waited because a large collection differed between replicas."""
         self.events: list[Event | Message] = NO_ITEMS
         """Events that belong to no reply: keys of a linearizable database that were found expired."""
+        self.equal_keys: EqualKeys | None = None
+        """Further keys that its commands may use, if summaries were compared."""
         self.queues = queues
         self.quorum = quorum
         self.routes = routes

@@ -128,7 +128,11 @@ class BlockedCommands:
 
     def concern(self, key: bytes) -> bool:
         """Return whether commands wait for this key, or it is reserved."""
-        return bool(self._waits.on(key)) or key in self._reservations.reserved or key in self._held_keys
+        return bool(self._waits.on(key)) or self.is_taken(key)
+
+    def is_taken(self, key: bytes) -> bool:
+        """Return whether a new command on this key would be held."""
+        return key in self._reservations.reserved or key in self._held_keys
 
     def dispute(self, partitions: frozenset[int]) -> None:
         """Collect the waits for these partitions, and no longer those for others (rule 1)."""

@@ -11,7 +11,7 @@ before it. A write waits for other regions only if its own quorum asks for them.
 Rule 3: The next batch does not wait for the acknowledgements of this one.
 Rule 4: Only a replica leads a collection. A fallback may lack elements.
 Rule 5: While a script runs, it may turn out that its text or further keys are needed. Then it and the commands behind
-it wait for the next version check.
+it wait for the next version check. The next checks of its queue cover all keys (see `summaries`).
 Rule 6: A replica that forwards a command (the sender) adds the identity of its record (the forwarded version). If this
 node has the same record and R is at most 2, the two are a read quorum, and no version check is sent. The sender must
 have answered a request of the last `FORWARDED_VERSION_S`. Otherwise the forwarded version may be old, or the replicas
@@ -63,6 +63,7 @@ from respkv.leader.internal_names import ELSEWHERE, WAIT
 from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, extra_time_s, is_deletion
 from respkv.leader.notifications import EXPIRED
 from respkv.leader.reservations import Reservations
+from respkv.leader.summaries import Summaries
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.transport.bounds import LONG_BYTES, bytes_in
 from respkv.versions.records import identity, is_collection
@@ -112,6 +113,7 @@ class Executor:
         self,
         coordinator: Coordinator,
         replica: Replica,
+        summaries: Summaries,
         *,
         publish: Callable[[list[Event | Message]], None],
         fetch: Callable[[list[bytes], Route, Callable[[], None]], None],
@@ -134,9 +136,8 @@ class Executor:
         self._rules = self._rules_by_kind(has_regions=False)
         """Those of available databases, and of linearizable ones. No command runs before `use_routes` has set them."""
         keyspace = self.keyspace = self._build_keyspace(features)
-        self.publish = publish
-        self.fetch = fetch
-        self.growing = growing
+        self._summaries = summaries
+        self.publish, self.fetch, self.growing = publish, fetch, growing
         self.internal_error = internal_error
         self.others: OtherWays
         """Set by the owner, because they call back into this executor."""
@@ -410,7 +411,7 @@ class Executor:
             queue.partition if is_alone else route,
             quorum,
             (is_write, is_blind, is_cold),
-            is_confirmed and not is_alone,
+            is_confirmed and not (is_alone or self._summaries.are_wanted(queue.partition, jobs)),
         )
 
     def _is_confirmed_by_sender(self, job: Job, route: Route) -> bool:
@@ -444,6 +445,8 @@ class Executor:
         if not batch.jobs:
             self.go_on(batch)
             return
+        if batch.routes is self._routes:
+            batch.equal_keys = self._summaries.compare(batch.jobs, batch.quorum, waits=self.waits)
         try:
             self._reads.compare(
                 VersionCheck(batch, answered=self.answered, failed=self.fail),
@@ -490,7 +493,10 @@ class Executor:
         self._end_late(batch)
         keyspace.has_fragments = self._me not in route.primary_set
         self._merge(found)
+        if batch.equal_keys is not None and batch.routes is self._routes:
+            keyspace.known = batch.equal_keys
         self._run_jobs(batch, partition, bytes_max=RUN_BYTES_MAX)
+        keyspace.known = ()
         pairs = self._take_changes()
         before = list(
             dict.fromkeys([queue.last for queue in batch.queues if queue.last is not None and queue.last.open])
@@ -579,6 +585,8 @@ class Executor:
                 job.keys = list(dict.fromkeys(job.keys + needed.keys))
                 job.script = needed.script
                 job.restarts_left -= bool(needed.keys)
+                if needed.keys and not keyspace.rules.is_decided:
+                    self._summaries.note_restart(job)
                 if keyspace.rules.is_decided and job.restarts_left <= -FURTHER_RESTARTS:
                     job.refuse(ClientError("each time the command ran, it used further keys; nothing was done"))
                     return True

@@ -33,5 +33,13 @@ def scripts_in(db: Keyspace) -> Scripts:
     return host_of(db).scripts
 
 
+def unchecked(db: Keyspace, further: list[bytes]) -> list[bytes]:
+    """Return for which of some keys that it has not named a command has to start again (see `summaries`).
+
+    In a linearizable database these are all, because the leader first deletes what has expired of them.
+    """
+    return further if db.rules.is_decided else [key for key in further if key not in db.known]
+
+
 def reservations_in(db: Keyspace) -> Reservations:
     return host_of(db).reservations

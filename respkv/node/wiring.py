@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from respkv import formats
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
@@ -36,6 +37,7 @@ from respkv.leader.executor import Executor, OtherWays
 from respkv.leader.notifications import Notifications
 from respkv.leader.renewals import ActorRenewal
 from respkv.leader.script_cache import Peers, Scripts, Texts
+from respkv.leader.summaries import Summaries
 from respkv.linearizable.linearizable import Linearizable
 from respkv.metrics import NodeStatistics
 from respkv.node import turns
@@ -242,9 +244,16 @@ class Wiring:
             send=self.operations.rpc.make,
         )
         self._texts = Texts(turn=self._turn, save=self._save, peers=peers)
+        self._summaries = Summaries(
+            self.coordinator,
+            self.replica,
+            send=self.operations.rpc.make,
+            is_upgraded=lambda node: self.upgrades.is_read_by(node, feature=formats.SUMMARIES),
+        )
         self.executor = Executor(
             self.coordinator,
             self.replica,
+            self._summaries,
             publish=self.notifications.publish,
             fetch=self._fetch_scripts,
             growing=frozenset(
@@ -559,6 +568,7 @@ class Wiring:
         local = self.local
         return [
             *self.forwarding.rpc_handlers(),
+            *self._summaries.rpc_handlers(),
             *self.handover.rpc_handlers(),
             *self.cluster.rpc_handlers(),
             *self.subscriptions.rpc_handlers(),

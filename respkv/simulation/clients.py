@@ -13,7 +13,7 @@ from respkv.databases import database_of
 from respkv.resp.writer import bulks
 from respkv.simulation.features import Feature
 from respkv.simulation.history import ADDING, History, Outcome, Request
-from respkv.simulation.long_scripts import maybe_in_script
+from respkv.simulation.long_scripts import maybe_in_script, with_undeclared_keys
 from respkv.simulation.process import Process
 from respkv.simulation.schedule import TINY_S
 from respkv.simulation.workload import Workload
@@ -84,9 +84,11 @@ class Connection:
             request.region = self.process.region
             if self.uses_scripts and transaction is None:
                 sent.append(maybe_in_script(words, rng, is_together=bool(self.prefix)))
-                request.is_in_script = sent[-1] is not words
+            elif world.scenario.undeclared and transaction is None:
+                sent.append(with_undeclared_keys(words, is_together=bool(self.prefix)))
             else:
                 sent.append(words)
+            request.is_in_script = sent[-1] is not words
             if words[0] == b"SELECT" and self.has_databases:
                 self.prefix = world.scenario.prefix(int(words[1]))
             request.is_calm = words[0] in ADDING and world.is_connected()

@@ -1,6 +1,7 @@
 """Sends commands inside scripts, so that every check of a command also holds in a short script and in a long one.
 
 The clock of scripts advances by `TICK_S` whenever it is read. So a script takes long if it begins with many calls.
+Half of the short scripts do not declare their keys, so the leader has to compare summaries or start them again.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from respkv.engine.table import find_with_subcommand
+from respkv.placement.slots import key_slot
 
 TICK_S: Final = 0.002
 CALLS: Final = (70, 70, 270)
@@ -18,6 +20,8 @@ CALLS: Final = (70, 70, 270)
 LONG_RATIO: Final = 0.15
 SHORT_RATIO: Final = 0.1
 _FORWARDING: Final = b"return redis.pcall(unpack(ARGV))"
+_AFTER_ANOTHER_KEY: Final = b"redis.call('EXISTS', ARGV[1]) return redis.pcall(unpack(ARGV, 2))"
+"""In the spread database, the version check names the first key that a script uses."""
 
 
 def ticking_clock() -> Callable[[], float]:
@@ -32,16 +36,39 @@ def prolonged(script: bytes, rng: random.Random) -> bytes:
 
 def maybe_in_script(words: list[bytes], rng: random.Random, *, is_together: bool) -> list[bytes]:
     """Return the command itself, or sometimes a script with the same effect and reply."""
-    kind, command = rng.random(), find_with_subcommand(words)
+    kind = rng.random()
     is_long = kind < LONG_RATIO
     if words[0] == b"EVAL":
         return [b"EVAL", prolonged(words[1], rng), *words[2:]] if is_long else words
-    if kind >= LONG_RATIO + SHORT_RATIO or command is None or "noscript" in command.flags:
+    if kind >= LONG_RATIO + SHORT_RATIO:
         return words
-    if "blocking" in command.flags and words[0] != b"XREADGROUP":
-        return words
-    keys = command.keys.of(words)
-    if not keys or (len(keys) > 1 and not is_together):
+    if kind >= LONG_RATIO + SHORT_RATIO / 2:
+        return with_undeclared_keys(words, is_together=is_together)
+    keys = _keys_in_script(words, is_together=is_together)
+    if not keys:
         return words
     script = prolonged(_FORWARDING, rng) if is_long else _FORWARDING
     return [b"EVAL", script, b"%d" % len(keys), *keys, *words]
+
+
+def with_undeclared_keys(words: list[bytes], *, is_together: bool) -> list[bytes]:
+    """Return a script that runs a command and declares no keys, or the command itself if that is not possible.
+
+    Such a script waits for the earlier commands of its connection.
+    """
+    keys = _keys_in_script(words, is_together=is_together)
+    if not keys:
+        return words
+    other = keys[0] + b"other" if b"{" in keys[0] else b"{%b}other" % keys[0]
+    if not is_together and key_slot(other) != key_slot(keys[0]):
+        return words
+    return [b"EVAL", _AFTER_ANOTHER_KEY, b"0", other, *words]
+
+
+def _keys_in_script(words: list[bytes], *, is_together: bool) -> list[bytes]:
+    """Return the keys of a command, or none if it would do something else in a script."""
+    command = find_with_subcommand(words)
+    if command is None or "noscript" in command.flags or ("blocking" in command.flags and words[0] != b"XREADGROUP"):
+        return []
+    keys = command.keys.of(words)
+    return keys if is_together or len(keys) == 1 else []

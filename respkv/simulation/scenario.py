@@ -109,6 +109,8 @@ class Scenario:
     """Whether clients also use hashes whose fields expire."""
     bursts: bool = False
     """Whether pipelines often repeat a command on one key."""
+    undeclared: bool = False
+    """Whether clients send their commands inside scripts that declare no keys, as far as possible."""
     operates: bool = False
     """Whether clients send RESPKV REPAIR and RESPKV REBUILD, and everything is repaired once more at the end."""
     newcomers: int = 0

@@ -47,6 +47,7 @@ from respkv.errors import ClientError
 from respkv.formats import NEWEST, FixedFeatures
 from respkv.ids import NO_CLUSTER
 from respkv.leader.executor import Executor, OtherWays
+from respkv.leader.summaries import Summaries
 from respkv.placement.ring import BOTH, COPY, Member, Ring
 from respkv.placement.slots import key_slot
 from respkv.storage.hints import HintBook
@@ -210,6 +211,7 @@ class Bench:
         self.executor = Executor(
             self.coordinator,
             self.replica,
+            Summaries(self.coordinator, self.replica, send=pytest.fail, is_upgraded=lambda _: False),
             publish=lambda _: None,
             fetch=lambda _, __, then: then(),
             growing=frozenset(),

@@ -316,6 +316,8 @@ CALLS = {
     "a tombstone without its hash": ("reap-look", [1, [[b"k"]]]),
     "too many tombstones": ("reap-look", [1, [[b"k", 1, 1]] * 201]),
     "tombstones of the far future": ("reap", [1, b"\xff" * 8, [[b"k", 1, 1]], []]),
+    "summary of no home": ("summaries", [1, [[-1, 0]]]),
+    "the same summary twice": ("summaries", [1, [[0, 0], [0, 0]]]),
     "malformed repair": ("repair", ["all"]),
 }
 

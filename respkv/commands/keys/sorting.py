@@ -24,7 +24,7 @@ from respkv.engine.spec import READ, WRITE, Command, KeyPositions, Where
 from respkv.engine.uses import with_no_touch
 from respkv.errors import ClientError, NotReadyError, RefusalError
 from respkv.keyspace.keyspace import Keyspace
-from respkv.leader.host import scripts_in
+from respkv.leader.host import scripts_in, unchecked
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import parse_double, parse_integer
@@ -110,7 +110,7 @@ def _require_further_keys(db: Keyspace, words: list[bytes]) -> None:
     if db.asked is None or not is_together(words[1]):
         return
     further = db.use(_further_keys(db, words))
-    if further and scripts_in(db).may_restart and not scripts_in(db).has_restarted:
+    if unchecked(db, further) and scripts_in(db).may_restart and not scripts_in(db).has_restarted:
         raise NotReadyError(keys=further)
     if not db.has_loaded(further):
         assert db.usable is not None

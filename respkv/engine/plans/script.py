@@ -3,7 +3,7 @@
 Rule 1: All keys of a script are together. So its changes leave in one write, and all replicas get all of them.
 Rule 2: A key that was not declared is treated like the others: what the script has written is undone, and it starts
 again once the replicas were asked about the key. In a transaction it sees what this node holds. In a database that is
-together, the whole transaction starts again then.
+together, the whole transaction starts again then. None of this is needed for the keys in `Keyspace.known`.
 Rule 3: Until it starts again, such a script goes on, to find out which keys it needs. Nobody sees the result.
 Rule 4: A script is undone, too, and runs in a thread (see `script_thread`) if it takes long, or has started again often
 and still needs keys that are not in memory, or lists keys that the leader cannot list (see `leader.key_names`). If it
@@ -383,9 +383,10 @@ class ScriptRun(Caller):
         if self._admitted_bytes > WRITTEN_BYTES_MAX:
             raise ScriptEndedError(f"the names of its keys take more than {WRITTEN_BYTES_MAX >> 20} MiB")
         is_cold = not db.has_loaded([key])
-        is_current = key in db.known and not (
-            is_cold or key in reservations_in(db).reserved or db.has_expired(key) or hashes.has_expired_fields(db, key)
-        )
+        is_current = key in db.known
+        if is_current and db.rules.is_decided:
+            is_blocked = is_cold or key in reservations_in(db).reserved
+            is_current = not (is_blocked or db.has_expired(key) or hashes.has_expired_fields(db, key))
         if (db.asked is not None or is_cold) and not is_current:
             if self._may_restart:
                 self._needed.append(key)

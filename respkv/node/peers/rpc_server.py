@@ -8,6 +8,7 @@ from respkv.cluster.state import SPREAD_CONFIG
 from respkv.coordinator.operations import Operations
 from respkv.engine.forwarding import COMMANDS
 from respkv.errors import ClientError, OverloadedError, PeerProtocolError
+from respkv.leader.summaries import SUMMARIES
 from respkv.metrics import NodeStatistics
 from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.dispatch import DISK_OVERLOADED
@@ -17,7 +18,7 @@ from respkv.pubsub.subscriptions import SUBSCRIPTIONS
 from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import RpcRequest
 
-AT_ONCE = frozenset((SPREAD_CONFIG.name, WAITS.name, ANSWERED.name, SUBSCRIPTIONS.name))
+AT_ONCE = frozenset((SPREAD_CONFIG.name, WAITS.name, ANSWERED.name, SUBSCRIPTIONS.name, SUMMARIES.name))
 """RPCs that do not wait for earlier requests, even if those need the disk."""
 
 

@@ -18,7 +18,7 @@ from respkv.datatypes.types import unions
 from respkv.datatypes.types.consumer_groups import Group
 from respkv.datatypes.types.receipt_part import Receipts
 from respkv.keyspace.keyspace import Keyspace
-from respkv.leader import executor
+from respkv.leader import executor, summaries
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
 from respkv.leader.renewals import ActorRenewal
@@ -124,6 +124,12 @@ def stranger_confirms_version() -> list[Patch]:
             lambda self, job, route: job.sender is not None and job.sender_version == self.version_to_forward(job),
         ),
     ]
+
+
+@bug("summaries taken as equal", faults=("cut", "slow-link"), directives=STRICT, undeclared=True, **BUSY)
+def summaries_taken_as_equal() -> list[Patch]:
+    """A script uses undeclared keys as its leader holds them, whatever the replicas have answered."""
+    return [(summaries._Comparison, "agrees_at", lambda self, place: True)]
 
 
 @bug("reply before what it saw", faults=("cut", "kill", "slow-link"), directives=STRICT, **BUSY)
