@@ -41,6 +41,7 @@ MODULES: Final = (
     "cluster.ring",
     "cluster.sentinel",
     "scripting.scripts",
+    "scripting.pipelines",
     "server.basic",
     "server.snapshots",
     "sets",

@@ -45,6 +45,8 @@ WITH_CALLS: Final = b"*3\r\n" + NULL_ARRAY_2
 """The beginning of such a reply, which no script can return. An array of lines for MONITOR and the reply follow."""
 NO_TOUCH_WRITER, NO_TOUCH_READER = b"@no-touch", b"@no-touch-reader"
 """Run a command for a client that has sent CLIENT NO-TOUCH (format 7)."""
+SCRIPTS, SCRIPTS_READING = b"@scripts", b"@scripts-reading"
+"""Run the pipelined scripts of one connection. Releases before 0.6.0 refuse them."""
 EXECUTE: Final = b"@execute"
 EXECUTE_READS: Final = b"@execute-reads"
 EXECUTE_BLINDLY: Final = b"@execute-blindly"

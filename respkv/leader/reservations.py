@@ -41,6 +41,11 @@ class Reservations:
         for key in keys:
             self.reserve(key, token, seconds=seconds)
 
+    @property
+    def has_offer(self) -> bool:
+        """Whether the present command has offered a reservation."""
+        return bool(self._offered)
+
     def take_offered(self) -> bytes:
         """Return the token that the last command has offered, if any."""
         token, self._offered = self._offered, b""

@@ -1,4 +1,5 @@
 """Commands that run Lua.
 
-`scripts` has EVAL and SCRIPT, and `functions` has FCALL and FUNCTION.
+`scripts` has EVAL and SCRIPT, and `functions` has FCALL and FUNCTION. `pipelines` runs several scripts of one
+connection on their leader.
 """

@@ -440,15 +440,13 @@ def with_rights(client: Client | None, command: Command, words: list[bytes]) -> 
 def run_without_leader(request: Request, command: Command) -> Steps:
     """Run a script that declares no keys, or refuse one whose keys are in several partitions.
 
-    It runs on the leader of a database that is together. In the spread one it runs here until it uses a key, and then
-    starts again on the leader of that key.
+    It runs here until it uses a key, and then starts again on the leader of that key. In a database that is together,
+    only one with a wrong number of keys comes here: the others go to its leader at once.
     """
     if command.keys.of(request.words):
         raise CrossSlotError
     command, words = with_rights(request.client, command, request.words)
     assert command.run is not None
-    if request.prefix:
-        return (yield from _run_at(request, request.prefix, words))
     db = request.context.executor.keyspace
     while True:
         db.begin([], resp=request.resp)

@@ -6,6 +6,7 @@
 `schedule`       decides which sessions go on.
 `redirects`      sends cluster clients to other nodes.
 `dispatch`       runs a command here or on the leader of its key.
+`script_pipelines`  sends the pipelined scripts of a client to their leader together.
 `client_writes`  knows which commands under way may write to a database.
 `transaction`    runs the commands of an EXEC whose keys have no single leader.
 `command_stats`  counts commands and errors, and reports slow commands.

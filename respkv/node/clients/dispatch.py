@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from functools import partial
 from typing import Any, Final
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import BLIND_WRITES, ONE_COMMAND, READS, ReplySlot
 from respkv.databases import is_linearizable, prefix_of
 from respkv.engine.context import Context, Request
-from respkv.engine.forwarding import CommandJob, Forwarding
+from respkv.engine.forwarding import Forwarding
 from respkv.engine.monitor import asking_for_calls, show, show_calls
 from respkv.engine.plans.cross_partition import joined
 from respkv.engine.plans.quorum_read import reply_from
@@ -20,11 +21,13 @@ from respkv.engine.spec import Command, Queued, Where
 from respkv.engine.table import INTERNAL
 from respkv.engine.uses import note_uses, with_no_touch
 from respkv.errors import ClientError, ConsistencyChangedError, OverloadedError, error_from
+from respkv.leader.internal_names import AT_KEY
 from respkv.leader.jobs import NO_ITEMS, is_deletion
 from respkv.node.clients.client_writes import ClientWrites, written_databases
 from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.redirects import as_cluster_down
 from respkv.node.clients.schedule import ClientSchedule, ScheduledClient
+from respkv.node.clients.script_pipelines import PipelinedJob, ScriptPipeline
 from respkv.node.clients.shortcuts import Shortcuts
 from respkv.resp.writer import OK, bulks
 from respkv.transport.steps import Lead, Steps, Write
@@ -158,6 +161,10 @@ class Dispatcher:
                 return self.lead(command, request.words, keys, session, quorum=request.quorum).waiting.reply_slot
             written = self._written(command, request, queued, selected)
             return self._run(command, request, self._split(command, request, keys), session, written=written)
+        if not keys and self.is_led_without_keys(command, request.words, session):
+            return self.lead(
+                command, request.words, [session.prefix], session, quorum=request.quorum
+            ).waiting.reply_slot
         result = command.handler(request)
         if result is None or isinstance(result, bytes):
             return result
@@ -226,13 +233,41 @@ class Dispatcher:
         *,
         quorum: Quorums | None,
     ) -> ClientJob:
-        """Run a command on the leader of its keys, which are together."""
+        """Run a command on the leader of its keys, which are together. A script waits for `send_scripts`."""
         job = ClientJob(self, command, words, keys=keys, session=session, quorum=quorum)
-        self.forwarding.start(job)
+        if command.group == "scripting":
+            session.scripts.append(job)
+        else:
+            self.forwarding.start(job)
         # The spread database is always available.
         if command.is_write and session.prefix:
             self._note_writing(job.waiting, (session.database,))
         return job
+
+    @staticmethod
+    def is_led_without_keys(command: Command, words: list[bytes], session: ScheduledClient) -> bool:
+        """Return whether a command is a script that declares no keys, in a database that is together."""
+        return command.group == "scripting" and command.run is not None and words[2] == b"0" and bool(session.prefix)
+
+    def send_scripts(self, jobs: list[PipelinedJob], session: ScheduledClient) -> None:
+        """Send the scripts that a session has begun one after the other."""
+        if len(jobs) == 1:
+            self.forwarding.run(jobs[0])
+            return
+        layout = self.coordinator.store.layout
+        by_home: dict[int, list[PipelinedJob]] = {}
+        for job in jobs:
+            by_home.setdefault(layout.home_of(job.keys[0]), []).append(job)
+        for together in by_home.values():
+            if len(together) == 1:
+                self.forwarding.run(together[0])
+            else:
+                is_wanted = partial(self._goes_on, session)
+                ScriptPipeline(self.forwarding, together, turn=self.context.turn, is_wanted=is_wanted).send()
+
+    def _goes_on(self, session: ScheduledClient) -> bool:
+        """Return whether the commands of a session still run. Those of a transaction do if its client has left."""
+        return session.is_admitted or session.id in self.context.clients
 
     def set_expiring(
         self, command: Command, words: list[bytes], session: ScheduledClient, *, value: bytes, at_ms: int
@@ -305,7 +340,7 @@ def _writing(step: Write) -> Steps:
 class _Waiting:
     """A command whose client waits for the reply."""
 
-    __slots__ = ("_command", "_dispatcher", "_silent", "_started", "_words", "reply_slot", "session")
+    __slots__ = ("_command", "_dispatcher", "_silent", "_started", "_words", "reply_slot", "session", "then")
 
     def __init__(self, dispatcher: Dispatcher, command: Command, words: list[bytes], session: ScheduledClient) -> None:
         self._dispatcher = dispatcher
@@ -315,6 +350,8 @@ class _Waiting:
         self._started = dispatcher.context.turn.now
         self.session = session
         self.reply_slot: ReplySlot = [None]
+        self.then: Callable[[], None] | None = None
+        """Called after the reply."""
 
     def end(self, reply: bytes) -> None:
         """Reply to the client."""
@@ -355,6 +392,8 @@ class _Waiting:
         )
         self.reply_slot[0] = b"" if self._silent else self.session.weigh(reply)
         self.session.drain()
+        if self.then is not None:
+            self.then()
 
 
 class _Writer(_Waiting):
@@ -425,7 +464,7 @@ class _Reader(_Waiting):
             self.end(error.reply())
 
 
-class ClientJob(CommandJob):
+class ClientJob(PipelinedJob):
     """A command of a client of this node."""
 
     __slots__ = ("waiting",)
@@ -442,13 +481,18 @@ class ClientJob(CommandJob):
     ) -> None:
         client = session.subject
         run, passed = with_rights(client, command, words)
-        if (dispatcher.context.monitors or client.no_touch) and command.group == "scripting":
-            passed = asking_for_calls(dispatcher.context, with_no_touch(dispatcher.context, client, passed))
-            run = INTERNAL.get(passed[0], run)
+        if command.group == "scripting":
+            passed = [AT_KEY, keys[0], *passed] if words[2] == b"0" else passed
+            if dispatcher.context.monitors or client.no_touch:
+                passed = asking_for_calls(dispatcher.context, with_no_touch(dispatcher.context, client, passed))
+            run = run if passed is words else INTERNAL.get(passed[0], run)
         super().__init__(
             run, passed, keys, resp=session.resp, quorum=quorum, client=client, now=dispatcher.context.turn.now
         )
         self.waiting = _Waiting(dispatcher, command, words, session)
+
+    def when_ended(self, then: Callable[[], None]) -> None:
+        self.waiting.then = then
 
     def finish(self) -> None:
         self.tell_client()

@@ -20,6 +20,7 @@ from respkv.coordinator.coordinator import Coordinator
 from respkv.engine.client import Client
 from respkv.engine.pause import ClientPause
 from respkv.keyspace.limits import Limits
+from respkv.node.clients.script_pipelines import PipelinedJob
 
 LONG_BYTES_MAX: Final = 8 << 20
 """Clients ask for no more long values while `RequestStats.long_bytes` is greater. Replicas send them all at once, and
@@ -35,12 +36,14 @@ node's time."""
 class ScheduledClient(Client):
     """A session, as the schedule and the dispatcher see it."""
 
-    __slots__ = ("begin_by",)
+    __slots__ = ("begin_by", "scripts")
 
     def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:
         super().__init__(client_id, address=address, local_address=local_address, now=now)
         self.begin_by: float | None = None
         """When the backlog begins at the latest, if it waits because the node is starting. Otherwise None."""
+        self.scripts: list[PipelinedJob] = []
+        """The last commands, if they are scripts and have not been sent to their leaders yet."""
 
     @property
     def subject(self) -> Client:

@@ -1,7 +1,7 @@
 """The connection of one client: runs its commands and sends the replies in order. Pure.
 
 Rule 1: Replies leave in the order of the commands. A command waits for earlier ones of its connection that use the same
-key, and the commands behind it wait with it.
+key, and the commands behind it wait with it. Scripts that follow each other keep their order in `script_pipelines`.
 Rule 2: A plain GET or SET uses no generator, closure, dataclass or exception.
 Rule 3: An error of a command is its reply. Only bytes that are not a request close the connection.
 Rule 4: As in Redis, replies to commands that arrived together leave together, if that delays them only a little.
@@ -16,7 +16,7 @@ from typing import Any, Final
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
 from respkv.commands.shared.expiry import MILLISECONDS, SECONDS, UNITS, usual_moment
 from respkv.coordinator.batches import BLIND_WRITES, LONG_VALUE_BYTES, ONE_COMMAND, READS, ReplySlot
-from respkv.databases import stored
+from respkv.databases import is_linearizable, stored
 from respkv.engine.acl import check
 from respkv.engine.client import INTERNAL_USER, Client
 from respkv.engine.context import Context, Request
@@ -176,8 +176,9 @@ class Session(ScheduledClient):
             command = table.get(words[0])
             if len(pending) + self._joined_count >= in_flight_max:
                 break
-            may_skip = are_open and self._is_usual and not self._barrier
-            is_set = command is SET
+            if self.scripts and not self._may_join_scripts(command):
+                self._send_scripts()
+            may_skip, is_set = are_open and self._is_usual and not self._barrier, command is SET
             if may_skip and command is not None and (len(words) == 3 if is_set else command is GET and len(words) == 2):
                 key = stored(self.prefix, words[1])
                 if (self._rights is None or self._rights.allow(command, words, [key])) and (
@@ -217,9 +218,26 @@ class Session(ScheduledClient):
             self.update_fast_path()
             position += 1
             out = self.out
-        if sets or gets or quick:
+        if sets or gets or quick or self.scripts:
             self._end_run(command, sets, gets, quick)
         return position
+
+    def _may_join_scripts(self, command: Command | None) -> bool:
+        """MONITOR shows each script before its calls, so scripts then run one by one."""
+        return command is not None and command.group == "scripting" and not self._dispatcher.context.monitors
+
+    def _send_scripts(self) -> None:
+        """Send the scripts that have begun one after the other, and let later commands on their keys wait for them."""
+        jobs, self.scripts = self.scripts, []
+        for job in jobs:
+            for key in job.keys:
+                self.busy[self.prefix if is_linearizable(key) else key] = ONE_COMMAND
+            # One that declares no keys may use any.
+            self._barrier = self._barrier or job.keys[0] == self.prefix
+        self._dispatcher.send_scripts(jobs, self)
+        if not self.pending:
+            # They were refused at once. The commands that have waited for them are not in the backlog yet.
+            self._schedule.resumable[self] = None
 
     def _look_up(self, words: list[bytes]) -> tuple[Command | None, list[bytes]]:
         """Return a command that is renamed or written in mixed case, and the words with its true name."""
@@ -320,7 +338,7 @@ class Session(ScheduledClient):
             return False
         dispatcher.note_quick(command, key)
         try:
-            if user is None or user == READS:
+            if (user is None or user == READS) and not self.scripts:
                 reply = dispatcher.executor.run_now(command.quick, words, key, is_write=is_write, resp=self.resp)
                 command.statistics.calls += reply is not None
             if reply is None:
@@ -328,7 +346,7 @@ class Session(ScheduledClient):
                     return False
                 job = dispatcher.lead(command, words, [key], self, quorum=None)
                 self.pending.append(job.waiting.reply_slot)
-                self.busy[key] = ONE_COMMAND if command.keys.count_at else user or dispatcher.executor.leader_of(key)
+                self.busy[key] = user or dispatcher.executor.leader_of(key)
                 self._joinable = job if command.joins and self.reader is not None else None
         except ClientError as error:
             command.statistics.calls += 1
@@ -354,10 +372,12 @@ class Session(ScheduledClient):
         return is_write or present != READS
 
     def _end_run(self, last: Command | None, sets: int, gets: int, others: int) -> None:
-        """Count the commands that did not take the general path.
+        """Send the last scripts, and count the commands that did not take the general path.
 
         `last` is the last command of all. No further one can join it.
         """
+        if self.scripts:
+            self._send_scripts()
         self._joinable = None
         self._dispatcher.command_stats.count_plain(sets, gets, others)
         if last is SET or last is GET:
@@ -533,7 +553,10 @@ class Session(ScheduledClient):
         if command.waits or (command.blocks and not self.is_admitted):
             return True
         if not keys:
-            return "fast" not in command.flags
+            follows_scripts = len(self.scripts) == len(self.pending) and self._dispatcher.is_led_without_keys(
+                command, words, self
+            )
+            return not follows_scripts and "fast" not in command.flags
         users = self._dispatcher.users_of(command, words, keys)
         return any(self._is_taken(key, user, is_write=command.is_write) for key, user in users.items())
 
@@ -562,13 +585,15 @@ class Session(ScheduledClient):
             self._add_reply(reply_slot[0])
             return
         self.pending.append(reply_slot)
+        if self.scripts:
+            return  # It is a script. `_send_scripts` notes its keys later, so that the next one can join it.
         if not users or command.blocks:
             self._barrier = True
             self._blocked = reply_slot if command.blocks else None
         for key, user in users.items():
             # A write uses up what the client has read of siblings. The next one must not replace only that again.
             uses_context = command.is_write and key in self.subject.contexts
-            self.busy[key] = ONE_COMMAND if uses_context or command.group == "scripting" else self.busy.get(key, user)
+            self.busy[key] = ONE_COMMAND if uses_context else self.busy.get(key, user)
 
     def reply(self, reply: bytes) -> None:
         """Send a reply after those that are pending."""
