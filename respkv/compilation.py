@@ -35,7 +35,7 @@ _HOT_BY_PACKAGE: Final = {
     "versions": "clock policy records",
     "resp": "numbers budget replies pipeline writer reader",
     "transport": "codec bounds frames packets steps rpc_methods turn",
-    "datatypes.types": "deadlines lists sorted_sets streams unions ranking receipt_part fields",
+    "datatypes.types": "deadlines lists sorted_sets entry_ids streams unions ranking receipt_part fields",
     "datatypes.elements": "causal_context cells numbers sections parts receipts names",
     "datatypes.kinds": "base strings hashes sets sorted_sets lists streams hidden table",
     "datatypes": "collection folding packed packed_hashes packed_totals validity",
@@ -60,6 +60,7 @@ _HOT_BY_PACKAGE: Final = {
     "commands.scripting": "scripts pipelines",
     "commands.shared": "elements expiry options",
     "commands.sorted_sets": "basic",
+    "commands.streams": "basic",
     "commands.strings": "counters basic",
     "node.clients": "script_pipelines schedule redirects command_stats shortcuts session transaction dispatch "
     "admission",

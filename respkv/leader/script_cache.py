@@ -380,8 +380,10 @@ class Scripts:
 
     def seconds_for(self, keys: list[bytes]) -> float:
         """Return how long a script may run here. Copying a large collection for a thread takes long, too."""
-        is_cheap_to_move = self.may_restart and not any(self.node.elements.is_divided(key) for key in keys)
-        return SCRIPT_S_MAX if is_cheap_to_move else FIXED_S_MAX
+        for key in keys:
+            if self.node.elements.is_divided(key):
+                return FIXED_S_MAX
+        return SCRIPT_S_MAX if self.may_restart else FIXED_S_MAX
 
     def note_time(self, script: Script, seconds: float) -> None:
         """Note how long a script has run, and log it if the node has served nobody else for long."""

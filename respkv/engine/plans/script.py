@@ -321,7 +321,7 @@ class ScriptRun(Caller):
             self._begin_write(used)
             if allowed.may_add and not self._scripts.allows_oom:
                 self._check_room(allowed, named)
-            self._written_bytes += sum(len(word) for word in words)
+            self._written_bytes += bytes_in(words)
             _check_written(self._written_bytes)
         if self.clock() > self.end:
             raise ScriptEndedError(_TOO_LONG)
