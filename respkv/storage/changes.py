@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from respkv.versions.records import identity, is_collection
+from respkv.versions.records import identity, is_collection, is_plain
 
 Change = tuple[int, bytes, bytes]
 """(partition, key, record). The record is what `Store.held` returns: only the identity of an open collection, and
@@ -40,14 +40,17 @@ class Listener(Protocol):
 class Feed:
     """The listeners of a store, and what they have not been told yet."""
 
-    __slots__ = ("_flush_stamps", "_listeners", "_noted", "is_on")
+    __slots__ = ("_before", "_flush_stamps", "_listeners", "_noted", "_unsure", "is_on")
 
     def __init__(self) -> None:
         self.is_on = False
         """Whether there is a listener. Otherwise the store notes nothing."""
         self._listeners: list[Listener] = []
-        self._noted: dict[bytes, tuple[int, bytes]] = {}
-        """The partition of each key that was written, and its record before the first of these writes."""
+        self._noted: list[Change] = []
+        self._before: dict[bytes, bytes] = {}
+        """The first write of each key, and the record that it has replaced."""
+        self._unsure: set[bytes] = set()
+        """The keys whose records may differ from what was noted by now, or be as they were before."""
         self._flush_stamps: dict[range, bytes] = {}
 
     def add(self, listener: Listener) -> None:
@@ -59,12 +62,17 @@ class Feed:
     def remove(self, listener: Listener) -> None:
         self._listeners = [other for other in self._listeners if other is not listener]
         if not self._listeners:
-            self.is_on, self._noted, self._flush_stamps = False, {}, {}
+            self.is_on, self._flush_stamps = False, {}
+            self._noted, self._before, self._unsure = [], {}, set()
 
-    def note(self, partition: int, key: bytes, old: bytes) -> None:
-        """Note a write of a key, given the record that it replaces."""
-        if key not in self._noted:
-            self._noted[key] = partition, old
+    def note(self, partition: int, key: bytes, *, old: bytes, new: bytes) -> None:
+        """Note a write of a key. Collections may be opened or packed before it is published."""
+        self._before.setdefault(key, old)
+        is_first = len(self._before) > len(self._noted)
+        if is_first:
+            self._noted.append((partition, key, new))
+        if not (is_first and is_plain(new) and old != new):
+            self._unsure.add(key)
 
     def note_flush(self, flush_stamps: dict[range, bytes]) -> None:
         self._flush_stamps.update(flush_stamps)
@@ -73,18 +81,26 @@ class Feed:
         """Tell the listeners what was noted. `held` returns the present record of a key."""
         if self._flush_stamps:
             flush_stamps, self._flush_stamps = self._flush_stamps, {}
+            self._unsure.update(self._before)
             for listener in self._listeners:
                 listener.on_flush(flush_stamps)
         if self._noted:
-            noted, self._noted = self._noted, {}
-            changes: list[Change] = []
-            for key, (partition, old) in noted.items():
-                record = held(partition, key)
-                if not _is_same(old, record):
-                    changes.append((partition, key, record))
+            changes = self._corrected(held) if self._unsure else self._noted
+            self._noted, self._before = [], {}
             if changes:
                 self.tell(changes)
         assert not self._noted, "rule 6: a listener does not write to the store"
+
+    def _corrected(self, held: Callable[[int, bytes], bytes]) -> list[Change]:
+        """Return the noted changes with the present records, without the keys that are as they were."""
+        changes: list[Change] = []
+        for partition, key, record in self._noted:
+            if key not in self._unsure:
+                changes.append((partition, key, record))
+            elif not _is_same(self._before[key], present := held(partition, key)):
+                changes.append((partition, key, present))
+        self._unsure.clear()
+        return changes
 
     def tell(self, changes: list[Change]) -> None:
         """Publish changes at once. That is for rows at the start, which may not stay in memory."""

@@ -371,12 +371,18 @@ class Store:
 
     def _put(self, partition: int, key: bytes, old: bytes | None, record: bytes) -> None:
         if self.feed.is_on:
-            self.feed.note(partition, key, self.held(partition, key))
+            self._tell_feed(partition, key, old=old or ABSENT, new=record)
         self.shards[partition][key] = record
         self.dirty.note(partition, key, old)
         self.newest = max(self.newest, record)
         self.tree_changes.note(partition, key, old or ABSENT, record, flush_stamp=self.flush_stamps[partition])
         self._record_bytes += len(record) - (len(old) if old is not None else -len(key) - ENTRY_OVERHEAD_BYTES)
+
+    def _tell_feed(self, partition: int, key: bytes, *, old: bytes, new: bytes) -> None:
+        if self.has_flush_stamp:
+            flush_stamp = self.flush_stamps[partition]
+            old, new = ABSENT if old < flush_stamp else old, ABSENT if new < flush_stamp else new
+        self.feed.note(partition, key, old=old, new=new)
 
     def forget(self, partition: int, key: bytes, *, by_all: bool = False, in_tables: bool = False) -> None:
         """Delete a record because all replicas do (`by_all`), or because this node held it for another one.
@@ -389,7 +395,7 @@ class Store:
         if old is None and self.resident and not in_tables:
             return
         if self.feed.is_on:
-            self.feed.note(partition, key, self.held(partition, key))
+            self._tell_feed(partition, key, old=old or ABSENT, new=ABSENT)
         self.elements.forget(key)
         self.tree_changes.note(partition, key, old or ABSENT, ABSENT, flush_stamp=self.flush_stamps[partition])
         if old:
@@ -702,7 +708,7 @@ class Store:
             new = without_expired_value(old, now_ms)
             if new is not old:
                 if self.feed.is_on:
-                    self.feed.note(partition, key, self.held(partition, key))
+                    self._tell_feed(partition, key, old=old, new=new)
                 # The hash trees need no update, because the identity stays the same.
                 self.shards[partition][key] = new
                 self.dirty.add(partition, key)
