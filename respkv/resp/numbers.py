@@ -167,7 +167,7 @@ def parse_bound(data: bytes) -> float | None:
 
     None is no number.
     """
-    if data.isdigit():
+    if data.removeprefix(b"-").isdigit() or data == b"-inf":
         return float(data)
     text = data.lstrip(b" \t\n\v\f\r")
     return float(data or b"0") if not data or _is_float(text) or _is_infinity(text) else None

@@ -121,6 +121,7 @@ HAS_DEADLINES: Final = 16
 IS_TIMED: Final = WILL_EXPIRE | HAS_DEADLINES
 """The traits of the records that are in a timetable."""
 
+_HIGHEST_ACTOR: Final = b"\xff" * 8
 _VALUE_HEADER: Final = bytes((VALUE, STRING))
 _LENGTH: Final = struct.Struct(">I")
 _EXPIRY: Final = struct.Struct(">QQ")
@@ -429,7 +430,7 @@ def is_identity(record: bytes) -> bool:
 
 def flushed_floor(below: bytes) -> bytes:
     """The floor of collections that have seen everything before a stamp (8 bytes)."""
-    return (int.from_bytes(below, "big") - 1).to_bytes(8, "big") + b"\xff" * 8
+    return stamped(stamp_at(below, 0) - 1, _HIGHEST_ACTOR)
 
 
 def floor_of(record: bytes) -> bytes:
