@@ -355,7 +355,8 @@ def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max:
                 if undo is not None and command.is_write and command.group != "scripting":
                     for key in named:
                         undo.keep(db.partition(key), key)
-            reply = _call(db, command, line, named)
+            # A long script writes its keys back with internal commands, which are not in the table.
+            reply = _run(db, line) if command is None else _call(db, command, line, named)
         except ClientError as error:
             # One that starts again goes on, to find all keys that it needs.
             if writes and _ends_transaction(error) and not _starts_again(db, asked_count):
