@@ -413,11 +413,16 @@ class Collection(Parts):
             self.merge(open_record(record, is_divisible=False))
             return
         changed, gone = take_short_body(record)
+        exchanged: dict[tuple[int, bytes], list[bytes]] = {}
         for kind, name, version in gone:
             if kind < 0:
                 changed[-kind] = self._overwrite(-kind, changed[-kind], version)
+            elif kind in changed and name in changed[kind]:
+                exchanged.setdefault((kind, name), []).append(version)
             elif not self._part_of(kind).replace_if(name, None, version, 0):
                 self._remove((kind, name), [version])
+        for (kind, name), versions in exchanged.items():
+            self._exchange((kind, name), versions, changed[kind].pop(name))
         for kind, cells in changed.items():
             part = self._part_of(kind)
             for name, cell in cells.items():
@@ -441,6 +446,15 @@ class Collection(Parts):
                 self._remove((kind, name), [versions[at : at + VERSION_BYTES]])
                 left[name] = cell
         return left
+
+    def _exchange(self, place: tuple[int, bytes], versions: list[bytes], theirs: Cell) -> None:
+        """Remove some entries of a cell and add those of a delta, in one step: each one moves a sorted set's member."""
+        kind, name = place
+        part = self._part_of(kind)
+        mine = part.cells.get(name)
+        left = None if mine is None else without(mine, versions)
+        self._note_gone(place, versions)
+        part.replace(name, theirs if left is None and not self.gone else self._with(left, theirs, place))
 
     def had_expired_before(self, other: Collection) -> bool:
         """Return whether a leader that did not know of this expiry has written the other copy after it.
@@ -504,6 +518,9 @@ class Collection(Parts):
         cell = part.replace(name, None) if part is not None else None
         if part is not None and cell is not None and (left := without(cell, versions)) is not None:
             part.replace(name, left)
+        self._note_gone(place, versions)
+
+    def _note_gone(self, place: tuple[int, bytes], versions: list[bytes]) -> None:
         unseen = [version for version in versions if not self.context.has_seen(version)]
         if unseen:
             held = self.gone.setdefault(place, [])
@@ -516,19 +533,19 @@ class Collection(Parts):
             return None if self.context.has_seen(theirs[:VERSION_BYTES]) else theirs
         values, totals = entries_of(mine)
         held = versions_in(mine) if mine is not None else []
-        gone = self.gone.get(place, [])
-
-        def is_new(entry: bytes) -> bool:
-            version = entry[:VERSION_BYTES]
-            return version not in held and version not in gone and not self.context.has_seen(version)
-
+        known = held + self.gone[place] if place in self.gone else held
         their_values, their_totals = entries_of(theirs)
         new_totals = [
             total
             for total in their_totals
-            if is_new(total) and (not is_sum(total) or anchor_of(total) in held or is_new(anchor_of(total)))
+            if self._is_new(total, known)
+            and (not is_sum(total) or anchor_of(total) in held or self._is_new(anchor_of(total), known))
         ]
-        return joined([*values, *filter(is_new, their_values)], totals + new_totals)
+        return joined(values + [value for value in their_values if self._is_new(value, known)], totals + new_totals)
+
+    def _is_new(self, entry: bytes, known: list[bytes]) -> bool:
+        version = entry[:VERSION_BYTES]
+        return version not in known and not self.context.has_seen(version)
 
     def _drop_empty(self) -> None:
         if any(not part.cells for part in self.parts.values()):

@@ -10,6 +10,7 @@ import pytest
 
 from respkv.datatypes.types import ranking
 from respkv.datatypes.types.ranking import Ranking, ranked
+from tests.support.leaders import Peer
 
 SCORES = (-math.inf, -2.0, -0.5, 0.0, 1e-300, 2.0, math.inf)
 
@@ -23,15 +24,18 @@ def test_a_ranking_is_a_sorted_list(monkeypatch: pytest.MonkeyPatch) -> None:
         expected.sort()
         for number in range(300):
             # The size grows at first and then falls, so that blocks are split and removed.
-            match rng.choice(
-                ["add", "add", "add", "remove", "pop"] if number < 150 else ["add", "remove", "remove", "pop"]
-            ):
+            match rng.choice(["add", "move", "remove", "pop", *(["add", "add"] if number < 150 else ["remove"])]):
                 case "add":
                     member = (rng.choice(SCORES), b"new%d" % number)
                     insort(expected, member)
                     order.add(ranked(*member))
                 case "remove" if expected:
                     order.remove(ranked(*expected.pop(rng.randrange(len(expected)))))
+                case "move" if expected:
+                    old = expected.pop(rng.randrange(len(expected)))
+                    member = (rng.choice(SCORES), old[1])
+                    insort(expected, member)
+                    order.move(old=ranked(*old), new=ranked(*member))
                 case "pop":
                     count = rng.randrange(4)
                     assert order.pop(count, is_last=False) == expected[:count]
@@ -45,3 +49,16 @@ def test_a_ranking_is_a_sorted_list(monkeypatch: pytest.MonkeyPatch) -> None:
             assert order.slice(0, len(expected)) == expected
             score, name = rng.choice([(2.0, b""), (math.inf, b""), (-0.5, b"new50"), *expected])
             assert order.rank(score, name) == bisect_left(expected, (score, name))
+
+
+def test_an_increment_moves_a_member_once_on_a_replica(monkeypatch: pytest.MonkeyPatch) -> None:
+    leader, replica = Peer(1), Peer(2)
+    leader.do("ZADD k " + " ".join(f"{number} m{number}" for number in range(40)), "ZINCRBY k 1 m7")
+    replica.receive(leader.sent.pop())
+    assert replica.do("ZRANK k m7") == [b"7"]
+    leader.do("ZINCRBY k 2.5 m7")
+    steps: list[bytes] = []
+    monkeypatch.setattr(ranking, "insort", lambda block, member: (steps.append(member), insort(block, member)))
+    replica.receive(*leader.sent)
+    assert steps == [ranked(10.5, b"m7")]
+    assert replica.do("ZRANK k m7") == [b"10"]

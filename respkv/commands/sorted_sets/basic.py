@@ -39,7 +39,9 @@ def scored(found: Sequence[Scored], resp: int, *, is_nested: bool = True) -> byt
     """Encode members with their scores. Each pair is an array of its own, but not in RESP2."""
     if resp == 3 and is_nested:
         return array([b"*2\r\n" + bulk(name) + double(score, 3) for score, name in found])
-    return b"*%d\r\n" % (2 * len(found)) + b"".join([bulk(name) + double(score, resp) for score, name in found])
+    if resp == 3:
+        return b"*%d\r\n" % (2 * len(found)) + b"".join([bulk(name) + double(score, 3) for score, name in found])
+    return bulks([word for score, name in found for word in (name, format_double(score))])
 
 
 def store(db: Keyspace, key: bytes, found: Sequence[Scored]) -> bytes:

@@ -20,7 +20,7 @@ import msgspec
 from librt.strings import read_u64_be
 from xxhash import xxh64_digest, xxh64_intdigest
 
-from respkv.datatypes.elements.cells import Cell
+from respkv.datatypes.elements.cells import Cell, entries_of
 
 CELLS_MAX = 256
 """With more cells a section is split. When a quarter of it is left in all sections, they become a single one. It is not
@@ -410,7 +410,13 @@ class Cells:
 def size_of(cell: Cell) -> int:
     if isinstance(cell, bytes):
         return len(cell)
-    return sum([len(entry) for entries in cell for entry in entries])
+    size = 0
+    values, totals = entries_of(cell)
+    for value in values:
+        size += len(value)
+    for total in totals:
+        size += len(total)
+    return size
 
 
 def bytes_in(cells: dict[bytes, Cell]) -> int:

@@ -11,6 +11,8 @@ from bisect import bisect_left, bisect_right, insort
 from itertools import accumulate
 from typing import Final
 
+from librt.strings import read_f64_be
+
 BLOCK_MAX: Final = 512
 NAME_AT: Final = 9
 """Where the name begins in a ranked member."""
@@ -32,8 +34,7 @@ def ranked_as(packed: bytes, name: bytes) -> bytes:
 
 
 def scored(member: bytes) -> tuple[float, bytes]:
-    score = member[1:NAME_AT]
-    return _SCORE.unpack(score if member[0] else score.translate(_INVERTED))[0], member[NAME_AT:]
+    return read_f64_be(member if member[0] else member[:NAME_AT].translate(_INVERTED), 1), member[NAME_AT:]
 
 
 class Ranking:
@@ -80,6 +81,20 @@ class Ranking:
         del block[place]
         if not block:
             self._drop(number)
+
+    def move(self, *, old: bytes, new: bytes) -> None:
+        """Give a member another score. A small change mostly leaves it in its block, and so the ranks of all blocks."""
+        bounds = self._bounds
+        number = bisect_right(bounds, old)
+        if (number and new < bounds[number - 1]) or (number < len(bounds) and new >= bounds[number]):
+            self.remove(old)
+            self.add(new)
+            return
+        block = self._blocks[number]
+        place = bisect_left(block, old)
+        assert block[place] == old
+        del block[place]
+        insort(block, new)
 
     def pop(self, count: int, *, is_last: bool) -> list[tuple[float, bytes]]:
         """Remove the first or the last members, and return their scores and names.

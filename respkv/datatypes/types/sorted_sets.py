@@ -18,9 +18,12 @@ from collections.abc import Iterator
 from math import isfinite, isinf, isnan
 from typing import Final
 
+from librt.strings import read_f64_be
+
 from respkv.datatypes.elements.cells import (
     AT_LEAST,
     NO_RESULT,
+    TOTAL_BEGAN_AT,
     TOTAL_HEADER_BYTES,
     Cell,
     counting,
@@ -35,7 +38,7 @@ from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.elements.receipts import NAME_AT
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.types.ranking import Ranking, ranked_as
-from respkv.versions.records import STAMP_BYTES, VERSION_BYTES
+from respkv.versions.records import STAMP_BYTES, VERSION_BYTES, stamp_at
 
 _SCORE: Final = struct.Struct(">d")
 SCORE_END: Final = VERSION_BYTES + 8
@@ -43,6 +46,7 @@ SCORE_END: Final = VERSION_BYTES + 8
 SCORE_TOTAL: Final = struct.Struct(">dd")
 """The numbers in a total: the sum of the increments, and the score after the last one."""
 SCORE_TOTAL_BYTES: Final = TOTAL_HEADER_BYTES + 16
+_RESULT_AT: Final = TOTAL_HEADER_BYTES + 8
 _ROUNDINGS_MAX: Final = 3
 RANKED_BYTES: Final = 75
 """The memory that the order of a sorted set takes for each member."""
@@ -73,11 +77,13 @@ class SortedSet(Part):
         if self._reduced is not None and name in self._reduced:
             before = self._reduced.pop(name)
         score = None if cell is None else self._score_to_rank(name, cell)
-        if score != before:
-            if before is not None:
-                ranking.remove(ranked_as(before, name))
+        if before is None:
             if score is not None:
                 ranking.add(ranked_as(score, name))
+        elif score is None:
+            ranking.remove(ranked_as(before, name))
+        elif score != before:
+            ranking.move(old=ranked_as(before, name), new=ranked_as(score, name))
 
     def _score_to_rank(self, name: bytes, cell: Cell) -> bytes:
         if isinstance(cell, bytes):
@@ -199,7 +205,7 @@ class Doubles(Numbers):
 
     def has_increment(self, total: bytes) -> bool:
         is_whole = len(total) == SCORE_TOTAL_BYTES or (len(total) > SCORE_TOTAL_BYTES and is_sum(total))
-        return is_whole and is_score_at(total, TOTAL_HEADER_BYTES) and is_score_at(total, SCORE_TOTAL_BYTES - 8)
+        return is_whole and is_score_at(total, TOTAL_HEADER_BYTES) and is_score_at(total, _RESULT_AT)
 
     def beyond(self, total: bytes, amount: bytes) -> bytes:
         left = unpack_score(self.amount_in(total)) - unpack_score(amount)
@@ -265,12 +271,18 @@ def _packed_score_of(cell: Cell) -> bytes:
 def scoring(cell: Cell) -> tuple[list[bytes], list[bytes]]:
     """Return the values from the latest plain one on, in their order, and the totals that add to them."""
     values, totals = entries_of(cell)
+    if len(values) <= 1 and len(totals) <= 1 and not (values and totals and _overrides(values[0], totals[0])):
+        return values, totals
     first = len(values) - 1
     while first >= 0 and len(values[first]) > SCORE_END:
         first -= 1
     if first < 0:
         return values, counting([[], totals])[1]
     return values[first:], counting([[values[first]], totals])[1]
+
+
+def _overrides(value: bytes, total: bytes) -> bool:
+    return len(value) == SCORE_END and stamp_at(total, TOTAL_BEGAN_AT) <= stamp_at(value, 0)
 
 
 def winner_of(values: list[bytes]) -> bytes | None:
@@ -287,12 +299,11 @@ def winner_of(values: list[bytes]) -> bytes | None:
 
 def score_of(cell: Cell) -> float:
     if isinstance(cell, bytes):
-        return float(_SCORE.unpack_from(cell, VERSION_BYTES)[0])
+        return read_f64_be(cell, VERSION_BYTES)
     values, totals = scoring(cell)
     winner = winner_of(values)
-    sums = [SCORE_TOTAL.unpack_from(total, TOTAL_HEADER_BYTES) for total in totals]
     if is_result_current(winner, totals):
-        return float(sums[0][1])
-    score = _SCORE.unpack_from(winner, VERSION_BYTES)[0] if winner is not None else 0.0
-    total = float(score + sum(amount for amount, _ in sums))
+        return read_f64_be(totals[0], _RESULT_AT)
+    score = read_f64_be(winner, VERSION_BYTES) if winner is not None else 0.0
+    total = float(score + sum([read_f64_be(total, TOTAL_HEADER_BYTES) for total in totals]))
     return total if total == total else 0.0  # noqa: PLR0124 - infinities of two leaders may give NaN
