@@ -9,33 +9,25 @@ from typing import Final
 
 from librt.strings import read_u16_be
 
-from respkv.resp.numbers import plain_number, read_integer
-from respkv.resp.writer import bulks
+from respkv.resp.numbers import read_integer
 
-_TEXTS: Final = frozenset(b"+-")
-_NUMBERS: Final = frozenset(b":(")
-_WORDS: Final = frozenset(b",#_")
-_BLOBS: Final = frozenset(b"$!=")
-_NULLABLE: Final = frozenset(b"$*")
-_LISTS: Final = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2}
-"""The number of replies for each unit of the length."""
-_DIGITS_MAX: Final = 10
+# The first bytes of replies. Compiled, a search in these creates no objects.
+_LINES: Final = b"+-,#_"
+_NUMBERS: Final = b":("
+_BLOBS: Final = b"$!="
+_NULLABLE: Final = b"$*"
+_LISTS: Final = b"*~>"
+_STRING: Final = 0x24
+_MAP: Final = 0x25
+_MINUS: Final = 0x2D
 _DOUBLE: Final = 0x2C
+_ZERO: Final = 0x30
 _CRLF: Final = 0x0D0A
+_DIGITS_MAX: Final = 10
 
 
 def are_replies(data: bytes, *, count: int = 1) -> bool:
     """Return whether this is exactly so many complete replies of RESP2 or RESP3."""
-    if data.startswith(b":") and data.endswith(b"\r\n"):
-        numbers = data[1:-2]
-        if count == 1 and plain_number(numbers) >= 0:
-            return True
-        if numbers.count(b"\r\n:") == count - 1 and all(map(bytes.isdigit, numbers.split(b"\r\n:"))):
-            return True
-    # Most long replies are arrays of strings without line ends. Packing their strings again takes a fifth of the time
-    # of the loop below.
-    if count == 1 and data[:1] == b"*" and bulks(data.split(b"\r\n")[2::2]) == data:
-        return True
     return _end_of(data, 0, count) == len(data)
 
 
@@ -62,29 +54,46 @@ def _line_end(data: bytes, position: int) -> int:
 def _end_of(data: bytes, position: int, wanted: int) -> int:
     """Return the end of `wanted` replies that begin at a position, or -1 if one is malformed or incomplete."""
     while wanted:
-        end = _line_end(data, position)
-        if end <= position or wanted > len(data):
+        if position + 2 >= len(data) or wanted > len(data):
             return -1
-        kind, rest = data[position], data[position + 1 : end]
-        position = end + 2
+        kind = data[position]
         wanted -= 1
-        if kind in _TEXTS or kind in _WORDS or (rest == b"-1" and kind in _NULLABLE):
-            continue
-        if kind in _NUMBERS:
-            if not rest.removeprefix(b"-").isdigit():
-                return -1
-            continue
-        if not rest.isdigit() or len(rest) > _DIGITS_MAX:
-            return -1
-        if kind in _BLOBS:
-            position += read_integer(rest) + 2
-            if data[position - 2 : position] != b"\r\n":
-                return -1
-        elif kind in _LISTS:
-            wanted += read_integer(rest) * _LISTS[kind]
+        is_blob = kind == _STRING or kind in _BLOBS
+        if is_blob or kind in _LISTS or kind == _MAP:
+            end, length = position + 1, 0
+            while end - position <= _DIGITS_MAX and _is_digit(data, end):
+                length = 10 * length + data[end] - _ZERO
+                end += 1
+            if end == position + 1:
+                end = position + 3 if kind in _NULLABLE and data[end : end + 2] == b"-1" else -1
+            elif is_blob:
+                end = end + 2 + length if _is_line_end(data, end) else -1
+            else:
+                wanted += 2 * length if kind == _MAP else length
+        elif kind in _NUMBERS:
+            end = _end_of_digits(data, position + 2 if data[position + 1] == _MINUS else position + 1)
         else:
+            end = _line_end(data, position) if kind in _LINES else -1
+        if not _is_line_end(data, end):
             return -1
+        position = end + 2
     return position
+
+
+def _end_of_digits(data: bytes, start: int) -> int:
+    """Return where the digits end that begin at a position, or -1 if there are none."""
+    end = start
+    while _is_digit(data, end):
+        end += 1
+    return end if end > start else -1
+
+
+def _is_digit(data: bytes, position: int) -> bool:
+    return position < len(data) and 0 <= data[position] - _ZERO <= 9
+
+
+def _is_line_end(data: bytes, position: int) -> bool:
+    return 0 <= position < len(data) - 1 and read_u16_be(data, position) == _CRLF
 
 
 def blobs_in(reply: bytes) -> list[bytes]:

@@ -54,6 +54,7 @@ MALFORMED = [
     b"$3\r\nabcde",
 ]
 MALFORMED += [b"$99999999999999999999\r\n", b"*1000000000\r\n", b"*2\r\n:1\r\n", b"%1\r\n:1\r\n"]
+MALFORMED += [b":-\r\n", b":1x\r\n", b"$\r\n\r\n", b"$-2\r\n", b"%-1\r\n", b"$1x\na\r\n", b"*00000000000\r\n"]
 
 
 @pytest.mark.parametrize("data", MALFORMED)
