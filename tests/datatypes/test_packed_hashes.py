@@ -129,3 +129,14 @@ def test_a_leader_and_its_replica_open_no_small_hash() -> None:
     assert leader.do("HSET k 7 2", "HSET k new 3", "HGET k 7", "HMGET k 7 new", "HGETALL k") == b"0 1 2 3 3".split()
     replica.receive(*leader.sent)
     assert replica.whole() == leader.whole()
+
+
+def test_a_replica_that_has_missed_a_field_differs_until_it_gets_it() -> None:
+    leader, replica = Peer(1), Peer(2)
+    for name in "abc":
+        leader.do(f"HSET k {name} 1")
+    first, missed, last = leader.sent
+    replica.receive(first, last)
+    assert records.identity(replica.whole()[1]) != records.identity(leader.whole()[1])
+    replica.receive(missed)
+    assert contents(replica.whole()[1]) == contents(leader.whole()[1])

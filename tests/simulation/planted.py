@@ -21,6 +21,7 @@ from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE
 from respkv.simulation.verdict import Verdict, play
 from tests.cluster import test_ring_paxos
+from tests.datatypes import test_packed_hashes
 from tests.linearizable import test_linearizable_copies as decided
 from tests.linearizable import test_linearizable_leaders as leaders
 from tests.node import test_joining, test_rings, test_shortcuts
@@ -196,6 +197,7 @@ SCENES: dict[str, Callable[[], None]] = {
         test_unions.test_the_first_setbit_of_both_sides_on_a_long_string_keeps_both_bits, "PERSIST {}"
     ),
     # Linearizable databases.
+    "packed hash skips a delta": test_packed_hashes.test_a_replica_that_has_missed_a_field_differs_until_it_gets_it,
     "proposals ordered by stamp": leaders.test_a_later_proposal_of_a_deposed_leader_loses,
     "write decided key by key": leaders.test_a_write_of_several_keys_takes_effect_whole,
     "write stored before it is decided": leaders.test_a_later_proposal_of_a_deposed_leader_loses,

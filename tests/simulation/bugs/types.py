@@ -14,6 +14,8 @@ from respkv.datatypes.elements import cells, parts
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import Cell, with_increment
 from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.packed_hashes import after_field_write, is_field_write
+from respkv.datatypes.packed_totals import last_interval
 from respkv.datatypes.types import unions
 from respkv.datatypes.types.consumer_groups import Group
 from respkv.datatypes.types.receipt_part import Receipts
@@ -22,8 +24,20 @@ from respkv.leader import executor, summaries
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
 from respkv.leader.renewals import ActorRenewal
+from respkv.storage import store
 from respkv.storage.store import Store
-from respkv.versions.records import COLLECTION, VERSION_BYTES, identity, is_visible
+from respkv.versions.records import (
+    ACTOR_AT,
+    COLLECTION,
+    INTERVAL_AFTER_AT,
+    INTERVAL_BYTES,
+    INTERVAL_LAST_AT,
+    LAST_IN_INTERVAL_AT,
+    VERSION_BYTES,
+    identity,
+    is_collection,
+    is_visible,
+)
 from tests.simulation.bug import SLOPPY, STRICT, Patch, bug
 
 BUSY: dict[str, Any] = {
@@ -72,6 +86,20 @@ def early_removal_forgotten() -> list[Patch]:
         self.gone = {}
 
     return [(Collection, "_remove", forget)]
+
+
+@bug("packed hash skips a delta", faults=("cut", "stop", "kill"), directives=SLOPPY, **BUSY)
+def packed_hash_skips_a_delta() -> list[Patch]:
+    """A replica splices a field into a packed hash, and claims to have the earlier deltas, which it has missed."""
+
+    def splice(record: bytes, delta: bytes) -> bytes | None:
+        at = last_interval(record, delta, ACTOR_AT) if is_field_write(delta) and is_collection(record) else 0
+        last = record[at + LAST_IN_INTERVAL_AT : at + INTERVAL_BYTES]
+        if at and last < delta[INTERVAL_AFTER_AT:INTERVAL_LAST_AT]:
+            delta = delta[:INTERVAL_AFTER_AT] + last + delta[INTERVAL_LAST_AT:]
+        return after_field_write(record, delta)
+
+    return [(store, "after_field_write", splice)]
 
 
 @bug("one context for all ranges", faults=("kill",), section_cells=4)
