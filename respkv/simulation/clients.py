@@ -84,7 +84,7 @@ class Connection:
             request.region = self.process.region
             if self.uses_scripts and transaction is None:
                 sent.append(maybe_in_script(words, rng, is_together=bool(self.prefix)))
-            elif world.scenario.undeclared and transaction is None:
+            elif world.scenario.undeclared and transaction is None and words[0] not in {b"SET", b"MSET"}:
                 sent.append(with_undeclared_keys(words, is_together=bool(self.prefix)))
             else:
                 sent.append(words)

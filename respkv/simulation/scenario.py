@@ -110,7 +110,8 @@ class Scenario:
     bursts: bool = False
     """Whether pipelines often repeat a command on one key."""
     undeclared: bool = False
-    """Whether clients send their commands inside scripts that declare no keys, as far as possible."""
+    """Whether clients send their commands inside scripts that declare no keys. SET and MSET stay plain, so that a
+    leader can miss them."""
     operates: bool = False
     """Whether clients send RESPKV REPAIR and RESPKV REBUILD, and everything is repaired once more at the end."""
     newcomers: int = 0

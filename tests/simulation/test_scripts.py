@@ -1,11 +1,15 @@
-"""Scripts and functions outlast the processes that know them."""
+"""Scripts and functions outlast the processes that know them, and keep the promises with undeclared keys."""
 
 from __future__ import annotations
+
+from dataclasses import replace
 
 import pytest
 
 from respkv.scripting.machine import sha1_of
 from respkv.simulation.clients import Reader
+from respkv.simulation.seeds import draw
+from respkv.simulation.verdict import play
 from tests.simulation.scene import Scene
 
 SCRIPT = b"return redis.call('INCR', KEYS[1])"
@@ -61,3 +65,10 @@ def test_a_script_finds_recent_values_of_undeclared_keys_after_its_first_write()
     assert (
         client.ask(*([b"EVAL", source, b"1", b"{%b}" % name.encode()] for name in names[:20])) == [[b"job", b"x"]] * 20
     )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [4, 7, 10, 11])
+def test_commands_in_scripts_that_declare_no_keys_pass_all_checks(seed: int) -> None:
+    scenario = replace(draw(seed), undeclared=True, faults=("cut", "slow-link"), fault_pause_s=0.4, think_s=0.03)
+    assert play(scenario).violations == []

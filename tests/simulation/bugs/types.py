@@ -154,7 +154,17 @@ def stranger_confirms_version() -> list[Patch]:
     ]
 
 
-@bug("summaries taken as equal", faults=("cut", "slow-link"), directives=STRICT, undeclared=True, **BUSY)
+@bug(
+    "summaries taken as equal",
+    faults=("slow-link",),
+    directives=STRICT,
+    undeclared=True,
+    kinds=("strings",),
+    nodes=3,
+    load_s=4.0,
+    forgets=False,
+    **BUSY,
+)
 def summaries_taken_as_equal() -> list[Patch]:
     """A script uses undeclared keys as its leader holds them, whatever the replicas have answered."""
     return [(summaries._Comparison, "agrees_at", lambda self, place: True)]
