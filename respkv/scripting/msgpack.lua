@@ -6,6 +6,7 @@ local fail, integer, integer_bytes = respkv.fail, respkv.integer, respkv.integer
 
 local DEPTH_MAX = 16
 local INTEGER_MAX = 2 ^ 63
+local MISSING = "Missing bytes in input."
 
 -- Returns the head of a string, an array or a map: its length is part of the first byte, or follows in 1, 2 or 4 bytes.
 local function head(length, short, short_max, head_8, head_16)
@@ -17,6 +18,12 @@ local function head(length, short, short_max, head_8, head_16)
     return char(head_16) .. integer_bytes(length, 2)
   end
   return char(head_16 + 1) .. integer_bytes(length, 4)
+end
+
+-- The heads of short strings.
+local HEADS = {}
+for length = 0, 255 do
+  HEADS[length] = head(length, 160, 31, 217, 218)
 end
 
 local function pack_number(number)
@@ -51,40 +58,44 @@ local function array_length(value)
   return is_array and longest == count and count or nil, count
 end
 
-local function pack_value(value, parts, depth)
+-- Adds pieces to `parts`, which has `last` of them. Returns how many it has afterwards.
+local function pack_value(value, parts, last, depth)
   local kind = type(value)
+  last = last + 1
   if kind == "string" then
-    parts[#parts + 1] = head(#value, 160, 31, 217, 218)
-    parts[#parts + 1] = value
+    parts[last] = HEADS[#value] or head(#value, 160, 31, 217, 218)
+    last = last + 1
+    parts[last] = value
   elseif kind == "number" then
-    parts[#parts + 1] = pack_number(value)
+    parts[last] = pack_number(value)
   elseif kind == "boolean" then
-    parts[#parts + 1] = value and "\195" or "\194"
+    parts[last] = value and "\195" or "\194"
   elseif kind ~= "table" or depth == DEPTH_MAX then
-    parts[#parts + 1] = "\192"
+    parts[last] = "\192"
   else
     local length, count = array_length(value)
     if length then
-      parts[#parts + 1] = head(length, 144, 15, nil, 220)
+      parts[last] = head(length, 144, 15, nil, 220)
       for index = 1, length do
-        pack_value(value[index], parts, depth + 1)
+        last = pack_value(value[index], parts, last, depth + 1)
       end
     else
-      parts[#parts + 1] = head(count, 128, 15, nil, 222)
+      parts[last] = head(count, 128, 15, nil, 222)
       for key, item in next, value do
-        pack_value(key, parts, depth + 1)
-        pack_value(item, parts, depth + 1)
+        last = pack_value(item, parts, pack_value(key, parts, last, depth + 1), depth + 1)
       end
     end
   end
+  return last
 end
 
 -- Returns `size` bytes from `position` on, and the position after them.
 local function take(data, position, size)
-  if position + size - 1 > #data then
-    fail("Missing bytes in input.")
+  local after = position + size
+  if after > #data + 1 then
+    fail(MISSING)
   end
-  return sub(data, position, position + size - 1), position + size
+  return sub(data, position, after - 1), after
 end
 
 local unpack_value
@@ -115,10 +126,11 @@ local LONG = {
 }
 
 function unpack_value(data, position)
-  local head
-  head, position = take(data, position, 1)
-  local code = byte(head)
-  if code < 128 or code >= 224 then
+  local code = byte(data, position)
+  position = position + 1
+  if not code then
+    fail(MISSING)
+  elseif code < 128 or code >= 224 then
     return code < 128 and code or code - 256, position
   elseif code < 160 then
     return unpack_table(data, position, code % 16, code < 144)
@@ -171,9 +183,9 @@ respkv.cmsgpack = {
     if count == 0 then
       respkv.fail_argument(0, "pack", "MessagePack pack needs input.")
     end
-    local parts = {}
+    local parts, last = {}, 0
     for index = 1, count do
-      pack_value((select(index, ...)), parts, 0)
+      last = pack_value((select(index, ...)), parts, last, 0)
     end
     return concat(parts)
   end,
