@@ -202,6 +202,8 @@ class ScriptRun(Caller):
         self._prefix = db.prefix = prefix_of(asked[0]) if asked else SPREAD
         self._ready = asked
         """The keys that the script may use."""
+        self._home = -1
+        """Their home, once it was needed."""
         if db.usable is None:
             db.usable = set(asked)
         self._known = db.usable
@@ -377,7 +379,10 @@ class ScriptRun(Caller):
             # It has declared no keys. The first one decides where it runs.
             self._needed.append(key)
             raise NotReadyError
-        if self._scripts.node.home_of(key) != self._scripts.node.home_of(ready[0]):
+        home_of = self._scripts.node.home_of
+        if self._home < 0:
+            self._home = home_of(ready[0])
+        if home_of(key) != self._home:
             raise CrossSlotError
         self._admitted_bytes += len(key) + PART_BYTES
         if self._admitted_bytes > WRITTEN_BYTES_MAX:

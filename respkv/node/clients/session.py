@@ -572,7 +572,11 @@ class Session(ScheduledClient):
                 context.tracking.end_exception(self)
         result = dispatcher.start(command, request, keys, self)
         if isinstance(result, list):
-            self._wait_for(command, result, dispatcher.users_of(command, words, keys))
+            if self.scripts and result[0] is None:
+                # It is a script. `_send_scripts` notes its keys later, so that the next one can join it.
+                self.pending.append(result)
+            else:
+                self._wait_for(command, result, dispatcher.users_of(command, words, keys))
             return False
         command.statistics.calls += 1
         if result is not None:
@@ -585,8 +589,6 @@ class Session(ScheduledClient):
             self._add_reply(reply_slot[0])
             return
         self.pending.append(reply_slot)
-        if self.scripts:
-            return  # It is a script. `_send_scripts` notes its keys later, so that the next one can join it.
         if not users or command.blocks:
             self._barrier = True
             self._blocked = reply_slot if command.blocks else None
