@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-ROW_S_MAX = 300
+ROW_S_MAX = 600
 VERDICTS = {True: "met", False: "MISSED", None: ""}
 
 

@@ -22,7 +22,6 @@ from tools.cluster.harness import NodeProcess, running_cluster
 COPIES = 3
 DEPTH = 16
 """Of pipelines."""
-FILLING_CLIENTS = 6
 QUIET_S = 0.1
 QUIET_SHARE = 0.06
 """Servers are quiet if they take less than this share of a core each, for `QUIET_S`."""
@@ -39,6 +38,8 @@ class System:
     ports: Sequence[int]
     """Those that clients use."""
     clients: int = CLIENTS
+    filling_clients: int = 6
+    """Few, so that their buffers do not count as the memory of keys."""
     greeting: Operation = ()
     """What each client sends first."""
     filled: set[object] = field(default_factory=set)
@@ -117,7 +118,7 @@ class Bench:
 
     def write(self, system: System, operations: Iterable[Operation]) -> None:
         """Send operations that are not measured."""
-        system.play(self.replayer, encode(operations), clients=FILLING_CLIENTS, depth=DEPTH)
+        system.play(self.replayer, encode(operations), clients=system.filling_clients, depth=DEPTH)
         system.wait_quiet()
 
     def _keys(self, mix: Mix) -> int:

@@ -41,8 +41,8 @@ class Library(NamedTuple):
 
 
 LIBRARIES = (
-    Library("Celery", (sys.executable, "-m", "tools.benchmarks.loads.celery_jobs"), 500),
-    Library("BullMQ", ("node", str(Path(__file__).with_name("bullmq_jobs.cjs"))), 1500, ("node", "bullmq")),
+    Library("Celery", (sys.executable, "-m", "tools.benchmarks.loads.celery_jobs"), 400),
+    Library("BullMQ", ("node", str(Path(__file__).with_name("bullmq_jobs.cjs"))), 1000, ("node", "bullmq")),
 )
 
 

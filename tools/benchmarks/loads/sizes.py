@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 
 from tools.benchmarks.loads import mixes
 from tools.benchmarks.loads.bench import COPIES, DEPTH, Bench, System, median_us, processor_us, ratio
 from tools.benchmarks.rows import Figure, Figures
 
 HEADS = ("figure", "these nodes", "three nodes", "ratio")
+COMMANDS = [replace(mix, keys=10_000) for mix in (mixes.SET, mixes.GET)]
 CLIENTS_PER_NODE = 16
 PATIENT = ("--request-timeout", "20000")
 """The more nodes, the more requests are under way, but all share the cores of one machine."""
@@ -32,13 +34,13 @@ def size(bench: Bench, *, count: int) -> Figures:
     with bench.respkv(*PATIENT, count=count) as sized, bench.respkv(*PATIENT) as three, bench.valkey(count=1) as peer:
         systems = sized, three, peer
         for system in systems:
-            system.clients = CLIENTS_PER_NODE * len(system.nodes)
-            bench.fill(system, mixes.SET)
+            system.clients = system.filling_clients = CLIENTS_PER_NODE * len(system.nodes)
+            bench.fill(system, COMMANDS[0])
         time.sleep(SETTLING_S * bench.scale)
         idle, idle_of_three, idle_of_peer = _idle_shares(systems, IDLE_S * bench.scale)
         name = f"an idle node of {count}, share of a core (Valkey: {idle_of_peer:.2%})"
         yield Figure(name, (f"{idle / count:.2%}", f"{idle_of_three / COPIES:.2%}", ""))
-        for mix in (mixes.SET, mixes.GET):
+        for mix in COMMANDS:
             costs = bench.costs(mix, [sized, three], depth=DEPTH)
             own, of_three = map(processor_us, costs)
             idling_us = [cost.elapsed_us * idle for cost in costs[0]]
