@@ -7,6 +7,7 @@ import pytest
 from respkv.coordinator.batches import ReadBatch
 from respkv.databases import linearizable_prefix
 from respkv.placement.ring import BOTH
+from respkv.simulation.clients import Reader
 from respkv.simulation.linearizable_load import LinearizableLoad
 from tests.simulation.listener import Listener
 from tests.simulation.scene import Scene
@@ -207,3 +208,16 @@ def test_a_script_and_an_invalidation_reach_the_other_regions() -> None:
     assert call(scene, near, f"EVALSHA {sha1.decode()} 1 k") == b"OK"
     scene.run(0.5)
     assert client.texts()[:1] == [[b"k"]]
+
+
+def test_pipelined_scripts_take_as_long_as_pipelined_reads() -> None:
+    scene = three_regions(SMALL)
+    far = (leader(scene) + 1) % len(NAMES)
+    assert call(scene, far, "SET k v") == b"OK"
+    took_s = []
+    for words in ([b"GET", b"k"], [b"EVAL_RO", b"return redis.call('GET', KEYS[1])", b"1", b"k"]):
+        began = scene.world.schedule.now
+        replies = Reader(scene.world, scene.process(far)).ask([b"SELECT", b"2"], *[words] * 50)
+        assert replies[1:] == [b"v"] * 50
+        took_s.append(scene.world.schedule.now - began)
+    assert took_s[1] < 1.5 * took_s[0]
