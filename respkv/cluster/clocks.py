@@ -13,23 +13,56 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Container, Iterable, Mapping
+from typing import Final
 
 from respkv.ids import NodeId
 
-SAMPLES_MAX = 16
-SAMPLE_AGE_MAX_S = 15.0
-FAR_SPAN_S = 0.5
+SAMPLES_MAX: Final = 16
+SAMPLE_AGE_MAX_S: Final = 15.0
+FAR_SPAN_S: Final = 0.5
 """A peer in another region counts once it was heard for so long. After a cut, its old messages arrive at once."""
 PEERS_MIN = 2
 """With one peer, nobody can say whose clock is wrong."""
+
+
+class _Samples:
+    """The latest samples of one peer. They are read several times in each round of gossip, and change less often."""
+
+    def __init__(self) -> None:
+        self._offsets_ms: deque[float] = deque(maxlen=SAMPLES_MAX)
+        """The peer's wall clock minus this node's monotonic clock."""
+        self._came_at: deque[float] = deque(maxlen=SAMPLES_MAX)
+        self.is_empty = True
+        self.best_ms = self.first_at = self.last_at = 0.0
+
+    def add(self, offset_ms: float, *, now: float) -> None:
+        self._offsets_ms.append(offset_ms)
+        self._came_at.append(now)
+        self._summarize()
+
+    def drop_old(self, now: float) -> None:
+        while not self.is_empty and now - self.first_at > SAMPLE_AGE_MAX_S:
+            self._offsets_ms.popleft()
+            self._came_at.popleft()
+            self._summarize()
+
+    def drop_since(self, since: float) -> None:
+        while not self.is_empty and self.last_at > since:
+            self._offsets_ms.pop()
+            self._came_at.pop()
+            self._summarize()
+
+    def _summarize(self) -> None:
+        self.is_empty = not self._came_at
+        if not self.is_empty:
+            self.best_ms, self.first_at, self.last_at = max(self._offsets_ms), self._came_at[0], self._came_at[-1]
 
 
 class PeerClocks:
     """The wall clocks of the peers, relative to this node's monotonic clock."""
 
     def __init__(self) -> None:
-        self._samples: dict[NodeId, deque[tuple[float, float]]] = {}
-        """The latest samples as (wall clock minus monotonic clock in milliseconds, time of arrival)."""
+        self._samples: dict[NodeId, _Samples] = {}
         self._distrusted_until = -math.inf
 
     def observe(self, node: NodeId, *, wall_ms: int, now: float) -> None:
@@ -38,15 +71,14 @@ class PeerClocks:
             return
         samples = self._samples.get(node)
         if samples is None:
-            samples = self._samples[node] = deque(maxlen=SAMPLES_MAX)
-        samples.append((wall_ms - now * 1000.0, now))
+            samples = self._samples[node] = _Samples()
+        samples.add(wall_ms - now * 1000.0, now=now)
 
     def distrust(self, *, since: float, until: float) -> None:
         """Drop the samples of a time in which this node did not run: its messages were read late."""
         self._distrusted_until = until
         for samples in self._samples.values():
-            while samples and samples[-1][1] > since:
-                samples.pop()
+            samples.drop_since(since)
 
     def forget(self, node: NodeId) -> None:
         """Drop the samples of a peer that restarted, possibly with another clock."""
@@ -66,10 +98,11 @@ class PeerClocks:
         offsets: list[float] = []
         for node in nodes:
             samples = self._samples.get(node)
-            while samples and now - samples[0][1] > SAMPLE_AGE_MAX_S:
-                samples.popleft()
-            if samples and (node not in far or samples[-1][1] - samples[0][1] >= FAR_SPAN_S):
-                offsets.append(max(samples)[0] + (500 * round_trips_s.get(node, 0.0) if round_trips_s else 0.0))
+            if samples is None:
+                continue
+            samples.drop_old(now)
+            if not samples.is_empty and (samples.last_at - samples.first_at >= FAR_SPAN_S or node not in far):
+                offsets.append(samples.best_ms + (500 * round_trips_s.get(node, 0.0) if round_trips_s else 0.0))
         if len(offsets) < peers_min:
             return None
         own = wall_ms - now * 1000.0

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
+from typing import Final
 
 from respkv.cluster.members import MemberState
 from respkv.config.settings import Settings
@@ -51,7 +52,7 @@ SLACK_MAX_S = 3.0
 """After this node did not run for a while, all deadlines are extended by that time, up to this maximum (the local
 health of Lifeguard)."""
 SLACK_HALF_LIFE_S = 5.0
-NEVER = -math.inf
+NEVER: Final = -math.inf
 
 
 class Health:
@@ -189,7 +190,8 @@ class Detector:
         Only a sign of life ends that state.
         """
         slack = self.slack_s(now)
-        phi = self.suspicion(health, now=now)
+        # Phi takes long to compute, and is below `PHI_SUSPECT` during the first deviation, whatever the rhythm.
+        phi = self.suspicion(health, now=now) if health.silence_s(now) > DEVIATION_MIN * self._beat_s else 0.0
         down = self._conviction(health, state=state, now=now - slack, confirmations=confirmations, phi=phi)
         if down:
             return MemberState.DOWN, down

@@ -70,6 +70,7 @@ class Membership:
         self._is_waking = False
         self.woke_at = NEVER
         """When the last pause of at least `WAKING_S` ended."""
+        self._values_revision = 0
         self.statistics = liveness.statistics
         self.far_peers = liveness.far_peers
         # These belong to the caller as well. `heard` runs once per frame, so it should not cost a second call.
@@ -156,6 +157,8 @@ class Membership:
                 self._me.heartbeat += 1
         if isinstance(message, Reply) and 0 < message.digest_wall_ms <= self._wall_ms(now):
             self._liveness.measured(source, (self._wall_ms(now) - message.digest_wall_ms) / 1000)
+        if not isinstance(message, Digest) and message.deltas:
+            self._values_revision += 1
         news = News()
         answer = self._answer(message, news, now)
         self._take_news(news, source, now)
@@ -193,6 +196,11 @@ class Membership:
         me.heartbeat += 1
         me.set(key, value, version=me.heartbeat)
         me.state_version = me.heartbeat
+        self._values_revision += 1
+
+    def revision(self) -> int:
+        """Return a number that grows whenever a published value or the result of `up` may have changed."""
+        return self._values_revision + self._liveness.revision
 
     def greet(self, nodes: Sequence[NodeId], now: float) -> None:
         """Exchange news with some peers at once, without waiting for their round."""
@@ -317,6 +325,8 @@ class Membership:
     def displaced(self) -> dict[NodeId, NodeId]:
         """Return the members that are away and at whose addresses others run, with those."""
         up = self.up()
+        if len(up) == len(self._members):
+            return {}
         present = {self._members[node].address.place: node for node in up if self._members[node].address.host}
         return {
             node: present[member.address.place]

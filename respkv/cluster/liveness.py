@@ -59,12 +59,17 @@ class Liveness:
         self._checked_at = NEVER
         self._changes: list[Change] = []
         self._suspects_len = 0
+        self.revision = 0
+        """Grows whenever the result of `up` may change."""
+        self._up = frozenset([me])
+        self._up_revision = 0
         self.statistics = MembershipStatistics()
 
     def add(self, member: Member, *, now: float) -> None:
         self.peers[member.node] = Peer(member, now=now)
 
     def remove(self, node: NodeId) -> None:
+        self.revision += 1
         self.far_peers.pop(node, None)
         self._suspects_len -= self.peers.pop(node).member.state is MemberState.SUSPECT
 
@@ -83,6 +88,7 @@ class Liveness:
 
     def link_opened(self, node: NodeId, now: float) -> None:
         peer = self.peers[node]
+        self.revision += 1
         peer.link_open = True
         peer.refused_at = NEVER
         peer.heard_at = now
@@ -93,6 +99,7 @@ class Liveness:
 
     def link_closed(self, node: NodeId, now: float, *, refused: bool) -> None:
         peer = self.peers[node]
+        self.revision += 1
         peer.link_open = False
         if refused and peer.refused_at == NEVER:
             peer.refused_at = now
@@ -171,6 +178,7 @@ class Liveness:
         self._changes.append((member.node, old, state, reason))
         self._suspects_len += (state is MemberState.SUSPECT) - (old is MemberState.SUSPECT)
         member.state = state
+        self.revision += 1
         if state is MemberState.DOWN:
             self.statistics.downs_total += 1
             peer.down_heartbeat = member.heartbeat
@@ -208,7 +216,10 @@ class Liveness:
 
     def up(self) -> frozenset[NodeId]:
         """Return this node, and those that were heard, are not DOWN and have an open link. They take requests."""
-        return frozenset([self._me, *(node for node, peer in self.peers.items() if peer.is_reachable())])
+        if self._up_revision != self.revision:
+            self._up_revision = self.revision
+            self._up = frozenset([self._me, *[node for node, peer in self.peers.items() if peer.is_reachable()]])
+        return self._up
 
     def prompt(self) -> frozenset[NodeId]:
         """Return the nodes of `up` that are not SUSPECT. Ask them first."""

@@ -168,6 +168,9 @@ class Background:
         self._membership = membership
         self._live = live
         self._pace = Pace(settings)
+        self._rates: list[int | None] = []
+        self._rates_revision = -1
+        """The different rates that live nodes have published, as of this revision of membership."""
         self._rng = rng
         self.foreground = foreground
         self.has_worked = False
@@ -205,7 +208,11 @@ class Background:
 
     def pace(self) -> Pace:
         """Return the common pace of all nodes that can be reached."""
-        self._pace.follow([published.decode_pace(rate) for rate in self._published(published.PACE)])
+        revision = self._membership.revision()
+        if revision != self._rates_revision:
+            self._rates_revision = revision
+            self._rates = [published.decode_pace(rate) for rate in set(self._published(published.PACE))]
+        self._pace.follow(self._rates)
         return self._pace
 
     def beat(self, *, loop_is_late: bool) -> None:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.cluster.detector import Detector, Health
+from respkv.cluster.detector import BEAT_MIN_S, DEVIATION_MIN, PHI_SUSPECT, Detector, Health
 from respkv.cluster.members import MemberState
 from tests.cluster.world import settings_with
 
@@ -36,6 +36,13 @@ def test_phi_grows_with_the_silence(left: float, right: float) -> None:
     shorter, longer = sorted([left, right])
     detector, health = make(), linked()
     assert 0.0 <= detector.phi(health, silence_s=shorter) <= detector.phi(health, silence_s=longer) <= 300.0
+
+
+@given(st.lists(st.floats(0.0, 3.0), max_size=64))
+def test_no_rhythm_makes_a_peer_suspect_before_phi_is_computed(intervals_s: list[float]) -> None:
+    health = linked(beats=0)
+    health.intervals_s.extend(intervals_s)
+    assert make().phi(health, silence_s=DEVIATION_MIN * BEAT_MIN_S) < PHI_SUSPECT
 
 
 def test_a_fast_rhythm_does_not_make_a_peer_down_early() -> None:

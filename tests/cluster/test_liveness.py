@@ -169,3 +169,38 @@ def test_messages_that_waited_make_no_clock_look_slow() -> None:
     assert clocks.skew_ms([PEER, OTHER], wall_ms=EPOCH_MS + 20_200, now=20.2) == 0
     clocks.forget(OTHER)
     assert clocks.skew_ms([PEER, OTHER], wall_ms=EPOCH_MS + 20_200, now=20.2) is None
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_revision_grows_with_each_change_of_live_nodes_and_their_values(seed: int) -> None:
+    """Other parts keep what they have concluded from these until the revision changes."""
+    rng, machine, now = random.Random(seed), make(), 0.0
+    seen: dict[int, object] = {}
+    for version in range(1, 400):
+        now += rng.choice((0.01, 0.2, 0.2, 0.9))
+        peer = rng.choice((PEER, OTHER))
+        delta = Delta(bytes.fromhex(peer), GENERATION, version, version, 0, None, [("k", version, version)])
+        match rng.randrange(8):
+            case 0:
+                machine.link_opened(peer, now)
+            case 1:
+                machine.link_closed(peer, now, refused=rng.random() < 0.5)
+            case 2:
+                machine.heard(peer, now)
+            case 3:
+                machine.receive(PEER, encode(Deltas(EPOCH_MS, [delta])), now)
+            case 4:
+                machine.receive(PEER, encode(Reply(EPOCH_MS, [], [], [delta], [])), now)
+            case 5:
+                machine.publish("k", version)
+            case 6:
+                machine.use_members(dict.fromkeys((ME, PEER, peer), ""), now)
+            case _:
+                machine.tick(now, EPOCH_MS + round(now * 1000))
+        live = {
+            member.address.node: member.application
+            for member in machine.members(now)
+            if member.link_open and member.state in {MemberState.UP, MemberState.SUSPECT}
+        }
+        assert machine.up() == live.keys()
+        assert seen.setdefault(machine.revision(), live) == live

@@ -90,6 +90,8 @@ class Topology:
         self._rebuilding: frozenset[NodeId] = frozenset()
         """The live nodes that have published that they lack data."""
         self._abstaining: frozenset[tuple[NodeId, int]] = frozenset()
+        self._revision = -1
+        """That of membership when gossip last compared these three."""
         self._transition_hash = 0
         self._transition_since = 0.0
 
@@ -134,6 +136,10 @@ class Topology:
     def on_gossip(self, peer: NodeId, sequence: int, body: bytes) -> None:
         """Handle a message of gossip. If a node stops, rebuilds or is back, that applies to the next command."""
         self._post_gossip(self._membership.receive(peer, body, self._turn.now))
+        revision = self._membership.revision()
+        if revision == self._revision:
+            return
+        self._revision = revision
         usable = self._live.usable()
         if (
             self._stopping != self._stopping_among(usable)
