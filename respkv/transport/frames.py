@@ -11,9 +11,10 @@ every peer, so it is packed once. Its body is also the body of the log record.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterator
 from typing import Final
+
+from librt.strings import BytesWriter, read_u32_be, read_u64_be, write_u32_be, write_u64_be
 
 from respkv.errors import PeerProtocolError
 from respkv.transport.bounds import MESSAGE_BYTES_MAX
@@ -45,20 +46,26 @@ FALLBACK_REPAIR: Final = 23  # as FALLBACK_WRITE, but also accepted if so old. O
 SAME: Final = b"="  # Instead of a record, in the answer to COMPARE.
 NOT_STORED: Final = 0  # Instead of a stamp in WRITE_ACK_NEWER: the record may be older than a forgotten tombstone.
 
-_HEADER: Final = struct.Struct(">QIQ")
-_MESSAGE: Final = struct.Struct(">BII")
-_MESSAGE_BYTES: Final = _MESSAGE.size
-HEADER_BYTES: Final = _HEADER.size
+HEADER_BYTES: Final = 20
+MESSAGE_HEADER_BYTES: Final = 9
 
 Message = tuple[int, int, bytes]
 
 
 def pack_header(clock: int, epoch: int, config_hash: int) -> bytes:
-    return _HEADER.pack(clock, epoch, config_hash)
+    writer = BytesWriter()
+    write_u64_be(writer, clock)
+    write_u32_be(writer, epoch)
+    write_u64_be(writer, config_hash)
+    return writer.getvalue()
 
 
 def pack_message(kind: int, sequence: int, body: bytes) -> bytes:
-    return _MESSAGE.pack(kind, len(body), sequence) + body
+    writer = BytesWriter()
+    writer.append(kind)
+    write_u32_be(writer, len(body))
+    write_u32_be(writer, sequence)
+    return writer.getvalue() + body
 
 
 def joined(packed: list[bytes]) -> Iterator[bytes]:
@@ -87,22 +94,27 @@ def unpack_header(frame: bytes) -> tuple[int, int, int]:
     """Return (clock, epoch, config_hash). Raises PeerProtocolError if the frame is too short."""
     if len(frame) < HEADER_BYTES:
         raise PeerProtocolError("short frame")
-    return _HEADER.unpack_from(frame)
+    return int(read_u64_be(frame, 0)), int(read_u32_be(frame, 8)), int(read_u64_be(frame, 12))
+
+
+def message_at(frame: bytes, position: int) -> Message:
+    """Return (kind, sequence, body) of the message that begins there. Raises PeerProtocolError if it is truncated."""
+    start = position + MESSAGE_HEADER_BYTES
+    if start > len(frame):
+        raise PeerProtocolError("truncated section header")
+    end = start + int(read_u32_be(frame, position + 1))
+    if end > len(frame):
+        raise PeerProtocolError("truncated section")
+    return frame[position], int(read_u32_be(frame, position + 5)), frame[start:end]
 
 
 def messages(frame: bytes) -> Iterator[Message]:
     """Yield (kind, sequence, body) for each message. Raises PeerProtocolError for a truncated one."""
-    position, end = HEADER_BYTES, len(frame)
-    unpack = _MESSAGE.unpack_from
-    while position < end:
-        if position + _MESSAGE_BYTES > end:
-            raise PeerProtocolError("truncated section header")
-        kind, length, sequence = unpack(frame, position)
-        position += _MESSAGE_BYTES
-        if position + length > end:
-            raise PeerProtocolError("truncated section")
-        yield kind, sequence, frame[position : position + length]
-        position += length
+    position = HEADER_BYTES
+    while position < len(frame):
+        message = message_at(frame, position)
+        position += MESSAGE_HEADER_BYTES + len(message[2])
+        yield message
 
 
 def pack_owners(owners: tuple[str, ...]) -> bytes:

@@ -5,16 +5,23 @@ packet   length of the body u32, flags u8 (1: more packets of this frame follow;
 
 from __future__ import annotations
 
-import struct
 from typing import Final
+
+from librt.strings import BytesWriter, read_u32_be, write_u32_be
 
 from respkv.errors import PeerProtocolError
 
 PACKET_BYTES_MAX: Final = 256 * 1024
-_HEADER: Final = struct.Struct(">IB")
-_HEADER_BYTES: Final = _HEADER.size
+_HEADER_BYTES: Final = 5
 _MORE: Final = 1
 _CONTROL: Final = 2
+
+
+def _header(length: int, *, flags: int) -> bytes:
+    writer = BytesWriter()
+    write_u32_be(writer, length)
+    writer.append(flags)
+    return writer.getvalue()
 
 
 def cut(frame: bytes, *, control: bool = False) -> list[bytes]:
@@ -22,12 +29,12 @@ def cut(frame: bytes, *, control: bool = False) -> list[bytes]:
     channel = _CONTROL if control else 0
     length = len(frame)
     if length <= PACKET_BYTES_MAX:
-        return [_HEADER.pack(length, channel) + frame]
+        return [_header(length, flags=channel) + frame]
     pieces = []
     for start in range(0, length, PACKET_BYTES_MAX):
         piece = frame[start : start + PACKET_BYTES_MAX]
         more = _MORE if start + PACKET_BYTES_MAX < length else 0
-        pieces.append(_HEADER.pack(len(piece), channel | more) + piece)
+        pieces.append(_header(len(piece), flags=channel | more) + piece)
     return pieces
 
 
@@ -50,7 +57,7 @@ class PacketReader:
         frames: list[bytes] = []
         position, end = 0, len(data)
         while end - position >= _HEADER_BYTES:
-            length, flags = _HEADER.unpack_from(data, position)
+            length, flags = int(read_u32_be(data, position)), data[position + 4]
             # Empty packets of an unfinished frame would take memory that no limit counts.
             if length > PACKET_BYTES_MAX or flags > 3 or (not length and flags & _MORE):
                 raise PeerProtocolError("bad packet header")

@@ -26,6 +26,9 @@ def test_a_frame_is_read_back(clock: int, epoch: int, config_hash: int, messages
     frame = frames.pack_header(clock, epoch, config_hash) + b"".join(
         frames.pack_message(*message) for message in messages
     )
+    assert frame == struct.pack(">QIQ", clock, epoch, config_hash) + b"".join(
+        struct.pack(">BII", kind, len(body), sequence) + body for kind, sequence, body in messages
+    )
     assert frames.unpack_header(frame) == (clock, epoch, config_hash)
     assert list(frames.messages(frame)) == messages
 

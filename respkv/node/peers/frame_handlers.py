@@ -123,8 +123,10 @@ class FrameHandlers:
         present = cluster.ring.epoch
         if epoch != present:
             cluster.on_other_epoch(peer, epoch)
-        handlers = self._handlers
-        for kind, sequence, body in frames.messages(frame):
+        handlers, position = self._handlers, frames.HEADER_BYTES
+        while position < len(frame):
+            kind, sequence, body = frames.message_at(frame, position)
+            position += frames.MESSAGE_HEADER_BYTES + len(body)
             if epoch < present and kind in _NEEDS_MEMBER and not cluster.is_member_since(peer, epoch):
                 # It may have values whose tombstones were deleted everywhere after it had been removed.
                 turn.post(peer, frames.REFUSED, sequence, b"this node was removed from the ring")
