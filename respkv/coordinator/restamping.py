@@ -89,7 +89,8 @@ def _successors(
     """Return the newest records of some keys that are on their way in other batches, by key, each with its batch."""
     newest: dict[bytes, tuple[bytes, WriteBatch]] = {}
     for pairs, other in others:
-        if other is not batch and other.original is not batch:
+        # Few batches have one of the keys, and a node of a large cluster has hundreds in flight.
+        if not keys.isdisjoint(pairs[::2]) and other is not batch and other.original is not batch:
             items = iter(pairs)
             for key, record in zip(items, items, strict=True):
                 if key in keys:
