@@ -86,19 +86,14 @@ class Node(Wiring):
         )
         """The machines that are due again and again, even if nothing happens. They wait a little for another turn."""
         self.punctual: tuple[Timed, ...] = (
-            self.executor,
-            self.operations,
-            self.forwarding,
-            self.handoff,
-            self.expiry,
-            self.persistence,
-            self.schedule,
             *[machine for machine in self.machines if machine not in self.patient],
             self.stopping,
         )
-        """All other parts with timers. They get a turn as soon as they are due."""
+        """The other background work. It gets a turn as soon as it is due."""
+        self._machines_due = 0.0
+        """When the first machine was due when they were last asked. Arrivals may have made one due since."""
         self._look_at = 0.0
-        """When to look at them next. Before that, turns only handle what arrives."""
+        """When to look at the timers next. Before that, turns only handle what arrives."""
 
     def turn(
         self, now: float, wall_ms: int, arrivals: Sequence[turns.Arrival], *, late_s: float = 0.0
@@ -241,9 +236,14 @@ class Node(Wiring):
                 self.handover.take_over()
             self.schedule.begin_delayed(has_started=has_started, now=now)
             self.rpc_server.begin_delayed(has_started=has_started, now=now)
+        first = math.inf
         for machine in self.machines:
-            if machine.next_due() <= now:
+            due = machine.next_due()
+            if due <= now:
                 machine.tick()
+                due = machine.next_due()
+            first = min(first, due)
+        self._machines_due = first
 
     def _depart(self) -> turns.Departures:
         turn, out, schedule = self._turn, self._out, self.schedule
@@ -266,9 +266,12 @@ class Node(Wiring):
             ]
         else:
             self.framing.held_until = math.inf  # The link may have closed while a frame was held.
-        out.loads, self.load_queue.requests = self.load_queue.requests, []
-        out.scans, self.rows.requests = self.rows.requests, []
-        out.events, turn.events = turn.events, []
+        if self.load_queue.requests:
+            out.loads, self.load_queue.requests = self.load_queue.requests, []
+        if self.rows.requests:
+            out.scans, self.rows.requests = self.rows.requests, []
+        if turn.events:
+            out.events, turn.events = turn.events, []
         self.persistence.depart(out)
         if self.store.bounded or self.pressure.is_stalled:
             self.pressure.check_memory()
@@ -278,6 +281,26 @@ class Node(Wiring):
         self._out = turns.Departures()
         return out
 
+    def pause_until(self) -> float:
+        """Return until when a busy node may wait for arrivals, if that is for a few milliseconds at most.
+
+        This does not ask the machines, so background work may begin late by that wait. If nothing arrives, call
+        `wake_at`.
+        """
+        if self.schedule.needs_turn():
+            return self._turn.now
+        return min(self._foreground_due(), self._machines_due, self.framing.held_until)
+
+    def _foreground_due(self) -> float:
+        """Return when the first timer is due that a request can set, or that tells peers that this node is alive."""
+        due = min(self.executor.next_due(), self.operations.next_due())
+        due = min(due, self.forwarding.next_due())
+        due = min(due, self.handoff.next_due())
+        due = min(due, self.expiry.next_due())
+        due = min(due, self.persistence.next_due())
+        due = min(due, self.schedule.next_due())
+        return min(due, self.membership.next_due)
+
     def wake_at(self) -> float:
         """Return when the next turn has to run even if nothing arrives, in monotonic seconds.
 
@@ -285,8 +308,10 @@ class Node(Wiring):
         """
         if self.schedule.needs_turn():
             return self._turn.now
-        due = _first_due(self.punctual, min(self.membership.next_due, self.anti_entropy.follow_at))
+        punctual_due = _first_due(self.punctual, self.anti_entropy.follow_at)
         patient_due = _first_due(self.patient, math.inf)
+        self._machines_due = min(punctual_due, patient_due)
+        due = min(self._foreground_due(), punctual_due)
         self._look_at = min(due, patient_due)
         if patient_due > self._turn.now:
             patient_due += SLACK_S

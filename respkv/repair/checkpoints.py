@@ -21,7 +21,8 @@ class Checkpoints:
     def __init__(self, now: float) -> None:
         self._checkpoints: deque[int] = deque()
         """A checkpoint has the number of its turn."""
-        self._due = now + INTERVAL_S
+        self.due = now + INTERVAL_S
+        """Before this time, `tick` has nothing to do."""
         self._written = False
 
     def wrote(self) -> None:
@@ -30,9 +31,9 @@ class Checkpoints:
 
     def tick(self, *, now: float, turn_number: int, oldest_in_flight: int | None) -> list[tuple[int, bytes]]:
         """Return the entries for the log of this turn. `oldest_in_flight` is the turn of the oldest write in flight."""
-        if now < self._due:
+        if now < self.due:
             return []
-        self._due = now + INTERVAL_S
+        self.due = now + INTERVAL_S
         entries: list[tuple[int, bytes]] = []
         confirmed: int | None = None
         while self._checkpoints and (oldest_in_flight is None or self._checkpoints[0] < oldest_in_flight):

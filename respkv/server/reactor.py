@@ -26,7 +26,7 @@ from respkv.server.sockets import Sockets
 
 EVENTS_PER_TURN_MAX: Final = 512
 POLL_S: Final = 0.005
-"""How long a node waits for bytes before it lets trio wait."""
+"""How long a node waits for bytes before it lets trio wait. Background work may begin so much later."""
 TASKS_WAIT_S: Final = 0.02
 """A busy node lets other tasks run after this time. Results from the disk and from threads never wait.
 
@@ -67,16 +67,17 @@ class Reactor:
                 self._shared_at = now
                 await trio.lowlevel.checkpoint()
                 await trio.lowlevel.checkpoint()
-            if not events and not sockets.arrivals and (wake_at := sockets.node.wake_at()) > now:
+            if not events and not sockets.arrivals:
                 # Under load, the next bytes arrive within microseconds, and waiting in trio costs as much as a turn. So
                 # the first milliseconds are spent in `poll`, if no other task has work.
-                events = poll(min(wake_at - now, POLL_S), EVENTS_PER_TURN_MAX) if is_quiet else []
-                if not events:
+                if is_quiet and (pause_s := sockets.node.pause_until() - now) > 0:
+                    events = poll(min(pause_s, POLL_S), EVENTS_PER_TURN_MAX)
+                    now = ready_since = self._polled_at = monotonic()
+                if not events and (wake_at := sockets.node.wake_at()) > now:
                     with trio.move_on_after(max(wake_at - monotonic(), 0.0)):
                         await trio.lowlevel.wait_readable(sockets.epoll.fileno())
-                    self._shared_at = monotonic()
                     events = poll(0, EVENTS_PER_TURN_MAX)
-                ready_since = self._polled_at = monotonic()
+                    ready_since = self._shared_at = self._polled_at = monotonic()
             sockets.serve(events)
             self._turn(ready_since)
             if ready_since >= self._collector.due:

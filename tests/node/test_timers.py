@@ -84,3 +84,34 @@ def test_an_idle_node_wakes_only_for_gossip() -> None:
         node.turn(now, world.wall_ms + round((now - world.now) * 1000), [])
         wakes += 1
     assert wakes <= 55
+
+
+def test_a_pause_ends_in_time_for_the_timeout_of_a_request() -> None:
+    world = World(3, request_timeout="20", speculative_retry="0")
+    client = world.connect(0)
+    world.run(0.5)
+    node, began = world.processes[0].node, world.now
+    node.turn(began, world.wall_ms, [(turns.CLIENT_DATA, client.client_id, packed("GET a"))])
+    now, replies = began, b""
+    while not replies and now < began + 1:
+        now = max(node.pause_until(), now + 0.0001)
+        out = node.turn(now, world.wall_ms + int((now - began) * 1000), [])
+        replies = b"".join(b"".join(found) for _, found in out.replies)
+    assert replies.startswith(b"-TIMEOUT")
+    assert now < began + 0.0225
+
+
+def test_a_node_does_not_pause_between_the_steps_of_background_work() -> None:
+    world = World(1)
+    client = world.connect()
+    client.ask(*[f"SET {number} v" for number in range(10_000)])
+    node, now = world.processes[0].node, world.now + 0.01
+    node.turn(now, world.wall_ms, [(turns.CLIENT_DATA, client.client_id, packed("FLUSHALL"))])
+    steps_count = 0
+    while node.flush.next_due() <= now:
+        now += 0.005
+        node.turn(now, world.wall_ms, [])
+        if node.flush.next_due() <= now:
+            assert node.pause_until() <= now
+            steps_count += 1
+    assert steps_count

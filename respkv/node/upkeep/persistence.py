@@ -97,9 +97,10 @@ class Persistence:
             self._log_bytes -= _size(unconfirmed)
         if turn.log:
             self._checkpoints.wrote()
-        turn.log += self._checkpoints.tick(
-            now=turn.now, turn_number=turn.number, oldest_in_flight=self._writes.oldest_turn()
-        )
+        if turn.now >= self._checkpoints.due:
+            turn.log += self._checkpoints.tick(
+                now=turn.now, turn_number=turn.number, oldest_in_flight=self._writes.oldest_turn()
+            )
         if turn.log:
             out.log, turn.log = turn.log, []
             self._log_bytes += _size(out.log)
@@ -150,7 +151,10 @@ class Persistence:
 
 
 def _size(entries: list[tuple[int, bytes]]) -> int:
-    return sum(len(body) for _, body in entries)
+    size = 0
+    for _, body in entries:
+        size += len(body)
+    return size
 
 
 class Pressure:
