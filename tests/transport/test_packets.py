@@ -51,6 +51,10 @@ def test_long_frames_are_cut_and_joined(length: int) -> None:
     assert PacketReader(FRAME_BYTES_MAX).feed(b"".join(packets)) == [frame]
 
 
+def test_a_packet_begins_with_its_length_and_its_flags() -> None:
+    assert cut(b"x" * 258, control=True) == [b"\0\0\1\2\2" + b"x" * 258]
+
+
 def test_gossip_overtakes_the_pieces_of_a_long_frame() -> None:
     long = b"x" * (3 * PACKET_BYTES_MAX)
     first, second, third = cut(long)
