@@ -169,6 +169,8 @@ class SizeEstimate:
         for _ in range(store.layout.count):
             records = store.records(self._partition)
             self._partition = (self._partition + 1) % store.layout.count
+            if not records:
+                continue
             for (key, record), _ in zip(records.items(), range(KEYS_PER_SAMPLE), strict=False):
                 visited += 1
                 if holds_value(record):
