@@ -10,7 +10,7 @@ from typing import Final
 from respkv.simulation.features import Feature
 from respkv.simulation.region_scenario import KINDS, NAMES, WIDE
 from respkv.simulation.scenario import BUSY_TURN_S, TURN_S, Scenario
-from respkv.simulation.seeds import QUORUMS
+from respkv.simulation.seeds import QUORUMS, draw_cached_ratio
 
 RATIOS: Final = {
     **dict.fromkeys(Feature, 0.35),
@@ -55,6 +55,7 @@ def draw_mixed(seed: int, *, forced: Collection[Feature] = ()) -> Scenario:
         turn_s=rng.choice((TURN_S, BUSY_TURN_S, BUSY_TURN_S)),
         look_s=0.25 if is_long else rng.choice((0.1, 0.2, 0.2)),
         sync_s=(0.0005, rng.choice((0.005, 0.005, 0.05))),
+        cached_ratio=draw_cached_ratio(seed),
         echoes=rng.random() < 0.3,
         fault_pause_s=rng.choice((3.0, 6.0) if is_long else (0.5, 1.0, 1.5)),
         fault_length_ratio=rng.choice((0.2, 0.3, 0.6)),

@@ -24,7 +24,7 @@ from tests.cluster import test_ring_paxos
 from tests.datatypes import test_packed_hashes
 from tests.linearizable import test_linearizable_copies as decided
 from tests.linearizable import test_linearizable_leaders as leaders
-from tests.node import test_joining, test_rings, test_shortcuts
+from tests.node import test_joining, test_rings, test_shortcuts, test_unloaded_keys
 from tests.regions import test_far_comparisons, test_far_reaping, test_regions, test_relay
 from tests.regions import test_regional_expiry as far_expiry
 from tests.regions import test_regional_streams as far_streams
@@ -107,6 +107,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "both of two vote": test_ring_changes.test_of_two_nodes_a_dead_one_leaves,
     "copied directory votes": rare_rings.test_the_votes_of_a_copied_directory_do_not_count,
     "empty node counts": test_rare_orders.test_a_node_that_has_lost_its_data_does_not_say_that_a_key_is_missing,
+    "unloaded key confirms a version": test_unloaded_keys.test_only_a_key_in_memory_has_a_version_to_forward,
     "evicted key returns": partial(test_caches.test_an_evicted_key_does_not_return_with_a_replica_that_was_away, "cut"),
     "exchange gives, never takes": test_anti_entropy.test_only_keys_that_hints_did_not_repair_are_exchanged,
     "deadline covers unseen values": test_field_expiry.test_the_table_of_cuts_holds_inside_a_region,

@@ -141,6 +141,16 @@ def forwarded_version_never_too_old() -> list[Patch]:
     return [(executor, "FORWARDED_VERSION_S", math.inf)]
 
 
+@bug("unloaded key confirms a version")
+def unloaded_key_confirms_version() -> list[Patch]:
+    """A replica and the leader agree that a key does not exist, because both have it only in their tables."""
+
+    def version(self: Executor, job: Job) -> bytes | None:
+        return identity(self._store.get(job.keys[0])) if self._routes[job.partition].local_confirms else None
+
+    return [(Executor, "version_to_forward", version)]
+
+
 @bug("stranger confirms a version", faults=("cut", "slow-link"), directives=STRICT, nodes=5, **BUSY)
 def stranger_confirms_version() -> list[Patch]:
     """A node that is no replica says that a key does not exist, and the leader counts that as an answer."""
