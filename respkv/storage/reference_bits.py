@@ -1,49 +1,56 @@
-"""Which keys in memory requests have used, so that other records are unloaded first. Pure.
+"""Which records in memory requests have used, so that others are unloaded first. Pure.
 
-This is the CLOCK algorithm: unloading clears the bit of a key and spares it until its next round. Keys with the same
-hash share a bit, which at worst spares or unloads the wrong record.
+This is the CLOCK algorithm: unloading clears the bit of a record and spares it until its next round. The stamp of a
+record chooses its bit, because hashing the key made a pipelined GET a quarter dearer. So a new version begins without a
+bit, but it stays until the tables have it. Records that share a bit at worst spare or unload each other.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from xxhash import xxh32_intdigest
+from librt.strings import BytesWriter, read_u16_be, read_u32_be
 
 RECORD_BYTES_PER_BIT: Final = 64
 """Each bit is kept in a byte. There are about three for each of the shortest records."""
 BITS_MAX: Final = 1 << 25
+_SCATTER: Final = 0x1E3779B1
+"""Puts the stamps of successive milliseconds far apart. Those of one millisecond lie side by side."""
 
 
 class ReferenceBits:
-    """There are none unless memory is limited."""
+    """There are none until a record is used while memory is limited. A key that does not exist has no bit."""
 
     __slots__ = ("_bits", "_count", "cleared_total")
 
     def __init__(self) -> None:
         self._count = 0
-        self._bits = bytearray()
+        self._bits = BytesWriter()
+        """Compiled code indexes this faster than a bytearray."""
         self.cleared_total = 0
 
     def limit(self, memory_bytes_max: int) -> None:
         """Follow a change of `maxmemory`."""
         count = min(memory_bytes_max // RECORD_BYTES_PER_BIT, BITS_MAX)
         if count != self._count:
-            self._count, self._bits = count, bytearray()
+            self._count, self._bits = count, BytesWriter()
 
-    def note_use(self, key: bytes) -> None:
-        if self._count:
-            if not self._bits:
-                self._bits = bytearray(self._count)
-            self._bits[xxh32_intdigest(key) % self._count] = 1
+    def note_use(self, record: bytes) -> None:
+        if self._count and len(record):
+            if not len(self._bits):
+                self._bits.write(bytes(self._count))
+            self._bits[self._place(record)] = 1
 
-    def clear(self, key: bytes) -> bool:
-        """Clear the bit of a key. Returns whether it was set."""
-        if not self._bits:
+    def clear(self, record: bytes) -> bool:
+        """Clear the bit of a record. Returns whether it was set."""
+        if not (len(self._bits) and len(record) and self._bits[self._place(record)]):
             return False
-        place = xxh32_intdigest(key) % self._count
-        if not self._bits[place]:
-            return False
-        self._bits[place] = 0
+        self._bits[self._place(record)] = 0
         self.cleared_total += 1
         return True
+
+    def _place(self, record: bytes) -> int:
+        at_ms: int = read_u32_be(record, 2)
+        counter: int = read_u16_be(record, 6)
+        # Compiled code multiplies without making objects only below 2 ** 30.
+        return ((at_ms & 0xFFFFFFF) * _SCATTER + counter) % self._count

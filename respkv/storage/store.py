@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Container, Iterable, Iterator, Mapping
-from itertools import chain, islice
+from itertools import chain
 from typing import Final, NamedTuple
 
 from respkv.datatypes.collection import Collection, open_record, without_flushed
@@ -451,8 +451,9 @@ class Store:
         """Bring a key into memory if that needs no disk. Returns whether it is there now, or known to be absent."""
         if self.resident:
             return True
-        if key in self.shards[partition]:
-            self.reference_bits.note_use(key)
+        record = self.shards[partition].get(key)
+        if record is not None:
+            self.reference_bits.note_use(record)
             return True
         record = self.cached_rows.get(partition, key)
         if record is not None:
@@ -559,8 +560,8 @@ class Store:
 
     def _unused(self, partition: int, spared_until: int) -> Iterator[bytes]:
         bits = self.reference_bits
-        for key in self.shards[partition]:
-            if bits.cleared_total >= spared_until or not bits.clear(key):
+        for key, record in self.shards[partition].items():
+            if bits.cleared_total >= spared_until or not bits.clear(record):
                 yield key
 
     def prepare_unloading(self, partitions_max: int = 8) -> bool:
@@ -622,14 +623,14 @@ class Store:
 
         The first ones have to be removed through `unload`.
         """
-        if self.layout.is_hidden(partition):
+        if self.layout.is_hidden(partition) or partition == self.counting:
             return 0
-        found = (
-            key
-            for key in keys
-            if not (self.is_on_its_way(partition, key) or key in keep or self.elements.must_stay(key))
-        )
-        unloaded = list(islice(found, 0 if partition == self.counting else count_max))
+        unloaded: list[bytes] = []
+        for key in keys:  # Compiled, a generator expression would go through all keys.
+            if len(unloaded) >= count_max:
+                break
+            if not (self.is_on_its_way(partition, key) or key in keep or self.elements.must_stay(key)):
+                unloaded.append(key)
         for key in unloaded:
             self._remove(partition, key)
             self.resident = self.has_all_values = False

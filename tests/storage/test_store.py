@@ -409,11 +409,16 @@ def test_a_limit_that_is_set_later_unloads_only_some_records_at_once(monkeypatch
 
 
 def test_records_that_are_used_stay_in_memory_while_others_come_and_go() -> None:
-    store, limit, record = Store(ring_size=RING_SIZE), 200_000, records.string(bytes(200), stamp=5, actor=ACTOR)
+    store, limit = Store(ring_size=RING_SIZE), 200_000
     store.bound(limit)
     store.resident = False
     read: list[bytes] = []
-    store.cached_rows.connect(lambda _, key: read.append(key) or record)
+
+    def row(_: int, key: bytes) -> bytes:
+        read.append(key)
+        return records.string(bytes(200), stamp=(len(read) // 10 << 16) + len(read) % 10, actor=ACTOR)
+
+    store.cached_rows.connect(row)
     hot = [b"hot:%d" % number for number in range(50)]
     for turn in range(300):
         assert not store.cold([*hot, *(b"%d:%d" % (turn, number) for number in range(10))])
