@@ -51,3 +51,14 @@ def test_replies_wait_for_each_other_only_if_their_commands_have_arrived_togethe
     assert bytes(client.output) == b":1\r\n"
     world.run(0.5)
     assert bytes(client.output) == b":1\r\n:1\r\n"
+
+
+def test_the_replies_to_a_pipelined_transaction_leave_together() -> None:
+    world = World(3, delay_s=(0.001, 0.001))
+    client = world.connect()
+    client("PING")
+    packet = b"".join(bulks(line.split()) for line in (b"MULTI", b"INCR k", b"EXEC"))
+    client.process.arrivals.append((turns.CLIENT_DATA, client.client_id, packet))
+    while not client.output:
+        world.run(0.0005)
+    assert bytes(client.output) == b"+OK\r\n+QUEUED\r\n*1\r\n:1\r\n"

@@ -118,6 +118,11 @@ class ClientSchedule:
         if session not in self._touch_at:
             self._touch_at[session] = self._coordinator.turn.now + REPLIES_HELD_S
 
+    def hold_replies(self, session: ScheduledClient) -> None:
+        """Turn a `touch` of this turn into `touch_later`."""
+        self._touched.pop(session, None)
+        self.touch_later(session)
+
     def take_touched(self) -> list[ScheduledClient]:
         """Return the sessions whose replies are sent now."""
         for session, due in self._touch_at.items():

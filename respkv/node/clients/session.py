@@ -218,6 +218,8 @@ class Session(ScheduledClient):
             self.update_fast_path()
             position += 1
             out = self.out
+            if out and pending and self._is_batch and command is not None and command.runs_queued:
+                schedule.hold_replies(self)  # Those to MULTI and to the queued commands (rule 4).
         if sets or gets or quick or self.scripts:
             self._end_run(command, sets, gets, quick)
         return position
