@@ -210,14 +210,12 @@ class Session(ScheduledClient):
                     position += 1
                     continue
             if may_skip and command is not None and self._take_shortcut(command, words, long_bytes_max=long_bytes_max):
-                quick += 1
-                position += 1
+                quick, position = quick + 1, position + 1
                 continue
             if not self._begin(command, words, long_bytes_max=long_bytes_max):
                 break
             self.update_fast_path()
-            position += 1
-            out = self.out
+            out, position = self.out, position + 1
             if out and pending and self._is_batch and command is not None and command.runs_queued:
                 schedule.hold_replies(self)  # Those to MULTI and to the queued commands (rule 4).
         if sets or gets or quick or self.scripts:
