@@ -243,8 +243,9 @@ class Arrears:
     steps grow and the pauses end, until the work is done `KEEPING_UP` times as fast as they add it.
     """
 
-    def __init__(self, made_total: Callable[[], int], *, step_min: int) -> None:
-        """`made_total` counts the units of work that clients have made."""
+    def __init__(self, made_total: Callable[[], int], *, step_min: int, owed_steps: int = OWED_STEPS) -> None:
+        """`made_total` counts the units of work that clients have made. With fewer `owed_steps`, steps grow sooner."""
+        self._owed_steps = owed_steps
         self._made_total = made_total
         self._seen = made_total()
         self._step_min = step_min
@@ -258,7 +259,7 @@ class Arrears:
         """Return how many units the next step should do."""
         seen, self._seen = self._seen, self._made_total()
         self.owed = min(self.owed + KEEPING_UP * (self._seen - seen), OWED_MAX)
-        return self._step_min + self.owed // OWED_STEPS
+        return self._step_min + min(self.owed // self._owed_steps, OWED_MAX // OWED_STEPS)
 
     def pay(self, count: int) -> None:
         self.owed = max(self.owed - count, 0)

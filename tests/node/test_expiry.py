@@ -134,3 +134,16 @@ def test_expiry_keeps_up_with_a_node_that_is_never_idle() -> None:
         node.store.merge_pairs([word for number in range(per_turn) for word in (b"%d.%d" % (turn, number), record)])
         world.processes[0].turn()
     assert node.store.keys_count() < 10 * per_turn
+
+
+def test_expiry_does_not_fall_behind_when_turns_become_long() -> None:
+    """Its steps used to take ten turns to grow. On a busy machine, events then came seconds late."""
+    world = World(1, tombstone_grace="100000")
+    node, per_turn = world.nodes[0], 10 * KEYS_PER_TURN
+    world.run(2.0)
+    for turn in range(10):
+        world.now += 0.3
+        record = records.string(b"v", stamp=world.wall_ms << 16, actor=bytes(8), expire_at_ms=world.wall_ms + 500)
+        node.store.merge_pairs([word for number in range(per_turn) for word in (b"%d.%d" % (turn, number), record)])
+        world.processes[0].turn()
+        assert node.store.keys_count() <= 2 * per_turn, "only the keys of the last two turns live"

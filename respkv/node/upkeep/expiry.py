@@ -40,7 +40,7 @@ from respkv.leader.notifications import EXPIRED, Notifications
 from respkv.metrics import NodeStatistics
 from respkv.pubsub.tracking import Tracking
 from respkv.regions.arrivals import FarArrivals
-from respkv.repair.background import Arrears
+from respkv.repair.background import KEEPING_UP, Arrears
 from respkv.repair.rows import RowReader, Rows
 from respkv.resp.writer import ONE, ZERO
 from respkv.storage.key_counts import entry_bytes, first_due_ms
@@ -146,7 +146,8 @@ class Expiry:
         """Expired collections that are being deleted."""
         self._loading_count = 0
         key_counts = self._key_counts = coordinator.store.key_counts
-        self._arrears = Arrears(lambda: key_counts.volatile_total, step_min=KEYS_PER_TURN)
+        self._arrears = Arrears(lambda: key_counts.volatile_total, step_min=KEYS_PER_TURN, owed_steps=KEEPING_UP)
+        """Clients wait for `expired` events, so already the first step checks as many keys as were written."""
 
     def tick(self) -> None:
         turn = self._turn
