@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Generator
-from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -30,21 +30,26 @@ _TOO_LONG = OverloadedError(
 _TOO_LONG_RESULT = QuorumTimeoutError(
     "the command was carried out, but its reply is too long to be sent (peer-queue-limit)"
 ).reply()
-_decode_request = codec.decoder(tuple[bytes, bytes])
+_decode_request: Final = codec.decoder(tuple[bytes, bytes])
+_encode: Final = msgspec.msgpack.Encoder().encode
 
 
-@dataclass(slots=True, eq=False)
-class _Pending:
-    """An RPC that was sent and not answered yet."""
+class PendingRpc:
+    """An RPC to one node. It is no dataclass, because each turn makes one for each leader."""
 
-    node: NodeId
-    on_answer: OnAnswer
-    decode: Callable[[bytes], Any]
-    sent_at: float
-    """For commands that wait: when their leader ends the wait."""
-    due: float
-    left: int = 0
-    """For commands: how many replies are still to come. An answer has some of them."""
+    __slots__ = ("decode", "due", "left", "node", "on_answer", "sent_at")
+
+    def __init__(
+        self, node: NodeId, on_answer: OnAnswer, decode: Callable[[bytes], Any], *, sent_at: float, timeout_s: float
+    ) -> None:
+        self.node = node
+        self.on_answer = on_answer
+        self.decode = decode
+        self.sent_at = sent_at
+        """For commands that wait: when their leader ends the wait."""
+        self.due = sent_at + timeout_s
+        self.left = 0
+        """For commands: how many replies are still to come. `on_answer` gets lists of them until there are none."""
 
 
 class RpcClient:
@@ -65,41 +70,31 @@ class RpcClient:
         self._request_stats = request_stats
         self._deadlines = deadlines
         self._serve = serve
-        self._pending: dict[int, _Pending] = {}
+        self._pending: dict[int, PendingRpc] = {}
         """By sequence, so the oldest come first."""
         self._due = math.inf
         """No RPC is late before. It may be too early: RPCs that were answered do not move it."""
 
-    def make(self, step: Rpc, on_answer: OnAnswer, *, replies_count: int = 0, wait_s: float = 0.0) -> None:
-        """Send an RPC to its nodes. `on_answer` is called with each node and its answer.
-
-        For commands, it gets lists of replies until there are `replies_count` of them. Their leader may let them wait
-        for `wait_s`. The timeout begins after that.
-        """
-        turn, name, argument = self._turn, step.name, step.argument
-        sent_at = turn.now + wait_s
-        due = sent_at + (self._deadlines.request_timeout_s if step.timeout_s is None else step.timeout_s)
+    def make(self, step: Rpc, on_answer: OnAnswer) -> None:
+        """Send an RPC to its nodes. `on_answer` is called with each node and its answer."""
+        argument = step.argument
+        timeout_s = self._deadlines.request_timeout_s if step.timeout_s is None else step.timeout_s
         for node in dict.fromkeys(step.nodes):
-            body = argument if isinstance(argument, bytes) else argument[node]
-            if node == self._me:
-                self._serve(
-                    RpcRequest(
-                        node,
-                        name,
-                        body,
-                        lambda answer: on_answer(self._me, _read(step.decode, answer)),
-                        came_at=turn.now,
-                    )
-                )
-            elif turn.fits(node, body):
-                sequence = turn.next_sequence()
-                self._pending[sequence] = _Pending(
-                    node, on_answer, step.decode, sent_at=sent_at, due=due, left=replies_count
-                )
-                self._due = min(self._due, due)
-                turn.post(node, frames.REQUEST, sequence, msgspec.msgpack.encode([name.encode(), body]))
-            else:
-                on_answer(node, _TOO_LONG)
+            call = PendingRpc(node, on_answer, step.decode, sent_at=self._turn.now, timeout_s=timeout_s)
+            self.send(call, step.name, argument if isinstance(argument, bytes) else argument[node])
+
+    def send(self, call: PendingRpc, name: str, argument: bytes) -> None:
+        """Send an RPC to one node, which may be this one."""
+        turn = self._turn
+        if call.node == self._me:
+            self._serve(RpcRequest(call.node, name, argument, partial(_answer_own, call), came_at=turn.now))
+        elif turn.fits(call.node, argument):
+            sequence = turn.next_sequence()
+            self._pending[sequence] = call
+            self._due = min(self._due, call.due)
+            turn.post(call.node, frames.REQUEST, sequence, _encode((name.encode(), argument)))
+        else:
+            call.on_answer(call.node, _TOO_LONG)
 
     def on_request(self, peer: NodeId, sequence: int, body: bytes) -> None:
         name, argument = _decode_request(body)
@@ -194,6 +189,10 @@ def ask_one(step: Rpc) -> Generator[Rpc, Any, Any]:
     if is_error(answer):
         raise RpcFailedError(answer[1:].decode("utf-8", "replace").strip(), answer=answer)
     return answer
+
+
+def _answer_own(call: PendingRpc, answer: bytes) -> None:
+    call.on_answer(call.node, _read(call.decode, answer))
 
 
 def _read(decode: Callable[[bytes], Any], answer: bytes) -> Any:

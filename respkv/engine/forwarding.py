@@ -10,7 +10,6 @@ Rule 4: A node that starts does not wait for other regions. So commands of linea
 from __future__ import annotations
 
 import math
-from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -21,7 +20,7 @@ from respkv.cluster.live_nodes import LiveNodes
 from respkv.config.quorums import Quorums
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.route_table import RouteTable
-from respkv.coordinator.rpc import TIMED_OUT, is_error
+from respkv.coordinator.rpc import TIMED_OUT, PendingRpc, is_error
 from respkv.engine.client import Client
 from respkv.engine.effects import has_effect
 from respkv.engine.spec import Command
@@ -36,7 +35,7 @@ from respkv.leader.wait_list import decode_wait
 from respkv.resp.replies import are_replies
 from respkv.transport.bounds import LONG_BYTES
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
-from respkv.transport.steps import Result, Rpc, RpcRequest
+from respkv.transport.steps import Result, RpcRequest
 from respkv.versions.records import is_well_formed
 
 # In units of `request-timeout`:
@@ -74,8 +73,8 @@ class Forwarding:
         self._executor = executor
         self._coordinator = operations.coordinator
         self._turn = operations.coordinator.turn
-        self._opened: defaultdict[NodeId, list[Job]] = defaultdict(list)
-        self._waits: defaultdict[NodeId, list[Job]] = defaultdict(list)
+        self._opened: dict[NodeId, list[Job]] = {}
+        self._waits: dict[NodeId, list[Job]] = {}
         """Commands of this turn that may wait at their leader, and need a longer timeout."""
         self._held: list[Job] = []
         """Jobs whose leader is suspected to be away."""
@@ -83,7 +82,7 @@ class Forwarding:
         """When the first of them began to wait. There can be 100,000, and each new one asks."""
         self._table: RouteTable | None = None
         """The routes when `_held` was looked through last."""
-        self._answers: defaultdict[RpcRequest, list[tuple[int, bool, bytes]]] = defaultdict(list)
+        self._answers: dict[RpcRequest, list[tuple[int, bool, bytes]]] = {}
         """The replies of this turn to the commands in each RPC of another node."""
         self._started = self._turn.now
         self._is_starting = True
@@ -149,7 +148,7 @@ class Forwarding:
             # It must not overtake the wait that it ends.
             self.seal()
         job.last = node
-        (self._waits if job.words[0] == WAIT else self._opened)[node].append(job)
+        (self._waits if job.words[0] == WAIT else self._opened).setdefault(node, []).append(job)
 
     def is_idle(self) -> bool:
         """Return whether no command is on its way to another node, and no reply on its way back."""
@@ -182,11 +181,11 @@ class Forwarding:
         """Send the commands of this turn. Returns whether there were any."""
         if not self._opened and not self._waits:
             return False
-        opened, self._opened = self._opened, defaultdict(list)
+        opened, self._opened = self._opened, {}
         for leader, jobs in opened.items():
             self._send(leader, jobs, wait_s=0.0)
         if self._waits:
-            waits, self._waits = self._waits, defaultdict(list)
+            waits, self._waits = self._waits, {}
             for leader, jobs in waits.items():
                 self._send(leader, jobs, wait_s=WAIT_MAX_S)
         return True
@@ -226,12 +225,15 @@ class Forwarding:
             wait_s += extra_time_s(jobs)
         # Commands that have waited for a leader do not get their whole time once more.
         now, unit_s = self._turn.now, self._coordinator.request_timeout_s
-        held_since = min([job.held_since for job in jobs if job.held_since], default=now)
+        held_since = now
+        for job in jobs:
+            held_since = min(held_since, job.held_since or now)
         timeout_s = min(PASSED_ON_TIMEOUTS * unit_s, held_since + ANSWER_TIMEOUTS * unit_s - now)
         waiting: list[Job | None] = [*jobs]
-        # This is `COMMANDS.to` without its calls, because every forwarded INCR comes this way.
-        step = Rpc([leader], COMMANDS.name, body, timeout_s, COMMANDS.decode_answer)
-        self._operations.rpc.make(step, partial(self._answered, waiting), replies_count=len(jobs), wait_s=wait_s)
+        on_answer = partial(self._answered, waiting)
+        call = PendingRpc(leader, on_answer, COMMANDS.decode_answer, sent_at=now + wait_s, timeout_s=timeout_s)
+        call.left = len(jobs)
+        self._operations.rpc.send(call, COMMANDS.name, body)
 
     def _answered(self, waiting: list[Job | None], leader: NodeId, answer: Any) -> None:
         """Take replies: some of them, an error for all that are left, or None if the leader did not answer in time."""
@@ -331,12 +333,12 @@ class Forwarding:
 
     def reply(self, request: RpcRequest, place: int, reply: bytes, *, has_replaced: bool) -> None:
         """Answer a command of another node."""
-        self._answers[request].append((place, has_replaced, reply))
+        self._answers.setdefault(request, []).append((place, has_replaced, reply))
 
     def send_collected(self) -> None:
         """Send the replies of this turn to other nodes."""
         if self._answers:
-            answers, self._answers = self._answers, defaultdict(list)
+            answers, self._answers = self._answers, {}
             for request, replies in answers.items():
                 request.answer(COMMANDS.encode_answer(replies))
 
