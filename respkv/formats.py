@@ -127,6 +127,11 @@ BLIND_EXPIRY: Final = Feature(
 SUMMARIES: Final = Feature(
     7, "scripts that use undeclared keys without starting again", "none is needed once the replicas are upgraded"
 )
+FEW_SETS: Final = Feature(
+    7,
+    "a first ring with few replica sets, from seven nodes on",
+    "nothing. Only a cluster that is founded in it has one",
+)
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
 """All of the above. The table in docs/upgrading.md is generated from it."""
 

@@ -30,6 +30,8 @@ BATCH_SHARE = 8
 PARTITIONS_PER_STEP = 64
 MOST, LEAST = 1.05, 0.9
 """Members may hold a little more or less than their share, which saves moves."""
+SETS_PER_MEMBER = 2
+"""In the first ring of a large cluster."""
 
 
 class Candidate(NamedTuple):
@@ -289,6 +291,23 @@ def first_sets(
                 held[place] += 1 / shares[place]
         sets.append(tuple(chosen))
     return Plan(sets, nodes, replica_count=replica_count, rng=rng).complete()
+
+
+def few_first_sets(
+    members: Sequence[tuple[str, int]], *, ring_size: int, replica_count: int
+) -> tuple[tuple[int, ...], ...]:
+    """Like `first_sets`, but repeat a few replica sets if the members allow many.
+
+    Requests are batched by replica set, so a pipeline is cheaper with few of them. Each node still shares data with
+    several others, which rebuild it together.
+    """
+    count = SETS_PER_MEMBER * len(members)
+    if 2 * count >= min(math.comb(len(members), min(replica_count, len(members))), ring_size):
+        return first_sets(members, ring_size=ring_size, replica_count=replica_count)
+    few = first_sets(members, ring_size=count, replica_count=replica_count)
+    nodes = [Candidate(*member) for member in members]
+    sets = [few[partition % count] for partition in range(ring_size)]
+    return Plan(sets, nodes, replica_count=replica_count, rng=random.Random(count)).complete()
 
 
 def with_even_owners(sets: Sets, members: Sequence[Candidate]) -> tuple[tuple[int, ...], ...]:

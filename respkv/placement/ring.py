@@ -33,7 +33,7 @@ from respkv import formats
 from respkv.databases import DATABASES
 from respkv.errors import ConfigurationError
 from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId
-from respkv.placement.claim import Candidate, first_sets, in_turns, with_even_owners
+from respkv.placement.claim import Candidate, few_first_sets, first_sets, in_turns, with_even_owners
 from respkv.placement.layout import Layout
 from respkv.placement.packing import NOBODY, OPTIONAL_DEFAULTS, PackedMember, pack_rows
 
@@ -588,11 +588,13 @@ def first_ring(
         msg = f"ring-size {ring_size} is smaller than the number of founding members ({len(ordered)})"
         raise ConfigurationError(msg)
     cluster = hashlib.sha256(msgspec.msgpack.encode((_packed(ordered), ring_size))).digest()[:CLUSTER_BYTES]
+    # Each node that is migrated from format 1 works out this ring alone, so that of earlier formats cannot change.
+    divide = few_first_sets if formats.FEW_SETS.is_in(format_in_use) else first_sets
     parts = []
     for region in sorted({member.region for member in ordered}):
         inside = [place for place, member in enumerate(ordered) if member.region == region]
         nodes = [(ordered[place].zone, ordered[place].weight) for place in inside]
-        parts.append(_renumbered(first_sets(nodes, ring_size=ring_size, replica_count=replica_count), inside))
+        parts.append(_renumbered(divide(nodes, ring_size=ring_size, replica_count=replica_count), inside))
     ring = Ring(1, cluster, ordered, joined_sets(parts), format=format_in_use)
     if not formats.DATABASES.is_in(format_in_use):
         return ring

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from respkv.placement.claim import Candidate, Plan, Sets, find_shares, find_zone_limit, first_sets
+from respkv.placement.claim import Candidate, Plan, Sets, few_first_sets, find_shares, find_zone_limit, first_sets
 
 
 def check(sets: Sets, members: list[Candidate], replica_count: int) -> None:
@@ -62,3 +62,15 @@ def test_a_join_moves_only_what_the_new_node_gets() -> None:
     assert copies == sum(5 in replicas for replicas in after) <= 1.05 * 512
     # Nothing moves if nothing has changed.
     assert Plan(after, [*members, Candidate("", 1)], replica_count=3, rng=random.Random(2)).complete() == after
+
+
+@pytest.mark.parametrize("zones", [(7,), (9,), (3, 3, 3), (32,)])
+def test_a_large_first_ring_has_few_sets_and_is_even(zones: tuple[int, ...]) -> None:
+    members = [(str(zone), 1) for zone, size in enumerate(zones) for _ in range(size)]
+    sets = few_first_sets(members, ring_size=1024, replica_count=3)
+    assert len(set(map(frozenset, sets))) <= 2 * len(members)
+    for place in range(len(members)):
+        held = [replicas for replicas in sets if place in replicas]
+        assert len(held) == pytest.approx(3 * 1024 / len(members), rel=0.05)
+        assert len(set().union(*held)) > 4, "several nodes rebuild it"
+    assert len(zones) == 1 or all(len({members[place][0] for place in replicas}) == 3 for replicas in sets)
