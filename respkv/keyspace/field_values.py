@@ -35,11 +35,12 @@ def get_value(db: Keyspace, key: bytes, name: bytes) -> bytes | None:
 def get_values(db: Keyspace, key: bytes, names: list[bytes]) -> list[bytes | None]:
     """Return the value of each field. Raises RefusalError if they are too long together."""
     record = _packed(db, key) if len(names) <= SEARCHES_MAX else ABSENT
-    if not find_field(record, names[0]):
+    places = {name: find_field(record, name) for name in names} if record else {}
+    if not places or not all(places.values()):
         fields = db.read(key, HASH_KIND)
         return db.limits.budget().look_up(names, (HASH_KIND.empty if fields is None else fields).get)
     db.count_read(is_hit=True)
-    return db.limits.budget().look_up(names, lambda name: value_at(record, find_field(record, name)))
+    return db.limits.budget().look_up(names, lambda name: value_at(record, places[name]))
 
 
 def get_all(db: Keyspace, key: bytes) -> list[bytes]:
