@@ -121,10 +121,14 @@ def _wait_for_copies(request: Request, wanted: int, timeout_s: float) -> Generat
 
 
 def _copies_in_far_region(request: Request) -> int:
-    """Return W of the other region with the fewest replicas."""
+    """Return W of the other region with the fewest replicas.
+
+    While N is lowered the next replica set counts, because the others may drop their copies before this node knows.
+    """
     table = request.context.coordinator.table
     partition = table.ring.layout.partitions_behind(request.prefix).start
-    counts = [table.whole.regional(region).replica_count for region in table.far_regions]
+    views = [table.whole.regional(region) for region in table.far_regions]
+    counts = [min(view.replica_count, *view.placements[partition].sizes) for view in views]
     return table.quorums(partition, replicas=min(counts)).w if counts else 0
 
 
