@@ -73,6 +73,7 @@ def test_a_node_dies_and_is_started_by_hand(tmp_path: Path) -> None:
         up.read_until("It stays down; start it again with:")
         assert f"{name} (port {port}, process {pid}) was ended by SIGKILL." in up.said
         wait_until("the others notice", lambda: fields_of(first)["respkv_nodes_up"] == "2")
+        wait_until("it is no longer only suspected", lambda: b'"state":"down"' in ask(first, "RESPKV", "STATUS"))
         status = respkv("status", "-p", str(first), "--json")
         assert (status.returncode, [node["state"] for node in json.loads(status.stdout)["nodes"]].count("down")) == (
             1,

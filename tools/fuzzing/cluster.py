@@ -311,6 +311,7 @@ def _call_directly(world: World) -> None:
         "random": encode([partition]),
         "scan": encode([[[partition, 0]], 10, b"*", 0]),
         "keep": encode([key, record]),
+        "tree-leaves": encode([partition]),
         "tree-meet": encode([[key, record, 0]]),
         "reap": encode(
             [node.cluster.ring.epoch, record[:8], [[key, record_hash(key, record), SETTLE]], [record[8:16]]]
@@ -325,6 +326,7 @@ def _call_directly(world: World) -> None:
         "compare-without": encode([[], 1]),
         "mark": peer.me.encode(),
         "answered": encode([1]),
+        "summaries": encode([partition, [[partition, 0]]]),
     }
     for sequence, (name, argument) in enumerate(rpcs.items(), 1 << 20):
         _send(world, peer, [(frames.READ, sequence, [key]), (frames.REQUEST, sequence, [name.encode(), argument])])
