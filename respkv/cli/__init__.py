@@ -14,12 +14,16 @@
 `importing`     copies the keys of a running Redis into the cluster
 `backups`       writes all keys into a file, and reads it again
 `snapshot`      is the process in which a node does that for SAVE and BGSAVE
+`share`         is the process in which a node builds its share of a backup
+`child`         is what these processes do first
 `compilation`   compiles the hot files
 `extras`        says whether optional libraries are installed, and how to add them
 `units`         formats bytes, counts, shares and durations
 `output`        prints lines and tables
 
 `importing` and `backups` copy keys. Their parts:
+`moments`        reads the data of one moment from the cluster
+`cut_file`       writes such data into a file
 `redis_masters`  finds the servers that hold all keys together, and follows slots that move
 `redis_databases` finds the databases of a source, and checks those of the cluster
 `redis_source`   reads the keys of one server, each with its expiry

@@ -16,6 +16,8 @@ from typing import Annotated, Final, cast
 import typer
 
 from respkv.cli.connection import Address, UnreachableError
+from respkv.cli.cut_file import write_cut
+from respkv.cli.moments import NoMomentError, ShareLostError, shares_of_now, show_reasons
 from respkv.cli.output import RefusedError, progress_bar
 from respkv.cli.redis_databases import IntoOption, check_target, find_databases, find_linearizable, show_databases
 from respkv.cli.redis_masters import Masters
@@ -28,11 +30,14 @@ from respkv.config.settings import Settings
 from respkv.datatypes.dumps import restored, why_refused
 from respkv.datatypes.rdb import files
 from respkv.datatypes.rdb.encoding import sealed
-from respkv.errors import ClientError, MalformedDumpError
+from respkv.errors import ClientError, DamageError, MalformedDumpError
+from respkv.moments.coverage import Coverage
 from respkv.storage.files import replace_file
 
 PAYLOAD_BYTES_DEFAULT_MAX: Final = Settings().proto_max_bulk_len
 """The longest RESTORE that a new cluster accepts."""
+MOMENTS_MAX: Final = 3
+"""How often a backup begins, if nodes fail while their shares are read."""
 
 
 def run_backup(
@@ -41,12 +46,12 @@ def run_backup(
 ) -> int:
     """Write the keys of all databases of the running cluster, with their expiry, and its functions into a file.
 
-    Redis and its tools can read it, too. Each key is read with the quorum of the cluster. Keys that change meanwhile
-    are in the file as they were at some moment during the backup. Sets, hashes and sorted sets over 4 MB are read in
-    pieces, so there this holds for each element. Settings and the members of the cluster are not saved.
+    Redis and its tools can read it, too. The file has the data of one moment, with all writes that were acknowledged
+    before. If the cluster or the user does not allow that, the keys are read one by one, and a warning says why.
+    Settings and the members of the cluster are not saved.
 
-    The backup ends at the first key that cannot be read, after half a minute of retries if nodes are down. FILE then
-    stays as it was. The format has no place for concurrent values: FILE gets the newest one, and such keys are named.
+    If too many nodes are down, the backup fails after half a minute of retries, and FILE stays as it was. The format
+    has no place for concurrent values: FILE gets the newest one, and such keys are named.
 
     Exit code 0: everything was saved, whole; 1: something was not, and the reason was shown; 2: the node did not
     answer.
@@ -63,6 +68,46 @@ def write_backup(node: RedisNode, path: Path, tally: Tally, *, saved_by: str = "
 
     For SAVE, `saved_by` is the id of the node. It answers for all keys then, whatever its `scan-scope` is.
     """
+    try:
+        long_keys, warnings = _write_moment(node, path, tally, saved_by=saved_by)
+    except NoMomentError as error:
+        warnings = [f"warning: the keys were read one by one, so they are not of one moment: {error}"]
+        long_keys = _write_key_by_key(node, path, tally, saved_by=saved_by)
+    except (RefusedError, DamageError) as error:
+        raise RefusedError(f"the backup has failed, and {path} was not changed: {error}") from None
+    if long_keys:
+        warnings.append(
+            f"warning: {show_keys(long_keys, len(long_keys))} can only be restored after `{RAISE_LIMITS}`: "
+            "too long for the default limits"
+        )
+    return warnings
+
+
+def _write_moment(node: RedisNode, path: Path, tally: Tally, *, saved_by: str) -> tuple[list[bytes], list[str]]:
+    """Return the keys that are too long for a restore with the default limits, and warnings."""
+    lost = ""
+    for _ in range(MOMENTS_MAX):
+        try:
+            with shares_of_now(node) as shares:
+                cut = shares.wait_for_cut()
+                long = write_cut(cut, path, tally, saved_by=saved_by)
+        except ShareLostError as error:
+            lost = str(error)
+            tally.begin_again()
+        except OSError as error:
+            raise RefusedError(f"cannot write {path}: {error.strerror}") from None
+        else:
+            break
+    else:
+        raise RefusedError(f"it was begun {MOMENTS_MAX} times, and each time a node failed. The last was {lost}")
+    if cut.coverage < Coverage.WHOLE:
+        tally.fail_in_part(b"writes that only the missing nodes have, if any", "too few replicas took part")
+    warnings = [f"warning: made without {show_reasons(shares.absent)}"] if shares.absent else []
+    return [key for key, size in long.items() if size > PAYLOAD_BYTES_DEFAULT_MAX], warnings
+
+
+def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, *, saved_by: str) -> list[bytes]:
+    """Return the keys that are too long for a restore with the default limits."""
     first = Masters(node, is_whole=bool(saved_by))
     numbers = find_databases(first.nodes)
     if numbers is None:
@@ -95,11 +140,7 @@ def write_backup(node: RedisNode, path: Path, tally: Tally, *, saved_by: str = "
             replace_file(path, files.packed_file(records()))
         except OSError as error:
             raise RefusedError(f"cannot write {path}: {error.strerror}") from None
-    warning = (
-        f"warning: {show_keys(long_keys, len(long_keys))} can only be restored after `{RAISE_LIMITS}`: "
-        "too long for the default limits"
-    )
-    return [warning] if long_keys else []
+    return long_keys
 
 
 def _packed(items: list[Item | Large], tally: Tally) -> bytes:

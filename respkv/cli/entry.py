@@ -35,14 +35,16 @@ def main() -> int:
         from respkv.cli.server_options import run_option
 
         return run_option(arguments[1], arguments[2:])
-    if wants_server(arguments):
-        from respkv.compilation import load_compiled
+    from respkv.compilation import load_compiled
 
+    if wants_server(arguments):
         # This has to come before the import of the node.
         load_compiled()
         from respkv.server.main import run_server
 
         return run_server(arguments[1:])
+    if arguments[:1] in (["backup"], ["restore"]):
+        load_compiled()
     from respkv.cli.app import run_app
 
     return run_app(arguments)

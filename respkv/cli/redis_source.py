@@ -19,7 +19,7 @@ from redis.exceptions import AskError
 
 from respkv.cli.connection import UnreachableError
 from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode, batched, is_unknown
-from respkv.cli.tally import Tally
+from respkv.cli.tally import ONLY_NEWEST, Tally
 from respkv.config.quoting import printable
 from respkv.datatypes.kinds.base import Pieces
 from respkv.datatypes.kinds.table import KINDS
@@ -153,7 +153,7 @@ class KeyReader:
                 if not str(reply).startswith("WRONGTYPE"):
                     self._tally.fail_in_part(key, f"it may have concurrent values, and {self._answered(reply)}")
             elif len(set(reply[1])) > 1:
-                self._tally.fail_in_part(key, "of its concurrent values only the newest was taken (see RESPKV RESOLVE)")
+                self._tally.fail_in_part(key, ONLY_NEWEST)
 
     # --- pieces
 

@@ -9,14 +9,13 @@ from __future__ import annotations
 import os
 import socket
 import sys
-import threading
 from pathlib import Path
 from typing import Final
 
 import redis
-from setproctitle import setproctitle
 
 from respkv.cli.backups import write_backup
+from respkv.cli.child import begin_child
 from respkv.cli.connection import Address
 from respkv.cli.output import RefusedError
 from respkv.cli.redis_node import RedisNode
@@ -24,8 +23,6 @@ from respkv.cli.tally import Tally
 from respkv.datatypes.rdb import files
 from respkv.errors import RespkvError
 
-NICENESS: Final = 5
-"""If processors are scarce, the node comes first."""
 WARNINGS_MAX: Final = 10
 
 
@@ -42,9 +39,7 @@ class _InternalConnection(redis.UnixDomainSocketConnection):
 
 def main() -> None:
     path, node = Path(sys.argv[1]), sys.argv[2]
-    setproctitle(f"respkv snapshot {path}")
-    os.nice(NICENESS)
-    threading.Thread(target=_end_with_node, daemon=True).start()
+    begin_child(f"respkv snapshot {path}")
     options = {"connection_class": _InternalConnection, "path": "this node", "username": None}
     tally = Tally("saved")
     try:
@@ -53,12 +48,6 @@ def main() -> None:
     except RespkvError as error:
         sys.exit(str(error))
     print(tally.summary(f"in {path}"), *[*kept, *warnings, *tally.failures()][:WARNINGS_MAX], sep="\n")
-
-
-def _end_with_node() -> None:
-    """End when the node has been killed. Its successor may write the same file."""
-    os.read(sys.stdin.fileno(), 1)
-    os._exit(1)
 
 
 def _keep_foreign_file(path: Path, node: str) -> list[str]:

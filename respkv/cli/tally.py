@@ -21,6 +21,7 @@ KEYS_SHOWN_MAX: Final = 3
 NAMES_MAX: Final = 10_000
 """Further failures are only counted."""
 OTHER_REASONS: Final = "other reasons"
+ONLY_NEWEST: Final = "of its concurrent values only the newest was taken (see RESPKV RESOLVE)"
 
 
 class Tally:
@@ -29,6 +30,10 @@ class Tally:
     def __init__(self, verb: str) -> None:
         self._verb = verb
         self._started = time.monotonic()
+        self.begin_again()
+
+    def begin_again(self) -> None:
+        """Forget all keys."""
         self.count = 0
         self._place = ""
         self.failed_count = 0

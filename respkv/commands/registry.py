@@ -44,6 +44,7 @@ MODULES: Final = (
     "scripting.pipelines",
     "server.basic",
     "server.snapshots",
+    "server.moments",
     "sets",
     "sorted_sets.algebra",
     "sorted_sets.ranges",

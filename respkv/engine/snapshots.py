@@ -1,6 +1,6 @@
 """The state of SAVE and BGSAVE: when a snapshot begins, when it is given up, and how the last one ended. Pure.
 
-A child process writes the file (`server.snapshots`). It reads the keys as a client of this node, so no turn gets long.
+A child process writes the file (`server.snapshots`). It reads a moment as a client of this node, so no turn gets long.
 
 Rule 1: There is one child at a time. A snapshot is in progress until its child has ended, even after it was cancelled.
 Rule 2: LASTSAVE changes with every complete snapshot, because scripts poll it until it does.
@@ -15,14 +15,13 @@ from typing import Final
 from respkv.config.settings import Settings
 from respkv.coordinator.operations import Operations
 from respkv.errors import ClientError
+from respkv.moments.taking import DISK_MARGIN_BYTES, DISK_SHORT
 from respkv.resp.writer import OK
 from respkv.transport.steps import Pause, Result, Steps, Until
 
 BEGIN: Final = "begin"
 KILL: Final = "kill"
 """The orders for the process around the node."""
-DISK_MARGIN_BYTES: Final = 32 << 20
-"""A snapshot is given up this far above `min-free-disk`, so that it does not make the node refuse writes."""
 CANCELLED: Final = "it was cancelled"
 
 
@@ -66,8 +65,7 @@ class Snapshots:
         try:
             if obstacle := self._obstacle():
                 raise ClientError(f"cannot save: {obstacle}")
-            for partition in self._coordinator.table.ring.partitions:
-                self._coordinator.reads.check_partition(partition, None)
+            self.check_quorums()
         except ClientError as error:
             self._has_failed = True
             self._turn.events.append(("warning", f"{self._settings.dbfilename} was not saved: {error}"))
@@ -79,6 +77,11 @@ class Snapshots:
         reply: Result[bytes] = Result()
         self._operations.start(self._supervise(self._began), on_done=reply.set)
         return reply
+
+    def check_quorums(self) -> None:
+        """Raise ClientError unless all keys can be read."""
+        for partition in self._coordinator.table.ring.partitions:
+            self._coordinator.reads.check_partition(partition, None)
 
     def cancel(self) -> None:
         """Give up the snapshot that is in progress, if there is one."""
@@ -108,7 +111,7 @@ class Snapshots:
             return "this node is stopping"
         limit = self._settings.min_free_disk
         if limit and self._free_bytes < limit + DISK_MARGIN_BYTES:
-            return "the free disk space would fall below min-free-disk"
+            return DISK_SHORT
         return CANCELLED if self._is_cancelled else ""
 
     def _supervise(self, began: float) -> Steps:

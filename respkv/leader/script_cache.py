@@ -183,6 +183,10 @@ class Texts:
     def _get(self, sha1: bytes) -> _Text | None:
         return self._recent.get(sha1) or self._older.get(sha1)
 
+    def source(self, sha1: bytes) -> bytes | None:
+        text = self._get(sha1)
+        return None if text is None else text.source
+
     def use(self, sha1: bytes) -> _Text:
         """Return a text, and keep it longer. Raises NotReadyError if this node does not know it."""
         text = self._recent.get(sha1)

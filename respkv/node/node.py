@@ -70,6 +70,8 @@ class Node(Wiring):
             self.caches,
             self.regions.arrivals,
             self.scripts.texts,
+            self.recorder,
+            self.shares,
             self.linearizable.leaderships,
         )
         """The background work, in the order in which it runs."""
@@ -165,6 +167,7 @@ class Node(Wiring):
                 self.pressure.on_free_disk(arrival[1])
                 self.dead_keys.on_free_disk(arrival[1])
                 self.context.snapshots.on_free_disk(arrival[1])
+                self.shares.on_free_disk(arrival[1])
             case turns.INTERNAL_OPENED:
                 self.admission.open_internal(arrival[1])
             case turns.SNAPSHOT_ENDED:

@@ -17,6 +17,7 @@ import msgspec
 from respkv.datatypes.validity import is_well_formed
 from respkv.errors import DamageError
 from respkv.ids import NodeId, is_node_id
+from respkv.moments.notes import clocks_in, is_note
 from respkv.storage.freeze import HINTS_PARTITION, PARTITIONS_MAX, REAPED_PARTITION, from_tables
 from respkv.storage.hints import HintBook
 from respkv.storage.log_format import (
@@ -109,6 +110,10 @@ class Restoration:
             self.hints.replay_drop(*_owned(body))
         elif kind == LOG_CHECKPOINT:
             self._checkpoints[int.from_bytes(body)] = position
+        elif is_note(kind, body):
+            # Moments are found by these clocks, so they must not go back.
+            if (clocks := clocks_in(kind, body)) is not None and clocks.stamp <= _STAMP_MAX:
+                self.clock.absorb(clocks.stamp)
         elif kind == LOG_CONFIRMED:
             confirmed = self._checkpoints.pop(int.from_bytes(body), 0)
             while self._tail and self._tail[0][0] <= confirmed:

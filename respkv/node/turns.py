@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from respkv.moments.taking import OnResult, Order
+
 CLIENT_OPENED: Final = 1  # (kind, connection_id, peer_address, local_address)
 CLIENT_DATA: Final = 2  # (kind, connection_id, data)
 CLIENT_CLOSED: Final = 3  # (kind, connection_id)
@@ -77,5 +79,7 @@ class Departures:
         """(name, content): write these small files atomically, then report SAVED."""
         self.snapshot_orders: list[str] = []
         """BEGIN: start the process that writes a snapshot, then report SNAPSHOT_ENDED. KILL: end it early."""
+        self.share_orders: list[tuple[Order, OnResult]] = []
+        """(order, on_result): carry it out, then report THREAD_ENDED with a call of `on_result`."""
         self.stop: int | None = None
         """The exit code, once the process has to end."""

@@ -40,6 +40,8 @@ from respkv.leader.script_cache import Peers, Scripts, Texts
 from respkv.leader.summaries import Summaries
 from respkv.linearizable.linearizable import Linearizable
 from respkv.metrics import NodeStatistics
+from respkv.moments.recorder import Recorder
+from respkv.moments.taking import OnResult, Order, Shares
 from respkv.node import turns
 from respkv.node.clients.admission import Admission
 from respkv.node.clients.client_writes import ClientWrites
@@ -182,8 +184,14 @@ class Wiring:
             statistics=self.coordinator.statistics,
             is_outsider=lambda node: self.cluster.ring.is_outsider(node),  # noqa: PLW0108 - the ring changes
         )
+        self.recorder = Recorder(self.cluster, distrust=self._distrust, find_text=self._find_text)
+        self.shares = Shares(self.cluster, self.recorder, order=self._order_share)
         self.persistence = Persistence(
-            coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics
+            coordinator=self.coordinator,
+            hints=self.hints,
+            settings=self.settings,
+            statistics=self.statistics,
+            recorder=self.recorder,
         )
         self.freeze_soon = self.persistence.freeze_soon
 
@@ -590,6 +598,7 @@ class Wiring:
             *self.shortening.rpc_handlers(),
             *self.renewals.rpc_handlers(),
             *self.caches.rpc_handlers(),
+            *self.shares.rpc_handlers(),
             *self.scripts.rpc_handlers(),
             *self.scripts.texts.rpc_handlers(),
             SYNC.served_by(lambda request, _: self._turn.when_durable(lambda: request.answer(SYNCED))),
@@ -602,6 +611,19 @@ class Wiring:
 
     def _start(self, steps: Steps, on_done: Callable[[bytes], None]) -> None:
         self.operations.start(steps, on_done=on_done)
+
+    def _order_share(self, order: Order, on_result: OnResult) -> None:
+        self._out.share_orders.append((order, on_result))
+
+    def _find_text(self, sha1: bytes) -> bytes | None:
+        return self._texts.source(sha1)
+
+    def _distrust(self) -> str:
+        if self.cluster.has_old_copies:
+            return "it has copies from before it was removed"
+        if self.rebuild.is_held:
+            return "it has not heard yet whether it was away for too long"
+        return "it is being rebuilt" if self.rebuild.needed else ""
 
     def _repair_figures(self) -> dict[str, int | str]:
         figures = self.anti_entropy.info() | self.background.info() | self.reaper.figures() | self.expiry.figures()

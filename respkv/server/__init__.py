@@ -12,6 +12,8 @@
 `tls`           reads certificates and encrypts connections; `tls_port` accepts them.
 `disk`          writes, syncs and reads what the node wants.
 `snapshots`     runs the child process of SAVE and BGSAVE.
+`shares`        makes the base for a backup, and has a child process build the share.
+`children`      starts child processes.
 `housekeeping`  closes idle clients and collects facts for INFO, twice a second.
 `collector`     runs Python's garbage collector in short steps.
 `logfile`       writes the log file.

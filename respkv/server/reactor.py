@@ -21,6 +21,7 @@ from respkv.server.clients import Clients
 from respkv.server.collector import Collector
 from respkv.server.disk import Disk
 from respkv.server.peers import Peers
+from respkv.server.shares import ShareFiles
 from respkv.server.snapshots import SnapshotProcess
 from respkv.server.sockets import Sockets
 
@@ -42,6 +43,7 @@ class Reactor:
         self.peers = peers
         self.disk = disk
         self.snapshots = SnapshotProcess(clients, Path(sockets.settings.dir, sockets.settings.dbfilename))
+        self.shares = ShareFiles(Path(sockets.settings.dir), post=sockets.post)
         self.exit_code: int | None = None
         self._polled_at = 0.0
         """When the sockets were last polled."""
@@ -115,7 +117,7 @@ class Reactor:
         self._threads_count -= 1
         self.sockets.post((turns.THREAD_ENDED, done))
 
-    def _rare(self, departures: turns.Departures) -> None:  # noqa: C901 - one branch for each kind
+    def _rare(self, departures: turns.Departures) -> None:  # noqa: C901, PLR0912 - one branch for each kind
         for client_id in departures.closes:
             client = self.clients.by_id.get(client_id)
             if client is not None:
@@ -140,6 +142,8 @@ class Reactor:
             trio.lowlevel.spawn_system_task(self._work, work, done)
         for order in departures.snapshot_orders:
             self.snapshots.obey(order)
+        for share_order, on_result in departures.share_orders:
+            self.shares.obey(share_order, on_result)
         for level, text in departures.events:
             self.sockets.on_event(level, text)
         if departures.stop is not None:

@@ -8,31 +8,21 @@ from __future__ import annotations
 
 import contextlib
 import socket
-import sys
 from pathlib import Path
 from typing import Final
 
 import trio
 
-import respkv
 from respkv.engine.snapshots import BEGIN
 from respkv.errors import StorageError
 from respkv.node import turns
+from respkv.server.children import run_child
 from respkv.server.clients import Clients
 from respkv.storage.directory import state_path
 from respkv.storage.files import temporary_path, write_atomic
 
 SNAPSHOT_FILE: Final = "snapshot"
 """A small file with the fingerprint of the last snapshot."""
-ERROR_CHARACTERS_MAX: Final = 2000
-_PROGRAM: Final = """
-import sys
-if (home := sys.argv.pop(1)) not in sys.path:
-    sys.path.insert(0, home)
-from respkv.cli.snapshot import main
-main()
-"""
-"""The first argument says where respkv is, in case this process has found it in its working directory."""
 
 
 def fingerprint_of(path: Path) -> bytes:
@@ -83,26 +73,13 @@ class SnapshotProcess:
 
     async def _run_child(self) -> tuple[bool, str]:
         """Return whether the file was replaced, and what the child has said."""
-        home, node = str(Path(respkv.__file__).parents[1]), self._clients.sockets.node.me
         ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with ours, theirs:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._accept_connections, ours)
-                ended = await trio.run_process(
-                    [sys.executable, "-P", "-c", _PROGRAM, home, str(self._path), node],
-                    stdin=theirs,
-                    capture_stdout=True,
-                    capture_stderr=True,
-                    check=False,
-                    deliver_cancel=_kill,
-                    # Ctrl-C in a terminal is meant for the node.
-                    process_group=0,
-                )
+                ended = await run_child("snapshot", str(self._path), self._clients.sockets.node.me, stdin=theirs)
                 nursery.cancel_scope.cancel()
-        if ended.returncode == 0:
-            return True, ended.stdout.decode(errors="replace").strip()
-        said = " ".join(ended.stderr.decode(errors="replace").split())[-ERROR_CHARACTERS_MAX:]
-        return False, said or f"its process has ended with the status {ended.returncode}"
+        return ended
 
     async def _accept_connections(self, control: socket.socket) -> None:
         while True:
@@ -116,8 +93,3 @@ class SnapshotProcess:
     async def _remove_unfinished(self) -> None:
         with trio.CancelScope(shield=True), contextlib.suppress(OSError):
             await trio.Path(temporary_path(self._path)).unlink()
-
-
-async def _kill(process: trio.Process) -> None:
-    process.kill()
-    await trio.lowlevel.checkpoint()

@@ -21,8 +21,10 @@
 `log_recovery`      reads the log when a node starts
 `mark`              how far the log is durable
 `tables`            the sorted tables in RocksDB
+`row_keys`          the keys of their rows. Pure
 `tables_salvage`    copies what can be read of damaged tables
 `directory`         the data directory: lock, small files, log and tables
+`holds`             links that keep log and tables for a backup or the archive
 `format_file`       the small file that names the format of a directory
 `copies`            decides whether a directory is a copy. Pure
 `identity_file`     the small file that tells a directory from its copies

@@ -4,6 +4,7 @@
     state/    small files
     log/      the commit log and its mark
     tables/   RocksDB
+    holds/    links to both, for backups and the archive
 
 Rule 1: Missing data is always noticed. The tables have a watermark: the first segment of the log that they do not
 cover. If the log begins later, or has another salt, something is missing, even if the tables themselves are readable.

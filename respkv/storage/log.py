@@ -21,6 +21,7 @@ from typing import Final
 
 from respkv.errors import StorageError
 from respkv.storage.files import sync_data, sync_directory, write_all
+from respkv.storage.holds import keep_in_holds
 from respkv.storage.log_format import (
     BODY_BYTES_MAX,
     RECORD_OVERHEAD_BYTES,
@@ -142,6 +143,7 @@ class CommitLog:
             first = segments[len(dropped)]
             if first.number == self._mark.first_segment:
                 return
+            keep_in_holds(self._directory.parent, [old.path for old in dropped])
             self._write_mark(replace(self._mark, first_segment=first.number, start_position=first.first_position))
             for old in dropped:
                 assert self._segments[0] is old

@@ -36,9 +36,9 @@ BODY_BYTES_MAX: Final = 2**32 - 1
 LOG_WRITES: Final = 1  # [key, record, key, record, ...]
 LOG_HINTS: Final = 2  # [owner, [key, record, ...]]: stored like writes, with a hint for the owner
 LOG_HINTS_DROPPED: Final = 3  # [owner, [key, ...]]
-LOG_CONFIRMED: Final = (
-    4  # number of a checkpoint (u64): all writes before it have reached their replicas or became hints
-)
+LOG_CONFIRMED: Final = 4
+"""The number of a checkpoint (u64): all writes before it have reached their replicas or became hints. A longer body is
+a note (see `moments.notes`)."""
 LOG_CHECKPOINT: Final = 6  # its number (u64)
 LOG_KEYS_DROPPED: Final = 5  # [key, ...]: copies that were held for other nodes, and tombstones that all replicas had
 LOG_REAPED: Final = 7  # stamp (u64) above all tombstones that were deleted

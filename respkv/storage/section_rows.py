@@ -35,6 +35,10 @@ def section_of(key: bytes) -> tuple[int, bytes]:
     return int.from_bytes(key[: _NUMBER.size], "big"), key[_NUMBER.size :]
 
 
+def section_key(number: int, key: bytes) -> bytes:
+    return _NUMBER.pack(number) + key
+
+
 def refers_to_rows(record: bytes) -> bool:
     """Return whether the cells of a record from the tables are in rows of their own."""
     # A record without a type may have receipts. If it has no cells at all, its elements take three bytes.
@@ -67,7 +71,7 @@ def write_sections(partition: int, key: bytes, collection: Collection, numbers: 
     dropped = numbers - used
     numbers |= used
     for section in changed:
-        yield partition + SECTIONS_PARTITION, _NUMBER.pack(section.row) + key, section.pack()
+        yield partition + SECTIONS_PARTITION, section_key(section.row, key), section.pack()
     yield partition, key, record
     numbers -= dropped
     yield from delete_sections(partition, key, dropped)
@@ -75,7 +79,7 @@ def write_sections(partition: int, key: bytes, collection: Collection, numbers: 
 
 def delete_sections(partition: int, key: bytes, numbers: set[int]) -> Iterator[Row]:
     for number in sorted(numbers):
-        yield partition + SECTIONS_PARTITION, _NUMBER.pack(number) + key, None
+        yield partition + SECTIONS_PARTITION, section_key(number, key), None
 
 
 def outline_of(collection: Collection) -> tuple[bytes, list[Section]]:
@@ -93,6 +97,12 @@ def outline_of(collection: Collection) -> tuple[bytes, list[Section]]:
 def sections_count(record: bytes) -> int:
     """Return to how many rows a record refers."""
     return sum([len(listed) for listed in _decode(record[context_end(record) :])[0].values()])
+
+
+def section_numbers(record: bytes) -> list[int]:
+    """Return the numbers of these rows."""
+    parts = _decode(record[context_end(record) :])[0]
+    return [int.from_bytes(number, "big") for listed in parts.values() for _, _, number in listed]
 
 
 def read_sections(record: bytes, rows: Mapping[int, bytes], *, ranks: bool = True) -> Collection | None:

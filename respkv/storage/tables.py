@@ -1,7 +1,7 @@
 """The sorted tables: RocksDB, used through rocksdict.
 
-A row's key is partition (2 bytes), xxh64 of the key (8), key. The write-ahead log is off, because the commit log keeps
-everything until `write_out` has returned.
+`row_keys` has the keys of the rows. The write-ahead log is off, because the commit log keeps everything until
+`write_out` has returned.
 
 These properties of rocksdict 0.3.29 were measured. They decide who may call what:
 
@@ -31,11 +31,11 @@ from pathlib import Path
 from typing import Final, cast
 
 import rocksdict
-from xxhash import xxh64_digest
 
 from respkv.errors import DamageError, StorageError
 from respkv.storage.files import make_directory
 from respkv.storage.freeze import BATCH_BYTES, META_PARTITION, Row, in_tables
+from respkv.storage.row_keys import row_key
 from respkv.versions.records import ABSENT, STAMP_BYTES
 
 _PREFIX = struct.Struct(">HQ")
@@ -62,16 +62,11 @@ class TablesOptions:
     open_files_max: int = 512
 
 
-def row_key(partition: int, key: bytes) -> bytes:
-    """The key of a row in RocksDB."""
-    return _PARTITION.pack(partition) + xxh64_digest(key) + key
-
-
 class Tables:
     """One RocksDB in a directory."""
 
-    def __init__(self, directory: Path, options: TablesOptions | None = None) -> None:
-        """Open the tables, or create empty ones."""
+    def __init__(self, directory: Path, options: TablesOptions | None = None, *, is_read_only: bool = False) -> None:
+        """Open the tables, or create empty ones unless they are only read."""
         options = options or TablesOptions()
         # RocksDB would create a new database here and delete the files that it does not know.
         if not (directory / "CURRENT").exists() and any(directory.glob("*.sst")):
@@ -84,7 +79,8 @@ class Tables:
         opened = _rocksdb_options(options)
         with _explained("open the tables"):
             # Without the second argument a database that exists would get a cache of 8 MiB.
-            self._rocksdb = rocksdict.Rdict(str(directory), opened, {"default": opened})
+            access = rocksdict.AccessType.read_only() if is_read_only else rocksdict.AccessType.read_write()
+            self._rocksdb = rocksdict.Rdict(str(directory), opened, {"default": opened}, access)
         self._write_options = _write_options()
         self.cached_reads_total = 0
         """How often `get_cached` has had an answer."""
@@ -104,6 +100,12 @@ class Tables:
             return None
         self.cached_reads_total += 1
         return record if may_exist else ABSENT
+
+    def get_raw(self, row: bytes) -> bytes | None:
+        """Read one row, given its key in RocksDB."""
+        with _explained("read from the tables"):
+            content: bytes | None = self._rocksdb.get(row)
+        return content
 
     def write(self, batch: Sequence[Row]) -> bool:
         """Write or delete rows in one step. Returns False if RocksDB takes no writes now; then nothing was written.
@@ -189,9 +191,7 @@ class Tables:
 
     def watermark(self) -> bytes | None:
         """What `write_watermark` wrote last."""
-        with _explained("read the tables' watermark"):
-            content: bytes | None = self._rocksdb.get(_WATERMARK_KEY)
-        return content
+        return self.get_raw(_WATERMARK_KEY)
 
     def stalled(self) -> bool:
         """Whether RocksDB delays or stops writes, so that `write` would return False."""

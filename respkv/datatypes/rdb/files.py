@@ -84,8 +84,13 @@ class Omission(NamedTuple):
 
 def packed_entry(key: bytes, expire_at_ms: int, payload: bytes) -> bytes:
     """Return the record of a key. `payload` is what DUMP has returned."""
+    return packed_body(key, expire_at_ms, payload[: -encoding.FOOTER_BYTES])
+
+
+def packed_body(key: bytes, expire_at_ms: int, body: bytes) -> bytes:
+    """Like `packed_entry`, for a payload without its footer."""
     expiry = bytes((_EXPIRES_AT_MS,)) + expire_at_ms.to_bytes(8, "little") if expire_at_ms else b""
-    return expiry + payload[:1] + encoding.string(key) + payload[1 : -encoding.FOOTER_BYTES]
+    return b"".join([expiry, body[:1], encoding.string(key), body[1:]])
 
 
 def packed_database(number: int) -> bytes:
@@ -125,9 +130,13 @@ def packed_file(records: Iterable[bytes]) -> Iterator[bytes]:
     yield checksum.to_bytes(_CHECKSUM_BYTES, "little")
 
 
+def packed_library(source: bytes) -> bytes:
+    return bytes((_LIBRARY,)) + encoding.string(source)
+
+
 def dumped_library(source: bytes) -> bytes:
     """Return what FUNCTION DUMP returns if this is the only library."""
-    return encoding.sealed(bytes((_LIBRARY,)) + encoding.string(source))
+    return encoding.sealed(packed_library(source))
 
 
 class File:

@@ -13,6 +13,7 @@ from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
 from respkv.metrics import NodeStatistics
+from respkv.moments.recorder import Recorder
 from respkv.node.turns import Departures
 from respkv.node.upkeep.unloading import Unloading
 from respkv.repair.checkpoints import Checkpoints
@@ -48,8 +49,15 @@ class Persistence:
     """Keeps the log short and the memory within its limit."""
 
     def __init__(
-        self, *, coordinator: Coordinator, hints: HintBook, settings: Settings, statistics: NodeStatistics
+        self,
+        *,
+        coordinator: Coordinator,
+        hints: HintBook,
+        settings: Settings,
+        statistics: NodeStatistics,
+        recorder: Recorder,
     ) -> None:
+        self._recorder = recorder
         self._turn = coordinator.turn
         self._settings = settings
         self._store = coordinator.store
@@ -101,6 +109,8 @@ class Persistence:
             turn.log += self._checkpoints.tick(
                 now=turn.now, turn_number=turn.number, oldest_in_flight=self._writes.oldest_turn()
             )
+        if self._recorder.users_count:
+            turn.log = self._recorder.with_notes(turn.log)
         if turn.log:
             out.log, turn.log = turn.log, []
             self._log_bytes += _size(out.log)

@@ -1,0 +1,138 @@
+"""Reads the data of one moment from a running cluster, through one of its nodes (see `moments.taking`)."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+import msgspec
+from redis.exceptions import NoPermissionError
+
+from respkv.cli.connection import UnreachableError, explained
+from respkv.cli.output import RefusedError
+from respkv.cli.redis_node import REPEATED, RedisNode
+from respkv.errors import DamageError, RespkvError
+from respkv.ids import NodeId
+from respkv.moments.coverage import Coverage
+from respkv.moments.cut import Cut, Piece, summary_of
+from respkv.moments.shares import Summary
+from respkv.moments.taking import AWAY, LEASE_S, RANGES_MAX, READ_BYTES_MAX, Moment
+
+POLL_S: Final = 0.05
+POLL_MAX_S: Final = 0.5
+
+
+class NoMomentError(RespkvError):
+    """The keys can only be read one by one. The text says why."""
+
+
+class ShareLostError(RespkvError):
+    """A share cannot be read any more. Another moment may succeed."""
+
+
+class LiveShares:
+    """The shares of one moment on the nodes."""
+
+    def __init__(self, node: RedisNode, moment: Moment) -> None:
+        self._node = node
+        self._moment = moment
+        self._asked_at = time.monotonic()
+        self.absent = dict(moment.absent)
+        """Why members have no share."""
+
+    def wait_for_cut(self) -> Cut:
+        """Raises NoMomentError if too many nodes that are up have no share, and RefusedError if too many are down."""
+        summaries: dict[NodeId, Summary] = {}
+        for node, size in self._wait_for_sizes().items():
+            try:
+                summaries[node] = summary_of(node, size=size, read=self.read)
+            except DamageError as error:
+                self.absent[node] = str(error)
+        cut = Cut(summaries, read=self.read) if summaries else None
+        refusals = {node: reason for node, reason in self.absent.items() if reason != AWAY}
+        if cut is not None:
+            self.absent = {node: (self.absent | cut.left_out).get(node, AWAY) for node in cut.missing}
+        if refusals and (cut is None or cut.coverage < Coverage.WHOLE):
+            raise NoMomentError(show_reasons(refusals))
+        if cut is None or cut.coverage == Coverage.NONE:
+            raise RefusedError(f"too many replicas of some keys are missing: {show_reasons(self.absent)}")
+        return cut
+
+    def _wait_for_sizes(self) -> dict[NodeId, int]:
+        began = time.monotonic()
+        while True:
+            found = self._ask_sizes()
+            answers = {node: found.get(node, AWAY) for node in self._moment.nodes if node not in self.absent}
+            self.absent |= {node: answer for node, answer in answers.items() if isinstance(answer, str)}
+            sizes = {node: answer for node, answer in answers.items() if isinstance(answer, int)}
+            if all(sizes.values()):
+                return sizes
+            time.sleep(min(POLL_S + (time.monotonic() - began) / 50, POLL_MAX_S))
+
+    def _ask_sizes(self) -> dict[NodeId, int | str]:
+        """This also keeps the nodes from deleting their shares."""
+        self._asked_at = time.monotonic()
+        reply = self._node.demand(b"RESPKV", b"MOMENT", b"SIZES", self._moment.backup)
+        with explained(self._node.address):
+            return msgspec.json.decode(reply, type=dict[str, int | str])
+
+    def read(self, pieces: Sequence[Piece]) -> list[bytes]:
+        """Raises ShareLostError or UnreachableError."""
+        if time.monotonic() > self._asked_at + LEASE_S / 6:
+            self._ask_sizes()
+        parts: list[list[bytes]] = [[] for _ in pieces]
+        for batch in _requests_for(pieces):
+            ranges = [b"%b:%d:%d" % (part.node.encode(), part.offset, part.size) for _, part in batch]
+            (reply,) = self._node.ask([b"RESPKV", b"MOMENT", b"READ", self._moment.backup, *ranges])
+            if isinstance(reply, Exception):
+                raise ShareLostError(str(reply))
+            for (index, _), data in zip(batch, reply, strict=True):
+                parts[index].append(data)
+        return [b"".join(each) for each in parts]
+
+
+def _requests_for(pieces: Sequence[Piece]) -> Iterator[list[tuple[int, Piece]]]:
+    """Divide pieces into parts that fit into requests. Each part comes with the index of its piece."""
+    batch: list[tuple[int, Piece]] = []
+    room = READ_BYTES_MAX
+    for index, (node, first, size) in enumerate(pieces):
+        for offset in range(first, first + size, READ_BYTES_MAX):
+            part = Piece(node, offset, min(first + size - offset, READ_BYTES_MAX))
+            if part.size > room or len(batch) == RANGES_MAX:
+                yield batch
+                batch, room = [], READ_BYTES_MAX
+            batch.append((index, part))
+            room -= part.size
+    if batch:
+        yield batch
+
+
+@contextmanager
+def shares_of_now(node: RedisNode) -> Iterator[LiveShares]:
+    """Have the cluster build shares, and delete them afterwards. Raises NoMomentError or RefusedError."""
+    (reply,) = node.ask([b"RESPKV", b"MOMENT", b"BEGIN"])
+    if isinstance(reply, Exception):
+        raise _refusal_in(reply, node)
+    with explained(node.address):
+        moment = msgspec.json.decode(reply, type=Moment)
+    try:
+        yield LiveShares(node, moment)
+    finally:
+        with suppress(UnreachableError):
+            node.ask([b"RESPKV", b"MOMENT", b"END", moment.backup])
+
+
+def _refusal_in(reply: Any, node: RedisNode) -> RespkvError:
+    if isinstance(reply, NoPermissionError):
+        return NoMomentError("the user needs +respkv|moment, and the right to read all keys")
+    if str(reply).lower().startswith("unknown"):
+        return NoMomentError(f"{node.address} does not know RESPKV MOMENT: it is of an earlier release, or no respkv")
+    if str(reply).startswith(REPEATED):
+        return RefusedError(f"{node.address} answered: {reply}")
+    return NoMomentError(f"{node.address} answered: {reply}")
+
+
+def show_reasons(reasons: dict[NodeId, str]) -> str:
+    return "; ".join(f"node {node[:8]}: {reason}" for node, reason in sorted(reasons.items()))

@@ -1,0 +1,90 @@
+"""RESPKV MOMENT: the commands with which `respkv backup` and SAVE read the data of one moment (`moments.taking`)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Final
+
+import msgspec
+
+from respkv.engine.context import Request
+from respkv.engine.declare import command
+from respkv.engine.table import COMMANDS
+from respkv.errors import ClientError, SyntaxProblemError, as_text
+from respkv.ids import NodeId
+from respkv.moments import taking
+from respkv.moments.taking import BASE_S, Range, reason_in
+from respkv.resp.numbers import parse_integer
+from respkv.resp.writer import OK, bulk, bulks
+from respkv.transport.steps import Steps
+
+_NUMBER_BITS: Final = 62
+
+
+@command(
+    "RESPKV|MOMENT <BEGIN | SIZES backup:integer | READ backup:integer range ... | END backup:integer>",
+    flags="admin noscript no_multi skip_slowlog",
+    reads=True,
+)
+def respkv_moment(request: Request) -> Steps:
+    """Has the nodes prepare their data of one moment, and reads it. `respkv backup` uses this."""
+    words = request.words
+    if not request.connection.user.reads_all(COMMANDS["RESPKV"].subcommands[b"MOMENT"]):
+        raise ClientError("this user may not read all keys", code="NOPERM")
+    match [words[2].upper(), *words[3:]]:
+        case [b"BEGIN"]:
+            return _begin(request)
+        case [b"SIZES", backup]:
+            return _sizes(request, parse_integer(backup))
+        case [b"READ", backup, *ranges] if ranges:
+            return _read(request, parse_integer(backup), [_parse_range(request, word) for word in ranges])
+        case [b"END", backup]:
+            return _end(request, parse_integer(backup))
+        case _:
+            raise SyntaxProblemError
+
+
+def _begin(request: Request) -> Steps:
+    """The reply is a `Moment` in JSON."""
+    context = request.context
+    context.snapshots.check_quorums()
+    moment = yield from taking.take_moment(context.rng.getrandbits(_NUMBER_BITS), context.cluster, context.live)
+    return bulk(msgspec.json.encode(moment))
+
+
+def _live_members(request: Request) -> list[NodeId]:
+    return sorted(request.context.live.usable().intersection(request.context.cluster.ring.places))
+
+
+def _sizes(request: Request, backup: int) -> Steps:
+    """The reply has in JSON for each live member the size of its share, 0 until that is built, or why it has none."""
+    answers = yield taking.SIZE.to(_live_members(request), backup, timeout_s=BASE_S)
+    return bulk(msgspec.json.encode({node: reason_in(answer) or answer[0] for node, answer in answers.items()}))
+
+
+def _parse_range(request: Request, word: bytes) -> tuple[NodeId, Range]:
+    """A range is NODE:OFFSET:SIZE."""
+    node, *numbers = word.split(b":")
+    if len(numbers) != 2:
+        raise SyntaxProblemError
+    if as_text(node) not in _live_members(request):
+        raise ClientError(f"node {as_text(node[:8])}: {taking.AWAY}")
+    return as_text(node), (parse_integer(numbers[0]), parse_integer(numbers[1]))
+
+
+def _read(request: Request, backup: int, ranges: list[tuple[NodeId, Range]]) -> Steps:
+    taking.check_ranges([each for _, each in ranges])
+    by_node: defaultdict[NodeId, list[Range]] = defaultdict(list)
+    for node, each in ranges:
+        by_node[node].append(each)
+    answers = yield taking.READ.to_each({node: (backup, each) for node, each in by_node.items()}, timeout_s=BASE_S)
+    for node, answer in answers.items():
+        if reason := reason_in(answer) or ("its answer is too short" if len(answer) != len(by_node[node]) else ""):
+            raise ClientError(f"node {node[:8]}: {reason}")
+    parts = {node: iter(answer) for node, answer in answers.items()}
+    return bulks([next(parts[node]) for node, _ in ranges])
+
+
+def _end(request: Request, backup: int) -> Steps:
+    yield taking.DROP.to(_live_members(request), backup)
+    return OK

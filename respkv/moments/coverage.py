@@ -1,0 +1,43 @@
+"""Whether the shares of some nodes have all writes that were acknowledged. Pure."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Set as AbstractSet
+
+from respkv.config.shared_config import SharedConfig, quorums_among
+from respkv.ids import NodeId
+from respkv.placement.ring import Ring
+
+
+class Coverage(enum.IntEnum):
+    """From the worst to the best."""
+
+    NONE = 0
+    """Some keys are on none of the nodes, or a linearizable database lacks its majority."""
+    DOUBTFUL = 1
+    """In some region, as many replicas of a key are missing as acknowledge a write."""
+    WHOLE = 2
+
+
+def coverage_of(nodes: AbstractSet[NodeId], *, ring: Ring, config: SharedConfig) -> Coverage:
+    found = {
+        (ring.layout.database(partition), placement.present)
+        for placement, partitions in ring.groups
+        for partition in partitions
+    }
+    return min(_of_replicas(nodes, replicas, database, ring=ring, config=config) for database, replicas in found)
+
+
+def _of_replicas(
+    nodes: AbstractSet[NodeId], replicas: tuple[NodeId, ...], database: int, *, ring: Ring, config: SharedConfig
+) -> Coverage:
+    if database in ring.linearizable:
+        return Coverage.WHOLE if 2 * len(nodes & set(replicas)) > len(replicas) else Coverage.NONE
+    if nodes.isdisjoint(replicas):
+        return Coverage.NONE
+    for region in ring.regions:
+        near = ring.members_in(region).intersection(replicas)
+        if near and len(near - nodes) >= quorums_among(config, len(near), database).w:
+            return Coverage.DOUBTFUL
+    return Coverage.WHOLE

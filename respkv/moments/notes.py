@@ -1,0 +1,79 @@
+"""Notes: the records of the log that tell where a moment lies in it, and what the node knew then. Pure.
+
+    clock   b"c" | the hybrid clock at the end of the turn (u64) | the wall time in unix ms (u64)
+    state   b"s" | `NodeState` in msgpack
+
+Notes have the kind LOG_CONFIRMED, whose other records have 8 bytes. All earlier releases take a longer body for the
+number of an unknown checkpoint and ignore it, so notes need no format.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final, NamedTuple
+
+import msgspec
+
+from respkv.errors import DamageError
+from respkv.storage.log_format import LOG_CONFIRMED
+from respkv.versions.clock import LOGIC_BITS
+
+_CLOCK: Final = struct.Struct(">cQQ")
+_CLOCK_TAG: Final = b"c"
+_STATE_TAG: Final = b"s"
+_CONFIRMATION_BYTES: Final = 8
+
+
+class Clocks(NamedTuple):
+    """The two clocks of a node at the end of a turn."""
+
+    stamp: int
+    wall_ms: int
+
+
+class NodeState(msgspec.Struct, frozen=True):
+    """What a cut needs of a node besides its records."""
+
+    ring: bytes
+    config: bytes
+    libraries: list[bytes]
+    """The texts of the libraries in the config, as far as the node has them."""
+    distrust: str = ""
+    """Why the records of this node must not be used, or empty."""
+
+
+_decode_state: Final = msgspec.msgpack.Decoder(NodeState).decode
+
+
+def moment_of(stamp: int) -> int:
+    """Return the first moment that includes a stamp. Moments are the last stamps of milliseconds."""
+    return stamp | ((1 << LOGIC_BITS) - 1)
+
+
+def clock_note(stamp: int, wall_ms: int) -> tuple[int, bytes]:
+    return LOG_CONFIRMED, _CLOCK.pack(_CLOCK_TAG, stamp, wall_ms)
+
+
+def state_note(state: NodeState) -> tuple[int, bytes]:
+    return LOG_CONFIRMED, _STATE_TAG + msgspec.msgpack.encode(state)
+
+
+def is_note(kind: int, body: bytes) -> bool:
+    return kind == LOG_CONFIRMED and len(body) > _CONFIRMATION_BYTES
+
+
+def clocks_in(kind: int, body: bytes) -> Clocks | None:
+    """Return what a clock note says, or None for any other record."""
+    if kind != LOG_CONFIRMED or len(body) != _CLOCK.size or not body.startswith(_CLOCK_TAG):
+        return None
+    return Clocks(*_CLOCK.unpack(body)[1:])
+
+
+def state_in(kind: int, body: bytes) -> NodeState | None:
+    """Return what a state note says, or None for any other record. Raises DamageError."""
+    if not is_note(kind, body) or not body.startswith(_STATE_TAG):
+        return None
+    try:
+        return _decode_state(body[len(_STATE_TAG) :])
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise DamageError(f"a note in the log cannot be read: {error}") from None

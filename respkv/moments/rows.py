@@ -1,0 +1,131 @@
+"""Rows in the order of the tables, in blocks, and the merge of several such runs. Pure.
+
+The *name* of a row is its key in the tables: the partition, the hash of the key, and the key (see `storage.row_keys`).
+A *run* yields blocks whose names rise. A row without a record says that the node has dropped the key: it hides the rows
+of earlier runs.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+import msgspec
+import zstandard
+
+from respkv.datatypes.collection import open_record
+from respkv.errors import DamageError
+from respkv.versions import vectors
+from respkv.versions.records import FORM_AT, PLAIN_FORM_MAX, identity, is_collection
+
+Block = tuple[list[bytes], list[bytes]]
+"""The names of some rows, and their records. It is not empty."""
+Run = Iterator[Block]
+
+BLOCK_BYTES: Final = 256 << 10
+_LEVEL: Final = 1
+_decode: Final = msgspec.msgpack.Decoder(Block).decode
+
+
+def pack_block(block: Block) -> bytes:
+    """Return a block compressed, and with a checksum."""
+    return zstandard.ZstdCompressor(level=_LEVEL, write_checksum=True).compress(msgspec.msgpack.encode(block))
+
+
+def unpack_block(data: bytes) -> Block:
+    """Raises DamageError."""
+    try:
+        block: Block = _decode(zstandard.decompress(data))
+    except (zstandard.ZstdError, msgspec.DecodeError) as error:
+        raise DamageError(f"a block of rows cannot be read: {error}") from None
+    return block
+
+
+def in_blocks(rows: Iterable[tuple[bytes, bytes]]) -> Run:
+    """Divide (name, record) pairs, which are in order, into blocks."""
+    names: list[bytes] = []
+    records: list[bytes] = []
+    size = 0
+    for name, record in rows:
+        names.append(name)
+        records.append(record)
+        size += len(name) + len(record)
+        if size >= BLOCK_BYTES:
+            yield names, records
+            names, records, size = [], [], 0
+    if names:
+        yield names, records
+
+
+def run_of(records: dict[bytes, bytes]) -> Run:
+    """Return the run of some records, given by their names."""
+    return in_blocks([(name, records[name]) for name in sorted(records)])
+
+
+class _Cursor:
+    """A place in a run."""
+
+    def __init__(self, run: Run) -> None:
+        self._run = run
+        self.names: list[bytes] = []
+        self._records: list[bytes] = []
+        self._at = 0
+        self._advance()
+
+    def _advance(self) -> None:
+        self.names, self._records = next(self._run, ([], []))
+        self._at = 0
+
+    def take(self, last: bytes) -> Block:
+        """Return the next rows of the present block, up to a name. There may be none."""
+        start, end = self._at, bisect_right(self.names, last, self._at)
+        taken = self.names[start:end], self._records[start:end]
+        self._at = end
+        if end == len(self.names):
+            self._advance()
+        return taken
+
+
+def merge_runs(runs: Sequence[Run]) -> Run:
+    """Merge runs, given the earliest first. Memory holds one block of each."""
+    cursors = [_Cursor(run) for run in runs]
+    while cursors := [cursor for cursor in cursors if cursor.names]:
+        last = min([cursor.names[-1] for cursor in cursors])
+        block = _merge_blocks([taken for cursor in cursors if (taken := cursor.take(last))[0]])
+        if block[0]:
+            yield block
+
+
+def _merge_blocks(blocks: list[Block]) -> Block:
+    if all(blocks[0][1]) and all(block == blocks[0] for block in blocks[1:]):
+        return blocks[0]
+    found: dict[bytes, bytes] = {}
+    further: dict[bytes, list[bytes]] = {}
+    for names, records in blocks:
+        for index, name in enumerate(names):
+            record = records[index]
+            if not record:
+                found.pop(name, None)
+                further.pop(name, None)
+            elif found.setdefault(name, record) != record:
+                further.setdefault(name, []).append(record)
+    for name, others in further.items():
+        found[name] = merge_records(found[name], others)
+    names = sorted([name for name, record in found.items() if record])
+    return names, [found[name] for name in names]
+
+
+def merge_records(first: bytes, others: list[bytes]) -> bytes:
+    """Return what `collection.merge` makes of whole records. It opens and packs a collection only once."""
+    for index, other in enumerate(others):
+        if first[FORM_AT] <= PLAIN_FORM_MAX and other[FORM_AT] <= PLAIN_FORM_MAX:
+            first = max(first, other)
+        elif not is_collection(first) and not is_collection(other):
+            first = vectors.merge(first, other)
+        elif identity(first) != identity(other):
+            merged = open_record(first)
+            for record in others[index:]:
+                merged.merge_record(record)
+            return merged.pack()
+    return first
