@@ -12,7 +12,8 @@
 `ring_changes`  lets nodes leave, and shows before what would move
 `repair`        compares replicas and shows the progress
 `importing`     copies the keys of a running Redis into the cluster
-`backups`       writes all keys into a file, and reads it again
+`backups`       writes all keys into a file
+`restoring`     writes the keys of such a file into the cluster
 `snapshot`      is the process in which a node does that for SAVE and BGSAVE
 `share`         is the process in which a node builds its share of a backup
 `child`         is what these processes do first
@@ -21,7 +22,7 @@
 `units`         formats bytes, counts, shares and durations
 `output`        prints lines and tables
 
-`importing` and `backups` copy keys. Their parts:
+`importing`, `backups` and `restoring` copy keys. Their parts:
 `moments`        reads the data of one moment from the cluster
 `cut_file`       writes such data into a file
 `redis_masters`  finds the servers that hold all keys together, and follows slots that move

@@ -35,7 +35,7 @@ COMMANDS = {
     "metrics": "app:metrics",
     "import": "importing:run_import",
     "backup": "backups:run_backup",
-    "restore": "backups:run_restore",
+    "restore": "restoring:run_restore",
     "compile": "compilation:run_compile",
     "repair": "repair:run_repair",
     **{

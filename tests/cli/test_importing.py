@@ -15,10 +15,11 @@ import pytest
 import redis
 
 from respkv.cli import backups, redis_node, redis_source
-from respkv.cli.backups import run_backup, run_restore
+from respkv.cli.backups import run_backup
 from respkv.cli.connection import Address
 from respkv.cli.importing import run_import
 from respkv.cli.redis_node import Command, RedisNode
+from respkv.cli.restoring import run_restore
 from tests.cli.running import respkv
 from tests.support.certificates import Authority
 from tests.support.sample_data import EXPIRY_MS, fill

@@ -16,7 +16,7 @@ import pytest
 import redis
 
 from respkv import formats
-from respkv.cli import backups, redis_source
+from respkv.cli import backups, redis_source, restoring
 from respkv.cli.connection import Address
 from respkv.cli.redis_node import RedisNode
 from respkv.cli.redis_source import KeyReader, Large
@@ -502,7 +502,7 @@ def shown_by(scene: Scene, index: int, name: str, prefix: str = "") -> list[str]
 def test_a_backup_has_all_types(way: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if way == "in pieces":
         monkeypatch.setattr(redis_source, "BATCH_BYTES_MAX", 1)
-        monkeypatch.setattr(backups, "BATCH_BYTES_MAX", 1)
+        monkeypatch.setattr(restoring, "BATCH_BYTES_MAX", 1)
     scene, tally = Scene(nodes=1), Tally("saved")
     for name, sample in SAMPLES.items():
         scene.ask(0, *lines(sample.add, 1, 2, 3, key=name))
@@ -514,7 +514,7 @@ def test_a_backup_has_all_types(way: str, monkeypatch: pytest.MonkeyPatch) -> No
     file = files.File(b"".join(files.packed_file([backups._packed(items, tally)])))
     assert scene.ask(0, "FLUSHALL", "DBSIZE") == [b"OK", 0]
     monkeypatch.setattr(node, "in_database", lambda number: node)
-    list(backups._restore(file, node, {0: 0}, tally))
+    list(restoring._restore(file, node, {0: 0}, tally))
     assert (tally.count, list(tally.failures())) == (2 * len(SAMPLES), [])
     assert {name: shown_by(scene, 0, name) for name in SAMPLES} == before
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import redis
 
-from respkv.cli import backups, redis_source
+from respkv.cli import redis_source, restoring
 from respkv.cli.connection import Address
 from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode
 from respkv.cli.redis_source import Large
@@ -33,7 +33,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.stock("redis-server")]
 def test_backups_go_to_redis_and_back(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for module in (redis_source, backups):
+    for module in (redis_source, restoring):
         monkeypatch.setattr(module, "BATCH_BYTES_MAX", 5000)
     monkeypatch.setattr(redis_source, "PIECE_BYTES", 5000)
     restore = ("restore", tmp_path / "dump.rdb", "-p", cluster[0].port)
