@@ -11,7 +11,8 @@ Imports go down only. Packages on one line do not import each other.
 `regions` | `linearizable`
                          what other regions need | databases whose commands have one order
 `leader`                 runs the commands of a partition in order
-`repair` | `pubsub`      making copies equal again | messages to subscribers
+`repair` | `pubsub` | `moments`
+                         making copies equal again | messages to subscribers | the data of one moment, for backups
 `consensus`              Paxos for the writes of linearizable databases
 `coordinator`            quorums: reads and writes
 `cluster`                the ring, the shared config, gossip, failure detection

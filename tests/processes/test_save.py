@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import resource
 import signal
 import ssl
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -44,15 +46,23 @@ def is_running(pid):
         return False
 
 
+def stop_snapshot_child(node):
+    """Wait for the process that writes a snapshot, stop it with SIGSTOP, and return its id."""
+
+    def find():
+        with suppress(FileNotFoundError, ProcessLookupError):
+            return [pid for pid in children_of(node) if b"respkv snapshot" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+
+    (child,) = wait_until("the child runs", find)
+    os.kill(child, signal.SIGSTOP)
+    return child
+
+
 def begin_stuck_snapshot(node):
-    """Return the id of a child that has begun its file, and cannot read a key."""
-    with node.connect() as script:
-        script.send(packed("EVAL", "while true do end", 1, "a"))
-        wait_until("the script holds the key", lambda: "BUSY" in str(node.ask("APPEND", "a", "")))
-    node.ask("CONFIG", "SET", "lua-time-limit", 600_000, "request-timeout", 600_000)
+    """Return the id of a stopped child whose file is begun."""
     assert node.ask("BGSAVE") == b"Background saving started"
-    wait_until("the file is begun", (node.folder / "dump.rdb.tmp").exists)
-    (child,) = wait_until("the child is known", lambda: children_of(node))
+    child = stop_snapshot_child(node)
+    (node.folder / "dump.rdb.tmp").touch()
     return child
 
 
@@ -134,8 +144,9 @@ def test_a_failed_write_leaves_the_former_file(node):
     node.ask("SET", "a", 1)
     assert node.ask("SAVE") == b"OK"
     node.ask("SET", "b", 1)
-    resource.prlimit(begin_stuck_snapshot(node), resource.RLIMIT_FSIZE, (1, 1))
-    node.ask("SCRIPT", "KILL")
+    child = begin_stuck_snapshot(node)
+    resource.prlimit(child, resource.RLIMIT_FSIZE, (1, 1))
+    os.kill(child, signal.SIGCONT)
     wait_until("it has failed", lambda: node.info("persistence")["rdb_last_bgsave_status"] == "err")
     wait_until("the log says why", lambda: "File too large" in node.log())
     assert [(each.name, keys_in(each)) for each in node.folder.glob("dump*")] == [("dump.rdb", [b"a"])]
@@ -155,6 +166,9 @@ def test_an_unfinished_snapshot_leaves_nothing_behind(node, end):
         node.ask("CONFIG", "SET", "shutdown-timeout", 1)
         node.signal(signal.SIGTERM if end == "stop" else signal.SIGKILL)
         node.wait_ended()
+    if end == "kill":
+        with suppress(ProcessLookupError):
+            os.kill(child, signal.SIGCONT)
     wait_until("the child has ended", lambda: not is_running(child))
     if end == "kill":
         node.start()
