@@ -20,11 +20,12 @@ from tests.support.histories import contents
 from tests.support.leaders import Peer
 
 NAMES = [b"", b"n" * 300, *(b"%d" % number for number in range(20))]
+COUNTERS = [b"count", b"3"]
+"""Few values are numbers, so most increments of a field in `NAMES` fail."""
 VALUES = [b"", b"1", b"\x90", b"v" * 239, b"v" * 240, b"v" * 3000]
 RARE = [
     "HDEL k 1 2",
     "HSET k 3 1 4 1",
-    "HINCRBY k 3 1",
     "PEXPIRE k 30",
     "PEXPIRE k 9999",
     "PERSIST k",
@@ -40,14 +41,36 @@ def _command(rng: random.Random) -> list[bytes]:
         [b"HGET", b"k", rng.choice(NAMES)],
         [b"HMGET", b"k", *rng.choices(NAMES, k=3)],
         [b"HGETALL", b"k"],
+        [rng.choice([b"HINCRBY", b"HINCRBYFLOAT"]), b"k", rng.choice(COUNTERS), b"1"],
+        [b"HDEL", b"k", *COUNTERS],
         rng.choice(RARE).encode().split(),
     ]
-    return rng.choices(choices, weights=[12, 2, 1, 1, 1])[0]
+    return rng.choices(choices, weights=[24, 4, 2, 2, 1, 1, 2])[0]
 
 
 def _pack(peer: Peer) -> None:
     for _ in range(3):
         peer.store.elements.pack_unused(10_000, peer.store.add_packed)
+
+
+def _read_all(peer: Peer, rng: random.Random, short: Counter[str]) -> list[bytes]:
+    """Read with each command that can leave the hash packed. One that opens it would hide the faults of the next."""
+    names = rng.sample([*NAMES, *COUNTERS], k=len(NAMES) + len(COUNTERS))
+    half = len(names) // 2
+    replies = []
+    for name, *fields in [
+        [b"HGETALL"],
+        [b"HMGET", *names[:half]],
+        [b"HMGET", *names[half:]],
+        [b"HGET", names[0]],
+        [b"HGET", rng.choice(COUNTERS)],
+    ]:
+        replies.append(peer(name, b"k", *fields))
+        is_open = peer.store.elements.is_open(b"k")
+        short[f"{name.decode()} opens"] += is_open
+        if is_open:
+            _pack(peer)
+    return replies
 
 
 class _Peer(Peer):
@@ -84,6 +107,7 @@ def _history(seed: int, short: Counter[str]) -> list[object]:
             _pack(each)
             statistics, store = each.db.statistics, each.store
             seen += [contents(each.whole()[1]), statistics.hits_total, statistics.misses_total, store.keys_count()]
+        seen += _read_all(peers[step % 2], rng, short)
     return seen
 
 
@@ -99,6 +123,7 @@ def test_packed_hashes_equal_opened_ones(monkeypatch: pytest.MonkeyPatch, cells_
             assert packed == _history(seed, Counter()), seed
     assert min(short["HSET"], short["merges"]) > 300
     assert min(short["HGET"], short["HMGET"], short["HGETALL"]) > 20
+    assert min(short["HGET opens"], short["HMGET opens"], short["HGETALL opens"]) > 100
 
 
 @pytest.mark.parametrize("name", ["old", "new"])
