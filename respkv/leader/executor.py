@@ -584,6 +584,8 @@ class Executor:
             except NotReadyError as needed:
                 job.keys = list(dict.fromkeys(job.keys + needed.keys))
                 job.script = needed.script
+                if needed.script:
+                    job.sought = [*job.sought, needed.script]
                 job.restarts_left -= bool(needed.keys)
                 if needed.keys and not keyspace.rules.is_decided:
                     self._summaries.note_restart(job)
@@ -658,6 +660,8 @@ class Executor:
         keyspace = self.keyspace
         keyspace.begin(job.keys, resp=job.resp, seen=job.seen)
         keyspace.located, keyspace.located_in = job.keys[0], job.partition
+        if job.sought:
+            self.host.scripts.texts.sought = job.sought
         try:
             if self._store.elements.is_full:
                 self.check_room(job.run, job.keys)
@@ -669,9 +673,9 @@ class Executor:
         except ClientError as error:
             job.reply = error.reply()
         except NotReadyError as needed:
-            if not needed.script or needed.script != job.script:
+            if needed.script not in job.sought:
                 raise
-            # No other node has it.
+            # No other node has the text of a library.
             job.reply = NoScriptError().reply()
         except Exception as error:
             self.internal_error(error)
@@ -679,6 +683,8 @@ class Executor:
         finally:
             if not job.restarts_left:
                 self.host.scripts.has_restarted = False
+            if job.sought:
+                self.host.scripts.texts.sought = NO_ITEMS
         keyspace.end()
         job.has_replaced = keyspace.has_replaced
         if keyspace.events:

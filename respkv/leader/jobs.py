@@ -85,6 +85,7 @@ class Job:
         "seen",
         "sender",
         "sender_version",
+        "sought",
         "words",
         "write_by",
     )
@@ -124,6 +125,8 @@ class Job:
         """The identity of the record that the sender held of the first key."""
         self.script = b""
         """The SHA1 of a script that this node has to get from others first."""
+        self.sought: list[bytes] = NO_ITEMS
+        """All for which it has asked them. A transaction can have several scripts."""
         self.restarts_left = RESTARTS_MAX
         self.reply = b""
         self.has_replaced = False

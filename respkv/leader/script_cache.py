@@ -163,6 +163,8 @@ class Texts:
         """Texts that were not used since `_recent` was full. They are forgotten when it is full again."""
         self.libraries: Mapping[str, bytes] = {}
         """The SHA1 of each library that exists. Their texts are never forgotten."""
+        self.sought: list[bytes] = []
+        """The SHA1s for which the other nodes were asked before the command that runs now."""
         self._is_saved = True
         self._save_at = 0.0
 
@@ -412,7 +414,12 @@ class Scripts:
     # --- scripts
 
     def script(self, sha1: bytes) -> Script:
-        """Return the script with this SHA1. Raises NotReadyError if this node does not know it."""
+        """Return the script with this SHA1.
+
+        Raises NotReadyError if this node does not know it, and NoScriptError if the others do not either.
+        """
+        if self.texts.sought and (name := sha1.lower()) in self.texts.sought and not self.texts.knows(name):
+            raise NoScriptError
         text = self.texts.use(sha1)
         if text.script is None:
             text.script = self.machine.compile(text.source)

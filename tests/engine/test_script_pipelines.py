@@ -7,7 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from respkv.engine.table import INTERNAL
+from respkv.errors import NoScriptError
 from respkv.leader.internal_names import SCRIPTS, SCRIPTS_READING
+from respkv.resp.writer import array
 from respkv.scripting.machine import sha1_of
 from tests.support.database_clients import connect
 from tests.support.harness import Connection, World, split_replies
@@ -116,6 +118,49 @@ def test_scripts_that_wait_behind_a_long_one_end_with_their_client() -> None:
     world.run(3.0)
     assert other("LRANGE", "a", 0, -1) == [b"1"]
     assert not world.nodes[client.index].dispatcher.client_writes.running
+
+
+@pytest.mark.parametrize("first", ["EVAL", "SCRIPT LOAD"])
+@pytest.mark.parametrize("is_one_packet", [True, False])
+def test_evalsha_finds_the_text_of_the_command_before_it(first: str, *, is_one_packet: bool) -> None:
+    """The leader of the EVALSHA asks for the text before the EVAL has reached its own leader."""
+    world = World(3, delay_s=(HOP_S, HOP_S))
+    world.run(0.5)
+    key_at = {world.leader_of(key): key for key in (b"%d" % number for number in range(50))}
+    client = world.connect(0)
+    for index in (0, 2):
+        source = b"return %d" % index
+        world.slow_s[0, 1] = 0.05
+        commands = [
+            [b"EVAL", source, b"1", key_at[1]] if first == "EVAL" else [b"SCRIPT", b"LOAD", source],
+            [b"EVALSHA", sha1_of(source), b"1", key_at[index]],
+        ]
+        for packet in [commands] if is_one_packet else [commands[:1], commands[1:]]:
+            client.post(*packet)
+            world.run(HOP_S)
+        assert decoded(client.replies(2))[1] == index
+    wrong = [b"EVAL", b"(", b"1", key_at[1]], [b"EVALSHA", sha1_of(b"("), b"1", key_at[2]]
+    assert [reply.split()[0] for reply in split_replies(client.ask(*wrong))] == [b"-ERR", b"-NOSCRIPT"]
+
+
+@pytest.mark.parametrize("database", DATABASES.values(), ids=DATABASES)
+@pytest.mark.parametrize("is_at_leader", [True, False], ids=["at the leader", "forwarded"])
+def test_an_unknown_script_fails_alone_in_its_transaction(database: int, *, is_at_leader: bool) -> None:
+    world = World(3, db2_consistency="linearizable")
+    client = client_of(world, database, is_at_leader=is_at_leader)
+    world.nodes[(client.index + 1) % 3].scripts.compile(KNOWN_ELSEWHERE)
+    calls = [
+        [b"EVALSHA", b"0" * 40],
+        KINDS["fetched"],
+        [b"EVALSHA", b"F" * 40],
+        [b"EVALSHA", sha1_of(PUSH)],
+        [b"EVAL", PUSH],
+        [b"EVALSHA", sha1_of(PUSH)],
+    ]
+    client.ask("MULTI", "RPUSH {l} first", *([*call, b"1", b"{l}", b"x"] for call in calls))
+    unknown = NoScriptError().reply()
+    assert client.ask("EXEC") == array([b":1\r\n", unknown, b":2\r\n", unknown, unknown, b":3\r\n", b":4\r\n"])
+    assert client("LLEN", "{l}") == 4
 
 
 def test_a_leader_of_an_earlier_release_gets_the_scripts_one_by_one() -> None:

@@ -6,6 +6,7 @@ that node does not know the text, it asks the others (see `leader.script_cache`)
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 from respkv.commands.shared.options import parse_choice, parse_mode
@@ -60,7 +61,8 @@ def eval_(db: Keyspace, words: list[bytes]) -> bytes:
 
 def _load(db: Keyspace, words: list[bytes]) -> None:
     if len(words[1]) == SHA1_DIGITS:
-        scripts_in(db).script(words[1])
+        with suppress(ClientError):
+            scripts_in(db).script(words[1])
 
 
 @script_command("EVALSHA_RO sha1 numkeys:integer [key ...] [arg ...]", since="7.0.0", load_script=_load)

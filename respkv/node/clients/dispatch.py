@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -237,12 +238,23 @@ class Dispatcher:
         job = ClientJob(self, command, words, keys=keys, session=session, quorum=quorum)
         if command.group == "scripting":
             session.scripts.append(job)
+            if command.load_script is None:
+                session.sent_texts[job] = words[1]
+            elif session.sent_texts:
+                self._keep_texts(session)
         else:
             self.forwarding.start(job)
         # The spread database is always available.
         if command.is_write and session.prefix:
             self._note_writing(job.waiting, (session.database,))
         return job
+
+    def _keep_texts(self, session: ScheduledClient) -> None:
+        """Learn the scripts of pending EVALs. The leader of an EVALSHA may ask for one before any other node has it."""
+        for source in session.sent_texts.values():
+            with suppress(ClientError):
+                self.executor.host.scripts.compile(source)
+        session.sent_texts.clear()
 
     @staticmethod
     def is_led_without_keys(command: Command, words: list[bytes], session: ScheduledClient) -> bool:
@@ -496,6 +508,8 @@ class ClientJob(PipelinedJob):
 
     def finish(self) -> None:
         self.tell_client()
+        if sent_texts := self.waiting.session.sent_texts:
+            sent_texts.pop(self, None)
         if self.joined:
             self.waiting.end_calls(self.joined, self.reply)
         else:

@@ -36,7 +36,7 @@ node's time."""
 class ScheduledClient(Client):
     """A session, as the schedule and the dispatcher see it."""
 
-    __slots__ = ("begin_by", "scripts")
+    __slots__ = ("begin_by", "scripts", "sent_texts")
 
     def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:
         super().__init__(client_id, address=address, local_address=local_address, now=now)
@@ -44,6 +44,8 @@ class ScheduledClient(Client):
         """When the backlog begins at the latest, if it waits because the node is starting. Otherwise None."""
         self.scripts: list[PipelinedJob] = []
         """The last commands, if they are scripts and have not been sent to their leaders yet."""
+        self.sent_texts: dict[object, bytes] = {}
+        """The text of each pending EVAL, by its job. Perhaps no node knows it yet."""
 
     @property
     def subject(self) -> Client:
