@@ -49,6 +49,7 @@ class Client(ReplyQueue):
         "held",
         "id",
         "is_dismissed",
+        "is_lost",
         "is_restricted",
         "last_active",
         "last_command",
@@ -128,6 +129,8 @@ class Client(ReplyQueue):
         """Whether the client has sent all that it will send. It may still read its replies."""
         self.has_hung_up = False
         """Whether the peer has closed its end while some of its input is still unread. Set by `server`."""
+        self.is_lost = False
+        """Whether its connection is closed already. It has ended, and its replies are dropped."""
         self.backlog: deque[list[bytes]] = deque()
         self.out: list[bytes] = []
         self.out_bytes = 0

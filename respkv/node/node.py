@@ -147,6 +147,8 @@ class Node(Wiring):
                 self.admission.ended(arrival[1])
             case turns.CLIENT_HELD:
                 self.admission.hold(arrival[1], is_held=arrival[2])
+            case turns.CLIENT_LOST:
+                self.admission.lost(arrival[1])
             case turns.CLIENT_CLOSED:
                 self.admission.gone(arrival[1])
             case turns.PEER_OPENED:
@@ -255,8 +257,8 @@ class Node(Wiring):
             replies = session.take_replies()
             if replies:
                 out.replies.append((session.id, replies))
-            if session.is_over() and session.id not in self.admission.kept_open:
-                out.deferred_closes.append(session.id)
+            if session.is_over():
+                self.admission.close_after_replies(out, session.id)
         self.admission.close_malformed(out)
         if turn.messages or out.control:
             links = self.live.links

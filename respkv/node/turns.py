@@ -38,6 +38,7 @@ Arrival = tuple[Any, ...]
 REFUSED: Final = 1
 """The exit code of a node that may not run as it was started."""
 START_AGAIN: Final = 75
+CLIENT_LOST: Final = 76  # (kind, connection_id): it has closed its connection, but its commands still run
 """The exit code of a node that has to be started again at once."""
 
 

@@ -79,14 +79,14 @@ class ClientChannel(Channel):
         clients, sockets = self._clients, self._sockets
         if self._ended:
             # The second event after the end means that the client does not read either.
-            clients.close(self)
+            clients.close(self, is_broken=True)
             return
         try:
             data = self.socket.recv(CLIENT_READ_BYTES)
         except BlockingIOError:
             return
         except OSError:
-            clients.close(self)
+            clients.close(self, is_broken=True)
             return
         if not data:
             # The client may still read its replies, as in `printf ... | nc`.
@@ -115,7 +115,7 @@ class ClientChannel(Channel):
         except BlockingIOError:
             sent = 0
         except OSError:
-            self._clients.close(self)
+            self._clients.close(self, is_broken=True)
             return
         if sent < len(data):
             self._out += memoryview(data)[sent:]
@@ -133,7 +133,7 @@ class ClientChannel(Channel):
             except BlockingIOError:
                 return
             except OSError:
-                self._clients.close(self)
+                self._clients.close(self, is_broken=True)
                 return
             del out[:sent]
         self._check_limits()
@@ -256,12 +256,15 @@ class Clients:
         self.sockets.add(channel)
         return channel
 
-    def close(self, channel: ClientChannel) -> None:
+    def close(self, channel: ClientChannel, *, is_broken: bool = False) -> None:
+        """`is_broken` means that the client has closed or reset the connection, and not this node."""
         if self.by_id.pop(channel.client_id, None) is not None:
             self.paused.discard(channel)
             self.lingering.discard(channel)
             self.sockets.remove(channel)
-            self.sockets.arrivals.append((turns.CLIENT_CLOSED, channel.client_id))
+            # The commands of a held client would make many more replies, for nobody.
+            kind = turns.CLIENT_LOST if is_broken and not channel.is_held else turns.CLIENT_CLOSED
+            self.sockets.arrivals.append((kind, channel.client_id))
 
     def close_when_delivered(self, channel: ClientChannel) -> None:
         """Close a client whose replies are all in the kernel.

@@ -225,7 +225,7 @@ def lines_about(world: World, name: str) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ENDLESS_CALLS)
-@pytest.mark.parametrize("leaving", [turns.CLIENT_CLOSED, turns.CLIENT_ENDED])
+@pytest.mark.parametrize("leaving", [turns.CLIENT_CLOSED, turns.CLIENT_ENDED, turns.CLIENT_LOST])
 def test_a_script_whose_client_has_left_is_ended_after_a_minute(kind: str, leaving: int) -> None:
     world = with_slow_scripts(2)
     world.thread_s = 1000.0
@@ -243,6 +243,19 @@ def test_a_script_whose_client_has_left_is_ended_after_a_minute(kind: str, leavi
     assert first.startswith(f"{name} of client 127.0.0.1:50000 has run for 0.5 s")
     assert "has failed after 60." in last
     assert "its client has left" in last
+
+
+@pytest.mark.slow
+def test_the_pipeline_of_a_lost_client_ends_with_its_endless_script() -> None:
+    world = with_slow_scripts(1)
+    world.thread_s = 1000.0
+    client = world.connect()
+    client.post(EVAL, EVAL, EVAL)
+    world.run(1.0)
+    world.arrive(0, (turns.CLIENT_LOST, client.client_id))
+    world.run(ABANDONED_S + 1.0)
+    assert not world.nodes[0].clients
+    assert world.connect()("INCR", "a") == 1
 
 
 def test_a_script_runs_for_as_long_as_its_client_waits() -> None:

@@ -66,6 +66,17 @@ def test_commands_before_the_end_of_input_are_answered(cluster: Cluster) -> None
             assert wire.bytes_until_close() == b""
 
 
+@pytest.mark.parametrize("script", [None, "return redis.call('INCR', KEYS[1])"], ids=["commands", "scripts"])
+def test_a_pipeline_is_run_although_its_client_closes_without_reading(cluster: Cluster, script: str | None) -> None:
+    """The first replies reset the connection, while most commands have not begun."""
+    node, key = cluster[0], f"h:unread:{bool(script)}"
+    with node.connect() as wire:
+        client_id = wire.ask("CLIENT", "ID")
+        wire.send((packed("EVAL", script, 1, key) if script else packed("INCR", key) + packed("GET", key)) * 100)
+    wait_until("the client is gone", lambda: not node.ask("CLIENT", "LIST", "ID", client_id))
+    assert node.ask("GET", key) == b"100"
+
+
 def test_many_idle_clients(cluster: Cluster) -> None:
     before = cluster[0].rss_bytes()
     with contextlib.ExitStack() as stack:

@@ -227,6 +227,9 @@ class _LongScript:
         # A client that has sent QUIT still waits for the reply.
         if seconds >= ABANDONED_S and (client.has_ended or client.has_hung_up or client.id not in context.clients):
             run.kill()
+            if client.is_lost:
+                # Each script behind this one could take as long.
+                context.close_client(client.id)
             raise ClientError(ABANDONED)
 
     def log_end(self, how: str, *, reason: str = "") -> None:

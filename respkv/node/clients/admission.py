@@ -186,8 +186,25 @@ class Admission:
         if session is not None:
             session.hold(is_held=is_held)
 
+    def lost(self, client_id: int) -> None:
+        """The client has closed its connection. As in Redis, what was read still runs, unless it is blocked."""
+        session = self.clients.get(client_id)
+        if session is not None and session.unblock is None:
+            session.is_lost = True
+            session.end()
+        else:
+            self.gone(client_id)
+
+    def close_after_replies(self, out: Departures, client_id: int) -> None:
+        """Close a client whose session is over."""
+        session = self.clients.get(client_id)
+        if session is not None and session.is_lost:
+            self.gone(client_id)
+        elif client_id not in self.kept_open:
+            out.deferred_closes.append(client_id)
+
     def gone(self, client_id: int) -> None:
-        """The client has closed its connection. Commands that have begun are completed."""
+        """The connection is closed. Commands that have begun are completed, and the others are dropped."""
         session = self.clients.pop(client_id, None)
         self.kept_open.discard(client_id)
         if session is not None:
