@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from random import SystemRandom
 from typing import Any, Final
 
 import msgspec
@@ -13,15 +14,19 @@ from redis.exceptions import NoPermissionError
 from respkv.cli.connection import UnreachableError, explained
 from respkv.cli.output import RefusedError
 from respkv.cli.redis_node import REPEATED, RedisNode
+from respkv.cli.units import show_duration
 from respkv.errors import DamageError, RespkvError
 from respkv.ids import NodeId
 from respkv.moments.coverage import Coverage
 from respkv.moments.cut import Cut, Piece, summary_of
 from respkv.moments.shares import Summary
-from respkv.moments.taking import AWAY, LEASE_S, RANGES_MAX, READ_BYTES_MAX, Moment
+from respkv.moments.taking import AWAY, BUSY, LEASE_S, RANGES_MAX, READ_BYTES_MAX, Moment
 
 POLL_S: Final = 0.05
 POLL_MAX_S: Final = 0.5
+BUSY_WAIT_S: Final = 3600.0
+"""How long a backup waits for others to end. BGSAVE on all nodes at once makes as many backups."""
+BUSY_PAUSE_MAX_S: Final = 10.0
 
 
 class NoMomentError(RespkvError):
@@ -112,21 +117,32 @@ def _requests_for(pieces: Sequence[Piece]) -> Iterator[list[tuple[int, Piece]]]:
 @contextmanager
 def shares_of_now(node: RedisNode) -> Iterator[LiveShares]:
     """Have the cluster build shares, and delete them afterwards. Raises NoMomentError or RefusedError."""
+    began = time.monotonic()
+    while (waited_s := time.monotonic() - began) < BUSY_WAIT_S:
+        moment = _begin(node)
+        try:
+            if BUSY not in moment.absent.values():
+                yield LiveShares(node, moment)
+                return
+        finally:
+            with suppress(UnreachableError):
+                node.ask([b"RESPKV", b"MOMENT", b"END", moment.backup])
+        # Backups that begin together can each be refused by another node.
+        time.sleep(SystemRandom().uniform(0, min(1 + waited_s / 4, BUSY_PAUSE_MAX_S)))
+    raise RefusedError(f"the nodes have been busy with other backups for {show_duration(waited_s)}")
+
+
+def _begin(node: RedisNode) -> Moment:
     (reply,) = node.ask([b"RESPKV", b"MOMENT", b"BEGIN"])
     if isinstance(reply, Exception):
         raise _refusal_in(reply, node)
     with explained(node.address):
-        moment = msgspec.json.decode(reply, type=Moment)
-    try:
-        yield LiveShares(node, moment)
-    finally:
-        with suppress(UnreachableError):
-            node.ask([b"RESPKV", b"MOMENT", b"END", moment.backup])
+        return msgspec.json.decode(reply, type=Moment)
 
 
 def _refusal_in(reply: Any, node: RedisNode) -> RespkvError:
     if isinstance(reply, NoPermissionError):
-        return NoMomentError("the user needs +respkv|moment, and the right to read all keys")
+        return NoMomentError("the user needs +respkv|moment, +select, and the right to read all keys")
     if str(reply).lower().startswith("unknown"):
         return NoMomentError(f"{node.address} does not know RESPKV MOMENT: it is of an earlier release, or no respkv")
     if str(reply).startswith(REPEATED):

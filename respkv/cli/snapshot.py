@@ -1,4 +1,4 @@
-"""The child process of a node that writes the file of SAVE and BGSAVE, with the code of `respkv backup`.
+"""The child process of a node that writes the file of SAVE, BGSAVE and SYNC, with the code of `respkv backup`.
 
 `server.snapshots` starts it with the path of the file and the id of the node. Exit code 0 means that the file was
 replaced. Then standard output has a summary and any warnings, and otherwise standard error has the reason.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from respkv.config.founders import is_unix_address
 from respkv.coordinator.batches import ReplyQueue
@@ -28,6 +28,18 @@ INTERNAL_USER: Final = User(b"(snapshot)", is_on=True, selectors=DEFAULT_USER.se
 """The user of the process that a node starts for SAVE. It has all rights, and nobody can log in as it."""
 
 
+class SyncOptions(NamedTuple):
+    """What REPLCONF has chosen for SYNC."""
+
+    is_snapshot_only: bool = False
+    knows_end_mark: bool = False
+    has_keys: bool = True
+    has_functions: bool = True
+
+
+NO_SYNC_OPTIONS: Final = SyncOptions()
+
+
 class Client(ReplyQueue):
     """A client connection: what commands show and change of it."""
 
@@ -38,6 +50,7 @@ class Client(ReplyQueue):
         "address",
         "authenticated",
         "backlog",
+        "backup",
         "blocked_until",
         "blocked_words",
         "chosen_quorums",
@@ -66,6 +79,7 @@ class Client(ReplyQueue):
         "resp",
         "shard_channels_count",
         "silent",
+        "sync_options",
         "takes_redirects",
         "topics",
         "tracking",
@@ -83,7 +97,7 @@ class Client(ReplyQueue):
     waits: list[Wait]
     """While `unblock` is set: the command, its deadline, and what it asks of the leaders."""
 
-    def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:
+    def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:  # noqa: PLR0915 - one for each field
         super().__init__(NULL_2)
         self.id, self.address, self.local_address = client_id, address, local_address
         self.created = self.last_active = now
@@ -131,6 +145,9 @@ class Client(ReplyQueue):
         """Whether the peer has closed its end while some of its input is still unread. Set by `server`."""
         self.is_lost = False
         """Whether its connection is closed already. It has ended, and its replies are dropped."""
+        self.sync_options = NO_SYNC_OPTIONS
+        self.backup = 0
+        """The backup that it has begun with RESPKV MOMENT and not ended, or 0."""
         self.backlog: deque[list[bytes]] = deque()
         self.out: list[bytes] = []
         self.out_bytes = 0

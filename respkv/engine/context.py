@@ -25,6 +25,7 @@ from respkv.engine.pause import ClientPause
 from respkv.engine.renames import Renames
 from respkv.engine.snapshots import Snapshots
 from respkv.engine.spec import Queued
+from respkv.engine.syncs import Syncs
 from respkv.engine.users import Users
 from respkv.errors import ClientError
 from respkv.ids import NodeId
@@ -97,6 +98,7 @@ class Context:
     renames: Renames
     """The commands by the names that the clients of this node use."""
     snapshots: Snapshots
+    syncs: Syncs
     users: Users = field(default_factory=Users)
     refusals: list[dict[str, Any]] = field(default_factory=list)
     """The entries of ACL LOG, the newest first."""

@@ -63,7 +63,7 @@ class Snapshots:
             raise ClientError("Background save already in progress")
         self._is_cancelled = False
         try:
-            if obstacle := self._obstacle():
+            if obstacle := self.obstacle():
                 raise ClientError(f"cannot save: {obstacle}")
             self.check_quorums()
         except ClientError as error:
@@ -105,19 +105,22 @@ class Snapshots:
             "rdb_saves": self._count,
         }
 
-    def _obstacle(self) -> str:
+    def obstacle(self) -> str:
         """Return why no snapshot may be written, or an empty string."""
         if self._is_stopping():
             return "this node is stopping"
         limit = self._settings.min_free_disk
         if limit and self._free_bytes < limit + DISK_MARGIN_BYTES:
             return DISK_SHORT
-        return CANCELLED if self._is_cancelled else ""
+        return ""
+
+    def _why_ended(self) -> str:
+        return self.obstacle() or (CANCELLED if self._is_cancelled else "")
 
     def _supervise(self, began: float) -> Steps:
         child, turn = self._child, self._turn
-        yield Until(lambda: child.is_set or bool(self._obstacle()), math.inf)
-        obstacle = "" if child.is_set else self._obstacle()
+        yield Until(lambda: child.is_set or bool(self._why_ended()), math.inf)
+        obstacle = "" if child.is_set else self._why_ended()
         if obstacle:
             self._order(KILL)
             yield child

@@ -42,6 +42,7 @@ DISK_MARGIN_BYTES: Final = 32 << 20
 """Backups are given up this far above `min-free-disk`, so that they do not make the node refuse writes."""
 DISK_SHORT: Final = "the free disk space would fall below min-free-disk"
 AWAY: Final = "it does not answer"
+BUSY: Final = f"it takes part in {SHARES_MAX} other backups"
 
 Range = tuple[int, int]
 """The offset and the size of some bytes of a share."""
@@ -148,7 +149,7 @@ class Shares:
         if self.is_disk_short:
             raise ClientError(DISK_SHORT)
         if len(self._shares) >= SHARES_MAX:
-            raise ClientError(f"it takes part in {SHARES_MAX} other backups")
+            raise ClientError(BUSY)
         self._shares[backup] = _Share(self._turn.now)
         self._recorder.begin()
         self._order(MakeBase(backup), partial(self._on_base, request, backup))

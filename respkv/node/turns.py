@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from respkv.engine.syncs import Abort, Send
 from respkv.moments.taking import OnResult, Order
 
 CLIENT_OPENED: Final = 1  # (kind, connection_id, peer_address, local_address)
@@ -80,6 +81,8 @@ class Departures:
         """(name, content): write these small files atomically, then report SAVED."""
         self.snapshot_orders: list[str] = []
         """BEGIN: start the process that writes a snapshot, then report SNAPSHOT_ENDED. KILL: end it early."""
+        self.sync_orders: list[Send | Abort] = []
+        """Each `Send` is answered by THREAD_ENDED with a call of its `on_ended`."""
         self.share_orders: list[tuple[Order, OnResult]] = []
         """(order, on_result): carry it out, then report THREAD_ENDED with a call of `on_result`."""
         self.stop: int | None = None

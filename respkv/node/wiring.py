@@ -31,6 +31,7 @@ from respkv.engine.monitor import show_line
 from respkv.engine.plans.script import script_node_of
 from respkv.engine.renames import Renames
 from respkv.engine.snapshots import Snapshots
+from respkv.engine.syncs import Syncs
 from respkv.engine.table import COMMANDS, events_of
 from respkv.keyspace.resets import Resets
 from respkv.leader.executor import Executor, OtherWays
@@ -408,6 +409,12 @@ class Wiring:
         )
 
     def _build_context(self, *, rng: random.Random, facts: dict[str, Any]) -> None:
+        snapshots = Snapshots(
+            self.operations,
+            self.settings,
+            order=lambda order: self._out.snapshot_orders.append(order),  # noqa: PLW0108 - `_out` changes
+            is_stopping=lambda: self.stopping.code is not None,
+        )
         self.context = Context(
             me=self.me,
             settings=self.settings,
@@ -435,11 +442,11 @@ class Wiring:
             clients=self.clients,
             statistics=self.statistics,
             facts=facts,
-            snapshots=Snapshots(
+            snapshots=snapshots,
+            syncs=Syncs(
                 self.operations,
-                self.settings,
-                order=lambda order: self._out.snapshot_orders.append(order),  # noqa: PLW0108 - `_out` changes
-                is_stopping=lambda: self.stopping.code is not None,
+                snapshots,
+                order=lambda order: self._out.sync_orders.append(order),  # noqa: PLW0108 - `_out` changes
             ),
             close_client=lambda client_id: self.admission.close(self._out, client_id),
             run_transaction=lambda client, queued, on_done: run_transaction(

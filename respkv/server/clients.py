@@ -8,6 +8,7 @@ import socket
 import struct
 import termios
 import time
+from collections.abc import Callable
 from typing import Final
 
 from respkv.config.founders import host_and_port
@@ -50,6 +51,7 @@ class ClientChannel(Channel):
         "_ended",
         "_in",
         "_is_paused",
+        "_on_sent",
         "_out",
         "_sockets",
         "_soft_since",
@@ -67,6 +69,7 @@ class ClientChannel(Channel):
         self._in = bytearray()
         """Input that was read while the client was paused."""
         self._out = bytearray()
+        self._on_sent: Callable[[], None] | None = None
         self._closing = False
         self._ended = False
         self._soft_since: float | None = None
@@ -125,6 +128,14 @@ class ClientChannel(Channel):
         elif not self._clients.users.is_open:
             self._check_limits()
 
+    def send_and_tell(self, data: bytes, on_sent: Callable[[], None]) -> None:
+        """Send data, and call a function when the socket has taken all of it. That can be at once."""
+        self.send([data])
+        if self._out:
+            self._on_sent = on_sent
+        else:
+            on_sent()
+
     def _send_pending(self) -> None:
         out = self._out
         if out:
@@ -139,6 +150,9 @@ class ClientChannel(Channel):
         self._check_limits()
         if not out and self.client_id in self._clients.by_id:
             self._watch()
+            if self._on_sent is not None:
+                self._on_sent()
+                self._on_sent = None
             if self._closing:
                 self._clients.close_when_delivered(self)
 

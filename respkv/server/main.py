@@ -290,6 +290,7 @@ async def _shells(reactor: Reactor, origin: Origin, on_ready: Callable[[], None]
         nursery.start_soon(keep_house, reactor)
         nursery.start_soon(reactor.snapshots.run)
         await nursery.start(reactor.shares.run)
+        await nursery.start(reactor.syncs.run)
         nursery.start_soon(
             reload_certificates, reactor.peers.certificates, reactor.sockets.settings, reactor.sockets.on_event
         )

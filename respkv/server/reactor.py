@@ -24,6 +24,7 @@ from respkv.server.peers import Peers
 from respkv.server.shares import ShareFiles
 from respkv.server.snapshots import SnapshotProcess
 from respkv.server.sockets import Sockets
+from respkv.server.syncs import SyncSender
 
 EVENTS_PER_TURN_MAX: Final = 512
 POLL_S: Final = 0.005
@@ -43,6 +44,7 @@ class Reactor:
         self.peers = peers
         self.disk = disk
         self.snapshots = SnapshotProcess(clients, Path(sockets.settings.dir, sockets.settings.dbfilename))
+        self.syncs = SyncSender(clients, Path(sockets.settings.dir))
         self.shares = ShareFiles(Path(sockets.settings.dir), post=sockets.post)
         self.exit_code: int | None = None
         self._polled_at = 0.0
@@ -142,6 +144,8 @@ class Reactor:
             trio.lowlevel.spawn_system_task(self._work, work, done)
         for order in departures.snapshot_orders:
             self.snapshots.obey(order)
+        for sync_order in departures.sync_orders:
+            self.syncs.obey(sync_order)
         for share_order, on_result in departures.share_orders:
             self.shares.obey(share_order, on_result)
         for level, text in departures.events:

@@ -1,4 +1,4 @@
-"""Runs the child process that writes the file of SAVE and BGSAVE (`cli.snapshot`).
+"""Runs the child process that writes the file of SAVE, BGSAVE and SYNC (`cli.snapshot`).
 
 The standard input of the child is a socket. For each connection that it needs, it makes a pair of sockets and sends one
 of them there. No other process can get such a connection, so it needs no password and no TLS.
@@ -57,9 +57,7 @@ class SnapshotProcess:
             is_saved, text = False, "its process was killed"
             try:
                 with self._scope:
-                    is_saved, text = await self._run_child()
-            except* OSError as errors:
-                text = f"cannot run its process: {errors.exceptions[0]}"
+                    is_saved, text = await write_snapshot(self._clients, self._path)
             finally:
                 await self._remove_unfinished()
             if is_saved:
@@ -71,25 +69,31 @@ class SnapshotProcess:
         with contextlib.suppress(OSError, StorageError):
             write_atomic(state_path(self._path.parent, SNAPSHOT_FILE), fingerprint_of(self._path))
 
-    async def _run_child(self) -> tuple[bool, str]:
-        """Return whether the file was replaced, and what the child has said."""
-        ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        with ours, theirs:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._accept_connections, ours)
-                ended = await run_child("snapshot", str(self._path), self._clients.sockets.node.me, stdin=theirs)
-                nursery.cancel_scope.cancel()
-        return ended
-
-    async def _accept_connections(self, control: socket.socket) -> None:
-        while True:
-            await trio.lowlevel.wait_readable(control)
-            for descriptor in socket.recv_fds(control, 1, 1)[1]:
-                connection = socket.socket(fileno=descriptor)
-                connection.setblocking(False)
-                connection.set_inheritable(False)
-                self._clients.accept_internal(connection)
-
     async def _remove_unfinished(self) -> None:
         with trio.CancelScope(shield=True), contextlib.suppress(OSError):
             await trio.Path(temporary_path(self._path)).unlink()
+
+
+async def write_snapshot(clients: Clients, path: Path) -> tuple[bool, str]:
+    """Return whether a child has replaced the file, and what it has said. Cancelling kills it."""
+    ended = False, ""
+    try:
+        ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        with ours, theirs:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_accept_connections, clients, ours)
+                ended = await run_child("snapshot", str(path), clients.sockets.node.me, stdin=theirs)
+                nursery.cancel_scope.cancel()
+    except* OSError as errors:
+        ended = False, f"cannot run its process: {errors.exceptions[0]}"
+    return ended
+
+
+async def _accept_connections(clients: Clients, control: socket.socket) -> None:
+    while True:
+        await trio.lowlevel.wait_readable(control)
+        for descriptor in socket.recv_fds(control, 1, 1)[1]:
+            connection = socket.socket(fileno=descriptor)
+            connection.setblocking(False)
+            connection.set_inheritable(False)
+            clients.accept_internal(connection)

@@ -11,6 +11,7 @@ from respkv.commands.shared.options import options_in
 from respkv.commands.shared.version import EARLIER_IN_HELLO, redis_version
 from respkv.databases import database_of
 from respkv.engine.acl import note_refusal
+from respkv.engine.client import NO_SYNC_OPTIONS
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command, keyless_command
 from respkv.engine.read_contexts import CausalContexts
@@ -165,6 +166,7 @@ def reset(request: Request) -> bytes:
     client.readonly = client.no_touch = False
     client.chosen_quorums = None
     client.takes_redirects = True
+    client.sync_options = NO_SYNC_OPTIONS
     users = request.context.users
     client.set_user(users.default, authenticated=users.is_open)
     return RESET

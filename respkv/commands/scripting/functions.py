@@ -180,12 +180,13 @@ def function_kill(request: Request) -> Steps:
 @command("FUNCTION|DUMP", flags="noscript", since="7.0.0")
 def function_dump(request: Request) -> Steps:
     """Dumps all libraries into a serialized binary payload."""
+    return bulk(encoding.sealed((yield from packed_libraries(request))))
+
+
+def packed_libraries(request: Request) -> Steps:
+    """Return the records that all libraries have in an RDB file."""
     libraries = yield from _libraries(request)
-    return bulk(
-        encoding.sealed(
-            b"".join([LIBRARY + encoding.string(scripts_of(request).source_of(name)) for name in libraries])
-        )
-    )
+    return b"".join([LIBRARY + encoding.string(scripts_of(request).source_of(name)) for name in libraries])
 
 
 @command("FUNCTION|RESTORE serialized-value [FLUSH | APPEND | REPLACE]", flags=_FLAGS, since="7.0.0")

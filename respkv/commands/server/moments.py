@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from typing import Final
 
 import msgspec
 
+from respkv.engine.client import Client
 from respkv.engine.context import Request
 from respkv.engine.declare import command
+from respkv.engine.spec import Command
 from respkv.engine.table import COMMANDS
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.ids import NodeId
@@ -16,7 +19,7 @@ from respkv.moments import taking
 from respkv.moments.taking import BASE_S, Range, reason_in
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, bulk, bulks
-from respkv.transport.steps import Steps
+from respkv.transport.steps import Steps, Until
 
 _NUMBER_BITS: Final = 62
 
@@ -29,8 +32,7 @@ _NUMBER_BITS: Final = 62
 def respkv_moment(request: Request) -> Steps:
     """Has the nodes prepare their data of one moment, and reads it. `respkv backup` uses this."""
     words = request.words
-    if not request.connection.user.reads_all(COMMANDS["RESPKV"].subcommands[b"MOMENT"]):
-        raise ClientError("this user may not read all keys", code="NOPERM")
+    check_reads_all(request.connection, COMMANDS["RESPKV"].subcommands[b"MOMENT"])
     match [words[2].upper(), *words[3:]]:
         case [b"BEGIN"]:
             return _begin(request)
@@ -44,12 +46,28 @@ def respkv_moment(request: Request) -> Steps:
             raise SyntaxProblemError
 
 
+def check_reads_all(client: Client, reader: Command) -> None:
+    """Refuse a command that returns all keys of all databases, unless the user could read each of them."""
+    if not client.user.reads_all(reader) or client.user.denial(COMMANDS["SELECT"], [b"SELECT", b""]):
+        raise ClientError("this user may not read all keys of all databases: it needs %R~* and +select", code="NOPERM")
+
+
 def _begin(request: Request) -> Steps:
     """The reply is a `Moment` in JSON."""
     context = request.context
     context.snapshots.check_quorums()
     moment = yield from taking.take_moment(context.rng.getrandbits(_NUMBER_BITS), context.cluster, context.live)
+    if request.connection.is_internal:
+        request.connection.backup = moment.backup
+        context.operations.start(_end_with_client(request, moment.backup), on_done=lambda _: None)
     return bulk(msgspec.json.encode(moment))
+
+
+def _end_with_client(request: Request, backup: int) -> Steps:
+    """Free the nodes at once if the child of SAVE or SYNC is killed. Other clients may connect again."""
+    client, clients = request.connection, request.context.clients
+    yield Until(lambda: client.backup != backup or client.id not in clients, math.inf)
+    return (yield from _end(request, backup)) if client.backup == backup else OK
 
 
 def _live_members(request: Request) -> list[NodeId]:
@@ -86,5 +104,6 @@ def _read(request: Request, backup: int, ranges: list[tuple[NodeId, Range]]) -> 
 
 
 def _end(request: Request, backup: int) -> Steps:
+    request.connection.backup = 0
     yield taking.DROP.to(_live_members(request), backup)
     return OK

@@ -30,6 +30,9 @@ HEADER: Final = b"REDIS%04d" % encoding.VERSION
 _HEADERS: Final = re.compile(rb"REDIS(\d{4})|VALKEY(\d{3})")
 START_BYTES: Final = 128
 """How much of a file `is_rdb` and `is_saved_by` need."""
+MARK_BYTES: Final = 40
+_MARK: Final = re.compile(rb"[0-9a-f]{%d}" % MARK_BYTES)
+"""It ends the reply to SYNC, and `redis-cli --rdb -` prints it behind the file."""
 _WITH_CHECKSUM: Final = 5
 _CHECKSUM_BYTES: Final = 8
 _PIECE_BYTES: Final = 1 << 20
@@ -150,9 +153,10 @@ class File:
         version = int(header[1] or header[2])
         if version > encoding.VERSION_MAX:
             raise ClientError("the file was written by a later version of Redis than respkv knows")
-        self._end = len(data) - (_CHECKSUM_BYTES if version >= _WITH_CHECKSUM else 0)
-        expected = int.from_bytes(data[self._end :], "little")
-        if data[self._end - 1] != _END or (expected and _checksum(data) != expected):
+        size = len(data) - (MARK_BYTES if _MARK.fullmatch(data[-MARK_BYTES:]) else 0)
+        self._end = size - (_CHECKSUM_BYTES if version >= _WITH_CHECKSUM else 0)
+        expected = int.from_bytes(data[self._end : size], "little")
+        if data[self._end - 1] != _END or (expected and _checksum(data, self._end) != expected):
             raise ClientError("the file is damaged or incomplete")
         self._data = data
         self._is_valkey = bool(header[2])
@@ -234,12 +238,12 @@ def _other_record(kind: int, reader: encoding.Reader) -> Library | Omission:
     return Omission(b"some keys of the slots " + ranges, "the file was saved while they were moving to its server")
 
 
-def _checksum(data: bytes) -> int:
+def _checksum(data: bytes, end: int) -> int:
     """Return the checksum of a file without its end.
 
     It is calculated in pieces, because the file may not fit into memory.
     """
-    checksum, end = 0, len(data) - _CHECKSUM_BYTES
+    checksum = 0
     for start in range(0, end, _PIECE_BYTES):
         checksum = encoding.checksum(data[start : min(start + _PIECE_BYTES, end)], checksum)
     return checksum
