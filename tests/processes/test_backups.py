@@ -103,11 +103,21 @@ def test_a_long_list_is_copied_as_it_was_at_one_moment(
     assert (-1 in stops) == is_changed
 
 
+@pytest.fixture
+def key_by_key(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make backups as a user who may not take a moment."""
+    assert cluster[0].ask("ACL", "SETUSER", "plain", "on", ">x", "~*", "+@all", "-respkv|moment") == b"OK"
+    wait_until("all nodes know it", lambda: all(each.ask("AUTH", "plain", "x") == b"OK" for each in cluster.running))
+    monkeypatch.setenv("RESPKV_USER", "plain")
+    monkeypatch.setenv("REDISCLI_AUTH", "x")
+
+
 def entries_in(path: Path) -> list[files.Entry]:
     return [record for record in files.File(path.read_bytes()).records() if isinstance(record, files.Entry)]
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("key_by_key")
 def test_keys_that_change_are_saved_with_the_expiry_of_their_value(cluster: Cluster, tmp_path: Path) -> None:
     """Between PEXPIRETIME and DUMP a lock was taken, and it never expired after the restore."""
     cluster[1].ask("FLUSHALL")
@@ -194,6 +204,7 @@ def test_fields_that_have_expired_are_not_taken_for_an_eviction(cluster):
     assert (tally.count, list(tally.failures()), cluster[0].ask("HLEN", "large")) == (1, [], COUNT_MAX + 9)
 
 
+@pytest.mark.usefixtures("key_by_key")
 def test_a_backup_has_all_keys_whatever_the_scan_scope(cluster: Cluster, tmp_path: Path) -> None:
     """With `scan-scope primary` it had a fifth of them."""
     keys = sorted(b"key:%d" % number for number in range(100))
@@ -207,10 +218,18 @@ def test_a_backup_has_all_keys_whatever_the_scan_scope(cluster: Cluster, tmp_pat
     assert sorted(entry.key for entry in entries_in(tmp_path / "dump.rdb")) == keys
 
 
+@pytest.mark.parametrize("is_of_moment", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_a_backup_names_keys_with_concurrent_values(
-    cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    cluster: Cluster,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    request: pytest.FixtureRequest,
+    *,
+    is_of_moment: bool,
 ) -> None:
     node = cluster[0]
+    if not is_of_moment:
+        request.getfixturevalue("key_by_key")
     node.ask("FLUSHALL")
     node.ask("CONFIG", "SET", "conflict-resolution-prefix", "cart: siblings")
     try:
@@ -228,7 +247,7 @@ def test_a_backup_names_keys_with_concurrent_values(
         node.ask("CONFIG", "SET", "conflict-resolution-prefix", "")
     assert (
         capsys.readouterr()
-        .out.splitlines()[1]
+        .out.splitlines()[-1]
         .startswith("not saved: cart:1: of its concurrent values only the newest")
     )
     assert len(entries_in(tmp_path / "dump.rdb")) == 3
