@@ -17,6 +17,7 @@
     python tools/benchmark.py --cache         hit rate, memory and disk of a cache under ten times its limit
     python tools/benchmark.py --databases     database 1 beside database 0, through its leader
     python tools/benchmark.py --million       a database with a million keys: turns while it is compared, moved, flushed
+    python tools/benchmark.py --restore       the longest turn in a restore of each type, and in the flush before it
     python tools/benchmark.py --linearizable  a linearizable database beside etcd: writes, reads, a killed leader
     python tools/benchmark.py --regions       two regions behind a slow link: latency, cuts, losses, merging, changes
 
@@ -53,6 +54,7 @@ from tools.benchmarks import (  # noqa: E402
     operations,
     publish,
     repair,
+    restores,
     returns,
 )
 from tools.benchmarks.loads import table as loads  # noqa: E402
@@ -198,10 +200,11 @@ def main() -> None:
     """Parse the arguments and measure."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--scale", type=float, default=1, help="shrinks or enlarges --loads and --regions")
+    parser.add_argument("--scale", type=float, default=1, help="shrinks or enlarges --loads, --regions and --restore")
     parser.add_argument("--nodes", type=int, action="append", help="cluster sizes to measure (default 1 and 3)")
     parser.add_argument("--json", type=Path, help="also write the figures to this file")
     parser.add_argument("--types", action="store_true")
+    parser.add_argument("--restore", nargs="?", const="", metavar="ROWS", help="all rows, or those with this text")
     parser.add_argument("--test", action="append", choices=PLAIN + TYPES, help="measure only these")
     for name, measurement in MEASUREMENTS.items():
         parser.add_argument(f"--{name}", action="append_const", dest="chosen", const=measurement)
@@ -215,6 +218,9 @@ def main() -> None:
         sys.exit(0 if loads.run(arguments) else 1)
     if arguments.regions:
         sys.exit(0 if regions.run(arguments) else 1)
+    if arguments.restore is not None:
+        restores.run(arguments.scale, only=arguments.restore)
+        return
     if arguments.chosen:
         for measurement in arguments.chosen:
             measurement()

@@ -113,10 +113,15 @@ def _processor_s(pid: int) -> float:
     return int(Path(f"/proc/{pid}/schedstat").read_text(encoding="ascii").split()[0]) / 1e9
 
 
-def _probe(title: str, cluster: Cluster, *steps: Callable[[], object]) -> None:
+def longest_turn_s(cluster: Cluster, *steps: Callable[[], object]) -> float:
+    """Return the longest turn of any node while some steps run."""
     probes = [Probe(node.port, clock=partial(_processor_s, node.pid)) for node in cluster.nodes]
-    started = time.monotonic()
     for step in steps:
         step()
-    longest_ms = 1000 * max(probe.stop() for probe in probes)
+    return max(probe.stop() for probe in probes)
+
+
+def _probe(title: str, cluster: Cluster, *steps: Callable[[], object]) -> None:
+    started = time.monotonic()
+    longest_ms = 1000 * longest_turn_s(cluster, *steps)
     print(f"{title}: {time.monotonic() - started:.0f} s, longest turn {longest_ms:.0f} ms", flush=True)
