@@ -29,6 +29,8 @@
 `redis_databases` finds the databases of a source, and checks those of the cluster
 `redis_source`   reads the keys of one server, each with its expiry
 `redis_target`   writes keys and functions into the cluster
+`large_keys`     writes a key in pieces
+`interruptions`  lets work clean up before a signal ends the process
 `redis_node`     sends batches of commands, and retries those that were refused
 `tally`          counts what was copied, and names what was not
 

@@ -16,18 +16,14 @@ from respkv.cli.redis_databases import find_databases, find_linearizable
 from respkv.cli.redis_masters import Masters
 from respkv.cli.redis_node import RedisNode
 from respkv.cli.redis_source import Item, Large, LeftOutError
-from respkv.cli.redis_target import RAISE_LIMITS
-from respkv.cli.tally import Tally, show_keys
+from respkv.cli.tally import Tally
 from respkv.cli.units import show_bytes
-from respkv.config.settings import Settings
 from respkv.datatypes.rdb import files
 from respkv.datatypes.rdb.encoding import sealed
 from respkv.errors import DamageError
 from respkv.moments.coverage import Coverage
 from respkv.storage.files import replace_file
 
-PAYLOAD_BYTES_DEFAULT_MAX: Final = Settings().proto_max_bulk_len
-"""The longest RESTORE that a new cluster accepts."""
 MOMENTS_MAX: Final = 3
 """How often a backup begins, if nodes fail while their shares are read."""
 
@@ -61,28 +57,23 @@ def write_backup(node: RedisNode, path: Path, tally: Tally, *, saved_by: str = "
     For SAVE, `saved_by` is the id of the node. It answers for all keys then, whatever its `scan-scope` is.
     """
     try:
-        long_keys, warnings = _write_moment(node, path, tally, saved_by=saved_by)
+        warnings = _write_moment(node, path, tally, saved_by=saved_by)
     except NoMomentError as error:
         warnings = [f"warning: the keys were read one by one, so they are not of one moment: {error}"]
-        long_keys = _write_key_by_key(node, path, tally, saved_by=saved_by)
+        _write_key_by_key(node, path, tally, saved_by=saved_by)
     except (RefusedError, DamageError) as error:
         raise RefusedError(f"the backup has failed, and {path} was not changed: {error}") from None
-    if long_keys:
-        warnings.append(
-            f"warning: {show_keys(long_keys, len(long_keys))} can only be restored after `{RAISE_LIMITS}`: "
-            "too long for the default limits"
-        )
     return warnings
 
 
-def _write_moment(node: RedisNode, path: Path, tally: Tally, *, saved_by: str) -> tuple[list[bytes], list[str]]:
-    """Return the keys that are too long for a restore with the default limits, and warnings."""
+def _write_moment(node: RedisNode, path: Path, tally: Tally, *, saved_by: str) -> list[str]:
+    """Return warnings."""
     lost = ""
     for _ in range(MOMENTS_MAX):
         try:
             with shares_of_now(node) as shares:
                 cut = shares.wait_for_cut()
-                long = write_cut(cut, path, tally, saved_by=saved_by)
+                write_cut(cut, path, tally, saved_by=saved_by)
         except ShareLostError as error:
             lost = str(error)
             tally.begin_again()
@@ -94,12 +85,10 @@ def _write_moment(node: RedisNode, path: Path, tally: Tally, *, saved_by: str) -
         raise RefusedError(f"it was begun {MOMENTS_MAX} times, and each time a node failed. The last was {lost}")
     if cut.coverage < Coverage.WHOLE:
         tally.fail_in_part(b"writes that only the missing nodes have, if any", "too few replicas took part")
-    warnings = [f"warning: made without {show_reasons(shares.absent)}"] if shares.absent else []
-    return [key for key, size in long.items() if size > PAYLOAD_BYTES_DEFAULT_MAX], warnings
+    return [f"warning: made without {show_reasons(shares.absent)}"] if shares.absent else []
 
 
-def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, *, saved_by: str) -> list[bytes]:
-    """Return the keys that are too long for a restore with the default limits."""
+def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, *, saved_by: str) -> None:
     first = Masters(node, is_whole=bool(saved_by))
     numbers = find_databases(first.nodes)
     if numbers is None:
@@ -107,7 +96,6 @@ def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, *, saved_by: st
     databases = {0: first} | {
         number: Masters(node.in_database(number), is_whole=bool(saved_by)) for number in numbers or () if number
     }
-    long_keys: list[bytes] = []
     with progress_bar("saving", total=sum(masters.count() for masters in databases.values())) as show:
 
         def records() -> Iterator[bytes]:
@@ -120,7 +108,6 @@ def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, *, saved_by: st
                 yield files.packed_database(number)
                 for items in masters.read(None, tally, expiry=b"PEXPIRETIME"):
                     yield _packed(items, tally)
-                    long_keys.extend(item.key for item in items if _is_too_long(item))
                     if tally.has_gaps:
                         break
                     show(advance=len(items), said=f"{tally.count} keys")
@@ -132,7 +119,6 @@ def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, *, saved_by: st
             replace_file(path, files.packed_file(records()))
         except OSError as error:
             raise RefusedError(f"cannot write {path}: {error.strerror}") from None
-    return long_keys
 
 
 def _packed(items: list[Item | Large], tally: Tally) -> bytes:
@@ -140,10 +126,6 @@ def _packed(items: list[Item | Large], tally: Tally) -> bytes:
     records = [files.packed_entry(*whole) for item in items if (whole := _whole(item, tally))]
     tally.count += len(records)
     return b"".join(records)
-
-
-def _is_too_long(item: Item | Large) -> bool:
-    return isinstance(item, Item) and len(item.payload) > PAYLOAD_BYTES_DEFAULT_MAX
 
 
 def _whole(item: Item | Large, tally: Tally) -> Item | None:

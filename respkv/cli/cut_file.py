@@ -13,12 +13,11 @@ from respkv.moments.export import entries_of
 from respkv.storage.files import replace_file
 
 
-def write_cut(cut: Cut, path: Path, tally: Tally, *, saved_by: str = "") -> dict[bytes, int]:
-    """Replace a file, and return the sizes of the longest values by their keys.
+def write_cut(cut: Cut, path: Path, tally: Tally, *, saved_by: str = "") -> None:
+    """Replace a file.
 
     For SAVE, `saved_by` is the id of the node. Raises OSError, and what reading the cut raises.
     """
-    long: dict[bytes, int] = {}
     with progress_bar("saving", total=len(cut.ring.partitions)) as show:
 
         def records() -> Iterator[bytes]:
@@ -34,14 +33,12 @@ def write_cut(cut: Cut, path: Path, tally: Tally, *, saved_by: str = "") -> dict
                     yield files.packed_database(database)
                 yield b"".join(entries.records)
                 tally.count += len(entries.records)
-                long.update(entries.long)
                 for key in entries.with_siblings:
                     tally.fail_in_part(key, ONLY_NEWEST)
                 show(completed=entries.partition, said=f"{tally.count} keys")
 
         replace_file(path, files.packed_file(records()))
     tally.enter(0)
-    return long
 
 
 def _libraries(cut: Cut, tally: Tally) -> Iterator[bytes]:

@@ -1,28 +1,28 @@
-"""Writes keys and libraries of functions into a cluster. Each is replaced as a whole, so it can be written again."""
+"""Writes keys and libraries of functions into a cluster. Each is replaced as a whole, so it can be written again.
+
+Rule: The commands of a round trip cost a node at most `WORK_MAX`, because it may run them in one turn. That cost goes
+by elements, of which a short payload can have thousands. So each payload is read here first.
+"""
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any, Final
 
+from respkv.cli import large_keys
 from respkv.cli.connection import refusal_of
-from respkv.cli.redis_node import Command, RedisNode, batched, is_unknown
-from respkv.cli.redis_source import MISSING, PIECE_BYTES, Item, Large, LeftOutError
+from respkv.cli.large_keys import CELL_WORK, COMMAND_WORK, TOO_LONG, LargeKeys, NotOfferedError, is_not_offered
+from respkv.cli.redis_node import Command, RedisNode, is_unknown
+from respkv.cli.redis_source import Item, Large, LeftOutError
 from respkv.cli.tally import Tally
 from respkv.config.settings import Settings
-from respkv.datatypes.dumps import why_incomplete, why_refused
+from respkv.datatypes.dumps import Value, restored_with_size, why_incomplete, why_refused
 from respkv.datatypes.rdb.files import dumped_library
-from respkv.errors import NOTHING_DONE, MalformedDumpError
+from respkv.errors import ClientError, MalformedDumpError
+from respkv.versions.records import STRING
 
-RAISE_LIMITS: Final = (
-    "CONFIG SET proto-max-bulk-len 512mb peer-queue-limit 512mb client-query-buffer-limit 1gb request-timeout 30000"
-)
-"""Lets a node accept the longest RESTORE. Streams and strings cannot travel in pieces."""
-CLOCK_DIFFERENCE_S: Final = 10
-"""By so much the clock that ends a field may be ahead of that of the node that is asked."""
-_EVICTED: Final = "it was evicted, or clients removed from it, while it was written in pieces"
 _LIBRARY_NAME: Final = re.compile(rb"#!.*?\bname=(\S+)")
 
 
@@ -43,28 +43,32 @@ class Writer:
         self._tally = tally
         self._is_expiry_absolute = is_expiry_absolute
         self._payload_bytes_max = _payload_bytes_max(cluster)
+        self._large = LargeKeys(
+            cluster, tally, is_expiry_absolute=is_expiry_absolute, word_bytes_max=self._payload_bytes_max
+        )
 
     def write(self, items: Iterable[Item | Large]) -> None:
-        """Write a batch of keys. All but large collections take one round trip together."""
-        sent: list[Item] = []
+        """Write some keys. Small ones share their round trips, and large ones take several."""
+        batch: list[Item] = []
+        batch_work = 0
         for item in items:
-            if isinstance(item, Large):
-                self._write_large(item)
-            elif len(item.payload) > self._payload_bytes_max:
-                advice = f"Send `{RAISE_LIMITS}` to this node, and run again (restore: with --replace)"
-                self._tally.fail(item.key, f"the value is longer than proto-max-bulk-len of the cluster. {advice}")
-            else:
-                sent.append(item)
-        options: Command = [b"REPLACE", b"ABSTTL"] if self._is_expiry_absolute else [b"REPLACE"]
-        for item, reply in zip(sent, self._cluster.ask(*[[b"RESTORE", *item, *options] for item in sent]), strict=True):
-            if not isinstance(reply, Exception):
-                self._tally.count += 1
-                if reason := why_incomplete(item.payload):
-                    self._tally.fail_in_part(item.key, reason)
-            elif str(reply) == MalformedDumpError.text:
-                self._tally.fail(item.key, why_refused(item.payload))
-            else:
-                self._tally.fail(item.key, f"the cluster answered: {refusal_of(reply)}")
+            try:
+                if isinstance(item, Large):
+                    self._tally.count += self._large.write_scanned(item)
+                    continue
+                value, work = _weighed(item.payload)
+                if work > large_keys.WORK_MAX:
+                    self._write_large(item, value)
+                    continue
+            except LeftOutError as error:
+                self._tally.fail(item.key, str(error))
+                continue
+            if batch_work + work > large_keys.WORK_MAX:
+                self._restore(batch)
+                batch, batch_work = [], 0
+            batch.append(item)
+            batch_work += work
+        self._restore(batch)
 
     def write_library(self, source: bytes) -> bool:
         """Load a library of functions, and return whether the cluster has accepted it."""
@@ -77,80 +81,59 @@ class Writer:
             )
         return not isinstance(reply, Exception)
 
-    def _write_large(self, value: Large) -> None:
-        """Write a collection. A part of one is deleted again: it would look complete, and never expire."""
-        try:
-            self._need([b"DEL", value.key])
-            is_empty = not self._write_pieces(value)
-            expiry = value.expiry()
-            if expiry is None or is_empty:
-                self._need([b"DEL", value.key])
+    def _write_large(self, item: Item, value: Value) -> None:
+        """A single RESTORE is left for nodes of earlier releases, and for users who may run nothing else."""
+        if value.kind.code == STRING:
+            self._set(item, *value.elements)
+            return
+        if value.kind.is_divisible:
+            with suppress(NotOfferedError):
+                self._large.write_value(item.key, value, item.expiry)
+                self._note(item, None)
                 return
-            if expiry:
-                self._need([b"PEXPIREAT" if self._is_expiry_absolute else b"PEXPIRE", value.key, expiry])
+        self._restore([item])
+
+    def _set(self, item: Item, text: bytes) -> None:
+        """A string is one record, so it has no pieces. SET copies it less often than RESTORE, and has no footer."""
+        if len(text) > self._payload_bytes_max:
+            raise LeftOutError(TOO_LONG)
+        expiry: Command = [b"PXAT" if self._is_expiry_absolute else b"PX", item.expiry] if item.expiry else []
+        (reply,) = self._cluster.ask([b"SET", item.key, text, *expiry])
+        # RESTORE also takes an expiry that is too far for SET.
+        if is_not_offered(reply) or "invalid expire time" in str(reply):
+            self._restore([item])
+        else:
+            self._note(item, reply)
+
+    def _restore(self, items: list[Item]) -> None:
+        sent: list[Item] = []
+        for item in items:
+            if len(item.payload) > self._payload_bytes_max:
+                self._tally.fail(item.key, TOO_LONG)
+            else:
+                sent.append(item)
+        options: Command = [b"REPLACE", b"ABSTTL"] if self._is_expiry_absolute else [b"REPLACE"]
+        replies = self._cluster.ask(*[[b"RESTORE", *item, *options] for item in sent]) if sent else []
+        for item, reply in zip(sent, replies, strict=True):
+            self._note(item, reply)
+
+    def _note(self, item: Item, reply: Any) -> None:
+        if not isinstance(reply, Exception):
             self._tally.count += 1
-        except LeftOutError as error:
-            is_left = isinstance(self._cluster.ask([b"DEL", value.key])[0], Exception)
-            # The refusal is about one piece. The key itself was replaced.
-            reason = str(error).removesuffix(NOTHING_DONE)
-            self._tally.fail(value.key, f"{reason}; a part of it may be in the cluster" if is_left else reason)
-
-    def _write_pieces(self, value: Large) -> bool:
-        """Return whether there was any element.
-
-        A cache may evict the key between two pieces, and the later ones then begin it anew. Its length shows that,
-        unless fields expire. Then the earlier field that lives longest shows it: it is missing if any is.
-        """
-        lasting_count, has_expiring = 0, False
-        witnesses: list[tuple[bytes, ...]] = []
-        for piece in batched(value.elements, lambda element: sum(map(len, element)), PIECE_BYTES):
-            commands = _writing(value, piece)
-            for command, reply in zip(commands, self._need(*commands), strict=True):
-                lasting_count += _lasting_added(command, reply)
-                has_expiring |= command[0] == b"HSETEX"
-            witnesses += piece
-            if has_expiring:
-                self._need_fields(value.key, witnesses)
-            witnesses = [max(witnesses, key=_expiry_ms_of)]
-        if lasting_count and self._need([value.pieces.measure, value.key])[0] < lasting_count:
-            raise LeftOutError(_EVICTED)
-        return bool(witnesses)
-
-    def _need_fields(self, key: bytes, elements: list[tuple[bytes, ...]]) -> None:
-        """Raise LeftOutError if a field is missing before its time."""
-        question: Command = [b"HPEXPIRETIME", key, b"FIELDS", len(elements), *(element[0] for element in elements)]
-        times, (now_s, _) = self._need(question, [b"TIME"])
-        due_ms = (int(now_s) + CLOCK_DIFFERENCE_S) * 1000
-        if any(time == MISSING and _expiry_ms_of(each) > due_ms for each, time in zip(elements, times, strict=True)):
-            raise LeftOutError(_EVICTED)
-
-    def _need(self, *commands: Command) -> list[Any]:
-        replies = self._cluster.ask(*commands)
-        for reply in replies:
-            if isinstance(reply, Exception):
-                raise LeftOutError(f"the cluster answered: {refusal_of(reply)}")
-        return replies
+            if reason := why_incomplete(item.payload):
+                self._tally.fail_in_part(item.key, reason)
+        elif str(reply) == MalformedDumpError.text:
+            self._tally.fail(item.key, why_refused(item.payload))
+        else:
+            self._tally.fail(item.key, f"the cluster answered: {refusal_of(reply)}")
 
 
-def _expiry_ms_of(element: tuple[bytes, ...]) -> float:
-    return int(element[2]) if element[2:] else math.inf
-
-
-def _lasting_added(command: Command, reply: Any) -> int:
-    """Return how many elements without an expiry of their own a command of `_writing` has added."""
-    if command[0] == b"HSETEX":
-        return 0
-    return len(command) - 2 if command[0] == b"RPUSH" else int(reply)
-
-
-def _writing(value: Large, piece: list[tuple[bytes, ...]]) -> list[Command]:
-    """Return the commands that write some elements. Fields get their value and their expiry in one step."""
-    by_expiry: dict[tuple[bytes, ...], list[bytes]] = {}
-    for element in piece:
-        by_expiry.setdefault(element[2:], []).extend(element[:2])
-    return [
-        [b"HSETEX", value.key, b"PXAT", *expiry, b"FIELDS", len(words) // 2, *words]
-        if expiry
-        else [value.pieces.write, value.key, *value.pieces.arguments(words)]
-        for expiry, words in by_expiry.items()
-    ]
+def _weighed(payload: bytes) -> tuple[Value, int]:
+    """Return what a payload holds, and the work of its RESTORE. Raises LeftOutError if no node could read it."""
+    try:
+        value, size = restored_with_size(payload)
+    except MalformedDumpError:
+        raise LeftOutError(why_refused(payload)) from None
+    except ClientError as error:
+        raise LeftOutError(str(error)) from None
+    return value, COMMAND_WORK + CELL_WORK * value.kind.restore_cost(value.elements) + size

@@ -20,12 +20,11 @@ from respkv.cli.output import RefusedError, progress_bar
 from respkv.cli.redis_databases import IntoOption, check_target, find_linearizable, show_databases
 from respkv.cli.redis_masters import Masters
 from respkv.cli.redis_node import RedisNode, batched
-from respkv.cli.redis_source import BATCH_BYTES_MAX, Item, Large
+from respkv.cli.redis_source import BATCH_BYTES_MAX, Item
 from respkv.cli.redis_target import Writer
 from respkv.cli.tally import Tally
-from respkv.datatypes.dumps import restored, why_refused
 from respkv.datatypes.rdb import files
-from respkv.errors import ClientError, MalformedDumpError
+from respkv.errors import ClientError
 
 
 def run_restore(
@@ -122,7 +121,7 @@ def _restore(file: files.File, cluster: RedisNode, targets: dict[int, int], tall
         if number is None or number in targets:
             writer = writers[0 if number is None else targets[number]]
             for items in batched(_items(records, writer, tally), lambda item: len(item.payload), BATCH_BYTES_MAX):
-                writer.write(_in_pieces(items, tally))
+                writer.write(items)
                 yield
 
 
@@ -137,20 +136,3 @@ def _items(
             tally.fail(record.name, record.reason)
         else:
             yield Item(record.key, record.expire_at_ms, record.payload)
-
-
-def _in_pieces(items: list[Item], tally: Tally) -> Iterator[Item | Large]:
-    for item in items:
-        try:
-            yield _divided(item) if len(item.payload) > BATCH_BYTES_MAX else item
-        except MalformedDumpError:
-            tally.fail(item.key, why_refused(item.payload))
-        except ClientError as error:
-            tally.fail(item.key, str(error))
-
-
-def _divided(item: Item) -> Item | Large:
-    kind, elements = restored(item.payload)
-    if kind.pieces is None:
-        return item
-    return Large(item.key, kind.pieces, kind.pieces.divide(elements), lambda: item.expiry)

@@ -52,13 +52,13 @@ cluster|flushslot cluster|getslotmigrations cluster|migrateslots cluster|migrati
 commandlog commandlog|get commandlog|help commandlog|len commandlog|reset delex delifeq digest failover hexpire
 hexpireat hexpiretime hgetdel hgetex hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop hpersist
 hpexpire hpexpireat hpexpiretime hpttl hsetex httl increx lolwut memory|malloc-stats migrate move msetex pfdebug
-pfselftest psync replconf replicaof restore-asking save script|show sentinel sentinel|ckquorum sentinel|config
-sentinel|debug sentinel|failover sentinel|flushconfig sentinel|get-master-addr-by-name sentinel|get-primary-addr-by-name
-sentinel|help sentinel|info-cache sentinel|is-master-down-by-addr sentinel|is-primary-down-by-addr sentinel|master
-sentinel|masters sentinel|monitor sentinel|myid sentinel|pending-scripts sentinel|primaries sentinel|primary
-sentinel|remove sentinel|replicas sentinel|reset sentinel|sentinels sentinel|set sentinel|simulate-failure
-sentinel|slaves slaveof swapdb sync trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange
-vrem vsetattr vsim xackdel xcfgset xdelex xidmprecord xnack
+pfselftest psync replconf replicaof respkv|moment respkv|piece restore-asking save script|show sentinel
+sentinel|ckquorum sentinel|config sentinel|debug sentinel|failover sentinel|flushconfig sentinel|get-master-addr-by-name
+sentinel|get-primary-addr-by-name sentinel|help sentinel|info-cache sentinel|is-master-down-by-addr
+sentinel|is-primary-down-by-addr sentinel|master sentinel|masters sentinel|monitor sentinel|myid
+sentinel|pending-scripts sentinel|primaries sentinel|primary sentinel|remove sentinel|replicas sentinel|reset
+sentinel|sentinels sentinel|set sentinel|simulate-failure sentinel|slaves slaveof swapdb sync trimslots vadd vcard vdim
+vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim xackdel xcfgset xdelex xidmprecord xnack
 """
 
 FORMAT_3_COMMANDS: Final = frozenset(_FORMAT_3.split())

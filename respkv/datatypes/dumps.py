@@ -33,6 +33,11 @@ def dumped_string(value: bytes) -> bytes:
 
 def restored(payload: bytes, budget: Budget | None = None) -> Value:
     """Return what a payload holds. Raises ClientError with Redis's text if it is damaged."""
+    return restored_with_size(payload, budget)[0]
+
+
+def restored_with_size(payload: bytes, budget: Budget | None = None) -> tuple[Value, int]:
+    """Return what `restored` does, and about how many bytes the payload has without compression."""
     body = opened(payload)
     reader = Reader(body, 1)
     reader.budget = budget or reader.budget
@@ -44,7 +49,7 @@ def restored(payload: bytes, budget: Budget | None = None) -> Value:
         raise MalformedDumpError from None
     if not elements:
         raise MalformedDumpError
-    return Value(kind, elements)
+    return Value(kind, elements), len(body) + reader.unpacked_bytes
 
 
 def _type_in(payload: bytes) -> int | str:

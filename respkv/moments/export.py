@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from respkv.databases import linearizable_prefix, prefix_for, prefix_of, shown
 from respkv.datatypes.collection import open_record
@@ -14,8 +13,6 @@ from respkv.moments.cut import Cut
 from respkv.moments.rows import Block
 from respkv.storage.row_keys import KEY_AT
 from respkv.versions import records
-
-LONG_BYTES: Final = 1 << 20
 
 
 class Entries:
@@ -28,8 +25,6 @@ class Entries:
         """One for each key."""
         self.with_siblings: list[bytes] = []
         """The keys of whose concurrent values only the newest was taken."""
-        self.long: list[tuple[bytes, int]] = []
-        """The keys whose values have more than `LONG_BYTES`, with these sizes."""
 
 
 def entries_of(cut: Cut) -> Iterator[Entries]:
@@ -55,8 +50,6 @@ def _add_block(entries: Entries, block: Block, *, prefix: bytes, now_ms: int) ->
         if not body:
             continue
         entries.records.append(files.packed_body(key, records.expiry_of(record, now_ms) or 0, body))
-        if len(body) > LONG_BYTES:
-            entries.long.append((key, len(body)))
         if record[records.FORM_AT] == records.SIBLINGS and _values_count(record, now_ms) > 1:
             entries.with_siblings.append(key)
 

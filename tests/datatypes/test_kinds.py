@@ -13,12 +13,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 import pytest
-import redis
 
 from respkv import formats
-from respkv.cli import backups, redis_source, restoring
-from respkv.cli.connection import Address
-from respkv.cli.redis_node import RedisNode
+from respkv.cli import backups, large_keys, redis_source, restoring
 from respkv.cli.redis_source import KeyReader, Large
 from respkv.cli.tally import Tally
 from respkv.datatypes.collection import Collection, merge, open_record
@@ -49,6 +46,7 @@ from respkv.simulation.long_scripts import CALLS
 from respkv.versions.records import VERSION_BYTES, stamped
 from tests.simulation.scene import Scene
 from tests.support.leaders import Peer, exchange
+from tests.support.simulated_node import SimulatedNode
 
 TOYS = formats.Feature(formats.NEWEST, "a toy", "")
 
@@ -475,34 +473,20 @@ def test_a_type_whose_hidden_cells_no_patch_would_carry_is_refused() -> None:
         Kinds([VOTE_KIND, StrayKind(code=LINES, is_ordered=True, numbers=None)])
 
 
-class SimulatedNode(RedisNode):
-    """Lets the command line talk to a node of a scene."""
-
-    def __init__(self, scene: Scene, index: int) -> None:
-        super().__init__(Address("127.0.0.1", 1))
-        self._reader = clients.Reader(scene.world, scene.process(index))
-        self.client.pipeline = self._no_pipeline  # type: ignore[method-assign, assignment]
-
-    def _no_pipeline(self) -> None:
-        """A list is then read at once."""
-        raise redis.WatchError
-
-    def _send(self, commands: Any) -> list[Any]:
-        words = [[word if isinstance(word, bytes) else b"%d" % word for word in command] for command in commands]
-        return self._reader.ask(*words) if words else []
-
-
 def shown_by(scene: Scene, index: int, name: str, prefix: str = "") -> list[str]:
     """Return what `shown` does, for the key that is named after a type."""
     (reply,) = scene.ask(index, SAMPLES[name].read.format(k=prefix + name))
     return sorted(re.split(r"[][, ]+", repr(reply)))
 
 
-@pytest.mark.parametrize("way", ["whole", "in pieces"])
+@pytest.mark.parametrize("way", ["whole", "in pieces", "as cells"])
 def test_a_backup_has_all_types(way: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if way == "in pieces":
         monkeypatch.setattr(redis_source, "BATCH_BYTES_MAX", 1)
-        monkeypatch.setattr(restoring, "BATCH_BYTES_MAX", 1)
+    if way == "as cells":
+        monkeypatch.setattr(VOTE_KIND, "pieces", None)
+    if way != "whole":
+        monkeypatch.setattr(large_keys, "WORK_MAX", 1)
     scene, tally = Scene(nodes=1), Tally("saved")
     for name, sample in SAMPLES.items():
         scene.ask(0, *lines(sample.add, 1, 2, 3, key=name))

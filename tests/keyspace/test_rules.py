@@ -9,6 +9,7 @@ import pytest
 
 from respkv.engine.table import COMMANDS, find_with_subcommand
 from respkv.keyspace.rules import Decided, LeaderInEachRegion, OneLeader
+from respkv.resp.writer import bulks
 from respkv.simulation.clients import Reader
 from respkv.simulation.features import Feature
 from respkv.simulation.long_scripts import prolonged
@@ -41,7 +42,7 @@ XAUTOCLAIM e g two 0 0; XACKDEL e g IDS 1 4-1; XDELEX e IDS 1 5-1; XTRIM e MAXLE
 XGROUP SETID e g 0; XGROUP DELCONSUMER e g two; XGROUP DESTROY e g
 INCR old; HSET fields f 1 g 2; SADD members a; PEXPIRE old 4000; HPEXPIRE fields 4000 FIELDS 1 f; PEXPIRE members 4000
 RUN; INCR old; HINCRBY fields f 5; SADD members b
-RESTORE restored 0 PAYLOAD
+RESTORE restored 0 PAYLOAD; RESPKV PIECE e stream 0123456789abcdef FIELDS_OF_ENTRY
 """
 COMMAND_LINES = [line.encode().split() for line in LINES.replace("\n", ";").split(";") if line]
 SCENES = {
@@ -91,6 +92,7 @@ def results(rules, way):
             scene.run(5.0)
             continue
         words = [reader.ask([b"DUMP", b"h"])[0] if word == b"PAYLOAD" else word for word in line]
+        words = [bulks([b"f", b"v"]) if word == b"FIELDS_OF_ENTRY" else word for word in words]
         reply = send(reader, words, way)
         keys = find_with_subcommand(words).keys.of(words)
         found.append((line, repr(reply), [state(reader, key) for key in keys]))

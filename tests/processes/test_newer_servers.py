@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import redis
 
-from respkv.cli import redis_source, restoring
+from respkv.cli import large_keys, redis_source, restoring
 from tests.cli.running import respkv
 from tests.support.sample_data import EXPIRY_MS, LIBRARY, contents, fill
 from tests.support.stock import stock_server
@@ -25,6 +25,7 @@ REDIS, VALKEY = (pytest.param(name, marks=pytest.mark.stock(name)) for name in (
 def ours(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     for module in (redis_source, restoring):
         monkeypatch.setattr(module, "BATCH_BYTES_MAX", 5000)
+    monkeypatch.setattr(large_keys, "WORK_MAX", 50_000)
     with cluster[1].client() as client:
         client.flushall()
         client.function_flush()

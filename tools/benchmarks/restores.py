@@ -6,7 +6,7 @@ done in database 0, and in a linearizable one. Turns are measured in processor t
 
 from __future__ import annotations
 
-import random
+import os
 import subprocess
 import sys
 import tempfile
@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import NO_VERSION
@@ -55,7 +56,7 @@ def _stream(count: int) -> bytes:
     return STREAM_KIND.dump(stream, stream.context)
 
 
-def _collection(pieces: Pieces[object] | None, element: Callable[[int], tuple[bytes, ...]], count: int) -> bytes:
+def _collection(pieces: Pieces[Any] | None, element: Callable[[int], tuple[bytes, ...]], count: int) -> bytes:
     assert pieces is not None
     return pieces.dump(map(element, range(count))) or b""
 
@@ -71,7 +72,7 @@ _COLLECTIONS: dict[str, Callable[[int], bytes]] = {
 
 
 def _strings(size: int, count: int) -> list[bytes]:
-    return [dump_string(random.randbytes(size))] * count
+    return [dump_string(os.urandom(size))] * count
 
 
 def rows(count: int) -> dict[str, Callable[[], list[bytes]]]:
@@ -112,7 +113,9 @@ def _measure(cluster: Cluster, path: Path, database: int) -> str:
     return "".join(f"{1000 * each:9.0f}" for each in turns_s) + f"{seconds[0]:9.1f}"
 
 
-def run(scale: float, *, only: str = "", databases: Sequence[int] = (0, LINEARIZABLE), more: Sequence[str] = ()) -> None:
+def run(
+    scale: float, *, only: str = "", databases: Sequence[int] = (0, LINEARIZABLE), more: Sequence[str] = ()
+) -> None:
     """Print the table. `only` is a part of the titles of some rows, and `more` are directives."""
     # A node that waits for the processor must not cause a retry.
     directives = ("--request-timeout", "10000", *more)

@@ -1,21 +1,22 @@
-"""DUMP and RESTORE: values in Redis's own format, for copies to and from other servers."""
+"""DUMP and RESTORE: values in Redis's own format, for copies to and from other servers. RESPKV PIECE: large ones."""
 
 from __future__ import annotations
 
 from respkv import formats
 from respkv.commands.shared.options import options_in
 from respkv.datatypes.dumps import dumped_string, restored
+from respkv.datatypes.elements.cells import NO_VERSION
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb.encoding import sealed
 from respkv.datatypes.rdb.values import ExpiringFields
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import WRITE
-from respkv.errors import ClientError, SyntaxProblemError
+from respkv.errors import ClientError, MalformedDumpError, SyntaxProblemError
 from respkv.keyspace import hashes
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import INTEGER_MAX, parse_integer
-from respkv.resp.writer import OK, bulk
+from respkv.resp.writer import OK, bulk, integer
 from respkv.versions.records import FOREVER, STRING
 
 FREQUENCY_MAX = 255
@@ -72,6 +73,30 @@ def restore(db: Keyspace, words: list[bytes]) -> bytes:
     else:
         kind.restore(elements, db.overwrite(key, kind, expire_at_ms))
     return OK
+
+
+@write_command(
+    "RESPKV|PIECE key type (name value) ...",
+    flags="write denyoom",
+    access=WRITE,
+    event="restore",
+    categories="dangerous",
+    key_flags="RW update",
+)
+def respkv_piece(db: Keyspace, words: list[bytes]) -> bytes:
+    """Adds a piece of a large value to a key, and returns how many cells that has. Only `respkv restore` needs it."""
+    kind = KINDS.visible.get(KINDS.named(words[3]))
+    if kind is None or not kind.travels_as_cells:
+        raise ClientError("values of this type are not restored with RESPKV PIECE")
+    if len(words) % 2:
+        raise SyntaxProblemError
+    cells = dict(zip(words[4::2], words[5::2], strict=True))
+    if not kind.are_valid({name: NO_VERSION + value for name, value in cells.items()}):
+        raise MalformedDumpError
+    part = db.write(words[2], kind)
+    for name, value in cells.items():
+        part.put_copied(name, value)
+    return integer(len(part.cells))
 
 
 def _parse_options(words: list[bytes]) -> set[bytes]:

@@ -11,11 +11,11 @@ serves blocked commands, each of which waits for one type.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sized
 from typing import Final, Generic, TypeVar, cast
 
 from respkv.datatypes.elements.causal_context import CausalContext
-from respkv.datatypes.elements.cells import Cell
+from respkv.datatypes.elements.cells import NO_VERSION, Cell
 from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
@@ -127,9 +127,30 @@ class Kind(PartKind, Generic[P, V]):
         """What reads a payload of DUMP, by the number of its type in Redis, or by the name of its module. That of a
         module begins with the module's id. They raise MalformedDumpError."""
         self.pieces = pieces
-        """None if even a large value travels in one RESTORE."""
+        """None if a large value is read with one DUMP, and written as its cells."""
         self.empty = cast("P", self.empty_part())
         """Stands for a missing key in commands that read. It must not be changed."""
+
+    @property
+    def travels_as_cells(self) -> bool:
+        """Whether a restore writes a large value with RESPKV PIECE. That cannot carry hidden cells or versions."""
+        return self.pieces is None and not self.is_patched_whole
+
+    @property
+    def is_divisible(self) -> bool:
+        """Whether a restore can write a large value with several commands."""
+        return self.pieces is not None or self.travels_as_cells
+
+    def restore_cost(self, value: V) -> int:
+        """Return about how much time RESTORE takes for a value, in members of a set. The default needs its `len`."""
+        return len(cast("Sized", value))
+
+    def cells_of(self, value: V) -> Iterable[tuple[bytes, bytes]]:
+        """Return the names and values of the cells that `restore` writes, in the order in which they have to arrive."""
+        part = cast("P", self.empty_part())
+        part.version, part.context = NO_VERSION, CausalContext()
+        self.restore(value, part)
+        return part.values().items()
 
     def part_in(self, parts: Parts) -> P:
         return cast("P", parts.parts[self.code])

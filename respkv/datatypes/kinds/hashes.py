@@ -23,6 +23,7 @@ from respkv.errors import MalformedDumpError
 from respkv.versions.records import HASH
 
 LISTPACK_FIELDS_MAX: Final = 512
+_DEADLINE_COST: Final = 3
 _EXPIRING_HASH: Final = b"\x18"
 """What respkv writes for a hash whose fields expire. Redis reads it since 7.4, and Valkey does not."""
 
@@ -80,6 +81,9 @@ class HashKind(Kind[Part, dict[bytes, bytes]]):
             assert isinstance(part, Fields)
             for name, at_ms in value.expiries.items():
                 part.set_expiry(name, at_ms)
+
+    def restore_cost(self, value: dict[bytes, bytes]) -> int:
+        return len(value) + (_DEADLINE_COST * len(value.expiries) if isinstance(value, ExpiringFields) else 0)
 
     def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
         if has_deadlines(source):

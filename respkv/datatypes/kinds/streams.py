@@ -8,6 +8,7 @@ longer names, see `consumer_groups`    consumer groups
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
@@ -18,7 +19,8 @@ from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import Kind
 from respkv.datatypes.rdb.streams import packed_stream, read_stream
 from respkv.datatypes.types.consumer_groups import is_of_group, keep_late_entries
-from respkv.datatypes.types.streams import STATE, STATE_BYTES, Stream
+from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID
+from respkv.datatypes.types.streams import GROUP, STATE, STATE_BYTES, Stream
 from respkv.resp.replies import are_replies, blobs_in
 from respkv.resp.writer import bulks
 from respkv.versions.records import STREAM, VERSION_BYTES
@@ -27,6 +29,8 @@ _VERSIONS: Final = {15: 1, 19: 2, 21: 3, 26: 4, 27: 5}
 """The versions of `rdb.streams`, by the number of the type in Redis."""
 _WRITTEN: Final = b"\x13"
 """The oldest type lacks some of the counters."""
+_ENTRY_COST: Final = 4
+"""An entry is also unpacked from its listpack."""
 
 
 class StreamKind(Kind[Stream, Stream]):
@@ -62,6 +66,15 @@ class StreamKind(Kind[Stream, Stream]):
 
     def restore(self, value: Stream, part: Stream) -> None:
         part.copy_from(value)
+
+    def restore_cost(self, value: Stream) -> int:
+        return len(value) + _ENTRY_COST * value.length()
+
+    def cells_of(self, value: Stream) -> Iterable[tuple[bytes, bytes]]:
+        """Groups come last. They would take later entries for late ones, and consumers would begin too early."""
+        others = [name for names, _ in value.cells.walk(left=True, start=b"", end=FIRST_ID) for name in names]
+        ordered = [name for name in others if not name.startswith(GROUP)] + value.group_names()
+        return value.entries(FIRST_ID, LAST_ID) + [(name, value.get(name) or b"") for name in ordered]
 
     def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
         original, copy = self.part_in(source), self.part_in(target)

@@ -37,6 +37,11 @@ class StringKind(Kind[Part, list[bytes]]):
             pieces=None,
         )
 
+    @property
+    def travels_as_cells(self) -> bool:
+        """A plain string has none. With those of a bitmap it could never leave memory."""
+        return False
+
     def new_part(self, cells: Cells) -> Part:
         return Part(cells)
 

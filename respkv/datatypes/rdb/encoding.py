@@ -80,7 +80,7 @@ class Reader:
     def __init__(self, data: bytes, position: int = 0) -> None:
         self._data = data
         self.position = position
-        self._unpacked_bytes = 0
+        self.unpacked_bytes = 0
         self._elements_left = len(data) + UNPACKED_ELEMENTS_MAX
         self.budget = Budget(UNPACKED_BYTES_MAX, _TOO_MUCH)
         """For names that a stream saves once, and that are copied into each of its entries."""
@@ -150,8 +150,8 @@ class Reader:
     def _decompressed(self) -> bytes:
         packed_size, size = self.length(), self.length()
         packed = self.take(packed_size)
-        self._unpacked_bytes += size
-        if self._unpacked_bytes > UNPACKED_BYTES_MAX or size > _LZF_RATIO_MAX * packed_size:
+        self.unpacked_bytes += size
+        if self.unpacked_bytes > UNPACKED_BYTES_MAX or size > _LZF_RATIO_MAX * packed_size:
             raise MalformedDumpError
         try:
             value = lzf.decompress(packed, size)

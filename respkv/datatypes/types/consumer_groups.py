@@ -325,7 +325,9 @@ def is_of_group(name: bytes, value: bytes) -> bool:
     id_bytes = len(rest) - _LENGTH.size - _LENGTH.unpack_from(rest)[0]
     if letter == CONSUMER:
         return id_bytes >= 0 and len(value) == _TIMES.size
-    return id_bytes == ID_BYTES and (len(value) >= _TIMES.size if letter == PENDING else letter == LATE and not value)
+    if letter == PENDING:
+        return id_bytes == ID_BYTES and len(value) >= _TIMES.size and _TIMES.unpack_from(value)[1] >= 0
+    return id_bytes == ID_BYTES and letter == LATE and not value
 
 
 def _unpack_position(value: bytes) -> Position:
