@@ -45,6 +45,7 @@ MODULES: Final = (
     "server.snapshots",
     "server.moments",
     "keys.dumps",
+    "server.sync",
     "sets",
     "sorted_sets.algebra",
     "sorted_sets.ranges",

@@ -1,4 +1,4 @@
-"""SAVE and BGSAVE on a node whose child process is played by the test. `processes/test_save.py` has real ones."""
+"""SAVE, BGSAVE and SYNC without a real child process. `processes/test_save.py` and `test_sync.py` have those."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import pytest
 from respkv.engine.snapshots import BEGIN, KILL
 from respkv.node import turns
 from tests.support.harness import World
+from tests.support.script import play
 
 
 @pytest.fixture
@@ -108,3 +109,34 @@ def test_a_transaction_may_hold_bgsave_but_not_save(world):
     client("BGSAVE")
     assert client("EXEC") == [b"Background saving scheduled"]
     assert world.processes[0].snapshot_orders == [BEGIN]
+
+
+@pytest.mark.parametrize(
+    "rules", ["~* +@all -@dangerous +replconf", "~a* +@all", "%W~* +@all", "~* +@all -select +select|0"]
+)
+def test_no_user_gets_more_from_a_snapshot_than_it_may_read(world, rules):
+    play(
+        world,
+        f"""
+        0 ACL SETUSER narrow on nopass {rules} | AUTH narrow x | REPLCONF rdb-only 1 -> OK OK OK
+        0 SYNC -> ...NOPERM...
+        0 RESPKV MOMENT BEGIN -> ...NOPERM...
+        """,
+    )
+
+
+def test_sync_is_refused_unless_the_client_wants_only_the_snapshot(world):
+    play(
+        world,
+        """
+        0 SYNC -> ...can have no replica...
+        0 PSYNC ? -1 -> ...can have no replica...
+        0 REPLCONF listening-port 1 -> ...can have no replica...
+        0 REPLCONF capa eof rdb-only 1 | RESET | SYNC -> OK RESET ...can have no replica...
+        0 REPLCONF rdb-only -> ...syntax error
+        0 REPLCONF rdb-only 2 -> ...out of range...
+        0 REPLCONF rdb-filter-only keys -> ...Unsupported rdb-filter-only option: keys
+        0 REPLCONF other 1 -> ...Unrecognized REPLCONF option: other
+        0 REPLCONF rdb-only 1 | MULTI | SYNC | EXEC -> OK OK ...not allowed inside a transaction...
+        """,
+    )

@@ -2,5 +2,6 @@
 
 `acl` has ACL, `command_info` COMMAND, `configuration` CONFIG, `debugging` DEBUG, and `memory` MEMORY.
 `info` has INFO, with the sections of `info_respkv`. `latency` has LATENCY and SLOWLOG.
-`snapshots` has SAVE, BGSAVE, LASTSAVE and SHUTDOWN. `moments` has RESPKV MOMENT. `basic` has the rest.
+`snapshots` has SAVE, BGSAVE, LASTSAVE and SHUTDOWN. `moments` has RESPKV MOMENT.
+`sync` has SYNC, PSYNC and REPLCONF. `basic` has the rest.
 """

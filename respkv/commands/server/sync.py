@@ -1,0 +1,88 @@
+"""What `redis-cli --rdb` sends to get a snapshot: REPLCONF and SYNC. `engine.syncs` has their state.
+
+Rule: Only a client that has said that it wants nothing else gets the snapshot. A replica would delete its keys for it,
+and do that again after each end of the connection.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.commands.scripting.functions import packed_libraries
+from respkv.commands.server.moments import check_reads_all
+from respkv.datatypes.rdb import files
+from respkv.engine.client import SyncOptions
+from respkv.engine.context import Request
+from respkv.engine.declare import command
+from respkv.engine.syncs import head_of
+from respkv.engine.table import COMMANDS
+from respkv.errors import ClientError, SyntaxProblemError, as_text
+from respkv.resp.numbers import parse_integer
+from respkv.resp.writer import OK
+from respkv.transport.steps import Steps
+
+_FLAGS: Final = "admin noscript no_async_loading no_multi"
+_OF_REPLICAS: Final = frozenset({b"listening-port", b"ip-address", b"ack", b"getack"})
+
+
+@command(
+    "REPLCONF [option value [option value ...]]",
+    arity=-1,
+    flags="admin noscript loading stale allow_busy",
+    group="server",
+    since="3.0.0",
+)
+def replconf(request: Request) -> bytes:
+    """Chooses what SYNC sends on this connection."""
+    client, words = request.connection, request.words
+    if len(words) % 2 == 0:
+        raise SyntaxProblemError
+    for option, value in zip(words[1::2], words[2::2], strict=True):
+        if option.lower() in _OF_REPLICAS:
+            raise request.context.syncs.refuse_replica(client)
+        client.sync_options = _with_option(client.sync_options, option=option, value=value.lower())
+    return OK
+
+
+def _with_option(options: SyncOptions, *, option: bytes, value: bytes) -> SyncOptions:
+    match option.lower():
+        case b"capa":
+            return options._replace(knows_end_mark=options.knows_end_mark or value == b"eof")
+        case b"rdb-only":
+            if parse_integer(value) not in {0, 1}:
+                raise ClientError("value is out of range, value must between 0 and 1")
+            return options._replace(is_snapshot_only=parse_integer(value) == 1)
+        case b"rdb-filter-only":
+            if unknown := set(value.split()) - {b"functions"}:
+                raise ClientError(f"Unsupported rdb-filter-only option: {as_text(min(unknown)[:128])}")
+            return options._replace(has_keys=False, has_functions=bool(value.split()))
+        case _:
+            raise ClientError(f"Unrecognized REPLCONF option: {as_text(option[:128])}")
+
+
+@command("SYNC", flags=_FLAGS, group="server", reads=True)
+def sync(request: Request) -> Steps:
+    """Sends the keys of the whole cluster as an RDB file, after REPLCONF rdb-only 1, and closes the connection."""
+    client, syncs = request.connection, request.context.syncs
+    options = client.sync_options
+    if not request.may_wait:
+        raise ClientError("Command not allowed inside a transaction")
+    if not options.is_snapshot_only:
+        raise syncs.refuse_replica(client)
+    # The size is known, but redis-cli only cuts off the rest of a longer, former file if it gets a mark.
+    mark = request.context.rng.randbytes(files.MARK_BYTES // 2).hex().encode() if options.knows_end_mark else b""
+    if not options.has_keys:
+        libraries = (yield from packed_libraries(request)) if options.has_functions else b""
+        content = b"".join(files.packed_file([libraries]))
+        client.begin_closing()
+        return head_of(len(content), mark) + content + mark
+    check_reads_all(client, COMMANDS["SYNC"])
+    reply = syncs.begin(client, mark)
+    yield reply
+    return reply.value
+
+
+@command("PSYNC replicationid offset:integer", arity=-3, flags=_FLAGS, group="server", since="2.8.0")
+def psync(request: Request) -> bytes:
+    """Returns an error, because a node has no replicas that follow it."""
+    raise request.context.syncs.refuse_replica(request.connection)
