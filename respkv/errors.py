@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from typing import Final
 
+NO_PIECES: Final = "bitmaps are plain strings in this key"
+"""The reply to RESPKV PIECE, at which a restore sends the whole string."""
 NOTHING_DONE: Final = "; nothing was done"
 
 

@@ -20,7 +20,7 @@ from respkv.cli.redis_node import Command, RedisNode, batched
 from respkv.cli.redis_source import MISSING, Large, LeftOutError
 from respkv.cli.tally import Tally, show_keys
 from respkv.datatypes.dumps import Value
-from respkv.errors import NOTHING_DONE
+from respkv.errors import NO_PIECES, NOTHING_DONE
 
 WORK_MAX: Final = 1 << 20
 """What the commands of one round trip may cost a node: about 10 ms. The unit is the work for a byte of a value."""
@@ -39,7 +39,9 @@ _EVICTED: Final = "it was evicted, or clients removed from it, while it was writ
 _PUSHED_TWICE: Final = "a piece of it has timed out, and may have been added twice"
 _INTERRUPTED: Final = "the command was interrupted while it was written in pieces"
 _PART_LEFT: Final = "a part of it may be in the cluster"
-_NOT_OFFERED: Final = re.compile(r"has no permissions to run|unknown (sub)?command|does not know the command")
+_NOT_OFFERED: Final = re.compile(
+    rf"has no permissions to run|{NO_PIECES}|unknown (sub)?command|does not know the command"
+)
 """The last is what a leader of an earlier release answers."""
 
 Element = tuple[bytes, ...]
@@ -68,7 +70,7 @@ class LargeKeys:
         return self._replace(value.key, self._add_elements(value), value.expiry)
 
     def write_value(self, key: bytes, value: Value, expiry: int) -> None:
-        """Write what a payload holds. Its type has to be divisible."""
+        """Write what a payload holds. It has to be a bitmap, or of a divisible type."""
         kind = value.kind
         if self._has_passed(expiry):
             self._need([b"DEL", key])

@@ -35,6 +35,12 @@ def _payload_bytes_max(cluster: RedisNode) -> int:
     return int((reply if isinstance(reply, list) else cluster.demand(*question))[1])
 
 
+class Bitmap(Item):
+    """A string that respkv has held in pieces, and that gets this form again."""
+
+    __slots__ = ()
+
+
 class Writer:
     """Writes into a cluster, and notes what it has refused."""
 
@@ -82,21 +88,22 @@ class Writer:
         return not isinstance(reply, Exception)
 
     def _write_large(self, item: Item, value: Value) -> None:
-        """A single RESTORE is left for nodes of earlier releases, and for users who may run nothing else."""
-        if value.kind.code == STRING:
-            self._set(item, *value.elements)
-            return
-        if value.kind.is_divisible:
+        """A single command is also left for nodes of earlier releases, and for users who may run nothing else."""
+        is_string = value.kind.code == STRING
+        if is_string and len(value.elements[0]) > self._payload_bytes_max:
+            raise LeftOutError(TOO_LONG)
+        if value.kind.is_divisible or (is_string and isinstance(item, Bitmap)):
             with suppress(NotOfferedError):
                 self._large.write_value(item.key, value, item.expiry)
                 self._note(item, None)
                 return
-        self._restore([item])
+        if is_string:
+            self._set(item, *value.elements)
+        else:
+            self._restore([item])
 
     def _set(self, item: Item, text: bytes) -> None:
-        """A string is one record, so it has no pieces. SET copies it less often than RESTORE, and has no footer."""
-        if len(text) > self._payload_bytes_max:
-            raise LeftOutError(TOO_LONG)
+        """A plain string is one record. SET copies it less often than RESTORE, and has no footer."""
         expiry: Command = [b"PXAT" if self._is_expiry_absolute else b"PX", item.expiry] if item.expiry else []
         (reply,) = self._cluster.ask([b"SET", item.key, text, *expiry])
         # RESTORE also takes an expiry that is too far for SET.

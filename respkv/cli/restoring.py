@@ -21,7 +21,7 @@ from respkv.cli.redis_databases import IntoOption, check_target, find_linearizab
 from respkv.cli.redis_masters import Masters
 from respkv.cli.redis_node import RedisNode, batched
 from respkv.cli.redis_source import BATCH_BYTES_MAX, Item
-from respkv.cli.redis_target import Writer
+from respkv.cli.redis_target import Bitmap, Writer
 from respkv.cli.tally import Tally
 from respkv.datatypes.rdb import files
 from respkv.errors import ClientError
@@ -135,4 +135,4 @@ def _items(
         elif isinstance(record, files.Omission):
             tally.fail(record.name, record.reason)
         else:
-            yield Item(record.key, record.expire_at_ms, record.payload)
+            yield (Bitmap if record.is_bitmap else Item)(record.key, record.expire_at_ms, record.payload)

@@ -8,8 +8,8 @@ from respkv.datatypes.kinds.strings import STRING_KIND
 from respkv.datatypes.packed import incremented, value_in
 from respkv.datatypes.packed_totals import incremented_among_others
 from respkv.datatypes.types import unions
-from respkv.datatypes.types.unions import PIECE_BYTES, StringView, is_union, view_of
-from respkv.errors import ClientError, WrongTypeError
+from respkv.datatypes.types.unions import PIECE_BYTES, StringView, has_only_pieces, is_union, view_of
+from respkv.errors import NO_PIECES, ClientError, WrongTypeError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MIN, parse_integer
 from respkv.versions import records
@@ -125,6 +125,22 @@ def set_bit(db: Keyspace, key: bytes, offset: int, bit: int) -> None:
     count = len(part.touched.before)
     unions.set_bit(part, offset, bit, keeps_base=not may_be_dropped)
     db.unions.unsent_bytes += (len(part.touched.before) - count) * PIECE_BYTES
+
+
+def write_pieces(db: Keyspace, key: bytes, pieces: dict[bytes, bytes]) -> int:
+    """Put valid pieces into a key that holds nothing else, and return how many it has. Raises ClientError otherwise."""
+    found = view(db, key)
+    is_bitmap = found is None or (found.is_union and has_only_pieces(db.collection(key).parts[STRING].cells))
+    if not is_bitmap or min(pieces) < unions.PIECE:
+        raise ClientError("only a bitmap has pieces")
+    db.limits.check_length(max([unions.end_of(name, bits) for name, bits in pieces.items()]))
+    if not unites(db, key):
+        raise ClientError(NO_PIECES)
+    part = write_string(db, key)
+    for name, bits in pieces.items():
+        part.put(name, bits)
+        db.unions.unsent_bytes += len(bits)
+    return len(part)
 
 
 def set_registers(db: Keyspace, key: bytes, value: bytes) -> None:

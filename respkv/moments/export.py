@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from respkv.databases import linearizable_prefix, prefix_for, prefix_of, shown
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.kinds.strings import dump_string
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb import files
+from respkv.datatypes.types.unions import has_only_pieces
 from respkv.moments.cut import Cut
 from respkv.moments.rows import Block
 from respkv.storage.row_keys import KEY_AT
 from respkv.versions import records
+
+MARKED_BYTES_MIN: Final = 1 << 20
+"""A bitmap of this length is marked, so that it is restored in pieces. A shorter one takes a single command anyway."""
 
 
 class Entries:
@@ -49,9 +54,17 @@ def _add_block(entries: Entries, block: Block, *, prefix: bytes, now_ms: int) ->
         key, body = shown(stored), _dumped(record, now_ms)
         if not body:
             continue
-        entries.records.append(files.packed_body(key, records.expiry_of(record, now_ms) or 0, body))
+        packed = files.packed_body(key, records.expiry_of(record, now_ms) or 0, body)
+        is_marked = len(body) >= MARKED_BYTES_MIN and _is_bitmap(record)
+        entries.records.append(files.packed_bitmap_mark() + packed if is_marked else packed)
         if record[records.FORM_AT] == records.SIBLINGS and _values_count(record, now_ms) > 1:
             entries.with_siblings.append(key)
+
+
+def _is_bitmap(record: bytes) -> bool:
+    if not records.is_collection_of(record, records.STRING):
+        return False
+    return has_only_pieces(open_record(record).parts[records.STRING].cells)
 
 
 def _values_count(record: bytes, now_ms: int) -> int:

@@ -14,7 +14,7 @@ import redis
 from respkv.cli import large_keys, redis_node
 from respkv.cli.connection import UnreachableError
 from respkv.cli.redis_source import Item
-from respkv.cli.redis_target import Writer
+from respkv.cli.redis_target import Bitmap, Writer
 from respkv.cli.tally import Tally
 from respkv.datatypes.dumps import dumped_string, restored
 from respkv.datatypes.rdb.encoding import length, sealed
@@ -114,6 +114,19 @@ def test_each_type_arrives_in_small_pieces_as_with_one_restore(consistency: str)
     for group, count in ((b"busy", 19), (b"idle", 60)):
         ((_, entries),) = other.demand(b"XREADGROUP", b"GROUP", group, b"three", b"STREAMS", b"pieces", b">")
         assert len(entries) == count
+
+
+@pytest.mark.parametrize(("consistency", "is_divided"), [("available", True), ("linearizable", False)])
+def test_a_bitmap_arrives_in_pieces_where_it_can_have_them(consistency: str, *, is_divided: bool) -> None:
+    scene = Scene(nodes=2, directives={"db1-consistency": consistency})
+    target, other = Target(scene, database=1), Target(scene, 1, database=1)
+    bits = bytes(range(256)) * 200 + bytes(100_000) + b"\x01" + bytes(10_000)
+    target.demand(b"SET", b"k", b"old")
+    assert target.restore(Bitmap(b"k", LATE_MS, dumped_string(bits))) == []
+    longest = max(sum(len(word) for word in trip[0] if isinstance(word, bytes)) for trip in target.trips)
+    assert (longest < 2 * large_keys.WORK_MAX) == is_divided
+    assert other.ask([b"GET", b"k"], [b"PEXPIRETIME", b"k"]) == [bits, LATE_MS]
+    assert (other.demand(b"MEMORY", b"USAGE", b"k") < len(bits) / 2) == is_divided
 
 
 def test_batches_go_by_elements_also_if_they_are_compressed() -> None:
@@ -221,6 +234,9 @@ def test_a_piece_that_no_stream_could_have_is_refused() -> None:
         [b"stream", entry[0], b"no fields"],
         [b"stream", negative, stream.get(negative)],
         [b"stream", *entry, entry[0]],
+        [b"string", b"", b"the base"],
+        [b"string", b"p\0\0\0\0", b"x" * 4097],
+        [b"string", b"p\0\1\0\0", b"behind proto-max-bulk-len"],
         [b"list", b"place", b"element"],
         [b"nothing", *entry],
     ):

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import redis
 
-from respkv.cli import redis_source, restoring
+from respkv.cli import large_keys, redis_source, restoring
 from respkv.cli.connection import Address
 from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode
 from respkv.cli.redis_source import Large
@@ -36,6 +36,7 @@ def test_backups_go_to_redis_and_back(
     for module in (redis_source, restoring):
         monkeypatch.setattr(module, "BATCH_BYTES_MAX", 5000)
     monkeypatch.setattr(redis_source, "PIECE_BYTES", 5000)
+    monkeypatch.setattr(large_keys, "WORK_MAX", 50_000)
     restore = ("restore", tmp_path / "dump.rdb", "-p", cluster[0].port)
     ours: Any
     theirs: Any
@@ -72,6 +73,25 @@ def test_backups_go_to_redis_and_back(
             (tmp_path / "dump.rdb").write_bytes(content)
             assert respkv(*restore) == 1
             assert problem in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_a_long_bitmap_is_restored_in_pieces_and_a_long_string_is_not(cluster: Cluster, tmp_path: Path) -> None:
+    node, path, size = cluster[0], tmp_path / "dump.rdb", 2 << 20
+    node.ask("FLUSHALL")
+    node.ask("SETBIT", "bitmap", 8 * size - 1, 1)
+    node.ask("PEXPIREAT", "bitmap", EXPIRY_MS)
+    node.ask("SETRANGE", "string", size - 1, b"\x01")
+    assert respkv("backup", path, "-p", node.port) == 0
+    assert {entry.key: entry.is_bitmap for entry in entries_in(path)} == {b"bitmap": True, b"string": False}
+    (port,) = free_ports(1)
+    with stock_server(tmp_path, "--port", str(port)), redis.Redis(port=port) as theirs:
+        assert (theirs.bitpos("bitmap", 1), theirs.pexpiretime("bitmap")) == (8 * size - 1, EXPIRY_MS)
+    node.ask("FLUSHALL")
+    assert respkv("restore", path, "-p", node.port) == 0
+    assert node.ask("GET", "bitmap") == node.ask("GET", "string") == bytes(size - 1) + b"\x01"
+    assert node.ask("MEMORY", "USAGE", "bitmap") < size / 10 < node.ask("MEMORY", "USAGE", "string")
+    node.ask("FLUSHALL")
 
 
 @pytest.mark.parametrize("is_changed", [False, True])

@@ -38,6 +38,7 @@ ELEMENTS = 200_000
 LINEARIZABLE = 1
 SETTLE_S = 1.0
 """The third replica, and the work that a node does later, are measured for so long after each step."""
+BITMAP = "bitmap"
 FAR_MS = 4_000_000_000_000
 
 
@@ -89,12 +90,14 @@ def rows(count: int) -> dict[str, Callable[[], list[bytes]]]:
     return found | {
         "HyperLogLog": lambda: [dense] * max(count // 100, 1),
         "string of 64 bytes": partial(_strings, 64, count // 4),
-        **{f"string or bitmap of {size} MB": partial(_strings, size << 20, max(16 // size, 1)) for size in (1, 8, 64)},
+        **{f"string of {size} MB": partial(_strings, size << 20, max(16 // size, 1)) for size in (1, 4, 64)},
+        f"{BITMAP} of 64 MB": partial(_strings, 64 << 20, 1),
     }
 
 
-def _write_file(path: Path, bodies: Iterable[bytes]) -> None:
-    records = (files.packed_body(b"key:%d" % number, 0, body) for number, body in enumerate(bodies))
+def _write_file(path: Path, bodies: Iterable[bytes], *, are_bitmaps: bool) -> None:
+    mark = files.packed_bitmap_mark() if are_bitmaps else b""
+    records = (mark + files.packed_body(b"key:%d" % number, 0, body) for number, body in enumerate(bodies))
     with path.open("wb") as file:
         file.writelines(files.packed_file(records))
 
@@ -125,7 +128,7 @@ def run(
         print(f"{'longest turn in ms':30}{'database':>13}{'restore':>9}{'replace':>9}{'flush':>9}{'seconds':>9}")
         for title, make in rows(max(int(ELEMENTS * scale), 1)).items():
             if only in title:
-                _write_file(path, make())
+                _write_file(path, make(), are_bitmaps=title.startswith(BITMAP))
                 for database in databases:
                     kind = "linearizable" if database == LINEARIZABLE else "available"
                     print(f"{title:30}{kind:>13}{_measure(cluster, path, database)}", flush=True)

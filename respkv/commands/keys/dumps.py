@@ -12,7 +12,7 @@ from respkv.datatypes.rdb.values import ExpiringFields
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import WRITE
 from respkv.errors import ClientError, MalformedDumpError, SyntaxProblemError
-from respkv.keyspace import hashes
+from respkv.keyspace import hashes, strings
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import INTEGER_MAX, parse_integer
@@ -86,13 +86,15 @@ def restore(db: Keyspace, words: list[bytes]) -> bytes:
 def respkv_piece(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds a piece of a large value to a key, and returns how many cells that has. Only `respkv restore` needs it."""
     kind = KINDS.visible.get(KINDS.named(words[3]))
-    if kind is None or not kind.travels_as_cells:
+    if kind is None or not (kind.travels_as_cells or kind.code == STRING):
         raise ClientError("values of this type are not restored with RESPKV PIECE")
     if len(words) % 2:
         raise SyntaxProblemError
     cells = dict(zip(words[4::2], words[5::2], strict=True))
     if not kind.are_valid({name: NO_VERSION + value for name, value in cells.items()}):
         raise MalformedDumpError
+    if kind.code == STRING:
+        return integer(strings.write_pieces(db, words[2], cells))
     part = db.write(words[2], kind)
     for name, value in cells.items():
         part.put_copied(name, value)

@@ -5,6 +5,7 @@ Most strings are plain records, which have no part. So commands reach all string
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from respkv.datatypes.elements.causal_context import CausalContext
@@ -39,8 +40,12 @@ class StringKind(Kind[Part, list[bytes]]):
 
     @property
     def travels_as_cells(self) -> bool:
-        """A plain string has none. With those of a bitmap it could never leave memory."""
+        """A plain string has none. As a bitmap it could never leave memory, so it has to be known to be one."""
         return False
+
+    def cells_of(self, value: list[bytes]) -> Iterable[tuple[bytes, bytes]]:
+        """Return the pieces of a bitmap."""
+        return StringView(value[0]).pieces().items()
 
     def new_part(self, cells: Cells) -> Part:
         return Part(cells)

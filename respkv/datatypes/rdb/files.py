@@ -59,6 +59,7 @@ _SKIPPED: Final = {
 }
 """Records that a restored cluster does not need."""
 _LINEARIZABLE: Final = b"respkv-linearizable"
+_BITMAP: Final = b"respkv-bitmap"
 
 
 class Entry(NamedTuple):
@@ -70,6 +71,8 @@ class Entry(NamedTuple):
     payload: bytes
     """Its value, as DUMP returns it. respkv may be unable to hold it."""
     database: int
+    is_bitmap: bool = False
+    """Whether the file says that respkv has held this string in pieces."""
 
 
 class Library(NamedTuple):
@@ -109,6 +112,11 @@ def packed_author(node: str) -> bytes:
 def packed_linearizable(database: int) -> bytes:
     """Return the record that says that a database is linearizable. Redis skips it."""
     return bytes((_FACT,)) + encoding.string(_LINEARIZABLE) + encoding.string(b"%d" % database)
+
+
+def packed_bitmap_mark() -> bytes:
+    """Return the record that says that the next key is a string which respkv has held in pieces. Redis skips it."""
+    return bytes((_FACT,)) + encoding.string(_BITMAP) + encoding.string(b"1")
 
 
 def is_saved_by(start: bytes, node: str) -> bool:
@@ -177,19 +185,18 @@ class File:
 
     def _records(self) -> Iterator[Entry | Library | Omission]:
         values = VALKEY_VALUES if self._is_valkey else REDIS_VALUES
-        database, expire_at_ms, has_metadata = 0, 0, False
+        database, expire_at_ms, has_metadata, is_bitmap = 0, 0, False, False
         while True:
             reader = encoding.Reader(self._data, self.position)
             kind = reader.byte()
             if kind in values:
                 key, start = reader.string(), reader.position
                 values[kind](reader)
-                yield Entry(
-                    key, expire_at_ms, encoding.sealed(bytes((kind,)) + self._data[start : reader.position]), database
-                )
+                payload = encoding.sealed(bytes((kind,)) + self._data[start : reader.position])
+                yield Entry(key, expire_at_ms, payload, database, is_bitmap)
                 if has_metadata:
                     yield Omission(b"metadata of " + key, "it belongs to a module, and respkv has no modules")
-                expire_at_ms, has_metadata = 0, False
+                expire_at_ms, has_metadata, is_bitmap = 0, False, False
             elif kind in {_EXPIRES_AT_MS, _EXPIRES_AT_S}:
                 size, unit_ms = (8, 1) if kind == _EXPIRES_AT_MS else (4, 1000)
                 expire_at_ms = max(unit_ms * int.from_bytes(reader.take(size), "little", signed=size == 8), 1)
@@ -201,7 +208,7 @@ class File:
             elif kind in {_LIBRARY, _MODULE_DATA, _SLOT_IMPORT}:
                 yield _other_record(kind, reader)
             elif kind == _FACT or kind in _SKIPPED:
-                self._pass_over(kind, reader)
+                is_bitmap |= self._pass_over(kind, reader) == _BITMAP
             elif kind != _END:
                 yield self._rest(
                     f"respkv does not know where a record of the type {kind} ends. `respkv import` does not need to"
@@ -213,13 +220,17 @@ class File:
                 raise MalformedDumpError
             self.position = reader.position
 
-    def _pass_over(self, kind: int, reader: encoding.Reader) -> None:
+    def _pass_over(self, kind: int, reader: encoding.Reader) -> bytes:
+        """Return the name of the record, if it is a fact."""
         if kind != _FACT:
             _SKIPPED[kind](reader)
-        elif reader.string() != _LINEARIZABLE:
+            return b""
+        name = reader.string()
+        if name != _LINEARIZABLE:
             reader.skip_string()
         elif (number := reader.string()).isdigit():
             self.linearizable.add(int(number))
+        return name
 
     def _rest(self, reason: str) -> Omission:
         return Omission(b"everything from byte %d of %d on" % (self.position, len(self._data)), reason)

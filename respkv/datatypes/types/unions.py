@@ -114,6 +114,10 @@ def is_union(cells: Cells) -> bool:
     return count > 1 or (count == 1 and BASE not in cells)
 
 
+def has_only_pieces(cells: Cells) -> bool:
+    return BASE not in cells and REGISTERS not in cells
+
+
 def view_of(part: Part) -> StringView:
     """Return the string that clients see, given its part, which is not empty."""
     cells = part.cells
@@ -168,6 +172,11 @@ def _byte_at(value: bytes, place: int) -> int:
 def _name_at(place: int) -> bytes:
     """Return the name of the piece that has a byte."""
     return PIECE + (place // PIECE_BYTES).to_bytes(4, "big")
+
+
+def end_of(name: bytes, bits: bytes) -> int:
+    """Return the length of a string that ends with this piece."""
+    return _start_of(name) + len(bits)
 
 
 def _start_of(name: bytes) -> int:
