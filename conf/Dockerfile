@@ -4,7 +4,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev &
 COPY pyproject.toml LICENSE /opt/respkv/
 COPY tools/wheel_hook.py /opt/respkv/tools/
 COPY respkv /opt/respkv/respkv
-RUN pip install --no-cache-dir "/opt/respkv[compile,console]" && respkv compile
+RUN pip install --no-cache-dir "/opt/respkv[compile,console,s3]" && respkv compile
 # For `respkv status` and the like.
 ENV RESPKV_PORT=6379
 # Clients, other nodes, and `respkv metrics`.

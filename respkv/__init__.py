@@ -4,7 +4,7 @@ Imports go down only. Packages on one line do not import each other.
 
 `cli` | `simulation`     the command line | a whole cluster under virtual time, with faults
 `server`                 the process: sockets, disk, signals
-`migration`              opening the directories of earlier formats
+`migration` | `archive`  opening the directories of earlier formats | tables and logs in a folder or in S3
 `node`                   the synchronous object: turns, clients, peers, membership, upkeep
 `commands`               the handlers of commands
 `engine`                 what a command is, who may run it, and how it reaches its keys

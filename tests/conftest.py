@@ -21,6 +21,10 @@ from tools.programs import advice, find
 
 # Nodes run their sources, so an edit takes effect at once. With `RESPKV_COMPILED=yes`, as in CI, they must be compiled.
 os.environ.setdefault(SWITCH, "no")
+# An archive in S3 must never use the account of the developer, or ask for the role of the machine.
+for name in [name for name in os.environ if name.startswith("AWS_")]:
+    del os.environ[name]
+os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
 # The duration of an example depends on the machine. Every run plays the same examples, so that a failure comes from the
 # last change. `--hypothesis-profile explore` looks for new ones, and remembers those that fail in `.hypothesis`.

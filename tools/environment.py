@@ -109,7 +109,7 @@ def install(requirements: list[str]) -> None:
         "--no-warn-script-location",
     ]
     done = subprocess.run(
-        [*pip, "--editable", f"{ROOT}[compile,console]", *requirements], capture_output=True, text=True, check=False
+        [*pip, "--editable", f"{ROOT}[compile,console,s3]", *requirements], capture_output=True, text=True, check=False
     )
     if done.returncode != 0:
         lines = (done.stdout + done.stderr).splitlines()

@@ -32,8 +32,15 @@ PACKAGES = {
     "npm": "npm",
 }
 """The Debian package of each program."""
-SERVERS = {"redis-7.2": ("redis-server", "7.2"), "redis-8": ("redis-server", "8"), "valkey-9": ("valkey-server", "9")}
-"""Servers that are newer than Debian's: the name of the program and of its package in conda-forge, and the version."""
+SERVERS = {
+    "redis-7.2": ("redis-server", "7.2"),
+    "redis-8": ("redis-server", "8"),
+    "valkey-9": ("valkey-server", "9"),
+    "seaweedfs": ("seaweedfs", "4"),
+}
+"""Servers that Debian lacks, or has in older versions: the name of the package in conda-forge, and the version."""
+PROGRAM_OF_PACKAGE = {"seaweedfs": "weed"}
+"""The other programs have the names of their packages."""
 ETCD = {"etcd": ("etcd", "3")}
 """Like `SERVERS`. An etcd on PATH is preferred, so that any release can be measured."""
 SERVERS_FOLDER = Path(__file__).resolve().parents[1] / ".programs"
@@ -57,7 +64,10 @@ def find(program: str) -> str | None:
         return str(NODE_MODULES / program) if is_installed else None
     if program in ETCD:
         return shutil.which(program) or shutil.which(SERVERS_FOLDER / program / "bin" / program)
-    return shutil.which(SERVERS_FOLDER / program / "bin" / SERVERS[program][0] if program in SERVERS else program)
+    if program in SERVERS:
+        package = SERVERS[program][0]
+        return shutil.which(SERVERS_FOLDER / program / "bin" / PROGRAM_OF_PACKAGE.get(package, package))
+    return shutil.which(program)
 
 
 def advice(programs: list[str]) -> str:

@@ -14,6 +14,8 @@
 `importing`     copies the keys of a running Redis into the cluster
 `backups`       writes all keys into a file
 `restoring`     writes the keys of such a file into the cluster
+`archive`       shows and checks an archive
+`shipper`       is the process in which a node ships its archive
 `snapshot`      is the process in which a node does that for SAVE and BGSAVE
 `share`         is the process in which a node builds its share of a backup
 `child`         is what these processes do first
@@ -24,6 +26,8 @@
 
 `importing`, `backups` and `restoring` copy keys. Their parts:
 `moments`        reads the data of one moment from the cluster
+`archived`       reads it from an archive
+`going_back`     asks and deletes before such data is restored
 `cut_file`       writes such data into a file
 `redis_masters`  finds the servers that hold all keys together, and follows slots that move
 `redis_databases` finds the databases of a source, and checks those of the cluster

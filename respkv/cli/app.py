@@ -36,6 +36,7 @@ COMMANDS = {
     "import": "importing:run_import",
     "backup": "backups:run_backup",
     "restore": "restoring:run_restore",
+    "archive": "archive:run_archive",
     "compile": "compilation:run_compile",
     "repair": "repair:run_repair",
     **{

@@ -15,7 +15,11 @@ from typing import Final
 
 from respkv.compilation import PACKAGE
 
-MODULES: Final = {"compile": ("mypyc", "setuptools"), "console": ("hypercorn", "starlette", "prometheus_client")}
+MODULES: Final = {
+    "compile": ("mypyc", "setuptools"),
+    "console": ("hypercorn", "starlette", "prometheus_client"),
+    "s3": ("obstore",),
+}
 """What each extra of pyproject.toml provides."""
 
 

@@ -1,4 +1,4 @@
-"""`respkv restore` writes the keys of an RDB file into a running cluster.
+"""`respkv restore` writes the keys of an RDB file into a running cluster. From an archive it first makes such a file.
 
 The file has values, not the versions that replicas compare. Restored keys are new writes. So they win over everything
 that nodes remember, and a node that comes back with old data cannot undo them.
@@ -8,15 +8,19 @@ from __future__ import annotations
 
 import mmap
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from functools import partial
 from itertools import groupby
 from pathlib import Path
 from typing import Annotated, cast
 
 import typer
 
+from respkv.cli import going_back
+from respkv.cli.archived import AtOption, ClusterOption
 from respkv.cli.connection import Address, UnreachableError
-from respkv.cli.output import RefusedError, progress_bar
+from respkv.cli.cut_file import write_cut
+from respkv.cli.output import EXIT_PROBLEM, RefusedError, complain, progress_bar, say
 from respkv.cli.redis_databases import IntoOption, check_target, find_linearizable, show_databases
 from respkv.cli.redis_masters import Masters
 from respkv.cli.redis_node import RedisNode, batched
@@ -29,52 +33,91 @@ from respkv.errors import ClientError
 
 def run_restore(
     address: Address,
-    path: Annotated[
-        Path, typer.Argument(metavar="FILE", help="A file of `respkv backup`, or a dump.rdb of Redis or Valkey.")
+    source: Annotated[
+        str,
+        typer.Argument(
+            metavar="FILE|URL",
+            help="A file of `respkv backup`, a dump.rdb of Redis or Valkey, or the `archive-url` of a cluster.",
+        ),
     ],
     *,
+    at: AtOption = None,
     may_replace: Annotated[
-        bool, typer.Option("--replace", help="Allow it in databases that hold keys. Those in the file replace them.")
+        bool,
+        typer.Option("--replace", help="Keep the keys that the databases hold. Restored keys replace them."),
     ] = False,
-    database: Annotated[
-        int | None,
-        typer.Option(min=0, help="Only this database of the file.", show_default="all"),
-    ] = None,
+    database: Annotated[int | None, typer.Option(min=0, help="Only this database.", show_default="all")] = None,
     into: IntoOption = None,
+    is_confirmed: Annotated[bool, typer.Option("--yes", help="With --at: delete without asking.")] = False,
+    cluster: ClusterOption = None,
 ) -> int:
-    """Write the keys of a file into the running cluster, each into the database of the same number.
+    """Write the keys of a file, or of one time in an archive, into the running cluster.
 
-    These databases have to be empty, because deleted keys would return. Restored keys are new writes: nodes that were
-    away, and return with older data, do not undo them. The command can be run again.
-    What respkv cannot hold, such as the values of modules, is named, and the rest is restored.
+    Each goes into the database of the same number. For a file, these databases have to be empty, because deleted keys
+    would return. With --at, their keys are deleted first: the command reads all that it needs, names them, and asks.
+    That takes room for the data of all nodes in TMPDIR.
 
-    Exit code 0: everything was restored, whole; 1: something was not, and the reason was shown; 2: the node did not
-    answer.
+    Restored keys are new writes: nodes that were away, and return with older data, do not undo them. The command can be
+    run again. What respkv cannot hold, such as the values of modules, is named, and the rest is restored.
+
+    Exit code 0: everything was restored, whole; 1: something was not, or the archive has a fault, and the reason was
+    shown; 2: the node did not answer.
     """
-    cluster, tally = RedisNode(address), Tally("restored")
-    cluster.demand(b"DBSIZE")  # A wrong address is noticed before a long file is read.
+    going_back.check_source(str(source), at=at)
+    target = RedisNode(address)
+    target.demand(b"DBSIZE")  # A wrong address is noticed before a long file is read.
+    restore = partial(_restore_file, target, database=database, into=into)
+    if at is None:
+        return restore(Path(source), name=str(source), prepare=None if may_replace else partial(_check_empty, target))
+
+    def prepare(numbers: Collection[int]) -> None:
+        say("\n".join([f"restoring {moment}", *moment.remarks(), *saved.failures(), going_back.FENCING]))
+        if not may_replace:
+            is_whole = database is None and into is None
+            going_back.make_room(target, None if is_whole else numbers, is_confirmed=is_confirmed)
+
+    moment, saved = going_back.choose_moment(source, target, at=at, cluster=cluster), Tally("restored")
+    with moment.merged() as (cut, folder):
+        write_cut(cut, folder / "moment.rdb", saved)
+        code = restore(folder / "moment.rdb", name=str(moment), prepare=prepare)
+    if moment.faults or saved.failed_count:
+        complain("see the faults above")
+    return EXIT_PROBLEM if moment.faults or saved.failed_count else code
+
+
+def _restore_file(
+    cluster: RedisNode,
+    path: Path,
+    *,
+    name: str,
+    database: int | None,
+    into: int | None,
+    prepare: Callable[[Collection[int]], None] | None,
+) -> int:
+    """`prepare` gets the databases that will be written, after all other checks."""
+    tally = Tally("restored")
     try:
         if not path.stat().st_size:
-            raise RefusedError(f"{path}: the file is empty")
+            raise RefusedError(f"{name}: the file is empty")
         with path.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
             file = files.File(cast("bytes", data))
             targets = _choose_targets(file, database=database, into=into)
             check_target(cluster, targets.values(), advice="`--database N --into M` restores one database into another")
             if into is None:
                 _check_linearizable(cluster, file.linearizable.intersection(targets))
-            if not may_replace:
-                _check_empty(cluster, targets.values())
+            if prepare is not None:
+                prepare(targets.values())
             with progress_bar("restoring", total=len(data)) as show:
                 for _ in _restore(file, cluster, targets, tally):
                     show(completed=file.position, said=f"{tally.count} keys")
     except OSError as error:
-        raise RefusedError(f"cannot read {path}: {error.strerror}") from None
+        raise RefusedError(f"cannot read {name}: {error.strerror}") from None
     except (ClientError, ValueError) as error:
-        raise RefusedError(f"{path}: {error}; {tally.count} keys were restored") from None
+        raise RefusedError(f"{name}: {error}; {tally.count} keys were restored") from None
     except UnreachableError:
-        tally.report(f"from {path}", "the restore has not come to its end")
+        tally.report(f"from {name}", "the restore has not come to its end")
         raise
-    return tally.report(f"from {path}")
+    return tally.report(f"from {name}")
 
 
 def _choose_targets(file: files.File, *, database: int | None, into: int | None) -> dict[int, int]:

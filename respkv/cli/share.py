@@ -56,6 +56,8 @@ def _read_log(folder: Path) -> Iterator[tuple[int, bytes]]:
 def _without_secrets(place: Place) -> Place:
     """A client reads this share. It needs no users, and of the directives only the quorums."""
     config = shared_config.decode(place.state.config)
-    quorums = {name: text for name, text in config.settings.items() if name in shared_config.RULE}
+    # A config whose quorums exceed its N is invalid.
+    kept = (*shared_config.RULE, "replication-factor")
+    quorums = {name: text for name, text in config.settings.items() if name in kept}
     left = shared_config.encode(msgspec.structs.replace(config, settings=quorums, users={}))
     return place._replace(state=msgspec.structs.replace(place.state, config=left))

@@ -27,10 +27,11 @@ from respkv.placement.ring import DEFAULT_REGION
 STYLES = {"up": "green", "suspect": "yellow", "down": "bold red"}
 LAG_MS_SHOWN_MAX = 10_000
 DEAD_KEYS_SHOWN_MIN = 1000
+ARCHIVE_AGE_MAX_S = 30
 
 
 def show_status(address: Address, *, as_json: JsonOption = False) -> int:
-    """Show each node: state, share of the ring, keys, bytes, hints stored for it, phi, uptime and release.
+    """Show each node: state, share of the ring, keys, bytes, hints stored for it, phi, uptime, release and archive.
 
     A second table has the databases in use: consistency, leader, replicas, quorums, keys, and the size of one copy.
     With several regions, another one has their copies, keys, and the lag of their writes on the way to each other one.
@@ -69,11 +70,13 @@ def headline(status: Status) -> RenderableType:
 
 
 def table(status: Status) -> Table:
-    """Return a table with one line per node. The columns for regions and zones appear only if there are any."""
+    """Return a table with one line per node. Regions, zones and archives appear only if there are any."""
     has_zones = any(node.zone for node in status.nodes)
     has_regions = any(node.region != DEFAULT_REGION for node in status.nodes)
     titles = ("State", "Node", "Address", *(["Region"] if has_regions else []), *(["Zone"] if has_zones else []))
     grid = new_table(titles, ("Owns", "Load", "Keys", "Hints", "phi", "Uptime", "Release"))
+    if has_archive := any(node.archive for node in status.nodes):
+        grid.add_column("Archive", justify="right", no_wrap=True)
     for node in status.nodes:
         grid.add_row(
             Text(shown_state(node), style="" if node.has_left else STYLES.get(node.state, "")),
@@ -88,8 +91,15 @@ def table(status: Status) -> Table:
             UNKNOWN if node.phi is None else f"{node.phi:.1f}",
             show_duration(node.uptime_s) if node.state != "down" else "-",
             node.release or UNKNOWN,
+            *([shown_archive(node)] if has_archive else []),
         )
     return grid
+
+
+def shown_archive(node: Node) -> str:
+    if node.archive is None:
+        return "-"
+    return f"{show_duration(node.archive.age_s)} old" if node.archive.has_base else "empty"
 
 
 def regions(status: Status) -> list[RenderableType]:
@@ -251,6 +261,22 @@ def dead_key_warnings(status: Status, down: Sequence[Node]) -> list[Text]:
     return [warning(text)]
 
 
+def archive_warnings(status: Status) -> list[Text]:
+    """Name the nodes whose archives are behind, and those without one if others have one."""
+    running = [node for node in status.nodes if node.state != "down" and not node.has_left]
+    archives = {node.name: node.archive for node in running if node.archive}
+    lines = []
+    for problem in sorted({each.problem for each in archives.values()}):
+        alike = {name: each for name, each in archives.items() if each.problem == problem}
+        if late := {name: each for name, each in alike.items() if problem or each.age_s > ARCHIVE_AGE_MAX_S}:
+            age = show_duration(max(each.age_s for each in late.values()))
+            state = f"is {age} old" if any(each.has_base for each in late.values()) else "has nothing yet"
+            lines.append(warning(f"the archive of {', '.join(late)} {state}: {problem or 'it is still being shipped'}"))
+    if archives and (without := [node.name for node in running if not node.archive]):
+        lines.append(warning(f"no archive-url on {', '.join(without)}: a restore needs the archives of all nodes"))
+    return lines
+
+
 def warnings(status: Status) -> list[Text]:
     down = [node for node in status.nodes if node.state == "down" and not node.has_left]
     is_region_away = any(region.is_away for region in status.regions)
@@ -273,6 +299,7 @@ def warnings(status: Status) -> list[Text]:
     if marked:
         lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))
     lines += dead_key_warnings(status, down) + refusal_warnings(status) + internal_error_warnings(status)
+    lines += archive_warnings(status)
     if status.cluster.problem:
         lines.append(warning(status.cluster.problem))
     if status.cluster.change is not None:

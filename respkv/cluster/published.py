@@ -79,7 +79,32 @@ LOWEST_W = "lowest_w"
 """NOW,SEEN: the lowest W that is in force on it, and the lowest that it has seen (see `repair.lowest_quorums`)."""
 DEAD_KEYS = "dead_keys"
 """While it cannot reap: the dead keys that it keeps (see `DeadKeys`). Otherwise empty."""
+ARCHIVE = "archive"
+"""With `archive-url`: how far its archive reaches (see `Archive`)."""
 ID_DIGITS = 8
+
+
+class Archive(NamedTuple):
+    """The state of a node's archive."""
+
+    since_ms: int
+    """The archive lacks what the node has stored since this time."""
+    is_begun: bool
+    """False while it has nothing that can be restored. `since_ms` is the start of the node then."""
+    problem: str
+
+    def age_s(self, wall_ms: int) -> int:
+        return max(wall_ms - self.since_ms, 0) // 1000
+
+
+def encode_archive(archive: Archive) -> str:
+    return f"{archive.since_ms},{int(archive.is_begun)},{archive.problem}"[:APPLICATION_TEXT_LEN_MAX]
+
+
+def decode_archive(text: object) -> Archive | None:
+    parts = [*text.split(",", 2), ""] if isinstance(text, str) else []
+    numbers = decode_numbers(",".join(parts[:2]), count=2)
+    return None if numbers is None else Archive(numbers[0], bool(numbers[1]), parts[2])
 
 
 class DeadKeys(NamedTuple):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 
 from respkv.config import legacy, redis_directives
+from respkv.config.archive_url import url_problem
 from respkv.config.database_directives import OF_DATABASES
 from respkv.config.directive import (
     INT64_MAX,
@@ -514,6 +515,12 @@ class Persistence:
     accept_data_loss = YesNo("no", at_start=True)
     """Start although the log is damaged and no other node has copies to repair it from. What was damaged is lost. Give
     it on the command line, for a single start."""
+    archive_url = Text("", at_start=True, protected=True, sensitive=True, check=url_problem)
+    """Where the node keeps an archive, from which `respkv restore --at` brings back any time: a folder, or
+    s3://BUCKET/PREFIX. Give all nodes the same one. S3 needs the extra `s3`, and takes its endpoint and credentials
+    from AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Empty: no archive."""
+    archive_retention = Integer("604800", unit="seconds", minimum=10, at_start=True, protected=True)
+    """How far back the archive reaches. What is older is deleted."""
 
 
 class Process:

@@ -9,6 +9,7 @@
 `users`          has the rules of users, `acl_file` reads them from files, and `acl` refuses what they may not do.
 `monitor`        and `slowlog` record commands; `latencies` tells how long they took.
 `uses`           counts commands as uses of their keys, for eviction.
+`archiving`      is what the node knows about its archive.
 `snapshots`      is the state of SAVE and BGSAVE, and `syncs` that of SYNC.
 `forwarding`     brings commands to the leaders of their keys.
 `effects`        tells which of these commands may have changed keys.

@@ -20,6 +20,7 @@ from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.databases import DATABASES, SPREAD, linearizable_prefix, prefix_for
+from respkv.engine.archiving import Archiving
 from respkv.engine.client import Client
 from respkv.engine.pause import ClientPause
 from respkv.engine.renames import Renames
@@ -99,6 +100,7 @@ class Context:
     """The commands by the names that the clients of this node use."""
     snapshots: Snapshots
     syncs: Syncs
+    archiving: Archiving
     users: Users = field(default_factory=Users)
     refusals: list[dict[str, Any]] = field(default_factory=list)
     """The entries of ACL LOG, the newest first."""

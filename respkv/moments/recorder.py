@@ -57,6 +57,17 @@ class Recorder:
         """Log both notes in this turn. A base needs them after it is complete, because older segments may be gone."""
         self._is_clock_due = self._is_state_due = True
 
+    def note_clocks(self) -> None:
+        """Begin the next records with a clock note. The archive needs one at the start of each segment."""
+        self._is_clock_due = True
+
+    def last_notes(self) -> list[tuple[int, bytes]]:
+        """Return what ends the log of a node that stops, so that a moment has all its records."""
+        if not self.users_count:
+            return []
+        self.pass_moment(moment_of(self._clock.last))
+        return [clock_note(self._clock.last, self._turn.wall_ms + 1)]
+
     def pass_moment(self, moment: int) -> None:
         """Let everything from this turn on come after a moment, and say so in the log."""
         self._clock.absorb(moment + 1)

@@ -282,6 +282,7 @@ class Node(Wiring):
             self.pressure.check_memory()
         if self.stopping.code is not None and self.stopping.is_over():
             out.stop = self.stopping.code
+            out.log += self.recorder.last_notes()
         self._look_at = min(self._look_at, turn.now + LOOK_S)
         self._out = turns.Departures()
         return out

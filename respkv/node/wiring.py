@@ -24,6 +24,7 @@ from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.routes import Route
 from respkv.engine.acl import follow_users
+from respkv.engine.archiving import Archiving
 from respkv.engine.catching_up import CatchingUp
 from respkv.engine.context import Context
 from respkv.engine.forwarding import Forwarding
@@ -448,6 +449,7 @@ class Wiring:
                 snapshots,
                 order=lambda order: self._out.sync_orders.append(order),  # noqa: PLW0108 - `_out` changes
             ),
+            archiving=Archiving(self._turn, self.membership, self.recorder, is_on=bool(self.settings.archive_url)),
             close_client=lambda client_id: self.admission.close(self._out, client_id),
             run_transaction=lambda client, queued, on_done: run_transaction(
                 self.dispatcher, client, queued, on_done=on_done

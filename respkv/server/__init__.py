@@ -12,6 +12,7 @@
 `tls`           reads certificates and encrypts connections; `tls_port` accepts them.
 `disk`          writes, syncs and reads what the node wants.
 `snapshots`     runs the child process of SAVE and BGSAVE.
+`archiving`     runs the child process that ships the archive.
 `syncs`         sends the file of such a process to a client, for SYNC.
 `shares`        makes the base for a backup, and has a child process build the share.
 `children`      starts child processes.

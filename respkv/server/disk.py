@@ -405,7 +405,7 @@ class Disk:
         position = -1
         while True:
             self._free_bytes = await trio.to_thread.run_sync(free_disk_bytes, self._directory, limiter=self._threads)
-            self._post((PRESSURE, self._room_bytes()))
+            self._post((PRESSURE, self.room_bytes()))
             position, last_position = self._log.position, position
             if position == last_position and self.is_quiet:
                 self._next_write = written = trio.Event()
@@ -414,7 +414,7 @@ class Disk:
             else:
                 await trio.sleep(PRESSURE_INTERVAL_S)
 
-    def _room_bytes(self) -> int:
+    def room_bytes(self) -> int:
         """Return the free space after moving the log into the tables and during a compaction.
 
         A compaction that finds no room ends the process, and begins again after the next start.

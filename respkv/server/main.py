@@ -29,6 +29,7 @@ from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError, StorageError
 from respkv.migration.steps import migrate
 from respkv.node import turns
+from respkv.server.archiving import ArchiveProcess, check_libraries
 from respkv.server.clients import Clients
 from respkv.server.collector import take_over_collector
 from respkv.server.config_file import read_files
@@ -67,6 +68,7 @@ def run_server(arguments: list[str]) -> int:
     try:
         start = configure(arguments, read=read_files, user_problem=user_problem)
         settings = start.settings
+        check_libraries(settings)
         parent_pipe = daemonize() if settings.daemonize and find_supervisor(settings) == "no" else None
         logfile = LogFile(settings)
     except (ConfigurationError, OSError) as error:
@@ -266,8 +268,9 @@ def _open_ports(
 def _serve(reactor: Reactor, origin: Origin, *, on_ready: Callable[[], None]) -> None:
     """Run the node until it stops. If the disk fails, raise its first error: closing the files may cause others."""
     failures: list[BaseException] = []
+    archive = ArchiveProcess(reactor.sockets, room_bytes=reactor.disk.room_bytes)
     try:
-        trio.run(_shells, reactor, origin, on_ready)
+        trio.run(_shells, reactor, origin, archive, on_ready)
     except* StorageError as group:
         failures.append(first_of(group))
     finally:
@@ -276,18 +279,20 @@ def _serve(reactor: Reactor, origin: Origin, *, on_ready: Callable[[], None]) ->
             reactor.disk.close()
         except StorageError as error:
             failures.append(error)
+        archive.close()
     if failures:
         # A DamageError would mean that the node cannot start.
         raise StorageError(str(failures[0])) from None
 
 
-async def _shells(reactor: Reactor, origin: Origin, on_ready: Callable[[], None]) -> None:
+async def _shells(reactor: Reactor, origin: Origin, archive: ArchiveProcess, on_ready: Callable[[], None]) -> None:
     """Run all tasks of a node until the reactor stops or a task fails."""
     async with trio.open_nursery() as nursery:
         await nursery.start(reactor.disk.run)
         await nursery.start(_watch_signals, reactor.sockets)
         nursery.start_soon(keep_links, reactor.peers, origin)
         nursery.start_soon(keep_house, reactor)
+        nursery.start_soon(archive.run)
         nursery.start_soon(reactor.snapshots.run)
         await nursery.start(reactor.shares.run)
         await nursery.start(reactor.syncs.run)

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -26,7 +27,11 @@ from respkv.storage.log_format import SEGMENT_SUFFIX
 from respkv.storage.mark import MARK_NAME
 
 HOLDS_NAME: Final = "holds"
+ARCHIVE_HOLD: Final = "archive"
+"""It has the segments that are not shipped yet, and no tables."""
+ARCHIVE_BASE_HOLD: Final = "archive-base"
 TRIES_MAX: Final = 20
+_LINKS: Final = (f"log/*{SEGMENT_SUFFIX}", "tables/*.sst")
 
 
 def hold_path(directory: Path, name: str) -> Path:
@@ -62,6 +67,16 @@ def keep_in_holds(directory: Path, segments: list[Path]) -> None:
         for folder in list((directory / HOLDS_NAME).glob("*/log")):
             with suppress(OSError):
                 _link(segments, folder)
+
+
+def held_bytes(holds: Iterable[Path]) -> int:
+    """Return the size of the files that only these holds keep."""
+    links: Counter[tuple[int, int, int]] = Counter()
+    for path in (path for hold in holds for pattern in _LINKS for path in hold.glob(pattern)):
+        with suppress(FileNotFoundError):
+            status = path.stat()
+            links[status.st_ino, status.st_nlink, status.st_size] += 1
+    return sum(size for (_, links_count, size), count in links.items() if count >= links_count)
 
 
 def _link_tables(source: Path, target: Path) -> bool:

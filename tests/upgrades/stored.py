@@ -29,7 +29,11 @@ def archive_of(commit):
 
 def extract(commit, folder):
     """Put the directories n1, n2, ... into a folder, and return what they must hold."""
-    with tarfile.open(archive_of(commit)) as archive:
+    return extract_from(archive_of(commit), folder)
+
+
+def extract_from(packed, folder):
+    with tarfile.open(packed) as archive:
         for member in archive:
             path = folder / member.name
             path.parent.mkdir(parents=True, exist_ok=True)

@@ -32,10 +32,12 @@ def _check_compiled() -> None:
     assert not interpreted, f"{SWITCH} asks for compiled nodes, but {interpreted[0]} is not: run `respkv compile`"
 
 
-def _run(arguments: Sequence[str], log_path: Path, *, must_be_compiled: bool) -> None:
+def _run(arguments: Sequence[str], log_path: Path, environment: dict[str, str], *, must_be_compiled: bool) -> None:
     """Do what `respkv` does with these arguments, in a new process."""
     dying_with(os.getppid())()
     os.setpgid(0, 0)
+    os.environ.clear()
+    os.environ.update(environment)
     with log_path.open("ab") as log:
         os.dup2(log.fileno(), sys.stdout.fileno())
         os.dup2(log.fileno(), sys.stderr.fileno())
@@ -50,7 +52,10 @@ class Fork:
 
     def __init__(self, arguments: Sequence[str], *, log_path: Path) -> None:
         self._process = _CONTEXT.Process(
-            target=_run, args=(arguments, log_path), kwargs={"must_be_compiled": wants_compiled()}, daemon=True
+            target=_run,
+            args=(arguments, log_path, dict(os.environ)),
+            kwargs={"must_be_compiled": wants_compiled()},
+            daemon=True,
         )
         self._process.start()
         assert self._process.pid is not None

@@ -81,6 +81,15 @@ class Region(msgspec.Struct, frozen=True, kw_only=True):
     nodes of this one are down."""
 
 
+class Archive(msgspec.Struct, frozen=True, kw_only=True):
+    """The archive of a node."""
+
+    age_s: int
+    """It lacks the writes of this time. Before its first base, that is the time since the start of the node."""
+    has_base: bool
+    problem: str = ""
+
+
 class Node(msgspec.Struct, frozen=True, kw_only=True):
     """A member. Values that only the node itself knows are None while it is down."""
 
@@ -120,6 +129,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     newest_format: int | None = None
     """The newest format that this release reads."""
     region: str = DEFAULT_REGION
+    archive: Archive | None = None
+    """None without `archive-url`."""
 
     @property
     def place(self) -> tuple[str, int]:

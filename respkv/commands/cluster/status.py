@@ -13,6 +13,7 @@ import msgspec
 
 from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.published import (
+    ARCHIVE,
     BYTES,
     DEAD_KEYS,
     INTERNAL_ERROR,
@@ -22,6 +23,7 @@ from respkv.cluster.published import (
     REFUSES,
     RING_EPOCH,
     STOPPING,
+    decode_archive,
     decode_dead_keys,
     decode_lags,
 )
@@ -36,7 +38,7 @@ from respkv.commands.cluster.members import (
     state_name,
     yes_or_no,
 )
-from respkv.commands.cluster.reports import Cluster, Node, Region, Status
+from respkv.commands.cluster.reports import Archive, Cluster, Node, Region, Status
 from respkv.config.shared_config import mark_of
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
@@ -90,12 +92,18 @@ def respkv_status(request: Request) -> bytes:
                 release=release.version or None,
                 newest_format=release.newest_format or None,
                 region=ring.region_of(node),
+                archive=_describe_archive(published.get(ARCHIVE), wall_ms=context.turn.wall_ms),
             )
         )
     present = [member for node, member in members.items() if standing[node] != "left"]
     regions = _describe_regions(context, [node for node in nodes if not node.has_left])
     status = Status(_describe_cluster(context, present, down), nodes, databases_in_use(context), regions)
     return bulk(msgspec.json.encode(status))
+
+
+def _describe_archive(text: object, *, wall_ms: int) -> Archive | None:
+    found = decode_archive(text)
+    return found and Archive(age_s=found.age_s(wall_ms), has_base=found.is_begun, problem=found.problem)
 
 
 def _describe_cluster(context: Context, present: list[MemberView], down: set[NodeId]) -> Cluster:

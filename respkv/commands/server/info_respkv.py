@@ -68,6 +68,7 @@ def _respkv(context: Context) -> Fields:
         "writes_disabled": context.replica.writes_disabled,
         "late_commands_refused": statistics.late_calls_total,
         "damages": len(facts.get("damages", ())),
+        **context.archiving.info(),
         **dict(flatten("disk", facts.get("disk", {}))),
         **_regions(context),
     }

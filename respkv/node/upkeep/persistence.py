@@ -121,7 +121,9 @@ class Persistence:
 
     def _sync(self, out: Departures) -> None:
         turn, policy = self._turn, self._settings.appendfsync
-        is_time = self._is_unsynced and policy == "everysec" and turn.now >= self._next_sync
+        # The archive gets only what is synced.
+        is_regular = policy == "everysec" or self._recorder.users_count > 0
+        is_time = self._is_unsynced and is_regular and turn.now >= self._next_sync
         if is_time or turn.is_awaited() or (turn.sync_each_turn and out.log):
             out.sync = turn.number
         if is_time:
@@ -134,6 +136,7 @@ class Persistence:
             self._log_bytes = 0
             out.freeze = store.freeze(self._hints.changes())
             self._must_log = True
+            self._recorder.note_clocks()
 
     def _is_full_of_changes(self) -> bool:
         """Return whether records that the tables lack keep memory above its limit, although the log is short.

@@ -1,0 +1,86 @@
+"""Adds bases to the chain of a running node.
+
+Rule 1: A base serves only the moments after it was complete. So it names a note that was logged later.
+Rule 2: A base has its own copy of the log up to that note. An idle node keeps a segment for days, and a restore would
+otherwise need all pieces of that time.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from respkv.archive import layout
+from respkv.archive.layout import BASE, OBJECT_BYTES, Base, Index, name_chunk
+from respkv.archive.local_log import LocalLog
+from respkv.archive.shipping import Shipper, StateNoted
+from respkv.storage.holds import ARCHIVE_BASE_HOLD, hold_path, make_base
+from respkv.storage.mark import read_marks
+
+AGE_MIN_S: Final = 600
+AGE_MAX_S: Final = 6 * 3600
+"""A restore reads all pieces since a base."""
+BASES_IN_RETENTION_MIN: Final = 4
+"""The archive is deleted base by base."""
+LOG_BYTES_MIN: Final = 64 << 20
+
+
+def is_base_due(index: Index, *, position: int, wall_ms: int) -> bool:
+    """A base is worth its size once the log since the last one is as large."""
+    if not index.bases:
+        return True
+    last = index.bases[-1]
+    age_s = abs(wall_ms - last.clocks.wall_ms) / 1000
+    if age_s >= min(AGE_MAX_S, index.retention_s / BASES_IN_RETENTION_MIN):
+        return True
+    return age_s >= AGE_MIN_S and position - last.position >= max(last.size_bytes, LOG_BYTES_MIN)
+
+
+def add_base(shipper: Shipper, *, wait_for_state: Callable[[int], StateNoted]) -> None:
+    """Store the chunks that the chain lacks, and name them in the index. Raises what the shipper raises.
+
+    `wait_for_state` has the node log its state behind a position, and returns when that was shipped.
+    """
+    hold = hold_path(shipper.directory, ARCHIVE_BASE_HOLD)
+    chunks = _Chunks(shipper)
+    shutil.rmtree(hold, ignore_errors=True)
+    try:
+        make_base(shipper.directory, hold)
+        log = LocalLog(shipper.directory, hold)
+        noted = wait_for_state(log.appended_position())
+        end = shipper.progress.position
+        head = chunks.store(map(layout.pack, log.pieces(read_marks(hold / "log")[0].start_position, end)))
+        shutil.rmtree(hold / "log", ignore_errors=True)
+        files = {}
+        for path in sorted((hold / "tables").iterdir()):
+            with path.open("rb") as file:
+                files[path.name] = chunks.store(iter(partial(file.read, OBJECT_BYTES), b""))
+            path.unlink()
+    finally:
+        shutil.rmtree(hold, ignore_errors=True)
+    base = Base(noted.clocks, end, files, head, chunks.size_bytes)
+    shipper.change_index(lambda index: replace(index, bases=[*index.bases, base]))
+
+
+class _Chunks:
+    """Stores each content once, so that tables which have not changed are not shipped again."""
+
+    def __init__(self, shipper: Shipper) -> None:
+        self._storage = shipper.storage
+        self._folder = f"{shipper.chain}/{BASE}"
+        self._stored = {listed.name for listed in self._storage.objects(self._folder)}
+        self.size_bytes = 0
+
+    def store(self, contents: Iterable[bytes]) -> list[str]:
+        names = []
+        for content in contents:
+            names.append(name := name_chunk(content))
+            self.size_bytes += len(content)
+            if name not in self._stored:
+                self._storage.put(f"{self._folder}/{name}", content)
+                self._stored.add(name)
+        return names

@@ -1,0 +1,117 @@
+"""Stores the objects of an archive in S3, with obstore, which is an extra.
+
+Rule 1: Credentials come from the environment, and no error shows them.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final
+
+from obstore.exceptions import BaseError, NotFoundError
+from obstore.store import S3Store
+
+from respkv.archive.storage import Listed, MissingError, Storage, StorageAwayError
+
+if TYPE_CHECKING:
+    from obstore import ObjectMeta
+    from obstore.store import ClientConfig, RetryConfig
+
+_RETRIES: Final[RetryConfig] = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
+_DELETIONS_MAX: Final = 1000
+_TEXT_LEN_MAX: Final = 300
+_SECRET_NAME: Final = re.compile(r"AWS_.*(KEY|TOKEN|SECRET).*")
+_USER_IN_URL: Final = re.compile(r"(?<=://)[^/\s]*@")
+_S3_ERROR: Final = re.compile(r"<Code>(.*?)</Code>\s*(?:<Message>(.*?)</Message>)?", re.DOTALL)
+_ROLE_VARIABLES: Final = (
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+)
+
+
+class Bucket(Storage):
+    """The objects below a prefix in a bucket."""
+
+    def __init__(self, url: str) -> None:
+        """`url` is s3://BUCKET/PREFIX."""
+        name, _, prefix = url.removeprefix("s3://").partition("/")
+        names = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
+        endpoint = next(filter(None, map(os.environ.get, names)), "")
+        _check_credentials(has_endpoint=bool(endpoint))
+        client: ClientConfig = {
+            "allow_http": endpoint.startswith("http://"),
+            "connect_timeout": timedelta(seconds=5),
+            "read_timeout": timedelta(seconds=30),
+            "timeout": timedelta(minutes=5),
+        }
+        self._url = url
+        with self._explained():
+            self._store = S3Store(name, prefix=prefix.strip("/") or None, client_options=client, retry_config=_RETRIES)
+
+    @contextmanager
+    def _explained(self) -> Iterator[None]:
+        try:
+            yield
+        except (BaseError, OSError, ValueError) as error:
+            raise StorageAwayError(f"cannot use {self._url}: {_reason_in(str(error))}") from None
+
+    def _put(self, name: str, data: bytes) -> None:
+        with self._explained():
+            self._store.put(name, data, use_multipart=False)
+
+    def _get(self, name: str) -> bytes:
+        with self._explained():
+            try:
+                return bytes(self._store.get(name).bytes())
+            except (FileNotFoundError, NotFoundError) as error:
+                if "NoSuchBucket" in str(error):
+                    raise
+        raise MissingError(name)
+
+    def objects(self, folder: str, *, after: str = "") -> list[Listed]:
+        with self._explained():
+            batches = self._store.list(folder, offset=f"{folder}/{after}" if after else None, chunk_size=1000)
+            found = (each for batch in batches for each in batch) if after else self._directly_in(folder)
+            return sorted(
+                Listed(each["path"].removeprefix(f"{folder}/"), each["size"], each["last_modified"].timestamp())
+                for each in found
+            )
+
+    def _directly_in(self, folder: str) -> Sequence[ObjectMeta]:
+        return self._store.list_with_delimiter(folder)["objects"]
+
+    def folders(self, folder: str) -> list[str]:
+        with self._explained():
+            found = self._store.list_with_delimiter(folder or None)["common_prefixes"]
+        return sorted(each.rstrip("/").rpartition("/")[2] for each in found)
+
+    def delete(self, names: Sequence[str]) -> None:
+        for start in range(0, len(names), _DELETIONS_MAX):
+            with self._explained(), suppress(FileNotFoundError, NotFoundError):
+                self._store.delete(list(names[start : start + _DELETIONS_MAX]))
+
+
+def _check_credentials(*, has_endpoint: bool) -> None:
+    """Without any, obstore asks the metadata service of EC2. That is only right for Amazon's own S3."""
+    if any(map(os.environ.get, ("AWS_ACCESS_KEY_ID", "AWS_SKIP_SIGNATURE", *_ROLE_VARIABLES))):
+        return
+    is_disabled = os.environ.get("AWS_EC2_METADATA_DISABLED", "").lower()
+    if is_disabled == "true" or (has_endpoint and is_disabled != "false"):
+        raise StorageAwayError("S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment")
+
+
+def _reason_in(text: str) -> str:
+    """Return one short line. obstore adds a dump of the error, and S3 repeats the id of a key that it refuses."""
+    answer = _S3_ERROR.search(text)
+    reason = ": ".join(filter(None, answer.groups())) if answer else text.strip().partition("\n")[0]
+    for name, value in os.environ.items():
+        if value and _SECRET_NAME.fullmatch(name):
+            reason = reason.replace(value, "(hidden)")
+    # The name of the object and the time that was waited differ each time, and the same problem is logged only once.
+    reason = re.sub(r"(://[^/\s]+)/\S*|( in [\d.]+\S*s\b)", lambda found: found[1] or "", _USER_IN_URL.sub("", reason))
+    return " ".join(reason.split())[:_TEXT_LEN_MAX]

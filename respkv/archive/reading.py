@@ -1,0 +1,96 @@
+"""Gives back the tables and the log of a node from an archive. All raises DamageError or StorageAwayError."""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+from typing import Final, TypeVar
+
+from respkv.archive import layout
+from respkv.archive.chains import THREADS, Chain, Span
+from respkv.archive.layout import BASE, LOG, Piece, PieceName
+from respkv.archive.storage import Storage
+from respkv.errors import DamageError
+from respkv.moments.notes import Clocks, clocks_in
+
+_FILE_NAME: Final = re.compile(r"CURRENT|MANIFEST-\d+|\d+\.sst")
+T = TypeVar("T")
+
+
+def read_ahead(read: Callable[[str], T], names: Iterable[str]) -> Iterator[T]:
+    """Read objects in order, and a few at once. Most pieces are small, so their time is that of the round trip."""
+    with ThreadPoolExecutor(THREADS) as threads:
+        begun: deque[Future[T]] = deque()
+        for name in names:
+            begun.append(threads.submit(read, name))
+            if len(begun) > THREADS:
+                yield begun.popleft().result()
+        while begun:
+            yield begun.popleft().result()
+
+
+def _get_piece(storage: Storage, name: str) -> Piece:
+    return layout.unpack(name, storage.get(name), Piece)
+
+
+def clocks_of(storage: Storage, chain: Chain, name: PieceName) -> list[Clocks]:
+    """Return the clock notes of a piece."""
+    piece = _get_piece(storage, f"{chain.path}/{LOG}/{name}")
+    return [clocks for kind, body, _ in piece.records() if (clocks := clocks_in(kind, body))]
+
+
+def log_names(span: Span, moment: int) -> list[str]:
+    """Return the objects that have the log from a base up to the first note after a moment."""
+    pieces = span.pieces()
+    needed = pieces[: bisect_right(pieces, moment, key=lambda name: name.clocks.stamp) + 1]
+    path = span.chain.path
+    return [*(f"{path}/{BASE}/{chunk}" for chunk in span.base.log), *(f"{path}/{LOG}/{name}" for name in needed)]
+
+
+def read_log(storage: Storage, names: Iterable[str], *, on_read: Callable[[], None]) -> Iterator[tuple[int, bytes]]:
+    """Yield (kind, body) of the records in some objects."""
+    position = None
+    for name, piece in read_ahead(lambda name: (name, _get_piece(storage, name)), names):
+        position = piece.start if position is None else position
+        if piece.start > position:
+            raise DamageError(f"the log before {name} is missing")
+        yield from ((kind, body) for kind, body, start in piece.records() if start >= position)
+        position = max(position, piece.end)
+        on_read()
+
+
+def write_tables(storage: Storage, span: Span, folder: Path, *, on_read: Callable[[], None]) -> None:
+    """Write the tables of a base into a new folder. Raises OSError."""
+    folder.mkdir(mode=0o700)
+    files, path = span.base.files, span.chain.path
+    contents = read_ahead(storage.get, [f"{path}/{BASE}/{chunk}" for chunks in files.values() for chunk in chunks])
+    for name, chunks in files.items():
+        if not _FILE_NAME.fullmatch(name):
+            raise DamageError(f"the index of {path} names a file that no tables have")
+        with (folder / name).open("wb") as file:
+            for _ in chunks:
+                file.write(next(contents))
+                on_read()
+
+
+def object_names(chain: Chain) -> list[str]:
+    """Return all chunks and pieces that a restore can need."""
+    bases = chain.index.bases
+    chunks = sorted({chunk for base in bases for chunk in base.chunks()})
+    pieces = [name for name in chain.pieces if bases and name.end >= bases[0].position]
+    return [*(f"{chain.path}/{BASE}/{chunk}" for chunk in chunks), *(f"{chain.path}/{LOG}/{name}" for name in pieces)]
+
+
+def fault_of(storage: Storage, name: str) -> tuple[str, str]:
+    """Read an object, and return its name with what is wrong with it, or with an empty string."""
+    try:
+        content = storage.get(name)
+        if name.split("/")[-2] == LOG:
+            deque(layout.unpack(name, content, Piece).records(), maxlen=0)
+    except DamageError as error:
+        return name, str(error) if name in str(error) else f"{name} is damaged: {error}"
+    return name, ""

@@ -1,0 +1,148 @@
+"""Where the objects of an archive are stored: what a storage does, and the one that is a folder."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from respkv.archive.layout import BASE, LOG, seal, unseal
+from respkv.errors import DamageError, RespkvError
+from respkv.storage.files import free_disk_bytes, make_directory, replace_file
+
+
+class StorageAwayError(RespkvError):
+    """The storage does not answer, or refuses. The text has no credentials."""
+
+
+class MissingError(DamageError):
+    """An object does not exist."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"{name} is missing")
+
+
+class Listed(NamedTuple):
+    """An object in a folder."""
+
+    name: str
+    """Without the folder."""
+    size_bytes: int
+    modified_s: float
+    """By the clock of the storage."""
+
+
+class Storage(ABC):
+    """Objects with names like paths. All methods raise StorageAwayError, and any thread may call them."""
+
+    def put(self, name: str, content: bytes) -> None:
+        """Store an object durably, and in one step."""
+        self._put(name, seal(name, content))
+
+    def get(self, name: str) -> bytes:
+        """Raises DamageError if the object is missing, damaged or foreign."""
+        return unseal(name, self._get(name))
+
+    @abstractmethod
+    def _put(self, name: str, data: bytes) -> None: ...
+
+    @abstractmethod
+    def _get(self, name: str) -> bytes: ...
+
+    @abstractmethod
+    def objects(self, folder: str, *, after: str = "") -> list[Listed]:
+        """Return the objects that are directly in a folder, sorted, and only those behind some name."""
+
+    @abstractmethod
+    def folders(self, folder: str) -> list[str]:
+        """Return the names of the folders in a folder, sorted. The top one is the empty string."""
+
+    @abstractmethod
+    def delete(self, names: Sequence[str]) -> None:
+        """Delete objects, if they exist."""
+
+    def begin_chain(self, chain: str) -> None:  # noqa: B027 - a bucket has no folders
+        """Make the folders of a chain."""
+
+    def end_chain(self, chain: str) -> None:  # noqa: B027 - a bucket has no folders
+        """Remove the folders of a chain whose objects were deleted."""
+
+
+class Folder(Storage):
+    """A folder on this machine, or one that is mounted from another.
+
+    Only `begin_chain` makes folders. So a mount that has gone is not replaced by the disk below it.
+    """
+
+    def __init__(self, root: Path, *, free_bytes_min: Callable[[Path], int] = lambda _: 0) -> None:
+        """`free_bytes_min` says how much space has to stay free in a folder. Its disk may be that of a node."""
+        self._root = root
+        self._free_bytes_min = free_bytes_min
+
+    @contextmanager
+    def _explained(self) -> Iterator[None]:
+        try:
+            yield
+        except FileNotFoundError as error:
+            raise StorageAwayError(f"{Path(error.filename).parent} does not exist") from None
+        except (OSError, RespkvError) as error:
+            raise StorageAwayError(f"cannot use {self._root}: {getattr(error, 'strerror', None) or error}") from None
+
+    def _check_root(self) -> None:
+        if not self._root.is_dir():
+            raise StorageAwayError(f"{self._root} is no folder")
+
+    def _put(self, name: str, data: bytes) -> None:
+        self._check_root()
+        with self._explained():
+            is_full = free_disk_bytes(self._root) - len(data) < self._free_bytes_min(self._root)
+            # Old objects can only be deleted after the index has been replaced.
+            if not is_full or (self._root / name).exists():
+                replace_file(self._root / name, data)
+                return
+        raise StorageAwayError(f"the disk of {self._root} is nearly full")
+
+    def _get(self, name: str) -> bytes:
+        with self._explained(), suppress(FileNotFoundError):
+            return (self._root / name).read_bytes()
+        self._check_root()
+        raise MissingError(name)
+
+    def _entries(self, folder: str) -> list[os.DirEntry[str]]:
+        """Unfinished files, and the hidden ones that file managers and NFS leave, are no objects."""
+        self._check_root()
+        with self._explained(), suppress(FileNotFoundError), os.scandir(self._root / folder) as entries:
+            return [each for each in entries if not each.name.startswith(".") and not each.name.endswith(".tmp")]
+        return []
+
+    def objects(self, folder: str, *, after: str = "") -> list[Listed]:
+        found = []
+        for entry in self._entries(folder):
+            with self._explained(), suppress(FileNotFoundError):
+                if entry.name > after and not entry.is_dir():
+                    found.append(Listed(entry.name, entry.stat().st_size, entry.stat().st_mtime))
+        return sorted(found)
+
+    def folders(self, folder: str) -> list[str]:
+        return sorted(entry.name for entry in self._entries(folder) if entry.is_dir())
+
+    def delete(self, names: Sequence[str]) -> None:
+        with self._explained():
+            for name in names:
+                (self._root / name).unlink(missing_ok=True)
+
+    def begin_chain(self, chain: str) -> None:
+        path = self._root / chain
+        with self._explained():
+            # One by one, so that other users of the machine may read none of them.
+            for folder in (self._root, path.parents[1], path.parent, path, path / LOG, path / BASE):
+                make_directory(folder)
+
+    def end_chain(self, chain: str) -> None:
+        shutil.rmtree(self._root / chain, ignore_errors=True)
+        with suppress(OSError):
+            (self._root / chain).parent.rmdir()

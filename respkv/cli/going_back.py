@@ -1,0 +1,71 @@
+"""What a restore from an archive adds to that of a file: it makes the file, asks, and deletes the present keys.
+
+Rule 1: Nothing is deleted before the whole moment was read, checked and written into that file.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Collection
+from pathlib import Path
+from typing import Final
+
+from respkv.cli.archived import ArchivedMoment, find_moment, open_archive, parse_time
+from respkv.cli.output import RefusedError, say
+from respkv.cli.redis_databases import find_databases, show_databases
+from respkv.cli.redis_masters import Masters
+from respkv.cli.redis_node import RedisNode
+from respkv.config.archive_url import is_bucket
+
+FENCING: Final = (
+    "warning: counters and the ids of streams go back to that time, so fencing tokens can be given out twice. "
+    "Stop the clients that write, and raise such tokens afterwards"
+)
+
+
+def check_source(source: str, *, at: str | None) -> None:
+    """Raise RefusedError unless an archive comes with a time, and a file without one."""
+    if at is not None:
+        parse_time(at)
+    if at is None and (is_bucket(source) or Path(source).is_dir()):
+        raise RefusedError("an archive needs --at, with a time or `latest`. `respkv archive URL` shows its times")
+    if at is not None and not is_bucket(source) and Path(source).is_file():
+        raise RefusedError(f"--at is for an archive, and {source} is a file")
+
+
+def choose_moment(url: str, target: RedisNode, *, at: str, cluster: str | None) -> ArchivedMoment:
+    """A new cluster may already ship to the archive of the one that it replaces. Its latest moment is not meant."""
+    archives = open_archive(url, cluster=cluster)
+    if len(archives) > 1 and not any((find_databases([target]) or {}).values()):
+        own = target.info().get("respkv_cluster_id")
+        others = [each for each in archives if each.cluster != own]
+        if any(each.find(parse_time(at)) for each in others):
+            archives = others
+    return find_moment(archives, at)
+
+
+def make_room(target: RedisNode, numbers: Collection[int] | None, *, is_confirmed: bool) -> None:
+    """Delete the keys of some databases, or of all, once the user has agreed."""
+    found = find_databases([target]) if numbers is None else numbers
+    if found is None:
+        raise RefusedError("nothing was written: the user may not list the databases. Give it +select +dbsize")
+    databases = {number: Masters(target.in_database(number)) for number in found}
+    counts = {number: count for number, masters in databases.items() if (count := masters.count())}
+    if not counts:
+        return
+    say(
+        f"this deletes all {sum(counts.values())} keys in these databases of {target.address}: {show_databases(counts)}"
+    )
+    if not is_confirmed and not _is_agreed():
+        raise RefusedError("nothing was changed. --yes answers the question, and --into writes into a spare database")
+    for number in counts:
+        for node in databases[number].nodes:
+            node.demand(b"FLUSHDB")
+
+
+def _is_agreed() -> bool:
+    print("Go on? [y/N] ", end="", flush=True)
+    answer = sys.stdin.readline() if sys.stdin else ""
+    if not sys.stdin or not sys.stdin.isatty() or not answer.endswith("\n"):
+        print()
+    return answer.strip().lower() in {"y", "yes"}

@@ -1,0 +1,141 @@
+"""What goes into a chain, when it cannot go on, and what is deleted from it."""
+
+from __future__ import annotations
+
+import os
+import shutil
+
+import pytest
+
+from respkv.archive import local_log
+from respkv.archive.bases import is_base_due
+from respkv.archive.layout import Base, Index
+from respkv.archive.retention import delete_old
+from respkv.archive.storage import Folder, StorageAwayError
+from respkv.archive.urls import open_storage
+from respkv.errors import DamageError
+from respkv.moments.notes import Clocks
+from respkv.storage.holds import held_bytes
+from respkv.storage.log_format import LOG_CHECKPOINT
+from tests.archive.nodes import RETENTION_S, keys_at
+from tests.cli.running import respkv
+from tests.storage.logs import flip, last_segment
+
+
+def test_bytes_that_a_power_cut_takes_back_were_never_shipped(disk, tmp_path):
+    disk.write(20)
+    synced = last_segment(disk.directory / "log").stat().st_size
+    disk.write(30, is_synced=False)
+    disk.shipper.ship()
+    os.truncate(last_segment(disk.directory / "log"), synced + 5)
+    disk.start(40)
+    disk.connect()
+    disk.write(50)
+    disk.ship(60)
+    assert [keys_at(tmp_path, at) for at in (9, 19, 20, 35, 50, 60)] == [None, [], [20], [20], [20, 50], None]
+
+
+def test_segments_are_kept_until_they_are_shipped_in_pieces_of_limited_size(disk, tmp_path, monkeypatch):
+    monkeypatch.setattr(local_log, "OBJECT_BYTES", 1000)
+    for at in range(20, 40):
+        disk.write(at, size=5000 if at == 25 else 300)
+        if at % 7 == 0:
+            disk.log.drop_below(disk.log.rotate())
+    holds = list(disk.directory.glob("holds/*"))
+    assert held_bytes(holds) > 5000
+    disk.ship(40)
+    assert held_bytes(holds) == 0
+    assert len(disk.objects("log/*")) > 10
+    assert keys_at(tmp_path, None) == list(range(20, 40))
+
+
+def test_a_piece_that_was_stored_just_before_a_kill_is_stored_again_with_another_end(disk, tmp_path):
+    (progress,) = disk.directory.glob("holds/*/progress")
+    saved = progress.read_bytes()
+    disk.write(20)
+    disk.ship(21)
+    progress.write_bytes(saved)
+    disk.write(30)
+    disk.connect()
+    disk.ship(31)
+    assert keys_at(tmp_path, None) == [20, 30]
+
+
+def test_a_machine_that_was_set_back_to_a_snapshot_does_not_continue_its_chain(disk, tmp_path):
+    shutil.copytree(disk.directory, tmp_path / "snapshot")
+    disk.write(20)
+    disk.ship(21)
+    shutil.rmtree(disk.directory)
+    (tmp_path / "snapshot").rename(disk.directory)
+    disk.start(30)
+    with pytest.raises(DamageError, match="another log"):
+        disk.connect()
+
+
+def test_a_chain_ends_where_the_node_has_run_without_notes_or_its_log_is_damaged(three):
+    unnoted, damaged, _ = three
+    unnoted.start(None)
+    unnoted.log.append_all([(LOG_CHECKPOINT, bytes(8))])
+    with pytest.raises(DamageError, match="without archive-url"):
+        unnoted.ship(20)
+    damaged.write(20, size=100)
+    flip(segment := last_segment(damaged.directory / "log"), segment.stat().st_size - 50)
+    with pytest.raises(DamageError, match="fails its checksum"):
+        damaged.ship(21)
+
+
+def age(paths, seconds):
+    for path in paths:
+        os.utime(path, (0, path.stat().st_mtime - seconds))
+
+
+def test_retention_keeps_the_base_of_its_first_second_and_deletes_chains_that_have_ended(three, tmp_path):
+    own, running, ended = three
+    for at in (20, 30, 40):
+        for each in (own, running):
+            each.write(at)
+            each.ship(at + 1)
+        # No clock of a node counts.
+        own.wall_ahead_ms = 10**12 if at == 40 else 0
+        age(own.objects("log/*"), RETENTION_S * 0.6)
+        own.add_base(at + 5)
+    own.wall_ahead_ms = 0
+    age([*ended.objects("index"), *ended.objects("*/*"), *running.objects("index")], 2 * RETENTION_S)
+    for each in (own, running):
+        each.ship(50)
+    delete_old(own.shipper, is_base_begun=False)
+    assert [base.clocks.wall_ms for base in own.shipper.index.bases][:2] == [25, 35]
+    assert {path.name for path in own.objects("base/*")} == set().union(*map(Base.chunks, own.shipper.index.bases))
+    assert (ended.objects("**/*"), len(running.shipper.index.bases)) == ([], 1)
+    assert len(list(tmp_path.glob("archive/*/*"))) == 2
+    assert min(int(path.name.split("-")[1]) for path in own.objects("log/*")) == own.shipper.index.bases[0].position
+
+
+@pytest.mark.parametrize(
+    ("age_s", "log_bytes", "is_due"),
+    [(3600, 1 << 20, False), (3600, 1 << 30, True), (60, 1 << 30, False), (30000, 0, True)],
+)
+def test_a_base_is_due_when_the_log_has_outgrown_the_last_one_or_that_is_old(age_s, log_bytes, is_due):
+    index = Index(7 * 86400, [Base(Clocks(0, 0), 0, {}, [], 1 << 29)])
+    assert is_base_due(index, position=log_bytes, wall_ms=1000 * age_s) == is_due
+
+
+def test_a_folder_leaves_room_for_the_node_and_is_private(disk, tmp_path):
+    assert {path.stat().st_mode & 0o077 for path in [tmp_path / "archive", *tmp_path.glob("archive/**/*")]} == {0}
+    with pytest.raises(StorageAwayError, match="nearly full"):
+        Folder(tmp_path, free_bytes_min=lambda _: 1 << 62).put("new", b"")
+
+
+@pytest.mark.parametrize(
+    "url", ["s3://key:password@bucket/a", "s3://bucket/a?secret=password", "https://password@host"]
+)
+def test_a_url_with_credentials_is_refused_without_repeating_them(url, capsys):
+    assert respkv("archive", url) == 1
+    said = capsys.readouterr().err
+    assert "AWS_ENDPOINT_URL" in said
+    assert "password" not in said
+
+
+def test_s3_without_credentials_is_refused_at_once():
+    with pytest.raises(StorageAwayError, match="AWS_ACCESS_KEY_ID"):
+        open_storage("s3://bucket")

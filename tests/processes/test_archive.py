@@ -1,0 +1,179 @@
+"""The archive in a folder, with real nodes. `test_archive_in_s3.py` has faults under load."""
+
+from __future__ import annotations
+
+import io
+import os
+import shutil
+import signal
+import time
+from pathlib import Path
+
+import pytest
+
+from respkv.cli.archived import show_time
+from respkv.storage.files import free_disk_bytes
+from tests.cli.running import respkv
+from tools.cluster.harness import NodeProcess, running_cluster, wait_until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+LIBRARY = "#!lua name=shop\nredis.register_function('price', function() return 7 end)"
+
+
+def now_ms():
+    """Return a time that is after all that was done before, and before all that is done next."""
+    time.sleep(0.005)
+    found = time.time_ns() // 1_000_000
+    time.sleep(0.005)
+    return found
+
+
+def wait_archived(nodes, wall_ms=None):
+    wall_ms = wall_ms or now_ms()
+
+    def reaches(node):
+        asked_ms, info = time.time_ns() // 1_000_000, node.info("respkv")
+        return info["respkv_archive"] == "ok" and asked_ms - 1000 * (int(info["respkv_archive_age_s"]) + 1) > wall_ms
+
+    for node in nodes:
+        wait_until(f"the archive of {node.name} is new enough", lambda node=node: reaches(node), every_s=0.2)
+
+
+def contents(node):
+    found = {}
+    for number in range(3):
+        with node.client(db=number) as client:
+            found |= {(number, key): (client.dump(key), client.pexpiretime(key)) for key in client.scan_iter()}
+    return found
+
+
+def shipper_of(node):
+    children = " ".join(path.read_text() for path in Path(f"/proc/{node.pid}/task").glob("*/children"))
+    return next(map(int, children.split()), None)
+
+
+def fill(node):
+    with node.client() as spread, node.client(db=1) as bank, node.client(db=2) as other:
+        spread.function_load(LIBRARY)
+        spread.set("long", os.urandom(3 << 20), ex=9000)
+        spread.rpush("list", *range(3000))
+        spread.set("deleted", 1)
+        spread.delete("deleted")
+        bank.incrby("account", 5)
+        other.set("kept", 1)
+
+
+def test_a_flush_is_undone_and_a_new_cluster_gets_the_data_the_users_and_the_directives(tmp_path, capsys, monkeypatch):
+    url = tmp_path / "archive"
+    directives = ["--archive-url", str(url), "--memtable-size", "1mb", "--appendfsync", "no"]
+    with running_cluster(tmp_path / "old", count=3, directives=directives) as cluster:
+        node = cluster[0]
+        assert node.ask("CONFIG", "SET", "db1-consistency", "linearizable") == b"OK"
+        assert node.ask("ACL", "SETUSER", "shop", "on", ">word", "~shop:*", "+get", "(~log:* +xadd)") == b"OK"
+        assert isinstance(node.ask("CONFIG", "SET", "archive-url", str(tmp_path)), Exception)
+        wait_archived(cluster)
+        fill(node)
+        before, at = contents(node), show_time(now_ms())
+        with node.client(db=1) as bank:
+            bank.flushall()
+            bank.set("later", 1)
+        wait_archived(cluster)
+        assert respkv("status", "-p", node.port) == 0
+        assert capsys.readouterr().out.count("s old") == 3
+        assert respkv("archive", url, "--verify") == 0
+        assert ": flush of " in capsys.readouterr().out
+
+        monkeypatch.setattr("sys.stdin", io.StringIO("no\n"))
+        assert respkv("restore", url, "--at", at, "-p", node.port) == 1
+        said = capsys.readouterr().out
+        assert "fencing tokens" in said
+        assert "deletes all 1 keys" in said
+        assert list(contents(node)) == [(1, b"later")]
+        assert respkv("restore", url, "--at", at, "--database", 1, "--into", 2, "-p", node.port) == 0
+        assert sorted(contents(node)) == [(1, b"later"), (2, b"account")]
+        monkeypatch.setattr("sys.stdin", io.StringIO("y\n"))
+        assert respkv("restore", url, "--at", at, "-p", node.port) == 0
+        assert contents(node) == before
+        assert respkv("restore", url, "--at", "2020-01-01T00:00Z", "-p", node.port) == 1
+        assert "These times can be restored" in capsys.readouterr().err
+
+        # A node that stops in order ships the rest.
+        assert node.ask("SET", "last", 1) == b"OK"
+        before, users = contents(node), node.ask("ACL", "LIST")
+        for each in cluster:
+            each.signal(signal.SIGTERM)
+        assert [each.wait_ended() for each in cluster] == [0, 0, 0]
+
+    assert respkv("archive", url, "--conf") == 0
+    (tmp_path / "new.conf").write_text(f"{capsys.readouterr().out}archive-url {url}\n")
+    new = NodeProcess("new", folder=tmp_path / "new")
+    new.arguments.insert(0, str(tmp_path / "new.conf"))
+    new.start()
+    try:
+        wait_archived([new])
+        assert respkv("restore", url, "--at", "latest", "-p", new.port) == 0
+        assert contents(new) == before
+        assert (new.ask("ACL", "LIST"), new.ask("FCALL", "price", 0)) == (users, 7)
+        assert respkv("restore", url, "--at", "latest", "-p", new.port) == 1
+        assert "choose one with --cluster" in capsys.readouterr().err
+    finally:
+        new.kill()
+
+
+def test_the_archive_outlives_kills_and_a_folder_that_is_away_and_never_fills_the_disk(tmp_path, capsys):
+    url, away = tmp_path / "archive", tmp_path / "away"
+    directives = ["--archive-url", str(url), "--memtable-size", "1mb"]
+
+    def write(name):
+        for number in range(4):
+            assert node.ask("SET", f"{name}:{number}", os.urandom(600_000)) == b"OK"
+
+    def names_at(wall_ms):
+        assert respkv("restore", url, "--at", show_time(wall_ms), "--into", 1, "--yes", "-p", spare[0].port) == 0
+        return sorted({key.partition(b":")[0] for _, key in contents(spare[0])})
+
+    def held():
+        return [path for path in node.folder.glob("holds/*/log/*") if path.stat().st_nlink == 1]
+
+    with (
+        running_cluster(tmp_path / "one", count=1, directives=directives) as cluster,
+        running_cluster(tmp_path / "spare", count=1) as spare,
+    ):
+        node = cluster[0]
+        wait_archived(cluster)
+        os.kill(shipper_of(node), signal.SIGKILL)
+        write("a")
+        url.rename(away)
+        write("b")
+        wait_until("the problem shows", lambda: "is no folder" in node.info("respkv")["respkv_archive_problem"])
+        respkv("status", "-p", node.port)
+        assert f"{url} is no folder" in capsys.readouterr().out
+        during = now_ms()
+        write("c")
+        node.kill()
+        cluster.start()
+        assert not url.exists()
+        away.rename(url)
+        wait_archived(cluster)
+        assert names_at(during) == [b"a", b"b"]
+        assert len(list(url.glob("*/*/*"))) == 1
+
+        url.rename(away)
+        write("d")
+        lost = now_ms()
+        write("d")
+        wait_until("only the hold keeps some segments", held)
+        assert node.ask("CONFIG", "SET", "min-free-disk", 2 * free_disk_bytes(tmp_path)) == b"OK"
+        wait_until("they are given up", lambda: "was given up" in node.log() and not held())
+        assert node.ask("CONFIG", "SET", "min-free-disk", "1mb") == b"OK"
+        shutil.copytree(away, url, dirs_exist_ok=True)
+        wait_until("a new chain has a base", lambda: len({path.parent for path in url.glob("*/*/*/base/*")}) == 2)
+        wait_archived(cluster)
+        wait_archived(cluster, again := now_ms())
+        assert names_at(again) == [b"a", b"b", b"c", b"d"]
+        assert respkv("restore", url, "--at", show_time(lost), "--yes", "-p", spare[0].port) == 1
+
+        node.kill()
+        node.start("--archive-url", "")
+        wait_until("a node without an archive keeps nothing for it", lambda: not list(node.folder.glob("holds/*")))
