@@ -520,7 +520,8 @@ class Persistence:
     s3://BUCKET/PREFIX. Give all nodes the same one. S3 needs the extra `s3`, and takes its endpoint and credentials
     from AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Empty: no archive."""
     archive_retention = Integer("604800", unit="seconds", minimum=10, at_start=True, protected=True)
-    """How far back the archive reaches. What is older is deleted."""
+    """How far back the archive reaches. Raise it if a mistake may stay unnoticed for longer, and lower it to save
+    space."""
 
 
 class Process:

@@ -6,38 +6,18 @@ import io
 import os
 import shutil
 import signal
-import time
-from pathlib import Path
 
 import pytest
 
 from respkv.cli.archived import show_time
 from respkv.storage.files import free_disk_bytes
 from tests.cli.running import respkv
+from tests.support.archives import now_ms, shipper_of, wait_archived
 from tools.cluster.harness import NodeProcess, running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 LIBRARY = "#!lua name=shop\nredis.register_function('price', function() return 7 end)"
-
-
-def now_ms():
-    """Return a time that is after all that was done before, and before all that is done next."""
-    time.sleep(0.005)
-    found = time.time_ns() // 1_000_000
-    time.sleep(0.005)
-    return found
-
-
-def wait_archived(nodes, wall_ms=None):
-    wall_ms = wall_ms or now_ms()
-
-    def reaches(node):
-        asked_ms, info = time.time_ns() // 1_000_000, node.info("respkv")
-        return info["respkv_archive"] == "ok" and asked_ms - 1000 * (int(info["respkv_archive_age_s"]) + 1) > wall_ms
-
-    for node in nodes:
-        wait_until(f"the archive of {node.name} is new enough", lambda node=node: reaches(node), every_s=0.2)
 
 
 def contents(node):
@@ -46,11 +26,6 @@ def contents(node):
         with node.client(db=number) as client:
             found |= {(number, key): (client.dump(key), client.pexpiretime(key)) for key in client.scan_iter()}
     return found
-
-
-def shipper_of(node):
-    children = " ".join(path.read_text() for path in Path(f"/proc/{node.pid}/task").glob("*/children"))
-    return next(map(int, children.split()), None)
 
 
 def fill(node):

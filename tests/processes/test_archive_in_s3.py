@@ -17,7 +17,7 @@ import redis
 
 from respkv.cli.archived import show_time
 from tests.cli.running import respkv
-from tests.processes.test_archive import now_ms, shipper_of, wait_archived
+from tests.support.archives import now_ms, shipper_of, wait_archived
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.s3 import BUCKET, KEY_ID, SECRET, running_s3
 

@@ -1,0 +1,32 @@
+"""Waits for the archives of real nodes."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+from tools.cluster.harness import wait_until
+
+
+def now_ms():
+    """Return a time that is after all that was done before, and before all that is done next."""
+    time.sleep(0.005)
+    found = time.time_ns() // 1_000_000
+    time.sleep(0.005)
+    return found
+
+
+def wait_archived(nodes, wall_ms=None):
+    wall_ms = wall_ms or now_ms()
+
+    def reaches(node):
+        asked_ms, info = time.time_ns() // 1_000_000, node.info("respkv")
+        return info["respkv_archive"] == "ok" and asked_ms - 1000 * (int(info["respkv_archive_age_s"]) + 1) > wall_ms
+
+    for node in nodes:
+        wait_until(f"the archive of {node.name} is new enough", lambda node=node: reaches(node), every_s=0.2)
+
+
+def shipper_of(node):
+    children = " ".join(path.read_text() for path in Path(f"/proc/{node.pid}/task").glob("*/children"))
+    return next(map(int, children.split()), None)
