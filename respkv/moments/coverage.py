@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Set as AbstractSet
 
-from respkv.config.shared_config import SharedConfig, quorums_among
+from respkv.config.shared_config import SharedConfig, effective_sloppy, quorums_among
 from respkv.ids import NodeId
 from respkv.placement.ring import Ring
 
@@ -16,7 +16,7 @@ class Coverage(enum.IntEnum):
     NONE = 0
     """Some keys are on none of the nodes, or a linearizable database lacks its majority."""
     DOUBTFUL = 1
-    """In some region, as many replicas of a key are missing as acknowledge a write."""
+    """In some region, enough nodes are missing to have acknowledged a write: replicas of its key, or fallbacks."""
     WHOLE = 2
 
 
@@ -38,6 +38,8 @@ def _of_replicas(
         return Coverage.NONE
     for region in ring.regions:
         near = ring.members_in(region).intersection(replicas)
-        if near and len(near - nodes) >= quorums_among(config, len(near), database).w:
+        quorums = quorums_among(config, len(near), database)
+        acknowledging = ring.members_in(region) & ring.active if effective_sloppy(config) else near
+        if near and len(acknowledging - nodes) >= quorums.w and len(near - nodes) >= quorums.pw:
             return Coverage.DOUBTFUL
     return Coverage.WHOLE

@@ -47,8 +47,12 @@ ReadPieces = Callable[[Sequence[Piece]], list[bytes]]
 
 def summary_of(node: NodeId, *, size: int, read: ReadPieces) -> Summary:
     """Read the summary of a share of some size. Raises DamageError."""
+    if size < TRAILER_BYTES:
+        raise DamageError("its share is too short")
     (trailer,) = read([Piece(node, size - TRAILER_BYTES, TRAILER_BYTES)])
     count = summary_bytes(trailer)
+    if count > size - TRAILER_BYTES:
+        raise DamageError("its share is shorter than its summary")
     (data,) = read([Piece(node, size - TRAILER_BYTES - count, count)])
     return read_summary(data, trailer=trailer)
 

@@ -14,7 +14,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from respkv.errors import DamageError
+from respkv.config import shared_config
+from respkv.errors import DamageError, PeerProtocolError
+from respkv.placement.decoding import decode_ring
 from respkv.storage.log_format import LOG_CONFIRMED
 from respkv.versions.clock import LOGIC_BITS
 
@@ -43,6 +45,15 @@ class NodeState(msgspec.Struct, frozen=True):
 
 
 _decode_state: Final = msgspec.msgpack.Decoder(NodeState).decode
+
+
+def check_state(state: NodeState) -> None:
+    """Raise DamageError unless the ring and the config can be decoded. Those of a later format cannot."""
+    try:
+        decode_ring(state.ring)
+        shared_config.decode(state.config)
+    except (msgspec.DecodeError, PeerProtocolError) as error:
+        raise DamageError(f"this release cannot read the ring or the config of a node: {error}") from None
 
 
 def moment_of(stamp: int) -> int:

@@ -18,7 +18,7 @@ import msgspec
 from respkv.config import shared_config
 from respkv.datatypes.collection import without_flushed
 from respkv.errors import DamageError
-from respkv.moments.notes import NodeState, clocks_in, state_in
+from respkv.moments.notes import NodeState, check_state, clocks_in, state_in
 from respkv.moments.rows import Run, in_blocks, merge_runs, pack_block, run_of, unpack_block
 from respkv.placement.decoding import decode_ring
 from respkv.storage.freeze import SECTIONS_PARTITION, in_tables
@@ -67,6 +67,7 @@ def find_place(log: Log, moment: int) -> Place:
         elif clocks.stamp > moment:
             if state is None:
                 raise DamageError("the log begins after the moment")
+            check_state(state)
             return Place(count, state, min(clocks.wall_ms, milliseconds(moment)))
     raise DamageError("the log ends before the moment")
 

@@ -35,10 +35,14 @@ def pack_block(block: Block) -> bytes:
 
 def unpack_block(data: bytes) -> Block:
     """Raises DamageError."""
+    # `zstandard.decompress` would allocate as much memory as a damaged header says.
+    stream = zstandard.ZstdDecompressor().decompressobj(write_size=BLOCK_BYTES)
     try:
-        block: Block = _decode(zstandard.decompress(data))
+        block: Block = _decode(stream.decompress(data))
     except (zstandard.ZstdError, msgspec.DecodeError) as error:
         raise DamageError(f"a block of rows cannot be read: {error}") from None
+    if not stream.eof:
+        raise DamageError("a block of rows lacks its checksum")
     return block
 
 

@@ -19,7 +19,7 @@ import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128
 
 from respkv.errors import DamageError
-from respkv.moments.notes import NodeState
+from respkv.moments.notes import NodeState, check_state
 from respkv.moments.replay import Place
 from respkv.moments.rows import Block, Run, pack_block
 from respkv.storage.freeze import from_tables
@@ -100,6 +100,8 @@ def read_summary(data: bytes, *, trailer: bytes) -> Summary:
     if xxh3_64_intdigest(data) != _TRAILER.unpack(trailer)[1]:
         raise DamageError("its share fails its checksum")
     try:
-        return msgspec.msgpack.decode(data, type=Summary)
-    except msgspec.DecodeError as error:
+        summary = msgspec.msgpack.decode(data, type=Summary)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise DamageError(f"its share cannot be read: {error}") from None
+    check_state(summary.state)
+    return summary

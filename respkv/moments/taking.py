@@ -47,11 +47,11 @@ BUSY: Final = f"it takes part in {SHARES_MAX} other backups"
 Range = tuple[int, int]
 """The offset and the size of some bytes of a share."""
 
-BASE: Final = RpcMethod("share-base", argument=packed(int), answer=packed(list[int]))
-"""Each of these names the backup by a number. The answer is the clock. It is in a list, because a number alone could
+BASE: Final = RpcMethod("share-base", argument=packed(int), answer=packed(tuple[int]))
+"""Each of these names the backup by a number. The answer is the clock. It is in a tuple, because a number alone could
 look like an error."""
 BUILD: Final = RpcMethod("share-build", argument=packed(tuple[int, int]), answer=RAW)
-SIZE: Final = RpcMethod("share-size", argument=packed(int), answer=packed(list[int]))
+SIZE: Final = RpcMethod("share-size", argument=packed(int), answer=packed(tuple[int]))
 """The answer is 0 while the share is being built."""
 READ: Final = RpcMethod("share-read", argument=packed(tuple[int, list[Range]]), answer=packed(list[bytes]))
 DROP: Final = RpcMethod("share-drop", argument=packed(int), answer=RAW)
@@ -138,7 +138,7 @@ class Shares:
         return [
             BASE.served_by(self._serve_base),
             BUILD.served_by(self._serve_build),
-            SIZE.served_by(lambda request, backup: request.answer(SIZE.encode_answer([self._find(backup).size]))),
+            SIZE.served_by(lambda request, backup: request.answer(SIZE.encode_answer((self._find(backup).size,)))),
             READ.served_by(self._serve_read),
             DROP.served_by(self._serve_drop),
         ]
@@ -161,7 +161,7 @@ class Shares:
             return
         self._recorder.note_state()
         # The notes get the clock of the end of this turn, which can be later than the present one.
-        self._turn.when_durable(lambda: request.answer(BASE.encode_answer([self._cluster.clock.last])))
+        self._turn.when_durable(lambda: request.answer(BASE.encode_answer((self._cluster.clock.last,))))
 
     def _serve_build(self, request: RpcRequest, argument: tuple[int, int]) -> None:
         backup, moment = argument
@@ -252,6 +252,11 @@ def reason_in(answer: object) -> str:
     return "it runs an earlier release" if text == "unknown call" else text
 
 
+def _choose_moment(cluster: ClusterState, clocks: list[int]) -> int:
+    """Rule 2."""
+    return moment_of(max([cluster.clock.last, *clocks]))
+
+
 def take_moment(backup: int, cluster: ClusterState, live: LiveNodes) -> Generator[Step, Any, Moment]:
     """Choose a moment after all writes that were acknowledged so far, and have the members build their shares."""
     far, usable = live.far_members(), live.usable()
@@ -260,7 +265,7 @@ def take_moment(backup: int, cluster: ClusterState, live: LiveNodes) -> Generato
     answers = yield BASE.to([node for node in members if node in usable], backup, timeout_s=BASE_S)
     absent |= {node: reason for node, answer in answers.items() if (reason := reason_in(answer))}
     ready = [node for node in members if node not in absent]
-    stamp = moment_of(max([cluster.clock.last, *[answers[node][0] for node in ready]]))
+    stamp = _choose_moment(cluster, [answers[node][0] for node in ready])
     answers = yield BUILD.to(ready, (backup, stamp), timeout_s=BASE_S)
     absent |= {node: reason for node, answer in answers.items() if (reason := reason_in(answer))}
     return Moment(backup, stamp, [node for node in ready if node not in absent], absent)
