@@ -26,6 +26,8 @@ COUNTS = {
     "frames": 25,
     "log": 80,
     "records": 150,
+    "share": 150,
+    "notes": 150,
 }
 MEMORY_BYTES_MAX = 64 << 20
 

@@ -71,7 +71,7 @@ def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = Fals
         scenario = draw_mixed(seed)
     else:
         scenario = draw(seed, nodes=options.nodes, forced=options.forced)
-    verdict = play(scenario, keep_trace=keep_trace)
+    verdict = play(scenario.without_backups() if options.no_backups else scenario, keep_trace=keep_trace)
     return verdict, time.process_time() - started
 
 
@@ -97,19 +97,21 @@ def show_pairs(pairs: Counter[Pair]) -> None:
 def run_seeds(options: argparse.Namespace) -> int:
     """Play seeds and print a summary. The exit code is 1 if any of them failed."""
     started = time.perf_counter()
-    failed = reaped = reaping_seeds = 0
+    failed = reaped = reaping_seeds = cuts = 0
     pairs: Counter[Pair] = Counter()
     with ProcessPoolExecutor(options.processes) as pool:
         for verdict, seconds in pool.map(partial(play_seed, options=options), options.seeds, chunksize=2):
             failed += not verdict.passed
             pairs.update(verdict.pairs)
             reaped += verdict.reaped
+            cuts += verdict.cuts
             reaping_seeds += verdict.reaped > 0
             if options.verbose or not verdict.passed or sys.stdout.isatty():
                 show(verdict, seconds)
     if options.mixed:
         show_pairs(pairs)
     print(f"{reaped} copies of tombstones were reaped, in {reaping_seeds} seeds")
+    print(f"{cuts} backups and restores were checked")
     print(f"{len(options.seeds)} seeds in {time.perf_counter() - started:.0f} s, {failed} failed")
     return int(failed > 0)
 
@@ -197,6 +199,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument(
         "--processes", type=int, default=2, metavar="N", help="play this many seeds at the same time (default: 2)"
     )
+    parser.add_argument("--no-backups", action="store_true", help="take no backups, whatever the seed says")
     parser.add_argument("--planted", nargs="*", metavar="BUG", help="check that planted bugs are found: these, or all")
     parser.add_argument(
         "-v", "--verbose", action="store_true", help="print every seed, and with --seed its last events"

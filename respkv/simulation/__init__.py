@@ -44,6 +44,15 @@ Mixed seeds:
 `edits`           files are edited, and the check that the last change of a directive stays
 `observer`        notes the effects of features from the counters of the nodes
 
+Backups and restores:
+
+`holds`         what a process does for a backup: bases and shares
+`archives`      the bases and logs of all nodes, and cuts of past moments
+`backups`       takes backups and restores during the load, and compares a backup at rest with what clients read
+`cuts`          a cut as a client sees it after a restore
+`cut_promises`  what a cut promises about the keys of the workload
+`chains`        writes that follow each other through one node, and the check that a cut keeps their order
+
 Linearizable databases:
 
 `linearizable_scenario`  what a seed means with `--linearizable`

@@ -44,6 +44,24 @@ class DirectoryCopy:
     identity: DirectoryIdentity
 
 
+@dataclass(slots=True, eq=False)
+class Hold:
+    """A base, and the log that it may lack (see `storage.holds`)."""
+
+    tables: dict[RowKey, bytes]
+    log_start: int
+    log: list[tuple[int, bytes]]
+    times: list[float]
+    """By when each record was logged."""
+    based_at: int
+    """How many records the log had when the base was complete."""
+
+    def truncate(self, end: int) -> None:
+        count = end - self.log_start
+        del self.log[count:], self.times[count:]
+        self.based_at = min(self.based_at, count)
+
+
 class Disk:
     """The log, tables and small files of one node."""
 
@@ -71,6 +89,8 @@ class Disk:
         self.files: dict[str, bytes] = {}
         self.damages: list[str] = []
         """What the next start will find damaged."""
+        self.holds: list[Hold] = []
+        """Those that get what is logged."""
         self._identity = DirectoryIdentity(lock_inode=1, birth_ns=0)
         self._incarnation = 0
         self._sync_wanted = 0
@@ -102,17 +122,21 @@ class Disk:
         if power_lost:
             survivors = self._rng.randint(max(self.synced, self.log_start), self.end) - self.log_start
             del self.log[survivors:]
+            for hold in self.holds:
+                hold.truncate(self.end)
         # The next start syncs what it finds.
         self.synced = self.end
 
     def damage(self) -> None:
         """Make the second half of the log unreadable."""
+        self.holds.clear()
         del self.log[len(self.log) // 2 :]
         self.synced = self.end
         self.damages = ["half of the log is damaged"]
 
     def set_aside(self, *names: str) -> None:
         """Delete log and tables, and these small files."""
+        self.holds.clear()
         self.log.clear()
         self.log_start = self.synced = 0
         self.tables.clear()
@@ -131,6 +155,7 @@ class Disk:
 
         With `reuses_inode`, the lock gets the same inode number again, as it often does on ext4.
         """
+        self.holds.clear()
         self.log, self.log_start, self.damages = list(copy.log), copy.log_start, list(copy.damages)
         self.tables, self._visible, self.files = dict(copy.tables), dict(copy.tables), dict(copy.files)
         self.synced = self.end
@@ -141,10 +166,26 @@ class Disk:
             self.files.pop(VOTES_FILE, None)
             self.files[COPIED_NAME] = b"1"
 
+    # --- Holds.
+
+    def hold(self) -> Hold:
+        """Keep the tables as they are, and the log until `release`, or until the directory is lost or replaced."""
+        # RocksDB writes its buffer out when it likes, also in the middle of a freeze.
+        self._write_out(self._rng.randint(0, len(self._unwritten)))
+        count = len(self.log)
+        self.holds.append(Hold(dict(self.tables), self.log_start, list(self.log), [self._schedule.now] * count, count))
+        return self.holds[-1]
+
+    def release(self, hold: Hold) -> None:
+        self.holds.remove(hold)
+
     # --- Departures.
 
     def append(self, records: list[tuple[int, bytes]]) -> None:
         self.log += records
+        for hold in self.holds:
+            hold.log += records
+            hold.times += [self._schedule.now] * len(records)
 
     def obey(self, departures: Departures) -> None:
         if departures.log:

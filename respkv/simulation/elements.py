@@ -169,7 +169,7 @@ class Story:
 
 def stories(history: History, *, slack_s: float) -> dict[bytes, Story]:
     found: defaultdict[bytes, Story] = defaultdict(Story)
-    for request in history.requests:
+    for request in history.requests + history.cut_reads:
         if len(request.words) > 1 and request.words[1][:1] in FAMILIES.keys() | STRING_FAMILIES:
             found[request.stored(request.words[1])].note(request, slack_s=slack_s)
     return found
@@ -199,9 +199,14 @@ def check_elements(world: World) -> Iterator[str]:
             unknown = [
                 name for name in names if name not in story.added or story.added[name].outcome is Outcome.REFUSED
             ]
+            unknown += [
+                name
+                for name in names
+                if name in story.added and story.added[name].invoked > request.replied and family != b"j"
+            ]
             if unknown or len(set(names)) < len(names):
                 wrong = unknown or names
-                yield f"{key!r} has elements that were never added, refused, or there twice: {wrong} {request}"
+                yield f"{key!r} has elements that were not added yet, refused, or there twice: {wrong} {request}"
         if family in {b"l", b"x"}:
             yield from _check_order(key, [*story.reads, end])
         yield from _check_pops(world, key, story)
@@ -262,11 +267,12 @@ def _check_reads(world: World, key: bytes, story: Story) -> Iterator[str]:
                     and is_done_before(removal.request, request)
                     and not may_be_lost(world, removal.request)
                     and not story.is_outlived(removal, by=request.replied, skew_s=world.skew_s())
+                    and not (request.cut and not world.scenario.is_healthy and story.may_be_undone(removal))
                 ):
                     yield f"{key!r}: a removed element was read: {name!r} by {request} after {removal.request}"
             elif (
                 is_done_before(added, request)
                 and not story.may_be_removed(name, by=request.replied)
-                and not is_excused(world, added)
+                and not is_excused(world, added, by=request.replied)
             ):
                 yield f"{key!r}: an acknowledged element was not read: {name!r} by {request} after {added}"

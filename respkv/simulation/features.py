@@ -31,6 +31,7 @@ class Feature(enum.StrEnum):
     KIND_CHANGE = "change of kind"  # A database becomes linearizable, or available again.
     COPIES = "copied directories"  # A node starts with a copy of its directory.
     EDITS = "edited file"  # A node starts with a changed directive.
+    BACKUPS = "backups"  # A backup that succeeds begins, or a moment passes that is restored later.
 
 
 Pair = tuple[Feature, Feature]

@@ -93,10 +93,12 @@ class Request:
     """From when on all other regions must have what it has written."""
     is_mirrored: bool = False
     """Whether another region must have it before its own can be lost."""
+    cut: str = ""
+    """The name of a backup or a restore, if this stands for reading that. It merges all nodes of all regions."""
 
     def visible_at(self, later: Request) -> float:
         """Return from when on a request in the region of `later` can rely on this one, if it has succeeded."""
-        return self.replied if later is END or later.region == self.region else self.spread_at
+        return self.replied if later is END or later.cut or later.region == self.region else self.spread_at
 
     def stored(self, key: bytes) -> bytes:
         return stored(self.prefix, key)
@@ -112,6 +114,7 @@ class Request:
         line = b" ".join(word[:40] for word in self.words).decode("utf-8", "replace")
         end = f"{self.replied:.4f}" if self.replied < NEVER else "..."
         place = f"#{self.number} n{self.node} connection {self.connection}.{self.order} db{database_of(self.prefix)}"
+        place = f"{self.cut}, db{database_of(self.prefix)}" if self.cut else place
         line += " (in a script)" * self.is_in_script
         return f"{place} [{self.invoked:.4f}, {end}] {line} -> {self.reply!r:.80}"
 
@@ -200,6 +203,8 @@ class History:
 
     def __init__(self) -> None:
         self.requests: list[Request] = []
+        self.cut_reads: list[Request] = []
+        """What backups and restores hold, as reads of each key."""
         self._flushes: list[Request] = []
         """Those that are FLUSHALL or FLUSHDB, and one that stands for eviction."""
         self.connection_numbers = itertools.count()
@@ -228,7 +233,7 @@ class History:
     def registers(self) -> list[tuple[bytes, Register]]:
         """Return the reads and writes of each key whose writes replace the whole value."""
         found: defaultdict[bytes, Register] = defaultdict(Register)
-        for request in self.requests:
+        for request in self.requests + self.cut_reads:
             for key, effect in _effects_of(request):
                 if key[:1] in WHOLE:
                     found[request.stored(key)].note(effect)
@@ -239,7 +244,7 @@ class History:
     def additions(self, family: bytes) -> list[tuple[bytes, Additions]]:
         """Return what was added to each counter (`c`, `m`) or growing string (`a`)."""
         found: dict[bytes, Additions] = {}
-        for request in self.requests:
+        for request in self.requests + self.cut_reads:
             name, key, *_ = [*request.words, b""]
             if key[:1] != family:
                 continue

@@ -6,6 +6,7 @@ Rule 1: in the end an entry is in all of its books or in none, and in no list tw
 Rule 2: it is there if it was acknowledged, and nowhere if it was refused.
 Rule 3: no command of a transaction is refused while another one succeeds.
 Rule 4: where commands run in one order, no transaction reads a part of an entry.
+Rule 5: the first two rules also hold in a cut, for the entries that were acknowledged before it.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from respkv.simulation.cut_promises import is_fresh, keeps_scripts_whole
+from respkv.simulation.cuts import Snapshot
 from respkv.simulation.features import Feature
 from respkv.simulation.history import Outcome, Request
 from respkv.simulation.long_scripts import prolonged
@@ -128,6 +131,25 @@ class Ledgers(Programs):
                 yield from self._check_entry(database, entry, found)
         for database, request, found in self._audits:
             yield from self._check_audit(database, request, found)
+
+    def check_cut(self, snapshot: Snapshot) -> Iterator[str]:
+        world = self.world
+        for database, entries in self._entries.items():
+            found = {
+                NOTE: [key.removeprefix(NOTE) for number, key in snapshot.values if number == database and NOTE in key]
+            }
+            for book, (_, pattern) in BOOKS.items():
+                reply = snapshot.reply_to(_fill(pattern, book), database=database)
+                assert isinstance(reply, list), f"{snapshot}: {book!r} {reply}"
+                found[book] = reply
+            is_complete = database == world.scenario.linearizable or is_fresh(world, snapshot)
+            for entry in entries:
+                counts, request = [found[book].count(entry.number) for book in entry.books], entry.request
+                if any(counts) and request.invoked > snapshot.ended:
+                    yield f"{snapshot} has an entry that was sent later: {request}"
+                is_due = is_complete and request.outcome is Outcome.DONE and request.replied < snapshot.began
+                if is_due or all(counts) or (any(counts) and keeps_scripts_whole(world, snapshot, request)):
+                    yield from [f"{snapshot}: {text}" for text in self._check_entry(database, entry, found)]
 
     def _check_entry(self, database: int, entry: _Entry, found: dict[bytes, list[bytes]]) -> Iterator[str]:
         counts = [found[book].count(entry.number) for book in entry.books]

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 
 from respkv.databases import linearizable_prefix
 from respkv.simulation.clients import GIVE_UP_S, Connection
 from respkv.simulation.copies import held_record
+from respkv.simulation.cuts import Snapshot
 from respkv.simulation.decisions import Decisions
 from respkv.simulation.features import Feature
 from respkv.simulation.history import NEVER, History, Request
@@ -28,6 +30,7 @@ PATIENCE_S = (0.2, 1.0, 3.0)
 LEAVE_RATIO = 0.1
 CLOCK_TICK_S = 0.002
 STEPS_MAX = 300_000
+EXPIRING_KEYS = frozenset((b"e", b"owner", b"t", b"l"))
 
 
 def _is_endless(words: list[bytes]) -> bool:
@@ -226,15 +229,48 @@ class LinearizableLoad:
         elif left := world.wait(remains, REAPING_S):
             yield f"{REAPING_S} s after all keys were deleted, {left}"
 
-    def check_history(self) -> Iterator[str]:
+    def check_history(self, snapshots: Sequence[Snapshot] = ()) -> Iterator[str]:
+        """Check the replies, and that each cut is a prefix of their order, plus writes that had no reply yet."""
         operations = list(_operations(self.history))
-        clock_error_s = self.world.skew_s() + CLOCK_TICK_S
-        for finding in check(operations, scripts=SCRIPTS, clock_error_s=clock_error_s, steps_max=STEPS_MAX):
-            yield finding.text
+        reads = [self._read_of(snapshot) for snapshot in snapshots]
+        # Nearly always, the cuts fit into the order like any other read. That takes a single search.
+        if findings := self._findings(operations + reads):
+            findings = self._findings(operations) if reads else findings
+            yield from findings or [text for read in reads for text in self._findings_in_cut(operations, read)]
         if self.world.scenario.expects_no_errors:
             for operation in operations:
                 if isinstance(operation.reply, Exception) and (operation.did_nothing or operation.is_unknown):
                     yield f"an error without any fault: {operation}"
+
+    def _findings(self, operations: list[Operation]) -> list[str]:
+        clock_error_s = self.world.skew_s() + CLOCK_TICK_S
+        return [
+            each.text for each in check(operations, scripts=SCRIPTS, clock_error_s=clock_error_s, steps_max=STEPS_MAX)
+        ]
+
+    def _read_of(self, snapshot: Snapshot) -> Operation:
+        reads = self._workload.reads()
+        reads += [[b"PTTL", words[1]] for words in reads if words[1] in EXPIRING_KEYS]
+        return Operation(
+            client=str(snapshot),
+            transaction=reads,
+            invoked_s=snapshot.began,
+            replied_s=snapshot.ended,
+            reply=[snapshot.reply_to(words, database=self.database) for words in reads],
+        )
+
+    def _findings_in_cut(self, operations: list[Operation], read: Operation) -> list[str]:
+        """The last batch of a cut may never take effect. Then it fits the history of a cluster that stopped there."""
+        if not self._findings([*operations, read]):
+            return []
+        stopped = [
+            each
+            if each.replied_s < read.invoked_s or each.did_nothing
+            else replace(each, replied_s=NEVER, reply=UNKNOWN)
+            for each in operations
+            if each.invoked_s <= read.replied_s
+        ]
+        return [f"{read.client}: {text}" for text in self._findings([*stopped, read])]
 
 
 def _operations(history: History) -> Iterator[Operation]:

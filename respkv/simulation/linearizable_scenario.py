@@ -6,7 +6,7 @@ import random
 from dataclasses import replace
 
 from respkv.simulation.scenario import BUSY_TURN_S, TURN_S, Scenario
-from respkv.simulation.seeds import FAULTS, HALF_AN_HOUR_MS, draw, draw_cached_ratio
+from respkv.simulation.seeds import FAULTS, HALF_AN_HOUR_MS, draw, draw_cached_ratio, sometimes_with_backups
 
 ORDINARY_RATIO = 0.01
 """So many seeds are ordinary ones, with all their workloads beside the linearizable database."""
@@ -45,7 +45,7 @@ def draw_linearizable(seed: int, *, nodes: int | None = None) -> Scenario:
         section_cells=rng.choice((2, 4, 256)),
         memtable_bytes=rng.choice((1 << 26, 1 << 15, 1 << 13)),
     )
-    kind = rng.random()
+    scenario, kind = sometimes_with_backups(scenario), rng.random()
     if kind < 0.2:
         return _with_ring_changes(scenario, rng)
     if kind < 0.23:

@@ -10,7 +10,7 @@ from typing import Final
 from respkv.simulation.features import Feature
 from respkv.simulation.region_scenario import KINDS, NAMES, WIDE
 from respkv.simulation.scenario import BUSY_TURN_S, TURN_S, Scenario
-from respkv.simulation.seeds import QUORUMS, draw_cached_ratio
+from respkv.simulation.seeds import QUORUMS, draw_cached_ratio, with_backups
 
 RATIOS: Final = {
     **dict.fromkeys(Feature, 0.35),
@@ -20,6 +20,7 @@ RATIOS: Final = {
     Feature.LONG_SCRIPTS: 0.45,
     Feature.ABSENCE: 0.15,
     Feature.COPIES: 0.25,
+    Feature.BACKUPS: 0.25,
 }
 """How often each feature is drawn. A long absence makes a seed twice as expensive."""
 NODES: Final = (1, 2, 2, *[3] * 14, 4, 4, 5)
@@ -70,6 +71,8 @@ def draw_mixed(seed: int, *, forced: Collection[Feature] = ()) -> Scenario:
     scenario = _with_databases(scenario, rng)
     if Feature.REGIONS in features:
         scenario = _with_regions(scenario, rng)
+    if Feature.BACKUPS in features:
+        scenario = with_backups(scenario, random.Random(f"mixed backups {seed}"))
     return replace(_with_faults(scenario, rng), think_s=scenario.load_s * scenario.clients / PACKETS)
 
 

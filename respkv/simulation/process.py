@@ -23,6 +23,7 @@ from respkv.node.startup import Startup
 from respkv.simulation.disk import Disk
 from respkv.simulation.features import Feature
 from respkv.simulation.feed_copy import FeedCopy
+from respkv.simulation.holds import ShareFiles
 from respkv.simulation.long_scripts import ticking_clock
 from respkv.simulation.network import Machine, Network
 from respkv.simulation.scenario import Scenario
@@ -112,7 +113,10 @@ class Process(Machine):
         self.channels: dict[int, Channel] = {}
         self.on_turn: Callable[[turns.Departures], None] = lambda departures: None
         """Lets a check look at the node after each turn."""
+        self.on_start: Callable[[], None] = lambda: None
+        """Called before the first turn of each process."""
         self._feed_copy: FeedCopy | None = None
+        self._shares: ShareFiles | None = None
         self.starts: list[float] = []
         """When each process of this node was started."""
         self.power_cuts: list[float] = []
@@ -146,6 +150,8 @@ class Process(Machine):
             self._network.change_id(self, self.ids[-1])
         self.starts.append(now)
         self.node = self._build(now + self.monotonic_offset, self.clock.read(now))
+        self._shares = ShareFiles(self.disk, self._schedule, self._rng, deliver=self.deliver, report=self._report)
+        self.on_start()
         self._note(
             f"starts as process {self.incarnation}: {len(self.disk.log)} records of log, {len(self.disk.tables)} rows"
         )
@@ -210,6 +216,8 @@ class Process(Machine):
         self.node = None
         self.is_off = power_lost
         self.stopped_until = 0.0
+        assert self._shares is not None
+        self._shares.close()
         self.disk.crash(power_lost=power_lost)
         if power_lost:
             self.power_cuts.append(now)
@@ -349,6 +357,8 @@ class Process(Machine):
     def _obey(self, departures: turns.Departures) -> None:
         self._run_threads(departures)
         self.disk.obey(departures)
+        assert self._shares is not None
+        self._shares.obey(departures)
         for peer, frame in departures.frames:
             self._send(peer, frame)
         for client_id, replies in departures.replies:

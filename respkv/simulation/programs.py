@@ -10,6 +10,7 @@ from collections.abc import Callable, Generator, Iterator
 from typing import TypeAlias
 
 from respkv.simulation.clients import GIVE_UP_S, Reader
+from respkv.simulation.cuts import Snapshot
 from respkv.simulation.history import Outcome, Request
 from respkv.simulation.process import Process
 from respkv.simulation.world import World
@@ -34,6 +35,10 @@ class Programs:
 
     def check(self) -> Iterator[str]:
         """Check the healed cluster at rest."""
+        return iter(())
+
+    def check_cut(self, snapshot: Snapshot) -> Iterator[str]:
+        """Check what a backup or a restore holds."""
         return iter(())
 
     def start(self, seconds: float) -> None:

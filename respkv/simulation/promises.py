@@ -128,6 +128,8 @@ def hiding_siblings(lasting: list[Write], register: Register, read: Read, order:
 
 def is_fresh(world: World, read: Request) -> bool:
     """Return whether a read has to see the acknowledged writes of its region."""
+    if read.cut:
+        return True
     if world.outcast is not None and any(quorum.r == 1 for quorum in world.scenario.all_quorums):
         # It answers alone, and cannot know that writes to all replicas leave it out.
         index, began, ended = world.outcast
@@ -174,7 +176,7 @@ def check_read(key: bytes, register: Register, read: Read, order: Order, *, last
     """Check that a read returns nothing that an acknowledged write in `lasting` had superseded before it began."""
     request = read.request
     earlier = [write for write in lasting if is_before(write.request, request)]
-    if request is not END and not order.flushes_at_once:
+    if request is not END and not request.cut and not order.flushes_at_once:
         earlier = [write for write in earlier if not write.is_flush]
     newer = None
     for write in register.writes:
@@ -198,7 +200,9 @@ def check_monotonic(world: World, key: bytes, register: Register) -> Iterator[st
     """
     late_s = patience_s(world)
     for write in register.writes:
-        reads = [read for read in register.reads if read.request.region == write.request.region]
+        reads = [
+            read for read in register.reads if read.request.region == write.request.region and not read.request.cut
+        ]
         seen = [read for read in reads if read.value == write.value]
         if write.value is None or not seen or not world.scenario.within(write.request.region).reads_are_monotonic:
             continue
@@ -339,20 +343,25 @@ def check_scores(world: World) -> Iterator[str]:
                 yield f"{key!r}: {member!r} ends with the score {final}, after {request}"
 
 
+def transfers(world: World) -> Iterator[tuple[Request, list[bytes], object]]:
+    """Yield each script or transaction that moves an amount, its two accounts, and the sum that it has seen."""
+    for request in world.history.requests:
+        match request.words, request.transaction:
+            case [b"EVAL", _, _, *accounts, _], _:
+                yield request, accounts, request.reply
+            case _, [Request(words=[b"DECRBY", one, _]), Request(words=[b"DECRBY", other, _])]:
+                # Transactions are not isolated if their keys keep siblings.
+                seen = isinstance(request.reply, list) and not world.scenario.keeps_all_siblings and sum(request.reply)
+                yield request, [one, other], seen
+            case _:
+                pass
+
+
 def check_transfers(world: World) -> Iterator[str]:
     """Check that a script or a transaction changes both of its accounts or none: the sum stays 0."""
     scenario = world.scenario
     pairs: set[tuple[bytes, ...]] = set()
-    for request in world.history.requests:
-        match request.words, request.transaction:
-            case [b"EVAL", _, _, *accounts, _], _:
-                seen = request.reply
-            case _, [Request(words=[b"DECRBY", one, _]), Request(words=[b"DECRBY", other, _])]:
-                accounts = [one, other]
-                # Transactions are not isolated if their keys keep siblings.
-                seen = isinstance(request.reply, list) and not scenario.keeps_all_siblings and sum(request.reply)
-            case _:
-                continue
+    for request, accounts, seen in transfers(world):
         pairs.add(tuple(map(request.stored, accounts)))
         if scenario.counts_exactly and request.outcome is Outcome.DONE and seen:
             yield f"a transfer saw half of another one: {accounts} {request}"
@@ -523,10 +532,11 @@ def is_done_before(write: Request, later: Request) -> bool:
     return write.outcome is Outcome.DONE and write.visible_at(later) < later.invoked
 
 
-def is_excused(world: World, request: Request) -> bool:
-    """Return whether an acknowledged write may be gone: by a flush, or because all its replicas lost it."""
+def is_excused(world: World, request: Request, *, by: float = NEVER) -> bool:
+    """Return whether an acknowledged write may be gone by some time: by a flush, or because all replicas lost it."""
     slack_s = world.skew_s() + SAME_MOMENT_S + 1.0
-    if any(flush.request.replied + slack_s >= request.invoked for flush in world.history.flushes(request.prefix)):
+    flushes = [flush.request for flush in world.history.flushes(request.prefix)]
+    if any(flush.invoked <= by and flush.replied + slack_s >= request.invoked for flush in flushes):
         return True
     return may_be_lost(world, request)
 

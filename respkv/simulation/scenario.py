@@ -120,6 +120,10 @@ class Scenario:
     """How many of the first nodes clients may tell to leave. They also rebalance the ring, and take changes back."""
     forgets: bool = False
     """Whether an operator forgets a node that is away, which returns with its old directory (see `forgetting`)."""
+    backups: int = 0
+    """How many backups are begun during each load. One more is taken at rest (see `backups`)."""
+    restores: int = 0
+    """How many moments of each load are restored from an archive afterwards."""
 
     def region_of(self, index: int) -> str:
         return self.regions[index] if self.regions else ""
@@ -147,6 +151,10 @@ class Scenario:
         """Return this scenario with more directives, and `without` some that it has."""
         kept = {name: text for name, text in self.directives.items() if name not in without}
         return replace(self, directives=kept | directives)
+
+    def without_backups(self) -> Scenario:
+        """Return the scenario of a seed that has drawn no backups. They change nothing else about it."""
+        return replace(self, backups=0, restores=0)
 
     def within(self, region: str) -> Scenario:
         """Return a scenario without regions that promises what this one promises to the clients of one region."""
@@ -341,7 +349,8 @@ class Scenario:
         if self.regions:
             sizes = ",".join(f"{region}:{count}" for region, count in Counter(self.regions).items())
             features.append(f"regions={sizes} round-trip={self.round_trip_s * 1000:.0f}ms")
-        features += [f"{name}={getattr(self, name)}" for name in ("spared", "leaving", "lost") if getattr(self, name)]
+        for name in ("spared", "leaving", "lost", "backups", "restores"):
+            features += [f"{name}={getattr(self, name)}"] if getattr(self, name) else []
         if self.kinds:
             features.append(f"kinds={','.join(self.kinds)}")
         if self.databases != (0,):

@@ -25,6 +25,7 @@ RULES = ((2, 2), (1, 3), (2, 3), (3, 2), (3, 3))
 """Pairs of R and W that overlap when three nodes hold a key."""
 AWAY_FAULTS = ("clock", "cut", "reset", "slow-disk", "slow-link", "stop", "term")
 HALF_AN_HOUR_MS = 1_800_000
+BACKUPS_RATIO = 0.2
 MAJORITIES = {"replication-factor": "3", "read-quorum": "quorum", "write-quorum": "quorum"}
 
 
@@ -332,6 +333,17 @@ def _with_fields(scenario: Scenario, rng: random.Random) -> Scenario:
     return replace(scenario, fields=formats.FIELD_EXPIRY.is_in(scenario.first_format))
 
 
+def with_backups(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Take backups. In most of these scenarios the nodes also log notes all the time, and past moments are restored."""
+    backups, restores = rng.choice(((3, 0), (1, 4), (1, 4)))
+    return replace(scenario, backups=backups, restores=restores)
+
+
+def sometimes_with_backups(scenario: Scenario) -> Scenario:
+    rng = random.Random(f"backups {scenario.seed}")
+    return with_backups(scenario, rng) if rng.random() < BACKUPS_RATIO else scenario
+
+
 def _with_second_database(scenario: Scenario) -> Scenario:
     """Return a scenario that has several databases from its start."""
     databases = scenario.databases if len(scenario.databases) > 1 else (0, 1)
@@ -357,6 +369,7 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "linearizable": (0.05, _with_linearizable),
     "collectors": (0.05, _with_collectors),
     "fields": (0.2, _with_fields),
+    "backups": (BACKUPS_RATIO, with_backups),
 }
 """Rare features: how often each occurs, and how it changes a scenario.
 

@@ -13,6 +13,7 @@ from respkv.engine.plans.script import RESERVED_S
 from respkv.repair.tombstones import REAP, SETTLE, plan
 from respkv.simulation import copies
 from respkv.simulation.absences import Absence
+from respkv.simulation.backups import Backups
 from respkv.simulation.canaries import Canaries
 from respkv.simulation.clients import GIVE_UP_S, Client, Connection, Reader, unanswered
 from respkv.simulation.edits import Edits
@@ -50,7 +51,7 @@ HEALED_S_MAX = 2.0
 class ShortRun:
     """Plays a scenario with regions, or with mixed features. The methods that check yield violations."""
 
-    def __init__(self, world: World, linearizable: LinearizableLoad | None) -> None:
+    def __init__(self, world: World, linearizable: LinearizableLoad | None, backups: Backups) -> None:
         self._world = world
         self._linearizable = linearizable
         self._rng = random.Random(f"region run {world.scenario.seed}")
@@ -62,6 +63,8 @@ class ShortRun:
             subscribers = Subscribers(world, self._fork())
             self._beside += [kind(world, self._fork()) for kind in (Ledgers, Absence, Operator, Edits, Observer)]
             self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]
+        self._backups = backups
+        self._beside.append(backups)
         world.network.on_wide_frame = self._on_wide_frame
         self._comparisons = Comparisons(world)
 
@@ -107,6 +110,8 @@ class ShortRun:
         if self._world.scenario.regions:
             yield from check_local_service(self._world, self._comparisons)
         for each in self._beside:
+            if isinstance(each, Programs):
+                yield from (violation for cut in self._backups.snapshots for violation in each.check_cut(cut))
             yield from each.check()
 
     def _why_not_started(self) -> str:

@@ -5,6 +5,7 @@ if its database has changed its kind meanwhile.
 Rule 2: a refused command has written no key, and has caused no keyspace event.
 Rule 3: a value that moves to another key is in at least one of the two.
 Rule 4: a cluster at rest can change its ring.
+Rule 5: the first three rules also hold in a cut, for the keys that were acknowledged before it. Flushed keys are gone.
 """
 
 from __future__ import annotations
@@ -17,9 +18,11 @@ from typing import Final
 
 from respkv.cluster.state import FLUSH_LEAD_MS
 from respkv.databases import DATABASES
+from respkv.simulation.cut_promises import is_fresh
+from respkv.simulation.cuts import Snapshot
 from respkv.simulation.faults import Faults
 from respkv.simulation.features import Feature
-from respkv.simulation.history import Outcome, Request
+from respkv.simulation.history import NEVER, Outcome, Request
 from respkv.simulation.long_scripts import prolonged
 from respkv.simulation.programs import Packet, Program, Programs, Wait
 from respkv.simulation.promises import SAME_MOMENT_S, is_excused, may_be_lost
@@ -62,6 +65,8 @@ class _Expected:
     places: list[Place]
     refusals: list[Request] = field(default_factory=list)
     """The commands that would have removed it, and have said that they did nothing."""
+    until: float = NEVER
+    """When the first command was sent that may have removed it."""
 
 
 class UniqueKeys(Programs):
@@ -74,6 +79,9 @@ class UniqueKeys(Programs):
         self._numbers = itertools.count(1)
         self._expected: dict[bytes, _Expected] = {}
         self._refused: dict[Place, Request] = {}
+        self._removed: list[_Expected] = []
+        self._flushed: dict[Place, Request] = {}
+        """The keys that a FLUSHDB has surely removed."""
 
     def programs(self) -> list[Program]:
         return [self._run_all()]
@@ -178,8 +186,11 @@ class UniqueKeys(Programs):
         for flush in (yield from self.call(database, [[b"FLUSHDB"]])):
             for key in self._expected.keys() & keys:
                 self._expected[key].refusals.append(flush)
+                is_earlier = self._expected[key].write.replied + self.world.skew_s() + SAME_MOMENT_S < flush.invoked
+                if flush.outcome is Outcome.DONE and is_earlier:
+                    self._flushed[database, key] = flush
                 if flush.outcome is not Outcome.REFUSED:
-                    del self._expected[key]
+                    self._expect_until(key, flush.invoked)
         # A flush also removes what slower clocks stamp a moment later.
         yield self.world.skew_s() + FLUSH_LEAD_MS / 1000 + SAME_MOMENT_S
 
@@ -188,11 +199,15 @@ class UniqueKeys(Programs):
         while not self.is_over and (expected := [key for key in keys if key in self._expected]):
             for read in (yield from self.call(database, [[b"EXISTS", key] for key in expected])):
                 if read.reply == 1:
-                    del self._expected[read.words[1]]
+                    self._expect_until(read.words[1], read.replied)
             if not self._expected.keys().isdisjoint(expected):
                 yield READ_AGAIN_S
         if keys and not self.is_over:
             yield from self.call(database, [[b"DEL", *keys]])
+
+    def _expect_until(self, key: bytes, until: float) -> None:
+        self._removed.append(self._expected.pop(key))
+        self._removed[-1].until = until
 
     # --- The checks.
 
@@ -214,6 +229,21 @@ class UniqueKeys(Programs):
         (reply,) = self.read_at_rest(0, [_switching(SPARE_DATABASE, to_linearizable=True)])
         if reply != b"OK":
             yield f"the ring of a cluster at rest cannot change: {reply!r}"
+
+    def check_cut(self, snapshot: Snapshot) -> Iterator[str]:
+        world = self.world
+        for place in sorted(self._refused.keys() & snapshot.values.keys()):
+            yield f"{snapshot} has {place}, which a refused command has written: {self._refused[place]}"
+        if not is_fresh(world, snapshot):
+            return
+        for place, flush in self._flushed.items():
+            if place in snapshot.values and flush.replied < snapshot.began and not may_be_lost(world, flush):
+                yield f"{snapshot} has {place}, which was flushed: {flush}"
+        for expected in [*self._expected.values(), *self._removed]:
+            is_due = expected.write.replied < snapshot.began and snapshot.ended < expected.until
+            is_due = is_due and not is_excused(world, expected.write)
+            if is_due and snapshot.values.keys().isdisjoint(expected.places):
+                yield f"{snapshot} has an acknowledged key in none of {expected.places}: {expected.write}"
 
 
 def _switching(database: int, *, to_linearizable: bool) -> list[bytes]:

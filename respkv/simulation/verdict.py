@@ -14,7 +14,8 @@ from respkv.databases import database_of, shown
 from respkv.datatypes.elements import sections
 from respkv.ids import NodeId
 from respkv.placement.layout import Layout
-from respkv.simulation import caches, copies, elements, field_deadlines, groups, promises
+from respkv.simulation import caches, copies, cut_promises, elements, field_deadlines, groups, promises
+from respkv.simulation.backups import Backups
 from respkv.simulation.clients import Client, Reader, unanswered
 from respkv.simulation.faults import Faults
 from respkv.simulation.features import Pair
@@ -33,6 +34,8 @@ DRAIN_S = 25.0
 REST_S = 300.0
 """At the lowest `handoff-rate-max`, delivering the hints of a burst of writes can take three minutes."""
 READ_S = 1.0
+FORGETTING_S = 20.0
+"""About how long it takes until a forgotten node has returned."""
 EXCHANGES_INTERVALS = 3
 EXCHANGES_S = 15.0
 """Extra time for pairs of nodes of which one was busy or briefly out of reach."""
@@ -43,6 +46,7 @@ CHECKS = (
     copies.check_trees,
     promises.check_registers,
     promises.check_counters,
+    cut_promises.check_counters,
     promises.check_scores,
     promises.check_transfers,
     elements.check_elements,
@@ -55,9 +59,8 @@ CHECKS = (
     caches.check_limit,
     copies.check_idle,
     copies.check_surveys,
-    groups.check_groups,
 )
-"""All checks of a healed cluster at rest. Each one returns the violations that it found."""
+"""The checks of a healed cluster at rest that write nothing. Each one returns the violations that it found."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,6 +73,8 @@ class Verdict:
     requests: int
     reaped: int
     """Copies of tombstones that nodes have deleted."""
+    cuts: int
+    """Backups and restores that were checked."""
     pairs: frozenset[Pair]
     """The features that have met."""
     digest: int
@@ -85,12 +90,15 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
     sections.CELLS_MAX = scenario.section_cells
     world = World(scenario, keep_trace=keep_trace)
     load = None if scenario.linearizable is None else LinearizableLoad(world, scenario.linearizable)
+    backups = Backups(world)
     try:
         if scenario.regions or scenario.features:
-            found = _play_short(world, load)
+            found = _play_short(world, load, backups)
+        elif scenario.clients or load is None:
+            found = _play(world, load, backups)
         else:
-            found = _play(world, load) if scenario.clients or load is None else list(_play_alone(world, load))
-        found += load.check_history() if load else ()
+            found = list(_play_alone(world, load, backups))
+        found += load.check_history(backups.snapshots) if load else ()
     except Exception:
         found = [traceback.format_exc()]
     finally:
@@ -104,6 +112,7 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
         virtual_s=world.schedule.now,
         requests=len(world.history.requests) + (len(load.history.requests) if load else 0),
         reaped=sum(process.reaped_count for process in world.processes),
+        cuts=len(backups.snapshots),
         pairs=world.effects.pairs(),
         digest=world.trace.digest,
         trace=[f"{when:10.4f}  {text}" for when, text in world.trace.lines],
@@ -118,14 +127,22 @@ def _with_database_names(text: str, scenario: Scenario) -> str:
     return text
 
 
-def _play_short(world: World, load: LinearizableLoad | None) -> list[str]:
-    run = ShortRun(world, load)
+def _play_short(world: World, load: LinearizableLoad | None, backups: Backups) -> list[str]:
+    run = ShortRun(world, load, backups)
     if obstacle := run.play():
         return [obstacle]
-    return [*(violation for check in CHECKS for violation in check(world)), *run.check()]
+    return [*_check_at_rest(world, backups), *run.check()]
 
 
-def _play_alone(world: World, load: LinearizableLoad) -> Iterator[str]:
+def _check_at_rest(world: World, backups: Backups) -> Iterator[str]:
+    yield from backups.check_cuts()
+    for check in CHECKS:
+        yield from check(world)
+    yield from backups.compare_at_rest()
+    yield from groups.check_groups(world)
+
+
+def _play_alone(world: World, load: LinearizableLoad, backups: Backups) -> Iterator[str]:
     """Play a scenario that has only a linearizable database. Few of its checks need a cluster at rest."""
     scenario, schedule = world.scenario, world.schedule
     world.start()
@@ -133,11 +150,14 @@ def _play_alone(world: World, load: LinearizableLoad) -> Iterator[str]:
     load.start()
     faults = Faults(world, random.Random(world.rng.random()))
     faults.start()
+    backups.start(scenario.load_s)
     world.grow()
     schedule.run_until(schedule.now + scenario.load_s)
     world.trace.note("healing")
     faults.end()
     yield from load.finish()
+    backups.wait_for_logs()
+    yield from backups.check_cuts()
     if (scenario.cuts_link or scenario.reaps) and (unrest := world.wait(world.unrest, REST_S)):
         yield f"not at rest {REST_S} s after everything was healed: {unrest}"
     elif scenario.cuts_link:
@@ -146,7 +166,7 @@ def _play_alone(world: World, load: LinearizableLoad) -> Iterator[str]:
         yield from load.check_reaping()
 
 
-def _play(world: World, load: LinearizableLoad | None) -> list[str]:
+def _play(world: World, load: LinearizableLoad | None, backups: Backups) -> list[str]:
     scenario, schedule = world.scenario, world.schedule
     world.start()
     schedule.run_until(START_S)
@@ -160,6 +180,7 @@ def _play(world: World, load: LinearizableLoad | None) -> list[str]:
         load.start()
     faults = Faults(world, random.Random(world.rng.random()))
     faults.start()
+    backups.start(scenario.load_s + FORGETTING_S * scenario.forgets)
     world.grow()
     forgetting = Forgetting(world, random.Random(f"forgetting {scenario.seed}"))
     if scenario.forgets:
@@ -172,7 +193,7 @@ def _play(world: World, load: LinearizableLoad | None) -> list[str]:
     for client in clients:
         client.stop()
     world.trace.note("the load ends")
-    world.wait(lambda: next(iter(unanswered(clients)), ""), DRAIN_S)
+    world.wait(lambda: next(iter(unanswered(clients) + backups.unanswered()), ""), DRAIN_S)
     if unrest := world.wait(world.unrest, REST_S):
         return [f"not at rest {REST_S} s after everything was healed: {unrest}"]
     schedule.run_until(schedule.now + ROUTES_S)
@@ -186,9 +207,7 @@ def _play(world: World, load: LinearizableLoad | None) -> list[str]:
     # Wait again: a tombstone that is removed right now is still on some of the replicas.
     if unrest := world.wait(world.unrest, REST_S):
         return [f"not at rest {REST_S} s after the last value expired: {unrest}"]
-    return (
-        unanswered(clients) + [violation for check in CHECKS for violation in check(world)] + list(forgetting.check())
-    )
+    return [*unanswered(clients), *_check_at_rest(world, backups), *forgetting.check()]
 
 
 def _wait_for_exchanges(world: World) -> str:

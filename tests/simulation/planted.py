@@ -38,6 +38,7 @@ from tests.simulation import (
     test_handover,
     test_listings,
     test_lost_disks,
+    test_moments,
     test_rare_orders,
     test_reaper,
     test_resets,
@@ -58,6 +59,7 @@ from tests.simulation.bugs import (
     far_repair,
     field_expiry,
     handovers,
+    moments,
     quorums,
     relays,
     repair,
@@ -79,6 +81,7 @@ FILES = (
     far_repair,
     field_expiry,
     handovers,
+    moments,
     quorums,
     relays,
     repair,
@@ -248,6 +251,14 @@ SCENES: dict[str, Callable[[], None]] = {
     "WAIT answered early": test_relay.test_wait_counts_a_far_region_once_it_has_the_write,
     "lag ignores hints": partial(test_relay.test_both_regions_go_on_during_a_cut, breaks=True),
     "new region serves early": test_relay.test_a_new_region_refuses_clients_until_it_has_its_copy,
+    "cut without the proposal": test_moments.test_a_restore_has_the_last_write_of_a_linearizable_database,
+    "moment of one wall clock": test_moments.test_a_backup_through_a_node_with_a_slow_clock_has_the_last_write,
+    "base after the moment": test_moments.test_backups_keep_the_order_of_writes_while_tables_are_written,
+    "logs cut by wall clocks": test_moments.test_restores_keep_the_order_of_writes_although_clocks_differ,
+    "flush stamps of today": test_moments.test_a_restore_undoes_a_flush,
+    "marked node in a cut": test_moments.test_a_node_that_was_away_for_too_long_brings_no_deleted_key_into_a_restore,
+    "cut of one region": test_moments.test_a_restore_has_the_writes_of_both_sides_of_a_cut,
+    "start ignores notes": test_moments.test_a_write_after_a_restart_with_a_slow_clock_is_in_no_earlier_moment,
 }
 """Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the
 others."""
@@ -255,6 +266,8 @@ others."""
 
 def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     """Return a scenario in which a bug can show."""
+    # No bug without a scene needs backups, and they take time.
+    scenario = scenario.without_backups()
     if scenario.regions or scenario.features:
         return scenario
     if bug.rare:

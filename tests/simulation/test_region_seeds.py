@@ -12,18 +12,21 @@ FEATURES = {
     "a region is spared": lambda scenario: scenario.spared and scenario.faults,
     "writes wait for regions": lambda scenario: "write-regions" in scenario.directives,
     "a database is linearizable": lambda scenario: scenario.linearizable,
+    "past moments are restored": lambda scenario: scenario.restores and scenario.faults,
 }
 
 
-def played(seed):
-    verdict = play(draw_regions(seed))
-    assert verdict.violations == [], f"python tools/simulate.py --regions --seed {seed} -v"
+def played(seed, *, with_backups=False):
+    """Backups would change the events of the seeds that have found a fault."""
+    verdict = play(draw_regions(seed) if with_backups else draw_regions(seed).without_backups())
+    flag = "" if with_backups else " --no-backups"
+    assert verdict.violations == [], f"python tools/simulate.py --regions --seed {seed}{flag} -v"
     return verdict
 
 
 @pytest.mark.parametrize("feature", FEATURES)
 def test_the_first_seed_in_which(feature):
-    played(next(seed for seed in range(1, 1000) if FEATURES[feature](draw_regions(seed))))
+    played(next(seed for seed in range(1, 1000) if FEATURES[feature](draw_regions(seed))), with_backups=True)
 
 
 @pytest.mark.slow

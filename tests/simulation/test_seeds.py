@@ -100,8 +100,8 @@ FOUND = [
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", FOUND)
 def test_seed(seed: int) -> None:
-    verdict = play(draw(seed))
-    assert verdict.violations == [], f"python tools/simulate.py --seed {seed} -v"
+    verdict = play(draw(seed).without_backups())
+    assert verdict.violations == [], f"python tools/simulate.py --no-backups --seed {seed} -v"
 
 
 FOUND_WITH = [
@@ -123,5 +123,6 @@ FOUND_WITH = [
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "seed"), [*SEEDS_WITH, *FOUND_WITH])
 def test_seed_with_what_few_have(name: str, seed: int) -> None:
-    verdict = play(draw(seed, forced=[name]))
-    assert verdict.violations == [], f"python tools/simulate.py --seed {seed} --with {name!r} -v"
+    scenario, flag = draw(seed, forced=[name]), " --no-backups" * ((name, seed) in FOUND_WITH)
+    verdict = play(scenario.without_backups() if flag else scenario)
+    assert verdict.violations == [], f"python tools/simulate.py --seed {seed} --with {name!r}{flag} -v"

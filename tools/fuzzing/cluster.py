@@ -21,6 +21,7 @@ from respkv.ids import NO_CLUSTER
 from respkv.node import turns
 from respkv.repair.differences import record_hash
 from respkv.repair.tombstones import SETTLE
+from respkv.simulation.backups import Backups
 from respkv.simulation.clients import Reader
 from respkv.simulation.disk import Disk
 from respkv.simulation.process import Process
@@ -180,7 +181,9 @@ def _recorded(index: int, scene: Callable[[World], None]) -> bytes:
     deliver = process.deliver
 
     def record(arrival: turns.Arrival, *, can_wait: bool = False) -> None:
-        conversation.arrivals.append((world.schedule.now, can_wait, list(arrival)))
+        # The process does its own work again when the conversation is played.
+        if arrival[0] != turns.THREAD_ENDED:
+            conversation.arrivals.append((world.schedule.now, can_wait, list(arrival)))
         deliver(arrival, can_wait=can_wait)
 
     # Its disk keeps the original method, and takes part when the conversation is played.
@@ -220,6 +223,11 @@ def _decide(world: World) -> None:
     for index, database in ((1, 1), (0, 2), (1, 3)):
         ask(world, index, f"CONFIG SET db{database}-consistency linearizable")
     _from_both("SELECT 1; INCR a; SELECT 2; SADD a b; GET c; SELECT 3; WATCH a; SET a b", then_s=0.3)(world)
+
+
+def _back_up(world: World) -> None:
+    for index in (0, 1):
+        assert Backups(world).back_up(world.processes[index]) is not None
 
 
 def _listen(world: World) -> None:
@@ -384,6 +392,7 @@ def frame_seeds() -> list[bytes]:
         _call_directly,
         _evict,
         _decide,
+        _back_up,
         _stop(0),
         _stop(1),
         _listen,

@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 from xxhash import xxh3_64_intdigest
 
+from respkv.moments import notes
 from respkv.simulation.clients import Reader
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.world import World
@@ -164,6 +165,8 @@ def record_seeds() -> list[bytes]:
         (log_format.LOG_HINTS, encode([owner, pairs])),
         (log_format.LOG_CHECKPOINT, (1).to_bytes(8)),
         (log_format.LOG_CONFIRMED, (1).to_bytes(8)),
+        notes.clock_note(int.from_bytes(pairs[1][:8]), 1),
+        notes.state_note(notes.NodeState(ring=b"", config=b"", libraries=[b"text"])),
         (log_format.LOG_HINTS_DROPPED, encode([owner, keys])),
         (log_format.LOG_KEYS_DROPPED, encode(keys)),
         (log_format.LOG_REAPED, pairs[1][:8]),

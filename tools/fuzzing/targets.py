@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from respkv.errors import ClientError, ConfigurationError, DamageError, PeerProtocolError, ProtocolError
-from tools.fuzzing import cluster, formats, storage
+from tools.fuzzing import cluster, formats, moments, storage
 from tools.fuzzing.mutations import damaged_bytes
 
 
@@ -63,4 +63,6 @@ TARGETS = {
     "records": Target(
         storage.replay_records, (DamageError,), storage.record_seeds, storage.damaged_records, is_structured=True
     ),
+    "share": Target(moments.read_share, (DamageError,), moments.share_seeds),
+    "notes": Target(moments.replay_notes, (DamageError,), moments.note_seeds),
 }
