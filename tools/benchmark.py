@@ -17,6 +17,7 @@
     python tools/benchmark.py --cache         hit rate, memory and disk of a cache under ten times its limit
     python tools/benchmark.py --databases     database 1 beside database 0, through its leader
     python tools/benchmark.py --million       a database with a million keys: turns while it is compared, moved, flushed
+    python tools/benchmark.py --backups       time, memory and turns of a backup: beside --baseline, between regions
     python tools/benchmark.py --restore       the longest turn in a restore of each type, and in the flush before it
     python tools/benchmark.py --linearizable  a linearizable database beside etcd: writes, reads, a killed leader
     python tools/benchmark.py --regions       two regions behind a slow link: latency, cuts, losses, merging, changes
@@ -44,6 +45,7 @@ sys.path.insert(0, str(TOP))
 
 from tools import programs  # noqa: E402
 from tools.benchmarks import (  # noqa: E402
+    backups,
     bitmaps,
     cache,
     changes,
@@ -200,10 +202,11 @@ def main() -> None:
     """Parse the arguments and measure."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--scale", type=float, default=1, help="shrinks or enlarges --loads, --regions and --restore")
+    parser.add_argument("--scale", type=float, default=1, help="of --loads, --regions, --backups and --restore")
     parser.add_argument("--nodes", type=int, action="append", help="cluster sizes to measure (default 1 and 3)")
     parser.add_argument("--json", type=Path, help="also write the figures to this file")
     parser.add_argument("--types", action="store_true")
+    parser.add_argument("--backups", nargs="*", choices=backups.ROWS, help="all rows, or these")
     parser.add_argument("--restore", nargs="?", const="", metavar="ROWS", help="all rows, or those with this text")
     parser.add_argument("--test", action="append", choices=PLAIN + TYPES, help="measure only these")
     for name, measurement in MEASUREMENTS.items():
@@ -218,6 +221,8 @@ def main() -> None:
         sys.exit(0 if loads.run(arguments) else 1)
     if arguments.regions:
         sys.exit(0 if regions.run(arguments) else 1)
+    if arguments.backups is not None:
+        sys.exit(0 if backups.run(arguments) else 1)
     if arguments.restore is not None:
         restores.run(arguments.scale, only=arguments.restore)
         return

@@ -5,7 +5,7 @@
 commands.
 `databases` measures a database that is together, and `linearizable` a linearizable one.
 `repair`, `returns` and `changes` measure what repairs, returning nodes and changes of the ring cost clients.
-`restores` measures the turns of nodes during `respkv restore`.
+`backups` measures `respkv backup`, and `restores` the turns of nodes during `respkv restore`.
 `json_scripts` measures `cjson` in scripts.
 `cache` measures the hit rate of a cache, and whether its memory and its disk level off.
 `regions/` measures regions behind a slow link.

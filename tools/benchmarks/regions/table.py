@@ -46,7 +46,9 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     group.add_argument("--round-trip", type=float, default=80, metavar="MS", help="between regions (default 80)")
     group.add_argument("--jitter", type=float, default=10, metavar="MS", help="of a round trip (default 10)")
     group.add_argument("--row", action="extend", nargs="+", choices=ROWS, help="measure only these")
-    group.add_argument("--baseline", type=_checkout, metavar="CHECKOUT", help="another release, for the row `rates`")
+    group.add_argument(
+        "--baseline", type=_checkout, metavar="CHECKOUT", help="another release, for `rates` and --backups"
+    )
 
 
 def run(arguments: argparse.Namespace) -> bool:
