@@ -83,9 +83,11 @@ def _write_moment(node: RedisNode, path: Path, tally: Tally, *, saved_by: str) -
             break
     else:
         raise RefusedError(f"it was begun {MOMENTS_MAX} times, and each time a node failed. The last was {lost}")
+    warnings = [f"warning: made without {show_reasons(shares.absent)}"] if shares.absent else []
     if cut.coverage < Coverage.WHOLE:
-        tally.fail_in_part(b"writes that only the missing nodes have, if any", "too few replicas took part")
-    return [f"warning: made without {show_reasons(shares.absent)}"] if shares.absent else []
+        # All keys had their read quorum, so the file has what clients could read.
+        warnings.append("warning: acknowledged writes that only these nodes have are not in the file, if there are any")
+    return warnings
 
 
 def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, *, saved_by: str) -> None:

@@ -18,9 +18,9 @@ from respkv.cli.units import show_duration
 from respkv.errors import DamageError, RespkvError
 from respkv.ids import NodeId
 from respkv.moments.coverage import Coverage
-from respkv.moments.cut import Cut, Piece, summary_of
-from respkv.moments.shares import Summary
-from respkv.moments.taking import AWAY, BUSY, LEASE_S, RANGES_MAX, READ_BYTES_MAX, Moment
+from respkv.moments.cut import Cut, Piece
+from respkv.moments.shares import TRAILER_BYTES, Summary, read_summary, summary_bytes
+from respkv.moments.taking import AWAY, BUSY, LEASE_S, NO_SHARE, RANGES_MAX, READ_BYTES_MAX, Moment
 
 POLL_S: Final = 0.05
 POLL_MAX_S: Final = 0.5
@@ -48,22 +48,47 @@ class LiveShares:
         """Why members have no share."""
 
     def wait_for_cut(self) -> Cut:
-        """Raises NoMomentError if too many nodes that are up have no share, and RefusedError if too many are down."""
-        summaries: dict[NodeId, Summary] = {}
-        for node, size in self._wait_for_sizes().items():
-            try:
-                summaries[node] = summary_of(node, size=size, read=self.read)
-            except DamageError as error:
-                self.absent[node] = str(error)
+        """Return the cut, which is not whole if many nodes were down from the start.
+
+        If too many others have no share, it raises ShareLostError for nodes that have failed since then, and
+        NoMomentError for nodes that refuse. If some keys are on none of the nodes, it raises RefusedError.
+        """
+        summaries = self._read_summaries(self._wait_for_sizes())
         cut = Cut(summaries, read=self.read) if summaries else None
         refusals = {node: reason for node, reason in self.absent.items() if reason != AWAY}
+        lost = {node: self.absent[node] for node in self._moment.nodes if self.absent.get(node) in {AWAY, NO_SHARE}}
         if cut is not None:
             self.absent = {node: (self.absent | cut.left_out).get(node, AWAY) for node in cut.missing}
-        if refusals and (cut is None or cut.coverage < Coverage.WHOLE):
-            raise NoMomentError(show_reasons(refusals))
+        if cut is None or cut.coverage < Coverage.WHOLE:
+            if lost:
+                raise ShareLostError(show_reasons(lost))
+            if refusals:
+                raise NoMomentError(show_reasons(refusals))
         if cut is None or cut.coverage == Coverage.NONE:
             raise RefusedError(f"too many replicas of some keys are missing: {show_reasons(self.absent)}")
         return cut
+
+    def _read_summaries(self, sizes: dict[NodeId, int]) -> dict[NodeId, Summary]:
+        """Ask all nodes at once, because some may be far away."""
+        ends = [Piece(node, size - TRAILER_BYTES, TRAILER_BYTES) for node, size in sizes.items()]
+        trailers = dict(zip(sizes, self.read(ends), strict=True))
+        pieces: list[Piece] = []
+        for node, end, _ in ends:
+            with self._absent_if_damaged(node):
+                count = summary_bytes(trailers[node])
+                pieces.append(Piece(node, end - count, count))
+        summaries: dict[NodeId, Summary] = {}
+        for piece, data in zip(pieces, self.read(pieces), strict=True):
+            with self._absent_if_damaged(piece.node):
+                summaries[piece.node] = read_summary(data, trailer=trailers[piece.node])
+        return summaries
+
+    @contextmanager
+    def _absent_if_damaged(self, node: NodeId) -> Iterator[None]:
+        try:
+            yield
+        except DamageError as error:
+            self.absent[node] = str(error)
 
     def _wait_for_sizes(self) -> dict[NodeId, int]:
         began = time.monotonic()

@@ -42,6 +42,7 @@ DISK_MARGIN_BYTES: Final = 32 << 20
 """Backups are given up this far above `min-free-disk`, so that they do not make the node refuse writes."""
 DISK_SHORT: Final = "the free disk space would fall below min-free-disk"
 AWAY: Final = "it does not answer"
+NO_SHARE: Final = "it has no share of this backup: it has restarted, or was not asked for a minute"
 BUSY: Final = f"it takes part in {SHARES_MAX} other backups"
 
 Range = tuple[int, int]
@@ -204,7 +205,7 @@ class Shares:
     def _find(self, backup: int) -> _Share:
         share = self._shares.get(backup)
         if share is None:
-            raise ClientError("it has no share of this backup: it has restarted, or was not asked for a minute")
+            raise ClientError(NO_SHARE)
         share.asked_at = self._turn.now
         if share.error is not None:
             raise share.error.with_traceback(None)

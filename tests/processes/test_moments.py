@@ -15,6 +15,7 @@ from respkv.datatypes.dumps import restored
 from respkv.datatypes.rdb import files
 from respkv.moments.taking import SHARES_MAX
 from tests.cli.running import respkv
+from tests.processes.test_save import children_of
 from tools.benchmarks.changes import members_at_rest
 from tools.cluster.harness import running_cluster, wait_until
 
@@ -104,6 +105,34 @@ def test_backups_are_whole_while_a_node_joins_and_another_leaves(tmp_path, capsy
             first.ask("RESPKV", "LEAVE", cluster[1].id)
             wait_until("a node has left", lambda: is_done(3))
     assert "one by one" not in capsys.readouterr().out
+
+
+def test_a_backup_has_both_regions_and_warns_while_the_link_is_cut(tmp_path, capsys):
+    path = tmp_path / "dump.rdb"
+    with running_cluster(tmp_path, count=2, regions=("eu", "us")) as cluster:
+        near, far = cluster.nodes
+        assert far.ask("SET", "far", 1) == b"OK"
+        assert respkv("backup", path, "-p", near.port) == 0
+        assert (values_in(path), "warning" in capsys.readouterr().out) == ({(0, b"far"): [b"1"]}, False)
+        wait_until("the key has crossed", lambda: near.ask("GET", "far"))
+        cluster.link.cut("us")
+        assert near.ask("SET", "near", 2) == b"OK"
+        assert respkv("backup", path, "-p", near.port) == 0
+        assert "writes that only these nodes have are not in the file" in capsys.readouterr().out
+    assert values_in(path) == {(0, b"far"): [b"1"], (0, b"near"): [b"2"]}
+
+
+def test_a_backup_begins_again_if_a_node_that_it_needs_restarts(tmp_path, capsys):
+    path, keys = tmp_path / "dump.rdb", {(0, b"%d" % number) for number in range(50)}
+    directives = ["--replication-factor", "1"]
+    with running_cluster(tmp_path, count=2, directives=directives) as cluster, ThreadPoolExecutor() as pool:
+        assert cluster[0].ask("MSET", *[word for _, key in keys for word in (key, 1)]) == b"OK"
+        backup = pool.submit(respkv, "backup", path, "-p", cluster[0].port)
+        wait_until("a share is being built", lambda: children_of(cluster[1]), every_s=0.001)
+        cluster[1].kill()
+        cluster.start()
+        assert backup.result() == 0
+    assert (set(values_in(path)), "warning" in capsys.readouterr().out) == (keys, False)
 
 
 def test_a_backup_waits_while_the_nodes_take_part_in_too_many_others(tmp_path, capsys):

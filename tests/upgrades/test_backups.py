@@ -1,4 +1,4 @@
-"""Backup, SAVE and restore during and after the upgrade from a release without databases."""
+"""Backup, SAVE and restore during and after upgrades."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from respkv import formats
 from respkv.datatypes.dumps import dumped_string
 from respkv.datatypes.rdb import files
 from tests.cli.running import respkv
-from tests.upgrades.releases import FORMAT_2
+from tests.upgrades.releases import FORMAT_2, FORMAT_6
 from tools.cluster.harness import running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -43,3 +43,24 @@ def test_only_a_restore_into_another_database_switches_the_format(tmp_path, rele
         assert respkv("restore", two_databases, "--replace", "-p", new.port) == 0
         with new.client(db=1) as client:
             assert client.get("b") == b"2"
+
+
+def test_a_moment_needs_enough_new_nodes_and_leaves_the_way_back_open(tmp_path, release, capsys):
+    def back_up(node):
+        assert respkv("backup", path, "-p", node.port) == 0
+        assert [each.key for each in files.File(path.read_bytes()).records()] == [b"a"]
+        return capsys.readouterr().out
+
+    path, earlier = tmp_path / "backup.rdb", [*release(FORMAT_6), "server"]
+    with running_cluster(tmp_path, count=3, start=False) as cluster:
+        new, changed, old = cluster.nodes
+        old.entry = earlier
+        cluster.start()
+        assert new.ask("SET", "a", 1) == b"OK"
+        assert f"warning: made without node {old.id[:8]}: it runs an earlier release" in back_up(new)
+        assert "not of one moment" in back_up(old)
+        changed.kill()
+        changed.entry = earlier
+        cluster.start()
+        assert "not of one moment" in back_up(new)
+        assert new.ask("SAVE") == b"OK"

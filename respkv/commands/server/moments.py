@@ -57,6 +57,12 @@ def _begin(request: Request) -> Steps:
     context = request.context
     context.snapshots.check_quorums()
     moment = yield from taking.take_moment(context.rng.getrandbits(_NUMBER_BITS), context.cluster, context.live)
+    try:
+        # Nodes that have not answered are known to be down by now.
+        context.snapshots.check_quorums()
+    except ClientError:
+        yield from _end(request, moment.backup)
+        raise
     if request.connection.is_internal:
         request.connection.backup = moment.backup
         context.operations.start(_end_with_client(request, moment.backup), on_done=lambda _: None)
