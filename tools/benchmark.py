@@ -20,6 +20,7 @@
     python tools/benchmark.py --backups       time, memory and turns of a backup: beside --baseline, between regions
     python tools/benchmark.py --restore       the longest turn in a restore of each type, and in the flush before it
     python tools/benchmark.py --linearizable  a linearizable database beside etcd: writes, reads, a killed leader
+    python tools/benchmark.py --follow        how long writers stop when a million keys move in with import --follow
     python tools/benchmark.py --regions       two regions behind a slow link: latency, cuts, losses, merging, changes
 
 The peer of one node is Valkey 9, and that of three nodes is Valkey 9 with two replicas. All use `appendfsync everysec`.
@@ -50,6 +51,7 @@ from tools.benchmarks import (  # noqa: E402
     cache,
     changes,
     databases,
+    follow,
     json_scripts,
     large,
     linearizable,
@@ -208,6 +210,7 @@ def main() -> None:
     parser.add_argument("--types", action="store_true")
     parser.add_argument("--backups", nargs="*", choices=backups.ROWS, help="all rows, or these")
     parser.add_argument("--restore", nargs="?", const="", metavar="ROWS", help="all rows, or those with this text")
+    parser.add_argument("--follow", action="store_true")
     parser.add_argument("--test", action="append", choices=PLAIN + TYPES, help="measure only these")
     for name, measurement in MEASUREMENTS.items():
         parser.add_argument(f"--{name}", action="append_const", dest="chosen", const=measurement)
@@ -226,6 +229,8 @@ def main() -> None:
     if arguments.restore is not None:
         restores.run(arguments.scale, only=arguments.restore)
         return
+    if arguments.follow:
+        sys.exit(0 if follow.run(arguments.scale) else 1)
     if arguments.chosen:
         for measurement in arguments.chosen:
             measurement()

@@ -12,6 +12,7 @@
 `ring_changes`  lets nodes leave, and shows before what would move
 `repair`        compares replicas and shows the progress
 `importing`     copies the keys of a running Redis into the cluster
+`follow/`       keeps copying what changes there, and decides when both sides are equal
 `backups`       writes all keys into a file
 `restoring`     writes the keys of such a file into the cluster
 `archive`       shows and checks an archive
@@ -32,6 +33,7 @@
 `redis_masters`  finds the servers that hold all keys together, and follows slots that move
 `redis_databases` finds the databases of a source, and checks those of the cluster
 `redis_source`   reads the keys of one server, each with its expiry
+`redis_libraries` reads the functions of a source, and keeps those of the cluster equal
 `redis_target`   writes keys and functions into the cluster
 `large_keys`     writes a key in pieces
 `interruptions`  lets work clean up before a signal ends the process

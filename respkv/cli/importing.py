@@ -9,17 +9,29 @@ from typing import Annotated, Any, Final
 import redis
 import typer
 
-from respkv.cli.connection import LOOPBACK, Address, UnreachableError, connect, pairs_of, refusal_of
+from respkv.cli.connection import LOOPBACK, Address, UnreachableError, connect
+from respkv.cli.follow.follower import Plan
+from respkv.cli.follow.run import run_following
+from respkv.cli.follow.source import Selection
 from respkv.cli.output import RefusedError, progress_bar
 from respkv.cli.redis_databases import IntoOption, check_target, find_databases, show_databases
+from respkv.cli.redis_libraries import libraries_of
 from respkv.cli.redis_masters import Masters
-from respkv.cli.redis_node import RedisNode, is_unknown
+from respkv.cli.redis_node import RedisNode
 from respkv.cli.redis_target import Writer
 from respkv.cli.tally import Tally
 
 PORT_DEFAULT: Final = 6379
 URL_ADVICE: Final = "Put it into the URL: redis://user:password@host"
 TLS_FILES: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
+
+FollowOption = Annotated[
+    bool, typer.Option("--follow", help="Keep copying what changes, including deletions, until Ctrl-C.")
+]
+ReplaceOption = Annotated[
+    bool,
+    typer.Option("--replace", help="With --follow: use databases that hold keys, and delete those the source lacks."),
+]
 
 
 def run_import(
@@ -37,6 +49,8 @@ def run_import(
     ] = None,
     prefix: Annotated[str, typer.Option(help="Text to put before each name.", show_default="none")] = "",
     into: IntoOption = None,
+    follow: FollowOption = False,
+    replace: ReplaceOption = False,
 ) -> int:
     """Copy the keys of a running Redis or Valkey, with their expiry, and its functions into the cluster.
 
@@ -44,8 +58,11 @@ def run_import(
     0, or into that of --into. The source may be another database of the same cluster.
 
     Of a Redis Cluster, name any node. Keys in the cluster that have the same names are replaced. What is written to
-    Redis meanwhile may be missing: run the command again, or stop the writers first. Keys that were deleted since the
-    last run stay.
+    Redis meanwhile may be missing, and keys that were deleted since the last run stay.
+
+    --follow keeps both sides equal instead. When it says that it has caught up, stop the writers and press Ctrl-C. It
+    copies the rest, and exits with 0 only if both sides are equal. A second Ctrl-C gives up. SIGTERM is like Ctrl-C,
+    but does not wait for writers that are still running.
 
     With rediss://, --cacert, --cert and --key also apply to the source. To use other files there, add
     `?ssl_ca_certs=FILE&ssl_certfile=FILE&ssl_keyfile=FILE` to the URL. If its certificates do not name the addresses of
@@ -54,19 +71,33 @@ def run_import(
     Exit code 0: everything was copied, whole; 1: something was not, and the reason was shown; 2: a server did not
     answer.
     """
-    source, tally = _address_in(url, cluster=address), Tally("copied")
+    source = _address_in(url, cluster=address)
     origin, cluster = RedisNode(source), RedisNode(address)
+    advice = f"`{_url_of(source, 'N')} --into M` copies one database into another"
+    selection = Selection(*(text.encode("utf-8", "surrogateescape") for text in (match or "*", prefix)))
+    if follow:
+        _refuse_same_cluster(origin, cluster, advice="--follow needs another server as its source")
+        plan = Plan(selection, source.options.get("db"), into, replace, has_functions=not match, advice=advice)
+        return run_following(origin, cluster, plan)
+    if replace:
+        raise RefusedError("--replace belongs to --follow. Without that, an import replaces keys and deletes none")
+    return _copy_once(origin, cluster, selection, match=match, into=into, advice=advice)
+
+
+def _copy_once(
+    origin: RedisNode, cluster: RedisNode, selection: Selection, *, match: str | None, into: int | None, advice: str
+) -> int:
+    source, tally, prefix = origin.address, Tally("copied"), selection.prefix
     first = Masters(origin)
     targets = _choose_targets(source, first.nodes, tally, into=into)
     if not prefix and all(number == target for number, target in targets.items()):
-        _refuse_same_cluster(origin, cluster)
-    advice = f"`{_url_of(source, 'N')} --into M` copies one database into another"
+        _refuse_same_cluster(origin, cluster, advice="Name a database in the URL, and another one with --into")
     check_target(cluster, targets.values(), advice=advice)
     place = f"from {', '.join(str(node.address) for node in first.nodes)}"
     try:
-        _copy_keys(origin, cluster, targets, tally, match=match, prefix=prefix.encode("utf-8", "surrogateescape"))
+        _copy_keys(origin, cluster, targets, tally, match=match, prefix=prefix)
         writer = Writer(cluster, tally, is_expiry_absolute=False)
-        count = 0 if match else sum(map(writer.write_library, _libraries_of(first.nodes, tally)))
+        count = 0 if match else sum(map(writer.write_library, libraries_of(first.nodes, tally)))
     except UnreachableError:
         tally.report(place, "the import has not come to its end")
         raise
@@ -140,35 +171,9 @@ def _url_of(source: Address, database: str) -> str:
     return f"unix://{source}?db={database}" if "path" in source.options else f"redis://{source}/{database}"
 
 
-def _refuse_same_cluster(source: RedisNode, cluster: RedisNode) -> None:
+def _refuse_same_cluster(source: RedisNode, cluster: RedisNode, *, advice: str) -> None:
     """Raise RefusedError if two servers are known to have the same keys."""
     theirs, ours = source.info(), cluster.info()
     is_same = any(ours.get(name) and ours[name] == theirs.get(name) for name in ("respkv_cluster_id", "run_id"))
     if is_same or str(source.address) == str(cluster.address):
-        raise RefusedError(
-            f"{source.address} is the cluster itself, so keys would be copied onto themselves. "
-            "Name a database in the URL, and another one with --into"
-        )
-
-
-def _libraries_of(nodes: list[RedisNode], tally: Tally) -> list[bytes]:
-    """Return the sources of the function libraries, which Redis has had since 7.0.
-
-    Each master has its own, usually the same ones.
-    """
-    sources: dict[bytes, None] = {}
-    for node in nodes:
-        (libraries,) = node.ask([b"FUNCTION", b"LIST", b"WITHCODE"])
-        if not isinstance(libraries, Exception):
-            sources |= {dict(zip(each[::2], each[1::2], strict=True))[b"library_code"]: None for each in libraries}
-        elif _libraries_count(node) not in ({"0", None} if is_unknown(libraries) else {"0"}):
-            advice = "The user needs +function|list; --match '*' copies only the keys"
-            tally.fail(b"function libraries", f"the source answered: {refusal_of(libraries)}. {advice}")
-            break
-    return list(sources)
-
-
-def _libraries_count(node: RedisNode) -> str | None:
-    """Return what INFO says, or None. A server that has libraries lacks FUNCTION only if it was renamed."""
-    (info,) = node.ask([b"INFO", b"memory"])
-    return pairs_of(info).get("number_of_libraries") if isinstance(info, bytes) else None
+        raise RefusedError(f"{source.address} is the cluster itself, so keys would be copied onto themselves. {advice}")

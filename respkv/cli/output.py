@@ -129,5 +129,8 @@ def progress_bar(title: str, *, total: int | None = None) -> Iterator[Callable[.
     """
     columns = (TextColumn(title), BarColumn(), TextColumn("{task.fields[said]}", markup=False), TimeElapsedColumn())
     console = Console(stderr=True)
-    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
+    # Lines that are printed meanwhile appear above the bar, unless they are meant for a file.
+    with Progress(
+        *columns, console=console, transient=True, disable=not console.is_terminal, redirect_stdout=sys.stdout.isatty()
+    ) as progress:
         yield partial(progress.update, progress.add_task(title, total=total, said=""))

@@ -39,7 +39,7 @@ def find_databases(nodes: Iterable[RedisNode]) -> dict[int, int] | None:
 def _databases_of(node: RedisNode) -> dict[int, int] | None:
     fields = node.info()
     if fields and "respkv_version" not in fields:
-        return _listed_in(fields)
+        return counts_in(fields)
     if fields and not formats.DATABASES.is_in(int(fields.get("respkv_format", formats.BASE))):
         # SELECT would switch the format, which ends the way back to the former release.
         return {0: node.demand(b"DBSIZE")}
@@ -50,7 +50,7 @@ def _databases_of(node: RedisNode) -> dict[int, int] | None:
             return None
         if isinstance(selected, Exception):
             if "respkv_version" in fields and number < DATABASES:
-                _check_hidden(node, _listed_in(fields), selectable_count=number)
+                _check_hidden(node, counts_in(fields), selectable_count=number)
             return counts
         if isinstance(count, Exception) and str(count).startswith(REPEATED):
             raise RefusedError(f"database {number} cannot be read: {node.address} answered: {count}")
@@ -58,10 +58,10 @@ def _databases_of(node: RedisNode) -> dict[int, int] | None:
     return None
 
 
-def _listed_in(info: dict[str, str]) -> dict[int, int]:
-    """Return the numbers of keys in INFO keyspace. On respkv, they count the copies of one node."""
+def counts_in(info: dict[str, str], field: str = "keys") -> dict[int, int]:
+    """Return the numbers of `keys` or `expires` in INFO keyspace. On respkv, they count the copies of one node."""
     lines = {name[2:]: text for name, text in info.items() if name[:2] == "db" and name[2:].isdigit()}
-    return {int(number): int(text.partition(",")[0].partition("=")[2]) for number, text in lines.items()}
+    return {int(number): int(text.partition(f"{field}=")[2].partition(",")[0]) for number, text in lines.items()}
 
 
 def _check_hidden(node: RedisNode, listed: dict[int, int], *, selectable_count: int) -> None:
@@ -85,7 +85,9 @@ def show_databases(counts: dict[int, int]) -> str:
     return ", ".join(f"{number} ({count} keys)" for number, count in sorted(counts.items()))
 
 
-def check_target(cluster: RedisNode, numbers: Iterable[int], *, advice: str) -> None:
+def check_target(
+    cluster: RedisNode, numbers: Iterable[int], *, advice: str, outcome: str = "nothing was written"
+) -> None:
     """Raise RefusedError unless the cluster has all these databases. `advice` says how to copy one into another."""
     for number in sorted(set(numbers) - {0}, reverse=True):
         if number >= DATABASES:
@@ -95,4 +97,4 @@ def check_target(cluster: RedisNode, numbers: Iterable[int], *, advice: str) -> 
             if not isinstance(selected, Exception):
                 continue
             reason = f"{cluster.address} answered to SELECT: {str(selected).rstrip('.')}"
-        raise RefusedError(f"nothing was written, because database {number} cannot be used: {reason}. {advice}")
+        raise RefusedError(f"{outcome}, because database {number} cannot be used: {reason}. {advice}")

@@ -53,6 +53,35 @@ class Masters:
         self._is_divided = not is_whole and _is_divided(first)
         self._claims = _find_masters(first) if self._is_divided else {}
         self.nodes = list(self._claims) or [first]
+        lines = _lines_of(first) if self._claims else []
+        self._master_ids = _master_ids(lines)
+        self.addresses = [first.address.at(line.host or first.address.host, line.port) for line in lines if line.port]
+        """Those of all nodes of a cluster, including replicas."""
+        self.knows_migrations = bool(lines) or not self._is_divided
+
+    def is_current(self) -> bool:
+        """Return whether the same masters answer, and their slots are as they were."""
+        for node, claim in self._claims.items():
+            try:
+                lines = _lines_of(node)
+            except UnreachableError:
+                return False
+            if [line.claim for line in lines if {"myself", "master"} <= line.flags] != [claim]:
+                return False
+            if not _master_ids(lines) <= self._master_ids:
+                return False
+        return True
+
+    def routes(self) -> tuple[dict[int, RedisNode], dict[int, RedisNode]]:
+        """Return the master of each slot, and the receiver of each that is moving. A single server has neither.
+
+        The masters were asked one after the other, so a slot that moved in between may be missing.
+        """
+        claims = self._claims.items()
+        # At the end of a migration the receiver already owns the slot, and the other master still claims it.
+        owners = {slot: node for node, claim in claims for slot in claim.leaving}
+        owners |= {slot: node for node, claim in claims for slot in claim.owned - claim.leaving}
+        return owners, {slot: node for node, claim in claims for slot in claim.arriving}
 
     def count(self) -> int:
         return sum(int(node.demand(b"DBSIZE")) for node in self.nodes)
@@ -96,7 +125,7 @@ class Masters:
             unsure.update(*[earlier ^ later for earlier, later in zip(before, own.claim, strict=True)])
         if unsure:
             reason = "they have moved meanwhile, or have no master. Run again when the slots stay where they are"
-            tally.fail(f"perhaps keys of the slots {_show_slots(unsure)}".encode(), reason)
+            tally.fail(f"perhaps keys of the slots {show_slots(unsure)}".encode(), reason)
 
 
 def _is_divided(node: RedisNode) -> bool:
@@ -144,8 +173,9 @@ def _find_masters(first: RedisNode) -> dict[RedisNode, Claim]:
         places[master] = [(host, port)]
         owned.setdefault(master, set()).update(range(start, end + 1))
     lines = _lines_of(first)
+    master_ids = _master_ids(lines)
     for line in lines:
-        if line.id in places or ("master" in line.flags and not line.flags & _GONE):
+        if line.id in places or line.id in master_ids:
             places.setdefault(line.id, []).append((line.host or first.address.host, line.port))
     if not lines:
         return {
@@ -183,6 +213,10 @@ def _reach(first: RedisNode, master: str, places: list[tuple[str, int]]) -> tupl
     raise UnreachableError(f"cannot reach the master {master}: {'; '.join(problems)}")
 
 
+def _master_ids(lines: list[_Line]) -> set[str]:
+    return {line.id for line in lines if "master" in line.flags and not line.flags & _GONE}
+
+
 def _own_line(node: RedisNode) -> _Line | None:
     return next((line for line in _lines_of(node) if "myself" in line.flags), None)
 
@@ -212,7 +246,7 @@ def _parse_line(line: str) -> _Line:
     return _Line(words[0], host, int(port), frozenset(words[2].split(",")), claim)
 
 
-def _show_slots(slots: Iterable[int]) -> str:
+def show_slots(slots: Iterable[int]) -> str:
     runs = [[slot for _, slot in run] for _, run in groupby(enumerate(sorted(slots)), lambda pair: pair[1] - pair[0])]
     shown = " ".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs[:RANGES_SHOWN_MAX])
     return f"{shown} and others" if len(runs) > RANGES_SHOWN_MAX else shown

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
+from itertools import compress
 from typing import Any, Final, TypeVar
 
 import redis
@@ -59,9 +60,9 @@ class RedisNode:
         self.address = address
         self.client = connect(address, timeout_s=REPLY_TIMEOUT_S)
         self._is_asking = is_asking
-        self._is_refusing = False
-        """Whether the last request stayed refused. Then the next is not repeated, or an outage would cost half a minute
-        per batch."""
+        self._refusal: Exception | None = None
+        """The error if the last request stayed refused. Then the next is not repeated, or an outage would cost half a
+        minute per batch."""
 
     @property
     def database(self) -> int:
@@ -84,7 +85,7 @@ class RedisNode:
         Each run of `together` commands is only repeated as a whole.
         """
         replies = self._send(commands)
-        for repeat in range(0 if self._is_refusing else REPEATS_MAX):
+        for repeat in range(0 if self._refusal else REPEATS_MAX):
             runs = {place // together for place, reply in enumerate(replies) if _may_repeat(commands[place], reply)}
             if not runs:
                 break
@@ -92,8 +93,12 @@ class RedisNode:
             places = [place for place in range(len(commands)) if place // together in runs]
             for place, reply in zip(places, self._send([commands[place] for place in places]), strict=True):
                 replies[place] = reply
-        self._is_refusing = any(map(_may_repeat, commands, replies))
+        self._refusal = next(compress(replies, map(_may_repeat, commands, replies)), None)
         return replies
+
+    def check_serving(self) -> None:
+        """Raise UnreachableError if the last request stayed refused because of an outage or an overload."""
+        self.checked(self._refusal)
 
     def demand(self, *command: bytes | int) -> Any:
         """Run a command without which the copying cannot go on."""

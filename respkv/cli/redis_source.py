@@ -80,28 +80,34 @@ class KeyReader:
 
     def read(self, match: str | None, slots: Container[int] | None) -> Iterator[list[Item | Large]]:
         """Yield the keys in batches that fit into memory: all, or those of some slots."""
-        options: Command = [b"MATCH", match.encode("utf-8", "surrogateescape")] if match else []
-        for found in _scan(self._node.demand, [b"SCAN"], *options, b"COUNT", SCAN_COUNT):
-            keys = found if slots is None else [key for key in found if key_slot(key) in slots]
-            sizes: dict[bytes, int] = {}
-            for key, usage in zip(keys, self._node.ask(*[[b"MEMORY", b"USAGE", key] for key in keys]), strict=True):
-                size = UNKNOWN_BYTES if isinstance(usage, Exception) else usage or 0
-                if size > BATCH_BYTES_MAX and (pieces := self._pieces_of(key)) is not None:
-                    yield [Large(key, pieces, self._elements(key, size, pieces), partial(self._last_expiry, key))]
-                else:
-                    sizes[key] = size
-            for batch in batched(sizes, sizes.__getitem__, BATCH_BYTES_MAX):
-                items = (
-                    self._dump_in_scripts([key for key in batch if sizes[key] <= PIECE_BYTES])
-                    if self._runs_scripts
-                    else {}
-                )
-                yield [
-                    *filter(None, items.values()),
-                    *self._dump_between_expiries([key for key in batch if key not in items]),
-                ]
-                if self._keeps_siblings:
-                    self._note_siblings(batch)
+        for found in scan_names(self._node, (match or "*").encode("utf-8", "surrogateescape")):
+            yield from self.read_keys(found if slots is None else [key for key in found if key_slot(key) in slots])
+
+    def read_keys(self, keys: list[bytes]) -> Iterator[list[Item | Large]]:
+        """Yield those of some keys that exist, in batches that fit into memory."""
+        sizes: dict[bytes, int] = {}
+        for key, size in zip(keys, self._sizes_of(keys), strict=True):
+            if size > BATCH_BYTES_MAX and (large := self._large(key, size)) is not None:
+                yield [large]
+            else:
+                sizes[key] = size
+        for batch in batched(sizes, sizes.__getitem__, BATCH_BYTES_MAX):
+            small = [key for key in batch if sizes[key] <= PIECE_BYTES]
+            items = self._dump_in_scripts(small) if self._runs_scripts else {}
+            yield [
+                *filter(None, items.values()),
+                *self._dump_between_expiries([key for key in batch if key not in items]),
+            ]
+            if self._keeps_siblings:
+                self._note_siblings(batch)
+
+    def read_in_pieces(self, key: bytes) -> Large | None:
+        """Return a collection of any size, or None if the key is missing or has another type."""
+        return self._large(key, max(*self._sizes_of([key]), 1))
+
+    def _sizes_of(self, keys: list[bytes]) -> list[int]:
+        usages = self._node.ask(*[[b"MEMORY", b"USAGE", key] for key in keys])
+        return [UNKNOWN_BYTES if isinstance(usage, Exception) else usage or 0 for usage in usages]
 
     # --- whole values
 
@@ -118,7 +124,9 @@ class KeyReader:
                 # The error names the command if the server is older than 7.0, or the user may not run it.
                 self._runs_scripts &= "eval_ro" not in str(reply).lower()
             elif reply[0] in _EXACT_IN_LUA:
-                items[key] = None if reply[0] == MISSING or reply[1] is None else Item(key, _expiry(reply[0]), reply[1])
+                items[key] = (
+                    None if reply[0] == MISSING or reply[1] is None else Item(key, expiry_of(reply[0]), reply[1])
+                )
         return items
 
     def _dump_between_expiries(self, keys: list[bytes]) -> Iterator[Item]:
@@ -136,7 +144,7 @@ class KeyReader:
                 elif payload is None or after == MISSING:
                     continue
                 elif before == after or min(before, after) >= 0:
-                    yield Item(key, _expiry(after), payload)
+                    yield Item(key, expiry_of(after), payload)
                 else:
                     changed.append(key)
             keys = changed
@@ -157,10 +165,12 @@ class KeyReader:
 
     # --- pieces
 
-    def _pieces_of(self, key: bytes) -> Pieces[Any] | None:
+    def _large(self, key: bytes, size: int) -> Large | None:
         (name,) = self._node.ask([b"TYPE", key])
         kind = KINDS.visible.get(KINDS.named(name)) if isinstance(name, bytes) else None
-        return None if kind is None else kind.pieces
+        if kind is None or kind.pieces is None:
+            return None
+        return Large(key, kind.pieces, self._elements(key, size, kind.pieces), partial(self._last_expiry, key))
 
     def _elements(self, key: bytes, size: int, pieces: Pieces[Any]) -> Iterator[tuple[bytes, ...]]:
         with suppress(AskError):  # The key has moved on, and `_last_expiry` will say that it is gone.
@@ -220,7 +230,7 @@ class KeyReader:
     def _last_expiry(self, key: bytes) -> int | None:
         with suppress(AskError):
             reply = self._need(self._expiry_verb, key)
-            return None if reply == MISSING else _expiry(reply)
+            return None if reply == MISSING else expiry_of(reply)
         return None
 
     def _need(self, *command: bytes | int) -> Any:
@@ -234,6 +244,12 @@ class KeyReader:
 
     def _answered(self, error: Exception) -> str:
         return f"{self._node.address} answered: {error}"
+
+
+def scan_names(node: RedisNode, pattern: bytes) -> Iterator[list[bytes]]:
+    """Yield the names that match, as SCAN returns them."""
+    options: Command = [] if pattern == b"*" else [b"MATCH", pattern]
+    return _scan(node.demand, [b"SCAN"], *options, b"COUNT", SCAN_COUNT)
 
 
 def _scan(run: Callable[..., Any], command: Command, *options: bytes | int) -> Iterator[list[bytes]]:
@@ -252,6 +268,6 @@ def _has_moved_on(error: Exception) -> bool:
     return type(error) is AskError
 
 
-def _expiry(reply: int) -> int:
+def expiry_of(reply: int) -> int:
     """Return what RESTORE expects: 0 for a key that does not expire, and at least 1 for others."""
     return 0 if reply == NO_EXPIRY else max(reply, 1)

@@ -71,7 +71,11 @@ class Tally:
 
     def report(self, place: str, *notes: str) -> int:
         """Print the result, and return the exit code."""
-        lines = [self.summary(place), *notes]
+        return self.report_failures(self.summary(place), *notes)
+
+    def report_failures(self, *headings: str) -> int:
+        """Print some lines, then all that was not copied, and return the exit code."""
+        lines = list(headings)
         for line, names in zip(self.failures(), self._names.values(), strict=True):
             lines += [line, *[f"  {_show_key(name)}" for name in names[KEYS_SHOWN_MAX:]]]
         if self.failed_count > NAMES_MAX:

@@ -5,6 +5,7 @@
 `writer` encodes replies.
 `budget` bounds the memory of a reply or a result while it is built.
 `replies` checks whether bytes are a complete reply.
+`reply_stream` decodes the replies of a server for the command line
 `numbers` parses numbers as strictly as Redis, and has the arithmetic of INCRBYFLOAT.
 `glob` matches Redis's patterns (KEYS, SCAN MATCH, CONFIG GET) without regular expressions.
 """

@@ -8,5 +8,6 @@ commands.
 `backups` measures `respkv backup`, and `restores` the turns of nodes during `respkv restore`.
 `json_scripts` measures `cjson` in scripts.
 `cache` measures the hit rate of a cache, and whether its memory and its disk level off.
+`follow` measures how long writers stop when a Redis moves in.
 `regions/` measures regions behind a slow link.
 """

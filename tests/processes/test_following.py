@@ -1,0 +1,421 @@
+"""`respkv import --follow` keeps a cluster equal to a Redis, a Valkey or a Redis Cluster that is in use."""
+
+from __future__ import annotations
+
+import signal
+import socket
+import subprocess
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from respkv.placement.slots import key_slot
+from tests.cli.running import respkv
+from tests.support.certificates import Authority
+from tests.support.following import following
+from tests.support.sample_data import LIBRARY, contents, fill
+from tests.support.stock import stock_server
+from tools.cluster.harness import HOST, Cluster, free_ports, wait_until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.stock("redis-server")]
+
+PROGRAMS = [pytest.param(name, marks=pytest.mark.stock(name)) for name in ("redis-server", "redis-8", "valkey-9")]
+SMALL_PIECES = "redis_source.BATCH_BYTES_MAX = 5000"
+
+
+class Server:
+    """A source or the cluster. `server[3]` is a client of a database."""
+
+    def __init__(self, port: int) -> None:
+        self.port, self.url = port, f"redis://{HOST}:{port}"
+
+    def __getitem__(self, database: int) -> Any:
+        return redis.Redis(HOST, self.port, db=database, protocol=2, retry=Retry(NoBackoff(), 0))
+
+    def run(self, *lines: str) -> Any:
+        with self[0] as client:
+            client.response_callbacks.clear()
+            return [client.execute_command(*line.split()) for line in lines][-1]
+
+    def data(self, *databases: int) -> list[dict[bytes, Any]]:
+        """Return the values, and whether each key expires."""
+        return [
+            {key: (expiry > 0, value) for key, (expiry, value) in contents(self[number]).items()}
+            for number in databases or [0]
+        ]
+
+
+@pytest.fixture
+def ours(cluster: Cluster) -> Iterator[Server]:
+    server = Server(cluster[0].port)
+
+    def prepare(timeout_ms: int) -> None:
+        for line in ("FLUSHALL", "FUNCTION FLUSH", f"CONFIG SET request-timeout {timeout_ms}"):
+            wait_until(f"all nodes have run {line}", lambda line=line: cluster[0].ask(*line.split()) == b"OK")
+
+    prepare(10_000)
+    yield server
+    prepare(1000)
+
+
+@pytest.fixture
+def program() -> str:
+    return "redis-server"
+
+
+@pytest.fixture
+def theirs(program: str, tmp_path: Path) -> Iterator[Server]:
+    (port,) = free_ports(1)
+    with stock_server(tmp_path, "--port", str(port), "--enable-debug-command", "yes", program=program):
+        yield Server(port)
+
+
+@contextmanager
+def repeated(write: Callable[[int], object]) -> Iterator[None]:
+    """Write in a thread, again and again."""
+    is_over = threading.Event()
+
+    def repeat() -> None:
+        for number in count():
+            write(number)
+            if is_over.wait(0.02):
+                return
+
+    thread = threading.Thread(target=repeat)
+    thread.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()
+
+
+def groups_of(client: Any, key: str) -> list[Any]:
+    return [
+        (
+            group["name"],
+            group["last-delivered-id"],
+            [(each["message_id"], each["consumer"]) for each in client.xpending_range(key, group["name"], "-", "+", 9)],
+        )
+        for group in client.xinfo_groups(key)
+    ]
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_all_changes_arrive_also_those_that_the_source_does_not_name(theirs: Server, ours: Server) -> None:
+    fill(theirs[0])
+    theirs.run("XADD s 1-1 f v", "XADD s 2-1 f v", "XADD s 3-1 f v", "XGROUP CREATE s g 0", "XGROUP CREATE s old 0")
+    theirs.run(
+        "PFADD sparse a b", f"PFADD dense {' '.join(map(str, range(9000)))}", "PFCOUNT dense", "SETBIT bits 999999 1"
+    )
+    theirs.run("INCRBY number 7", "SADD numbers 1 2", "ZADD zero -0 a 1e300 b", "XGROUP CREATE empty g $ MKSTREAM")
+    theirs[0].set("", "", ex=1000)
+    theirs[0].function_load(LIBRARY)
+    ours[0].function_load(LIBRARY.replace("mine", "own").replace("hello", "own"))
+    with following(theirs.url, ours.port, setup=SMALL_PIECES) as process:
+        process.wait_for("caught up")
+        theirs.run("DEL list:5", "RENAME set:5 renamed", "PERSIST hash:5", "EXPIRE zset:5 1000", "MOVE string:5 3")
+        theirs.run("LPOP list:1500", "HSET hash:1500 new 1", "ZADD zset:1500 -2 new", "DEL set:1500", "SET list:1 a")
+        wait_until("the changes have arrived", lambda: ours[3].exists("string:5") and ours[0].exists("renamed"))
+        theirs.run("XREADGROUP GROUP g c COUNT 2 STREAMS s >", "XACK s g 1-1", "XCLAIM s g d 0 2-1")
+        theirs.run("XGROUP DESTROY s old", "FUNCTION DELETE mine", "SET last 1")
+        theirs[0].function_load(LIBRARY.replace("mine", "later").replace("'hi'", "'later'"))
+        said = process.end()
+    assert "(databases 0, 3)" in said
+    assert "again" not in said
+    assert ours.data(0, 3) == theirs.data(0, 3)
+    assert groups_of(ours[0], "s") == [(b"g", b"2-1", [(b"2-1", b"d")])]
+    assert (ours.run("FCALL hello 0"), ours.run("FCALL own 0")) == (b"later", b"hi")
+
+
+def test_all_keys_are_compared_again_when_names_are_missing(theirs: Server, ours: Server) -> None:
+    theirs.run("MSET a 1 b 2 c 3", "MOVE c 1")
+    many = " ".join(f"many{number} 1" for number in range(51))
+    with following(theirs.url, ours.port, setup="changes.NAMES_MAX = 50") as process:
+        process.wait_for("caught up")
+        for server, lines, reason in [
+            (theirs, ["SWAPDB 0 1"], "has run SWAPDB"),
+            (theirs, ["SWAPDB 0 1", "CONFIG RESETSTAT"], "has run SWAPDB"),
+            (theirs, ["CLIENT KILL TYPE normal", "DEL a", "SET b new"], f"{theirs.port} was lost"),
+            (ours, ["CLIENT KILL TYPE normal", "SET foreign 1", "SET b foreign"], f"{ours.port} was lost"),
+            (ours, ["FLUSHALL"], "any key may have changed"),
+            (theirs, ["FLUSHDB", "SET d 4"], "any key may have changed"),
+            (theirs, [f"MSET {many}", "DEL " + " ".join(many.split()[2::2])], "too many keys have changed"),
+        ]:
+            with process.frozen():
+                server.run(*lines)
+            process.wait_for(reason, "caught up")
+            wait_until(f"both are equal after {lines}", lambda: ours.data(0, 1) == theirs.data(0, 1))
+        with process.frozen():
+            theirs.run("SWAPDB 0 2")
+            process.process.send_signal(signal.SIGTERM)
+        process.end(None)
+    assert ours.data(0, 1, 2) == theirs.data(0, 1, 2)
+
+
+def test_writes_to_the_cluster_are_undone_in_each_type(theirs: Server, ours: Server) -> None:
+    """Only the comparison of values can find these: the source names nothing, and the numbers of keys stay."""
+    fill(theirs[0])
+    theirs.run("ZADD zset:5 -1 score", "XGROUP CREATE stream:5 g 0")
+    with following(theirs.url, ours.port, setup=SMALL_PIECES) as process:
+        process.wait_for("caught up")
+        with process.frozen():
+            for size in (5, 1500):
+                ours.run(f"APPEND string:{size} x", f"LMOVE list:{size} list:{size} LEFT RIGHT", f"SPOP set:{size}")
+                ours.run(f"HSET hash:{size} f v", f"ZADD zset:{size} -2 score")
+            ours.run("EXPIRE list:1 1000", "PERSIST hash:1", "XGROUP SETID stream:5 g $", "RENAME set:1 other")
+        process.end()
+    assert ours.data() == theirs.data()
+    assert groups_of(ours[0], "stream:5") == groups_of(theirs[0], "stream:5")
+
+
+@pytest.mark.parametrize("program", PROGRAMS[1:2])
+def test_keys_and_fields_that_expire_are_no_writers(theirs: Server, ours: Server) -> None:
+    theirs.run("SET lasting 1", "DEBUG SET-ACTIVE-EXPIRE 0", "SET uncollected 1 PX 1")
+    with following(theirs.url, ours.port) as process, following(theirs.url + "/0", ours.port, "--into", 1) as second:
+        second.wait_for("caught up")
+        process.wait_for("caught up")
+        theirs.run("SET uncollected 1 PX 1")
+        second.end()
+        theirs.run("DEBUG SET-ACTIVE-EXPIRE 1")
+        with theirs[0].pipeline() as pipeline:
+            for number in range(1, 60):
+                pipeline.set(f"key{number}", 1, px=number * 150)
+                for key in ("hash", f"hash{number}"):
+                    pipeline.hset(key, number, 1).hpexpire(key, number * 150, number)
+            pipeline.execute()
+        assert "have not stopped" not in process.end(signal.SIGTERM)
+
+
+@pytest.mark.parametrize("ending", ["they stop", "second signal", "SIGTERM"])
+def test_writers_that_have_not_stopped_are_named(theirs: Server, ours: Server, ending: str) -> None:
+    """The writer keeps changing a list that travels in pieces."""
+    source = theirs[0]
+    source.rpush("busy", *range(5000))
+    with following(theirs.url, ours.port, setup=SMALL_PIECES) as process:
+        with repeated(lambda number: source.pipeline().lpop("busy").rpush("busy", number).execute()):
+            process.wait_for("caught up")
+            source.set("small", 1)
+            wait_until("other keys get their turn", lambda: ours[0].exists("small"))
+            process.process.send_signal(signal.SIGTERM if ending == "SIGTERM" else signal.SIGINT)
+            process.wait_for("the writers have not stopped. Still changing: busy")
+            if ending != "they stop":
+                process.end(signal.SIGINT if ending == "second signal" else None, code=1)
+                return
+        process.end(None)
+    assert ours.data() == theirs.data()
+
+
+def test_only_the_chosen_keys_are_touched(theirs: Server, ours: Server, capsys: pytest.CaptureFixture[str]) -> None:
+    theirs[2].mset({"user:1": 1, "user:2": 2, "user:10": 10, "job": 1})
+    own = {b"own": b"1", b"[a]job": b"2", b"auser:3": b"3"}
+    ours[5].mset({**own, "[a]user:3": "stale"})
+    options = ("--into", 5, "--match", "user:?", "--prefix", "[a]")
+    assert respkv("import", theirs.url, "--follow", "-p", ours.port, *options) == 1
+    assert "nothing was written, because database 5 of the cluster has keys" in capsys.readouterr().err
+    with following(theirs.url + "/2", ours.port, *options, "--replace") as process, ExitStack() as stack:
+        stack.enter_context(repeated(lambda number: (theirs[2].set("job", number), theirs[0].set("user:1", number))))
+        process.wait_for("caught up")
+        theirs[2].pipeline().delete("user:2").set("user:4", 4).set("user:40", 4).execute()
+        assert "(database 2 as 5)" in process.end(signal.SIGTERM)
+    assert {key: ours[5].get(key) for key in ours[5].scan_iter()} == {**own, b"[a]user:1": b"1", b"[a]user:4": b"4"}
+    assert ours[0].dbsize() == 0
+
+
+@pytest.mark.stock("openssl")
+def test_a_user_with_tls_is_told_which_right_is_missing(
+    ours: Server, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    authority, (port, tls_port) = Authority(tmp_path / "ca"), free_ports(2)
+    authority.issue("own")
+    ca, cert, key = map(authority.path, ("ca.crt", "own.crt", "own.key"))
+    tls = ("--tls-port", str(tls_port), "--tls-ca-cert-file", ca, "--tls-cert-file", cert, "--tls-key-file", key)
+    url, options = f"rediss://reader:x@{HOST}:{tls_port}", ("--cacert", ca, "--cert", cert, "--key", key)
+    user = "ACL SETUSER reader reset on >x ~a* +@read +@connection +info +function|list"
+    with stock_server(tmp_path, "--port", str(port), *tls):
+        theirs = Server(port)
+        for right in ("info", "client|tracking"):
+            theirs.run("SET a 1", f"{user} -{right}")
+            assert respkv("import", url, "--follow", "-p", ours.port, *options) == 1
+            assert f"+{right}" in capsys.readouterr().err
+        theirs.run(user)
+        with following(url, ours.port, *options) as process:
+            process.wait_for("caught up")
+            theirs.run("SET a 2")
+            process.end()
+        with following(url, ours.port, *options, "--replace") as process:
+            process.wait_for("caught up")
+            theirs.run("SET secret 1")
+            assert "not copied: secret: " in process.end(code=1)
+    assert ours.data() == [{b"a": (False, b"2")}]
+
+
+def test_a_source_that_stays_away_is_not_called_equal(ours: Server, theirs: Server) -> None:
+    theirs.run("SET a 1")
+    with following(theirs.url, ours.port, setup="run.OUTAGE_S_MAX = 0") as process:
+        process.wait_for("caught up")
+        with socket.create_server((HOST, 0)) as silent:
+            theirs.run(f"REPLICAOF {HOST} {silent.getsockname()[1]}")
+            assert "a replica that has lost its master" in process.end(code=1)
+            theirs.run("REPLICAOF NO ONE")
+    with following(theirs.url, ours.port, "--replace", setup="run.OUTAGE_S_MAX = 0") as process:
+        process.wait_for("caught up")
+        theirs[0].shutdown(nosave=True)
+        process.wait_for("Trying again")
+        process.end(code=2)
+    assert ours[0].get("a") == b"1"
+
+
+def test_a_source_that_restarts_is_waited_for_while_it_loads(ours: Server, tmp_path: Path) -> None:
+    theirs = Server(*free_ports(1))
+    slowly = ("--key-load-delay", "150000", "--loading-process-events-interval-bytes", "1024", "--rdbcompression", "no")
+    with ExitStack() as stack:
+        with stock_server(tmp_path, "--port", str(theirs.port), *slowly):
+            theirs[0].mset(dict.fromkeys(range(20), "v" * 2000))
+            theirs.run("SAVE", "SET lost 1", "SET 1 lost")
+            process = stack.enter_context(following(theirs.url, ours.port))
+            process.wait_for("caught up")
+        stack.enter_context(stock_server(tmp_path, "--port", str(theirs.port), *slowly))
+        process.wait_for("comparing all keys again", "caught up")
+        process.end()
+    assert ours.data() == [{b"%d" % number: (False, b"v" * 2000) for number in range(20)}]
+
+
+def test_a_key_whose_copy_never_becomes_equal_is_named(theirs: Server, ours: Server) -> None:
+    theirs.run("RPUSH list a", "SET string a")
+    with following(theirs.url, ours.port, setup="equality.are_payloads_equal = lambda *_, **__: False") as process:
+        process.wait_for("caught up")
+        assert "not copied: list: it differs after each copy" in process.end(code=1)
+
+
+def test_a_key_that_only_the_counts_show_is_found(theirs: Server, ours: Server) -> None:
+    """This stands for a server that changes keys without naming them."""
+    theirs.run("SET a 1")
+    with following(theirs.url, ours.port, setup="source.Selection.of_source = lambda *_: []") as process:
+        process.wait_for("caught up")
+        theirs.run("MSET b 2 c 3 d 4")
+        assert "the source counts 4 keys, and the cluster 1" in process.end()
+    assert ours.data() == theirs.data()
+
+
+def test_respkv_is_not_followed(cluster: Cluster, theirs: Server, capsys: pytest.CaptureFixture[str]) -> None:
+    assert respkv("import", Server(cluster[0].port).url, "--follow", "-p", theirs.port) == 1
+    assert "only follows Redis and Valkey" in capsys.readouterr().err
+
+
+# --- Redis Cluster
+
+
+@pytest.fixture
+def shards(program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Server]]:
+    """Two masters, and a replica of the first."""
+    ports = free_ports(6)
+    with ExitStack() as stack:
+        for port, bus in zip(ports[:3], ports[3:], strict=True):
+            options = ["--port", str(port), "--cluster-enabled", "yes", "--cluster-port", str(bus)]
+            options += ["--repl-diskless-sync-delay", "0", "--cluster-node-timeout", "3000"]
+            stack.enter_context(stock_server(tmp_path_factory.mktemp("redis"), *options, program=program))
+        first, second, replica = servers = [Server(port) for port in ports[:3]]
+        first.run("CLUSTER SET-CONFIG-EPOCH 1", "CLUSTER ADDSLOTSRANGE 0 8191")
+        second.run("CLUSTER SET-CONFIG-EPOCH 2", "CLUSTER ADDSLOTSRANGE 8192 16383")
+        for port, bus in zip(ports[1:3], ports[4:], strict=True):
+            first.run(f"CLUSTER MEET {HOST} {port} {bus}")
+        wait_until("all know all slots", lambda: all(b"state:ok" in each.run("CLUSTER INFO") for each in servers))
+        replica.run(f"CLUSTER REPLICATE {id_of(first)}")
+        wait_until("the replica has synced", lambda: b"master_link_status:up" in replica.run("INFO replication"))
+        wait_until("all know the replica", lambda: all(b"slave" in each.run("CLUSTER NODES") for each in servers))
+        yield servers
+
+
+def id_of(server: Server) -> str:
+    return str(server.run("CLUSTER MYID").decode())
+
+
+@pytest.mark.parametrize("program", PROGRAMS[::2])
+def test_a_cluster_is_followed_through_a_migration_and_a_failover(shards: list[Server], ours: Server) -> None:
+    first, second, replica = shards
+    slot = key_slot(b"b")
+    first.run("MSET {b}1 1 {b}2 2 {b}3 3 {b}4 4", "MSET {c}1 1 {c}2 2")
+    second.run("SET a 1")
+    with following(first.url, ours.port) as process:
+        process.wait_for("caught up")
+        second.run(f"CLUSTER SETSLOT {slot} IMPORTING {id_of(first)}")
+        first.run(f"CLUSTER SETSLOT {slot} MIGRATING {id_of(second)}", "DEL {b}4")
+        first[0].migrate(HOST, second.port, ["{b}1"], 0, 5000)
+        second.run("ASKING", "SET {b}new 5")
+        first.run("SET {b}2 half")
+        wanted = [b"1", b"half", None, b"5"]
+        wait_until("both halves arrive", lambda: ours.run("MGET {b}1 {b}2 {b}4 {b}new") == wanted)
+        first[0].migrate(HOST, second.port, ["{b}2", "{b}3"], 0, 5000)
+        for each in (second, first):
+            each.run(f"CLUSTER SETSLOT {slot} NODE {id_of(second)}")
+        second.run("SET {b}3 moved")
+        wait_until("the slot is read at its new master", lambda: ours[0].get("{b}3") == b"moved")
+        assert "comparing all keys again" not in process.said
+        first.run("WAIT 1 10000")
+        with process.frozen():
+            first[0].shutdown(nosave=True)
+            replica.run("CLUSTER FAILOVER TAKEOVER")
+            wait_until("the replica serves", lambda: b"state:ok" in replica.run("CLUSTER INFO"))
+            replica.run("DEL {c}1", "SET {c}2 later")
+        process.wait_for("comparing all keys again", "caught up")
+        second.run("SET a last")
+        process.end()
+    assert ours.data() == [replica.data()[0] | second.data()[0]]
+    assert len(ours.data()[0]) == 6
+
+
+@pytest.mark.parametrize("program", PROGRAMS[1:])
+def test_a_slot_that_moves_as_a_whole_is_followed(shards: list[Server], ours: Server, program: str) -> None:
+    first, second, _ = shards
+    slot = key_slot(b"b")
+    first.run("MSET {b}1 1 {b}2 2 {b}3 3")
+    with following(first.url, ours.port) as process:
+        process.wait_for("caught up")
+        with process.frozen():
+            first.run("SET {b}1 before")
+            if program == "valkey-9":
+                first.run(f"CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id_of(second)}")
+            else:
+                second.run(f"CLUSTER MIGRATION IMPORT {slot} {slot}")
+            wait_until("the slot has moved", lambda: f" {slot}".encode() in own_line(second).partition(b"connected")[2])
+            second.run("DEL {b}2")
+        process.end()
+    assert ours.data() == [{b"{b}1": (False, b"before"), b"{b}3": (False, b"3")}]
+
+
+@pytest.mark.stock("redis-cli")
+def test_slots_that_move_all_the_time_are_followed(shards: list[Server], ours: Server) -> None:
+    """A slot that moved between the questions to two masters was taken for one without a master."""
+    first, second, _ = shards
+    with redis.RedisCluster(HOST, first.port) as source, following(first.url, ours.port) as process:
+        source.mset_nonatomic({f"key{number}": number for number in range(1000)})
+        command = [
+            "redis-cli",
+            "--cluster",
+            "reshard",
+            f"{HOST}:{first.port}",
+            "--cluster-yes",
+            "--cluster-slots",
+            "1000",
+        ]
+        command += ["--cluster-from", id_of(second), "--cluster-to", id_of(first)]
+        with repeated(lambda number: (source.delete(f"key{number}"), source.set(f"key{number + 500}", "later"))):
+            subprocess.run(command, stdout=subprocess.DEVNULL, check=True, timeout=300)
+        process.wait_for("caught up")
+        process.end()
+    names = first[0].keys() + second[0].keys()
+    with redis.RedisCluster(HOST, first.port) as source:
+        assert (ours[0].dbsize(), ours[0].mget(names)) == (len(names), source.mget_nonatomic(names))
+
+
+def own_line(server: Server) -> bytes:
+    return next(line for line in server.run("CLUSTER NODES").splitlines() if b"myself" in line)

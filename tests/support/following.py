@@ -1,0 +1,68 @@
+"""Runs `respkv import --follow` as a process, and reads what it prints."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tools.cluster.harness import wait_until
+
+PATIENCE_S = 120
+
+
+class Following:
+    def __init__(self, process: subprocess.Popen[bytes], output: Path) -> None:
+        self.process, self._output, self._read_until = process, output, 0
+
+    @property
+    def said(self) -> str:
+        return self._output.read_text()
+
+    def wait_for(self, *texts: str) -> None:
+        """Wait until it has printed these texts, in this order and after those that were waited for before."""
+        for text in texts:
+            wait_until(
+                f"it says {text!r}",
+                lambda text=text: text in self.said[self._read_until :] or self.process.poll() is not None,
+                within_s=PATIENCE_S,
+            )
+            assert text in self.said[self._read_until :], self.said
+            self._read_until = self.said.index(text, self._read_until) + len(text)
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Stop the process, so that it learns of some changes together."""
+        self.process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.process.send_signal(signal.SIGCONT)
+
+    def end(self, number: int | None = signal.SIGINT, *, code: int = 0) -> str:
+        """Send a signal, check the exit code, and return all output."""
+        if number:
+            self.process.send_signal(number)
+        assert self.process.wait(PATIENCE_S) == code, self.said
+        assert ("both sides are equal" in self.said) == (code == 0), self.said
+        return self.said
+
+
+@contextmanager
+def following(url: str, port: int, *options: object, setup: str = "") -> Iterator[Following]:
+    """`setup` is code that runs first, such as a lower limit."""
+    imports = "from respkv.cli.follow import changes, equality, run, source\nfrom respkv.cli import entry, redis_source"
+    program = f"{imports}\n{setup}\nraise SystemExit(entry.main())"
+    command = [sys.executable, "-c", program, "import", url, "--follow", "-p", str(port), *map(str, options)]
+    with tempfile.NamedTemporaryFile() as output:
+        process = subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT)
+        try:
+            yield Following(process, Path(output.name))
+        finally:
+            process.kill()
+            process.wait()
+            print(Path(output.name).read_text())  # noqa: T201
