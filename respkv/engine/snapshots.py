@@ -14,7 +14,7 @@ from typing import Final
 
 from respkv.config.settings import Settings
 from respkv.coordinator.operations import Operations
-from respkv.errors import ClientError
+from respkv.errors import ClientError, NoQuorumError
 from respkv.moments.taking import DISK_MARGIN_BYTES, DISK_SHORT
 from respkv.resp.writer import OK
 from respkv.transport.steps import Pause, Result, Steps, Until
@@ -80,8 +80,12 @@ class Snapshots:
 
     def check_quorums(self) -> None:
         """Raise ClientError unless all keys can be read."""
-        for partition in self._coordinator.table.ring.partitions:
-            self._coordinator.reads.check_partition(partition, None)
+        ring = self._coordinator.table.ring
+        for partition in ring.partitions:
+            try:
+                self._coordinator.reads.check_partition(partition, None)
+            except NoQuorumError as error:
+                raise NoQuorumError(f"database {ring.layout.database(partition)} cannot be read: {error}") from None
 
     def cancel(self) -> None:
         """Give up the snapshot that is in progress, if there is one."""

@@ -45,8 +45,8 @@ def test_rules_are_enforced(rules: str, allowed: str, denied: str) -> None:
 
 
 def test_rules_about_commands_of_other_servers_are_kept_and_cost_nothing() -> None:
-    user = user_with("on ~* &* +@all -replicaof -@json +JSON.GET -psync +psync")
-    assert user.shown() == b"on sanitize-payload ~* &* +@all -replicaof -@json +json.get +psync"
+    user = user_with("on ~* &* +@all -replicaof -@json +JSON.GET -failover +failover")
+    assert user.shown() == b"on sanitize-payload ~* &* +@all -replicaof -@json +json.get +failover"
     assert not user.is_restricted
 
 

@@ -196,7 +196,7 @@ def test_every_command_has_a_summary_and_its_syntax() -> None:
     accept_more = {
         entry.name for entry in all_entries() if entry.arity < 0 and not entry.subcommands and not entry.syntax
     }
-    assert accept_more == {"QUIT"}
+    assert accept_more == {"QUIT", "REPLCONF"}
 
 
 def test_flags_of_arguments_are_simple_strings() -> None:

@@ -23,6 +23,7 @@ from respkv.datatypes.rdb import files
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET
 from tests.cli.running import respkv
 from tests.support.sample_data import EXPIRY_MS, LIBRARY, contents, fill
+from tests.support.snapshots import forbid_moments
 from tests.support.stock import stock_server
 from tools.cluster.harness import Cluster, free_ports, wait_until
 
@@ -125,11 +126,7 @@ def test_a_long_list_is_copied_as_it_was_at_one_moment(
 
 @pytest.fixture
 def key_by_key(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make backups as a user who may not take a moment."""
-    assert cluster[0].ask("ACL", "SETUSER", "plain", "on", ">x", "~*", "+@all", "-respkv|moment") == b"OK"
-    wait_until("all nodes know it", lambda: all(each.ask("AUTH", "plain", "x") == b"OK" for each in cluster.running))
-    monkeypatch.setenv("RESPKV_USER", "plain")
-    monkeypatch.setenv("REDISCLI_AUTH", "x")
+    forbid_moments(cluster, monkeypatch)
 
 
 def entries_in(path: Path) -> list[files.Entry]:

@@ -7,6 +7,7 @@ import pytest
 from respkv.cli import redis_node
 from respkv.datatypes.rdb import files
 from tests.cli.running import respkv
+from tests.support.snapshots import forbid_moments
 from tools.cluster.harness import running_cluster, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -69,11 +70,17 @@ def test_a_backup_names_the_database_that_has_no_quorum(tmp_path, capsys, monkey
 
 
 @pytest.mark.slow
-def test_a_node_with_fewer_databases_hides_none_and_takes_none(tmp_path, capsys):
+def test_a_node_with_fewer_databases_hides_none_and_takes_none(tmp_path, capsys, monkeypatch):
     with running_cluster(tmp_path, count=2, directives=["--replication-factor", "1"], start=False) as cluster:
         whole, limited, path = *cluster.nodes, tmp_path / "backup.rdb"
         limited.start("--databases", "1")
         cluster.start()
+        put(whole, KEYS)
+        assert respkv("backup", path, "-p", limited.port) == 0
+        assert saved_in(path) == KEYS
+
+        whole.ask("FLUSHALL")
+        forbid_moments(cluster, monkeypatch)
         put(whole, {0: KEYS[0]})
         assert respkv("backup", path, "-p", limited.port) == 0
         assert "warning: the configuration of" in capsys.readouterr().err

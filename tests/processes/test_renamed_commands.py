@@ -7,6 +7,7 @@ import redis
 
 from tests.cli.running import respkv
 from tests.support.sample_data import LIBRARY
+from tests.support.snapshots import forbid_moments
 from tests.support.stock import stock_server
 from tools.cluster.harness import free_ports, running_cluster
 from tools.cluster.wire import is_error
@@ -14,7 +15,7 @@ from tools.cluster.wire import is_error
 pytestmark = pytest.mark.cluster
 
 
-def test_tools_work_without_config_and_name_a_command_that_they_miss(tmp_path, capsys):
+def test_tools_work_without_config_and_name_a_command_that_they_miss(tmp_path, capsys, monkeypatch):
     with running_cluster(tmp_path / "cluster", count=1, directives=["--rename-command", "CONFIG", ""]) as cluster:
         node, backup = cluster[0], tmp_path / "dump.rdb"
         assert is_error(node.ask("CONFIG", "GET", "port"), "ERR unknown command")
@@ -27,6 +28,7 @@ def test_tools_work_without_config_and_name_a_command_that_they_miss(tmp_path, c
         node.kill()
         node.start("--rename-command", "SCAN", "")
         cluster.wait_ready()
+        forbid_moments(cluster, monkeypatch)
         assert respkv("backup", tmp_path / "other.rdb", "-p", node.port) == 2
         assert "unknown command 'SCAN'. This tool needs it" in " ".join(capsys.readouterr().err.split())
 

@@ -7,14 +7,13 @@ import resource
 import signal
 import ssl
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 import redis
 
-from respkv.datatypes.rdb import files
 from tests.support.certificates import Authority
 from tests.support.sample_data import LIBRARY, contents, fill
+from tests.support.snapshots import is_running, keys_in, stop_snapshot_child
 from tests.support.stock import stock_server
 from tools.cluster.harness import free_ports, running_cluster, wait_until
 from tools.cluster.wire import packed
@@ -28,34 +27,6 @@ OF_REDIS = b"REDIS0003\xfe\x00\x00\x04name\x05value\xff"
 def node(tmp_path):
     with running_cluster(tmp_path, count=1) as cluster:
         yield cluster[0]
-
-
-def keys_in(path):
-    return sorted(each.key for each in files.File(path.read_bytes()).records() if isinstance(each, files.Entry))
-
-
-def children_of(node):
-    tasks = Path(f"/proc/{node.pid}/task")
-    return [int(pid) for each in tasks.glob("*/children") for pid in each.read_text().split()]
-
-
-def is_running(pid):
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return False
-
-
-def stop_snapshot_child(node):
-    """Wait for the process that writes a snapshot, stop it with SIGSTOP, and return its id."""
-
-    def find():
-        with suppress(FileNotFoundError, ProcessLookupError):
-            return [pid for pid in children_of(node) if b"respkv snapshot" in Path(f"/proc/{pid}/cmdline").read_bytes()]
-
-    (child,) = wait_until("the child runs", find)
-    os.kill(child, signal.SIGSTOP)
-    return child
 
 
 def begin_stuck_snapshot(node):

@@ -13,9 +13,9 @@ import pytest
 from respkv.datatypes.rdb import files
 from respkv.engine.syncs import SYNCS_MAX
 from respkv.moments.taking import LEASE_S
-from tests.processes.test_save import is_running, keys_in, stop_snapshot_child
 from tests.support.certificates import Authority
 from tests.support.sample_data import LIBRARY
+from tests.support.snapshots import is_running, keys_in, stop_snapshot_child
 from tests.support.stock import StockConnection, stock_server
 from tools import programs
 from tools.cluster.harness import PATIENCE_S, free_ports, running_cluster, wait_until

@@ -96,6 +96,8 @@ def _filled(
     folder: Path, keys: int, *directives: str, regions: Sequence[str] = (), program: Sequence[str] = PROGRAM
 ) -> Iterator[Cluster]:
     count = 3 * max(len(regions), 1)
+    # The keys are written in one pipeline, of which no command may fail.
+    directives += ("--request-timeout", "60000")
     with running_cluster(folder, count=count, directives=directives, regions=regions, start=False) as cluster:
         for node in cluster.nodes:
             node.entry = [*program, "server"]

@@ -26,14 +26,14 @@ _OF_REPLICAS: Final = frozenset({b"listening-port", b"ip-address", b"ack", b"get
 
 
 @command(
-    "REPLCONF [option value [option value ...]]",
+    "REPLCONF",
     arity=-1,
     flags="admin noscript loading stale allow_busy",
     group="server",
     since="3.0.0",
 )
 def replconf(request: Request) -> bytes:
-    """Chooses what SYNC sends on this connection."""
+    """Chooses what SYNC sends on this connection, with pairs of options and values."""
     client, words = request.connection, request.words
     if len(words) % 2 == 0:
         raise SyntaxProblemError
@@ -82,7 +82,7 @@ def sync(request: Request) -> Steps:
     return reply.value
 
 
-@command("PSYNC replicationid offset:integer", arity=-3, flags=_FLAGS, group="server", since="2.8.0")
+@command("PSYNC replicationid offset:integer", arity=-3, flags=_FLAGS, group="server", since="2.8.0", unsupported=True)
 def psync(request: Request) -> bytes:
-    """Returns an error, because a node has no replicas that follow it."""
+    """Returns an error, because no Redis can follow a node as its replica."""
     raise request.context.syncs.refuse_replica(request.connection)
