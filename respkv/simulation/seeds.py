@@ -25,7 +25,7 @@ RULES = ((2, 2), (1, 3), (2, 3), (3, 2), (3, 3))
 """Pairs of R and W that overlap when three nodes hold a key."""
 AWAY_FAULTS = ("clock", "cut", "reset", "slow-disk", "slow-link", "stop", "term")
 HALF_AN_HOUR_MS = 1_800_000
-BACKUPS_RATIO = 0.2
+BACKUPS_RATIO = 1 / 6
 MAJORITIES = {"replication-factor": "3", "read-quorum": "quorum", "write-quorum": "quorum"}
 
 
