@@ -11,7 +11,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -116,12 +116,10 @@ def _measure(cluster: Cluster, path: Path, database: int) -> str:
     return "".join(f"{1000 * each:9.0f}" for each in turns_s) + f"{seconds[0]:9.1f}"
 
 
-def run(
-    scale: float, *, only: str = "", databases: Sequence[int] = (0, LINEARIZABLE), more: Sequence[str] = ()
-) -> None:
-    """Print the table. `only` is a part of the titles of some rows, and `more` are directives."""
+def run(scale: float, *, only: str = "") -> None:
+    """Print the table. `only` is a part of the titles of some rows."""
     # A node that waits for the processor must not cause a retry.
-    directives = ("--request-timeout", "10000", *more)
+    directives = ("--request-timeout", "10000")
     with tempfile.TemporaryDirectory() as name, running_cluster(Path(name), count=3, directives=directives) as cluster:
         cluster[0].ask("CONFIG", "SET", f"db{LINEARIZABLE}-consistency", "linearizable")
         path = Path(name) / "dump.rdb"
@@ -129,6 +127,6 @@ def run(
         for title, make in rows(max(int(ELEMENTS * scale), 1)).items():
             if only in title:
                 _write_file(path, make(), are_bitmaps=title.startswith(BITMAP))
-                for database in databases:
+                for database in (0, LINEARIZABLE):
                     kind = "linearizable" if database == LINEARIZABLE else "available"
                     print(f"{title:30}{kind:>13}{_measure(cluster, path, database)}", flush=True)
