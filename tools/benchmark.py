@@ -18,6 +18,7 @@
     python tools/benchmark.py --databases     database 1 beside database 0, through its leader
     python tools/benchmark.py --million       a database with a million keys: turns while it is compared, moved, flushed
     python tools/benchmark.py --backups       time, memory and turns of a backup: beside --baseline, between regions
+    python tools/benchmark.py --archive       the rates of clients with an archive, beside those without one
     python tools/benchmark.py --restore       the longest turn in a restore of each type, and in the flush before it
     python tools/benchmark.py --linearizable  a linearizable database beside etcd: writes, reads, a killed leader
     python tools/benchmark.py --follow        how long writers stop when a million keys move in with import --follow
@@ -46,6 +47,7 @@ sys.path.insert(0, str(TOP))
 
 from tools import programs  # noqa: E402
 from tools.benchmarks import (  # noqa: E402
+    archive,
     backups,
     bitmaps,
     cache,
@@ -98,6 +100,7 @@ MEASUREMENTS = {
     "publish": publish.run,
     "repair": repair.run,
     "cache": cache.run,
+    "archive": archive.run,
     "databases": databases.compare_rates,
     "million": databases.measure_million,
     "linearizable": linearizable.run,

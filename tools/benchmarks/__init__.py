@@ -6,6 +6,7 @@ commands.
 `databases` measures a database that is together, and `linearizable` a linearizable one.
 `repair`, `returns` and `changes` measure what repairs, returning nodes and changes of the ring cost clients.
 `backups` measures `respkv backup`, and `restores` the turns of nodes during `respkv restore`.
+`archive` measures what the archive costs clients.
 `json_scripts` measures `cjson` in scripts.
 `cache` measures the hit rate of a cache, and whether its memory and its disk level off.
 `follow` measures how long writers stop when a Redis moves in.
