@@ -80,12 +80,16 @@ class Snapshots:
 
     def check_quorums(self) -> None:
         """Raise ClientError unless all keys can be read."""
-        ring = self._coordinator.table.ring
+        ring, routes = self._coordinator.table.ring, self._coordinator.table.routes
         for partition in ring.partitions:
             try:
                 self._coordinator.reads.check_partition(partition, None)
             except NoQuorumError as error:
-                raise NoQuorumError(f"database {ring.layout.database(partition)} cannot be read: {error}") from None
+                problem = str(error)
+            else:
+                problem = "" if routes[partition].primaries_up else "some keys have no replica that is up"
+            if problem:
+                raise NoQuorumError(f"database {ring.layout.database(partition)} cannot be read: {problem}")
 
     def cancel(self) -> None:
         """Give up the snapshot that is in progress, if there is one."""

@@ -140,3 +140,12 @@ def test_sync_is_refused_unless_the_client_wants_only_the_snapshot(world):
         0 REPLCONF rdb-only 1 | MULTI | SYNC | EXEC -> OK OK ...not allowed inside a transaction...
         """,
     )
+
+
+def test_fallbacks_alone_are_no_quorum_for_a_backup():
+    """`respkv backup` repeats its request after NOQUORUM. It gave up at once, when it found the shares missing."""
+    world = World(5)
+    for index in (2, 3, 4):
+        world.crash(index)
+    world.run(5)
+    play(world, "0 RESPKV MOMENT BEGIN -> ...NOQUORUM database 0 cannot be read: some keys have no replica that is up")
