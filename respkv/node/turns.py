@@ -33,13 +33,13 @@ THREAD_ENDED: Final = 18  # (kind, done): see `Departures.threads`
 OTHER_CLUSTER: Final = 19  # (kind, address): the node there belongs to another cluster
 INTERNAL_OPENED: Final = 20  # (kind, connection_id): a connection of the process that writes a snapshot
 SNAPSHOT_ENDED: Final = 21  # (kind, is_saved, text): that process has ended
+CLIENT_LOST: Final = 22  # (kind, connection_id): it has closed its connection, but its commands still run
 
 Arrival = tuple[Any, ...]
 
 REFUSED: Final = 1
 """The exit code of a node that may not run as it was started."""
 START_AGAIN: Final = 75
-CLIENT_LOST: Final = 76  # (kind, connection_id): it has closed its connection, but its commands still run
 """The exit code of a node that has to be started again at once."""
 
 

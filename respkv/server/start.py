@@ -6,6 +6,7 @@ import os
 import random
 import resource
 import shlex
+import shutil
 import sys
 import time
 from dataclasses import replace
@@ -33,6 +34,7 @@ from respkv.server.config_file import ConfigFile, located
 from respkv.server.logfile import LogFile
 from respkv.server.snapshots import SNAPSHOT_FILE, fingerprint_of
 from respkv.storage.directory import DataDirectory, Recovery
+from respkv.storage.holds import ARCHIVE_HOLD, hold_path
 from respkv.storage.log import CommitLog
 from respkv.storage.small_files import COPIED_NAME
 from respkv.storage.tables import Tables, TablesOptions
@@ -82,6 +84,9 @@ def build(
     damages = recovery.damages
     for damage in damages:
         logfile.write("warning", f"durable data is missing or damaged: {damage}")
+    if damages:
+        # The archive still has what is lost here, and would not get its deletion. So it needs a new chain.
+        shutil.rmtree(hold_path(directory.path, ARCHIVE_HOLD), ignore_errors=True)
     node = startup.build_node(
         restoration,
         files=directory.small_files,
