@@ -45,7 +45,15 @@ ETCD = {"etcd": ("etcd", "3")}
 """Like `SERVERS`. An etcd on PATH is preferred, so that any release can be measured."""
 SERVERS_FOLDER = Path(__file__).resolve().parents[1] / ".programs"
 """It is not on PATH, where Debian's redis-server is. Each server has its own folder, as all have a redis-server."""
-NPM_PACKAGES = {"bullmq": "6", "ioredis": "5"}
+NPM_PACKAGES = {
+    "bullmq": "6",
+    "ioredis": "5",
+    "redis": "6",
+    "socket.io": "4",
+    "socket.io-client": "4",
+    "@socket.io/redis-adapter": "8",
+    "@socket.io/redis-streams-adapter": "0.3",
+}
 """Libraries for Node.js, and their versions."""
 NODE_MODULES = SERVERS_FOLDER / "npm" / "node_modules"
 POLICY = Path("/usr/sbin/policy-rc.d")
