@@ -1,8 +1,54 @@
 # A cluster in Kubernetes. docs/containers.md explains how to start it, and how to change the number of nodes.
+# This file is generated from the Helm chart in conf/helm, with its default values.
 
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: respkv
+  labels:
+    app.kubernetes.io/name: respkv
+    app.kubernetes.io/instance: "respkv"
+spec:
+  maxUnavailable: 1
+  selector: { matchLabels: { app: respkv } }
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: respkv
+  labels:
+    app.kubernetes.io/name: respkv
+    app.kubernetes.io/instance: "respkv"
+data:
+  # The same for all nodes. Pods beyond the first three join by themselves.
+  respkv.conf: |
+    bind *
+    port 6379
+    cluster-port 16379
+    cluster-nodes respkv-0.respkv:6379 respkv-1.respkv:6379 respkv-2.respkv:6379
+    dir /data/respkv
+    maxmemory 1024mb
+    include /etc/respkv/secret.conf
+---
 apiVersion: v1
 kind: Service
-metadata: { name: respkv }
+metadata:
+  name: respkv-metrics
+  labels:
+    app: respkv-metrics
+    app.kubernetes.io/name: respkv
+    app.kubernetes.io/instance: "respkv"
+spec:
+  selector: { app: respkv-metrics }
+  ports: [{ name: metrics, port: 9121 }]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: respkv
+  labels:
+    app.kubernetes.io/name: respkv
+    app.kubernetes.io/instance: "respkv"
 spec:
   # Gives each pod a name, such as respkv-0.respkv. Nodes need it before they are ready, so it is not for clients.
   clusterIP: None
@@ -14,28 +60,79 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata: { name: respkv-clients }
+metadata:
+  name: respkv-clients
+  labels:
+    app.kubernetes.io/name: respkv
+    app.kubernetes.io/instance: "respkv"
 spec:
   # Leads only to pods that are ready.
   selector: { app: respkv }
-  ports: [{ name: clients, port: 6379 }]
+  ports:
+    - { name: clients, port: 6379 }
 ---
-apiVersion: v1
-kind: ConfigMap
-metadata: { name: respkv }
-data:
-  # The same for all nodes. Pods beyond the first three join by themselves.
-  respkv.conf: |
-    bind *
-    port 6379
-    cluster-nodes respkv-0.respkv:6379 respkv-1.respkv:6379 respkv-2.respkv:6379
-    dir /data/respkv
-    maxmemory 1gb
-    include /etc/respkv/secret.conf
+# One pod serves the figures of all nodes to Prometheus, also of those that are not ready.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: respkv-metrics
+  labels:
+    app.kubernetes.io/name: respkv
+    app.kubernetes.io/instance: "respkv"
+spec:
+  replicas: 1
+  selector: { matchLabels: { app: respkv-metrics } }
+  template:
+    metadata:
+      labels:
+        app: respkv-metrics
+        app.kubernetes.io/name: respkv
+        app.kubernetes.io/instance: "respkv"
+      annotations:
+        prometheus.io/port: "9121"
+        prometheus.io/scrape: "true"
+    spec:
+      automountServiceAccountToken: false
+      # A Service of some other program could otherwise set variables such as RESPKV_PORT.
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 1000
+        runAsNonRoot: true
+        runAsUser: 1000
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: metrics
+          image: "respkv"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          args: [metrics, --host, respkv, --conf, /etc/respkv/secret.conf, --bind, 0.0.0.0]
+          env:
+            - { name: RESPKV_PORT, value: "6379" }
+          ports: [{ name: metrics, containerPort: 9121 }]
+          # Not /metrics, which has the status 503 until a node answers.
+          readinessProbe: { tcpSocket: { port: metrics } }
+          resources:
+            limits:
+              memory: 256Mi
+            requests:
+              cpu: 100m
+          volumeMounts:
+            - { name: secret, mountPath: /etc/respkv, readOnly: true }
+      volumes:
+        - { name: secret, secret: { secretName: "respkv", defaultMode: 0440 } }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: { name: respkv }
+metadata:
+  name: respkv
+  labels:
+    app.kubernetes.io/name: respkv
+    app.kubernetes.io/instance: "respkv"
 spec:
   serviceName: respkv
   replicas: 3
@@ -45,71 +142,80 @@ spec:
   # After an upgrade of one pod, the others have this time to deliver what it missed.
   minReadySeconds: 30
   template:
-    metadata: { labels: { app: respkv } }
+    metadata:
+      labels:
+        app: respkv
+        app.kubernetes.io/name: respkv
+        app.kubernetes.io/instance: "respkv"
+      annotations:
+        checksum/conf: c966a13c7250261a3a0d0bb948ae322ac2e9b6f4e6357d298c4a60999adbcbbd
     spec:
-      securityContext: { runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000 }
+      automountServiceAccountToken: false
+      # A Service of some other program could otherwise set variables such as RESPKV_PORT.
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 1000
+        runAsNonRoot: true
+        runAsUser: 1000
+        seccompProfile:
+          type: RuntimeDefault
+      # The time of preStop, shutdown-timeout, and 15 seconds to sync the log and to ship it to the archive.
       terminationGracePeriodSeconds: 30
-      # Two nodes on one machine would fail together.
       affinity:
+        # Two nodes on one machine would fail together.
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: { app: respkv } } }
       containers:
         - name: respkv
-          image: respkv
-          args: [server, /etc/respkv/respkv.conf, --cluster-announce-ip, $(POD_NAME).respkv]
+          image: "respkv"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          args:
+            - server
+            - /etc/respkv/respkv.conf
+            - --cluster-announce-ip
+            - $(POD_NAME).respkv
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
-          ports: [{ containerPort: 6379 }, { containerPort: 16379 }]
+            - { name: RESPKV_PORT, value: "6379" }
+          ports:
+            - { name: clients, containerPort: 6379 }
+            - { name: nodes, containerPort: 16379 }
+          # There is no liveness probe: a node that reads its data, is being rebuilt or is cut off must not restart.
           readinessProbe:
             exec: { command: [respkv, ready, --conf, /etc/respkv/respkv.conf] }
+            failureThreshold: 3
             periodSeconds: 5
             timeoutSeconds: 10
-          resources: { requests: { cpu: "1", memory: 2Gi }, limits: { memory: 2Gi } }
+          # A node stops within a second, but Services take longer to stop sending it new clients.
+          lifecycle: { preStop: { exec: { command: [sleep, "5"] } } }
+          resources:
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: "1"
           volumeMounts:
             - { name: data, mountPath: /data }
-            - { name: conf, mountPath: /etc/respkv }
+            - { name: tmp, mountPath: /tmp }
+            # With subPath, the probe reads the files with which the node has started. Otherwise a new password or a
+            # bad line would reach the probes of all pods at once, and none would be ready.
+            - { name: conf, mountPath: /etc/respkv/respkv.conf, subPath: respkv.conf, readOnly: true }
+            - { name: conf, mountPath: /etc/respkv/secret.conf, subPath: secret.conf, readOnly: true }
       volumes:
+        - { name: tmp, emptyDir: {} }
         - name: conf
           projected:
             defaultMode: 0440
-            sources: [{ configMap: { name: respkv } }, { secret: { name: respkv } }]
+            sources:
+              - configMap: { name: respkv }
+              - secret: { name: "respkv", items: [{ key: secret.conf, path: secret.conf }] }
   volumeClaimTemplates:
     - metadata: { name: data }
-      spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 20Gi } } }
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata: { name: respkv }
-spec:
-  maxUnavailable: 1
-  selector: { matchLabels: { app: respkv } }
----
-# One pod serves the figures of all nodes to Prometheus, also of those that are not ready.
-apiVersion: apps/v1
-kind: Deployment
-metadata: { name: respkv-metrics }
-spec:
-  replicas: 1
-  selector: { matchLabels: { app: respkv-metrics } }
-  template:
-    metadata:
-      labels: { app: respkv-metrics }
-      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "9121" }
-    spec:
-      securityContext: { runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000 }
-      containers:
-        - name: metrics
-          image: respkv
-          args: [metrics, --host, respkv, --conf, /etc/respkv/secret.conf, --bind, 0.0.0.0]
-          ports: [{ name: metrics, containerPort: 9121 }]
-          resources: { requests: { cpu: 100m, memory: 256Mi }, limits: { memory: 256Mi } }
-          volumeMounts: [{ name: secret, mountPath: /etc/respkv }]
-      volumes: [{ name: secret, secret: { secretName: respkv, defaultMode: 0440 } }]
----
-apiVersion: v1
-kind: Service
-metadata: { name: respkv-metrics }
-spec:
-  selector: { app: respkv-metrics }
-  ports: [{ name: metrics, port: 9121 }]
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: { requests: { storage: 20Gi } }

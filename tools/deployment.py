@@ -21,12 +21,14 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from tools.deployments.checks import FailedError, SkippedError, Workspace
 from tools.deployments.compose import check_compose
+from tools.deployments.kubernetes import check_kubernetes
 
 EXIT_FAILED = 1
 EXIT_SKIPPED = 3
 
 CHECKS: dict[str, Callable[[Workspace], None]] = {
     "compose": check_compose,
+    "kubernetes": check_kubernetes,
 }
 """The first line of a function's docstring says what it shows."""
 

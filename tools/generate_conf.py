@@ -1,4 +1,7 @@
-"""Write conf/respkv.conf from the directives and the documentation below each of them. A test compares the two."""
+"""Write conf/respkv.conf from the directives and the documentation below each of them, and their names for the chart.
+
+Tests compare both files with the directives.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +17,11 @@ sys.path.insert(0, str(ROOT))
 from respkv.config.conf_file import line_for  # noqa: E402 - found only once the path is set
 from respkv.config.database_directives import PER_DATABASE, Databases  # noqa: E402
 from respkv.config.directive import INT64_MAX, AnyDirective, Choice, Integer, Memory, Quorum, YesNo, show_memory  # noqa: E402
-from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
+from respkv.config.directives import ACCEPTED, BY_NAME, GROUPS  # noqa: E402
 from respkv.config.settings import Settings  # noqa: E402
 
 CONF = ROOT / "conf" / "respkv.conf"
+NAMES = ROOT / "conf" / "helm" / "directives.txt"
 WIDTH = 100
 INTRODUCTION = """\
 The configuration of a respkv node.
@@ -79,6 +83,12 @@ def reference_conf() -> str:
         for kind, text in database_documentation()
     ]
     return "\n\n".join(parts) + "\n"
+
+
+def names() -> str:
+    """Return the text of conf/helm/directives.txt."""
+    lines = ["# Generated. The chart refuses other names under `config`.", *sorted({*ACCEPTED, "include", "user"})]
+    return "\n".join(lines) + "\n"
 
 
 def database_documentation() -> list[tuple[AnyDirective, str]]:
@@ -155,9 +165,10 @@ def _comment(text: str) -> str:
 
 
 def main() -> None:
-    """Write the file."""
-    CONF.write_text(reference_conf())
-    print(f"wrote {CONF.relative_to(ROOT)}")
+    """Write the files."""
+    for path, text in ((CONF, reference_conf()), (NAMES, names())):
+        path.write_text(text)
+        print(f"wrote {path.relative_to(ROOT)}")
 
 
 if __name__ == "__main__":

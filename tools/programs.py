@@ -1,6 +1,6 @@
 """Find and install the programs that tests need.
 
-`python -m tools.programs` installs `SERVERS` from conda-forge into `.programs`, with micromamba, and `NPM_PACKAGES`
+`python -m tools.programs` installs `FROM_CONDA_FORGE` into `.programs`, with micromamba, and `NPM_PACKAGES`
 with npm. With `--debian`, which is for CI, it first installs `PACKAGES` into the system. It exits with 1 if one of
 these programs stays missing. `--etcd` installs only etcd, which one benchmark needs and no test.
 """
@@ -39,7 +39,10 @@ SERVERS = {
     "seaweedfs": ("seaweedfs", "4"),
 }
 """Servers that Debian lacks, or has in older versions: the name of the package in conda-forge, and the version."""
-PROGRAM_OF_PACKAGE = {"seaweedfs": "weed"}
+FOR_THE_CHART = {"helm": ("kubernetes-helm", "4"), "bubblewrap": ("bubblewrap", "0")}
+"""Like `SERVERS`. The one renders the Helm chart, and the other gives real nodes the files of its pods."""
+FROM_CONDA_FORGE = SERVERS | FOR_THE_CHART
+PROGRAM_OF_PACKAGE = {"seaweedfs": "weed", "kubernetes-helm": "helm", "bubblewrap": "bwrap"}
 """The other programs have the names of their packages."""
 ETCD = {"etcd": ("etcd", "3")}
 """Like `SERVERS`. An etcd on PATH is preferred, so that any release can be measured."""
@@ -65,15 +68,15 @@ def missing() -> list[str]:
 
 
 def find(program: str) -> str | None:
-    """Return the path of one of `SERVERS` or `NPM_PACKAGES`, or of a program on PATH."""
+    """Return the path of one of `FROM_CONDA_FORGE` or `NPM_PACKAGES`, or of a program on PATH."""
     if program in NPM_PACKAGES:
         # npm writes this file when all packages are complete.
         is_installed = (NODE_MODULES / ".package-lock.json").exists() and (NODE_MODULES / program).exists()
         return str(NODE_MODULES / program) if is_installed else None
     if program in ETCD:
         return shutil.which(program) or shutil.which(SERVERS_FOLDER / program / "bin" / program)
-    if program in SERVERS:
-        package = SERVERS[program][0]
+    if program in FROM_CONDA_FORGE:
+        package = FROM_CONDA_FORGE[program][0]
         return shutil.which(SERVERS_FOLDER / program / "bin" / PROGRAM_OF_PACKAGE.get(package, package))
     return shutil.which(program)
 
@@ -81,10 +84,10 @@ def find(program: str) -> str | None:
 def advice(programs: list[str]) -> str:
     """Say how to get these missing programs."""
     steps = []
-    own = SERVERS | ETCD | NPM_PACKAGES
+    own = FROM_CONDA_FORGE | ETCD | NPM_PACKAGES
     if packages := sorted({PACKAGES.get(program, program) for program in programs if program not in own}):
         steps.append(f"install Debian's {', '.join(packages)}")
-    if any(program in SERVERS for program in programs):
+    if any(program in FROM_CONDA_FORGE for program in programs):
         steps.append("run `.venv/bin/python -m tools.programs`, which needs micromamba")
     elif any(program in NPM_PACKAGES for program in programs):
         steps.append("run `.venv/bin/python -m tools.programs`, which needs npm")
@@ -148,7 +151,7 @@ def provide_packages() -> None:
 
 
 def provide_servers(servers: dict[str, tuple[str, str]]) -> None:
-    """Install the missing ones of `SERVERS` or `ETCD`, or print why that is impossible."""
+    """Install the missing ones of `FROM_CONDA_FORGE` or `ETCD`, or print why that is impossible."""
     for name, (package, version) in servers.items():
         if find(name):
             continue
@@ -194,11 +197,11 @@ def main() -> int:
     if arguments.etcd:
         provide_servers(ETCD)
         return 0 if find("etcd") else 1
-    wanted = [*SERVERS, *NPM_PACKAGES]
+    wanted = [*FROM_CONDA_FORGE, *NPM_PACKAGES]
     if arguments.debian:
         provide_packages()
         wanted += PACKAGES
-    provide_servers(SERVERS)
+    provide_servers(FROM_CONDA_FORGE)
     provide_npm_packages()
     return 0 if all(map(find, wanted)) else 1
 

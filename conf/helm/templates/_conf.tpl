@@ -1,0 +1,79 @@
+{{/* The two configuration files of a node. */}}
+
+{{/* Helm reads all numbers as floats, and would print 1000000 as 1e+06. */}}
+{{- define "respkv.argument" -}}
+{{- if kindIs "bool" . }}{{ ternary "yes" "no" . }}
+{{- else if kindIs "string" . }}{{ . | default `""` }}
+{{- else }}{{ toJson . }}
+{{- end -}}
+{{- end }}
+
+{{/* The bytes of a size such as 2Gi (Kubernetes) or 2gb (a directive). */}}
+{{- define "respkv.bytes" -}}
+{{- $text := include "respkv.argument" . | lower }}
+{{- $units := dict "k" 1e3 "m" 1e6 "g" 1e9 "t" 1e12 "ki" 1024 "mi" 1048576 "gi" 1073741824 "ti" 1099511627776 }}
+{{- $unit := regexFind "[a-z]*$" $text | replace "b" "i" }}
+{{- mulf (regexFind "^[0-9.]+" $text) (get $units $unit | default 1) | int64 -}}
+{{- end }}
+
+{{/* The memory of a node's container in bytes, or 0. */}}
+{{- define "respkv.memory" -}}
+{{- $resources := .Values.resources | default dict }}
+{{- include "respkv.bytes" (($resources.limits).memory | default ($resources.requests).memory | default 0) -}}
+{{- end }}
+
+{{- define "respkv.conf" -}}
+{{- $name := include "respkv.name" . }}
+{{- $onlyTls := include "respkv.onlyTls" . }}
+{{- $port := $onlyTls | empty | ternary "6379" (printf "%d@16379" (int .Values.tls.port)) -}}
+bind *
+port {{ $onlyTls | empty | ternary 6379 0 }}
+cluster-port 16379
+cluster-nodes{{ range until 3 }} {{ $name }}-{{ . }}.{{ include "respkv.domain" $ }}:{{ $port }}{{ end }}
+dir /data/respkv
+{{- if kindIs "invalid" .Values.config.maxmemory }}
+maxmemory {{ div (include "respkv.memory" .) 2097152 }}mb
+{{- end }}
+{{- range include "respkv.clientPorts" . | fromYamlArray }}
+{{- if ne .service "clients" }}
+{{ .name }}-port {{ int .port }}{{ if .tls }} tls{{ end }}
+{{- end }}
+{{- end }}
+{{- with .Values.tls }}
+{{- if .enabled }}
+tls-port {{ int .port }}
+tls-cert-file /etc/respkv-tls/tls.crt
+tls-key-file /etc/respkv-tls/tls.key
+tls-ca-cert-file /etc/respkv-tls/ca.crt
+tls-auth-clients {{ get (dict "required" "yes" "optional" "optional" "none" "no") .clientCertificates }}
+tls-cluster {{ include "respkv.argument" .betweenNodes }}
+tls-auto-reload-interval 60
+{{- end }}
+{{- end }}
+{{- with .Values.archive }}
+{{- if .url }}
+archive-url {{ .url }}
+archive-retention {{ int64 .retentionSeconds }}
+{{- end }}
+{{- end }}
+{{- range $directive, $value := .Values.config }}
+{{- range kindIs "slice" $value | ternary $value (list $value) }}
+{{- if and (eq $directive "read-repair") (eq (toString .) "false") }}
+{{- /* YAML reads off as false. */}}
+read-repair off
+{{- else if not (kindIs "invalid" .) }}
+{{ $directive }} {{ include "respkv.argument" . }}
+{{- end }}
+{{- end }}
+{{- end }}
+include /etc/respkv/secret.conf
+{{- end }}
+
+{{- define "respkv.quoted" -}}
+"{{ . | replace `\` `\\` | replace `"` `\"` }}"
+{{- end }}
+
+{{- define "respkv.secretConf" -}}
+cluster-secret {{ include "respkv.quoted" .Values.secret.clusterSecret }}
+requirepass {{ include "respkv.quoted" .Values.secret.password }}
+{{ end }}

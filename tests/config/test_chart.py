@@ -1,0 +1,126 @@
+"""What the Helm chart renders, and what it refuses. `tools/deployment.py kubernetes` asks a real API server."""
+
+from __future__ import annotations
+
+import base64
+import re
+
+import pytest
+
+from respkv import __version__
+from respkv.config.conf_file import configure
+from tools.chart import CHART, MANIFEST, ChartError, manifest, objects_in, render
+from tools.generate_conf import NAMES, names
+
+needs_helm = pytest.mark.stock("helm")
+SECRET = {"clusterSecret": "0123456789abcdef", "password": "one"}
+
+
+def only(objects, kind):
+    (found,) = (each for each in objects.values() if each["kind"] == kind)
+    return found
+
+
+def settings_of(objects):
+    texts = {
+        "respkv.conf": only(objects, "ConfigMap")["data"]["respkv.conf"],
+        "/etc/respkv/secret.conf": "cluster-secret 0123456789abcdef",
+    }
+    for secret in (each for each in objects.values() if each["kind"] == "Secret"):
+        texts["/etc/respkv/secret.conf"] = base64.b64decode(secret["data"]["secret.conf"]).decode()
+    return configure(["respkv.conf", "--cluster-announce-ip", "pod"], read=lambda path: [(path, texts[path])]).settings
+
+
+def test_the_chart_has_the_version_and_the_directives_of_this_release():
+    assert re.findall(r"^(?:appV|v)ersion: (.*)", (CHART / "Chart.yaml").read_text(), re.MULTILINE) == [__version__] * 2
+    assert NAMES.read_text() == names(), "run tools/generate_conf.py"
+
+
+@needs_helm
+def test_the_manifest_is_the_chart_with_its_defaults():
+    assert MANIFEST.read_text() == manifest(), "run `python -m tools.chart`"
+
+
+@needs_helm
+def test_names_and_the_fields_that_kubernetes_cannot_change_are_those_of_earlier_releases():
+    objects = objects_in(MANIFEST.read_text())
+    nodes, metrics = {"app": "respkv"}, {"app": "respkv-metrics"}
+    assert {name: each.get("spec", {}).get("selector") for name, each in objects.items()} == {
+        "ConfigMap/respkv": None,
+        "Service/respkv": nodes,
+        "Service/respkv-clients": nodes,
+        "Service/respkv-metrics": metrics,
+        "StatefulSet/respkv": {"matchLabels": nodes},
+        "PodDisruptionBudget/respkv": {"matchLabels": nodes},
+        "Deployment/respkv-metrics": {"matchLabels": metrics},
+    }
+    spec = objects["StatefulSet/respkv"]["spec"]
+    assert (spec["serviceName"], spec["podManagementPolicy"]) == ("respkv", "Parallel")
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "20Gi"}}}
+    assert spec["volumeClaimTemplates"] == [{"metadata": {"name": "data"}, "spec": claim}]
+
+
+@needs_helm
+def test_directives_survive_the_types_of_yaml():
+    config = {"maxmemory": 2_000_000_000, "sloppy-quorum": False, "read-repair": False, "save": "", "timeout": None}
+    settings = settings_of(objects_in(render({"config": config})))
+    assert [settings.show(name) for name in config] == ["2000000000", "no", "off", "", "0"]
+
+
+@needs_helm
+@pytest.mark.parametrize(("memory", "megabytes"), [("1.5Gi", 768), ("512Mi", 256), ("1G", 476), (1 << 32, 2048)])
+def test_maxmemory_is_half_of_the_limit(memory, megabytes):
+    assert f" maxmemory {megabytes}mb\n" in render({"resources": {"limits": {"memory": memory}}})
+
+
+@needs_helm
+@pytest.mark.parametrize(
+    ("change", "replaced"),
+    [
+        ({"config": {"write-quorum": "all"}}, {"StatefulSet"}),
+        ({"secret": SECRET | {"password": "two"}}, {"StatefulSet", "Deployment"}),
+        ({"nodes": 5}, set()),
+    ],
+)
+def test_pods_are_replaced_only_if_their_files_change(change, replaced):
+    before, after = (objects_in(render({"secret": SECRET} | values)) for values in ({}, change))
+    kinds = ("StatefulSet", "Deployment")
+    templates = {kind: [only(objects, kind)["spec"]["template"] for objects in (before, after)] for kind in kinds}
+    assert {kind for kind, (old, new) in templates.items() if old != new} == replaced
+
+
+@needs_helm
+@pytest.mark.parametrize(
+    ("values", "error"),
+    [
+        ({"replicas": 5}, "replicas.* not allowed"),
+        ({"nodes": 2}, "nodes.*3"),
+        ({"storage": {"size": "20gb"}}, "storage.size"),
+        ({"spread": {"zones": True}}, "spread.zones.*required.*preferred.*none"),
+        ({"fullnameOverride": "x" * 53}, "at most 52"),
+        ({"podLabels": {"app": "other"}}, "podLabels cannot have app"),
+        ({"config": {"write-qourum": "all"}}, "config.write-qourum is no directive"),
+        ({"config": {"timeout": "1\nport 1"}}, "config.timeout"),
+        ({"config": {"requirepass": "x"}}, "use the values under secret"),
+        ({"config": {"shard-port": 7000}}, "use the values under services"),
+        ({"config": {"dir": "/tmp"}}, "config.dir cannot be changed"),
+        ({"config": {"maxmemory": "2GB"}}, r"below resources.limits.memory \(2Gi\)"),
+        ({"config": {"availability-zone": "a"}, "spread": {"zones": "required"}}, "either config.availability-zone"),
+        ({"resources": None}, "set resources.limits.memory"),
+        ({"secret": {"password": "x"}}, "must be set together"),
+        ({"secret": SECRET | {"clusterSecret": "short"}}, "at least 16"),
+        ({"secret": SECRET | {"existingSecret": "ours"}}, "either secret.existingSecret"),
+        ({"tls": {"enabled": True}}, "needs tls.existingSecret"),
+        ({"services": {"shard": {"enabled": True, "tls": True}}}, "services.shard.tls needs tls.enabled"),
+        ({"services": {"shard": {"enabled": True, "port": 6379}}}, "clients and shard are both 6379"),
+        ({"services": {"sentinel": {"enabled": True}}}, "needs services.standalone.enabled"),
+        ({"archive": {"url": "gs://backups"}}, "archive.url"),
+        ({"archive": {"url": "/archive"}}, "needs both archive.existingClaim"),
+        ({"archive": {"url": "/data/archive", "existingClaim": "c"}}, "cannot be in /data"),
+        ({"archive": {"existingSecret": "s3"}}, "need an archive.url"),
+    ],
+)
+@pytest.mark.slow_cases
+def test_wrong_values_are_refused_by_name(values, error):
+    with pytest.raises(ChartError, match=error):
+        render(values)
