@@ -17,7 +17,7 @@ from respkv.cli.console.exposition import exposition
 from respkv.cli.console.history import Errors, History, Reading, separated
 from respkv.cli.console.slow_commands import ENTRIES_MAX, SlowCommand, SlowCommands
 from respkv.cli.console.staleness import Delays, predict
-from respkv.commands.cluster.reports import Cluster, Node, Status
+from respkv.commands.cluster.reports import Archive, Cluster, Node, Status
 
 DASHBOARD = Path(__file__).parents[2] / "conf" / "grafana.json"
 HISTOGRAMS = ("reads", "writes", "replica_reads", "replica_writes", "network")
@@ -195,6 +195,15 @@ def test_metrics_name_the_release_and_the_formats_of_each_node() -> None:
         'respkv_format_newest{node="y:1"} 2.0',
         'respkv_format{node="x:1"} 3.0',
         'respkv_format{node="y:1"} 2.0',
+    ]
+
+
+def test_an_archive_that_fails_shows_although_its_log_is_shipped() -> None:
+    node = replace(X, archive=Archive(age_s=4, has_base=True, problem="AccessDenied"))
+    lines = exposition([node], {"x": reading()}).decode().splitlines()
+    assert [line for line in lines if line.startswith("respkv_archive")] == [
+        'respkv_archive_age_seconds{node="h:1"} 4.0',
+        'respkv_archive_failing{node="h:1"} 1.0',
     ]
 
 

@@ -180,17 +180,20 @@ class _Readings(Collector):
                 total_s = sum(bound_us * count for bound_us, count in pairs) * MICROSECONDS
                 histogram.add_metric([name], buckets=_cumulative(pairs), sum_value=total_s)
             yield histogram
-        yield self._archive_ages()
+        yield from self._of_archives()
         yield from self._of_regions()
         yield from self._of_databases()
 
-    def _archive_ages(self) -> Metric:
+    def _of_archives(self) -> Iterator[Metric]:
         text = "For how long the archive lacks the writes of this node. Only with archive-url."
         ages = GaugeMetricFamily("respkv_archive_age_seconds", text, labels=["node"])
+        text = "1 if this node cannot write its archive, or cannot delete what is too old. Only with archive-url."
+        failing = GaugeMetricFamily("respkv_archive_failing", text, labels=["node"])
         for node in self._nodes:
             if node.archive is not None:
                 ages.add_metric([_label(node)], node.archive.age_s)
-        return ages
+                failing.add_metric([_label(node)], bool(node.archive.problem))
+        yield from (ages, failing)
 
     def _of_regions(self) -> Iterator[Metric]:
         info = GaugeMetricFamily(

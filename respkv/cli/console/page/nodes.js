@@ -44,6 +44,8 @@ function shownState(node) {
   return !changing.has(node.id) ? stateOf(node) : node.state === "down" ? "starting" : "stopping";
 }
 
+const archiveOf = ({ archive }) => !archive ? "–" : archive.has_base ? `${archive.age_s} s old` : "empty";
+
 const COLUMNS = [
   { title: "Node", style: "name", text: nameOf },
   { title: "State", style: "state", text: shownState },
@@ -57,6 +59,7 @@ const COLUMNS = [
   { title: "Memory", style: "number extra", text: (node) => bytes(data.memory[node.id]) },
   { title: "Free disk", style: "number", text: (node) => bytes(data.free_disk[node.id]), isShort: (node) => node.refuses_writes.includes("min-free-disk") },
   { title: "Release", style: "number extra", text: (node) => node.release ?? "–", tip: (node) => node.release && `Reads format ${node.newest_format}` },
+  { title: "Archive", style: "number extra", text: archiveOf, tip: (node) => node.archive?.problem, isShort: (node) => Boolean(node.archive?.problem), isShown: () => nodes.some((node) => node.archive) },
 ];
 
 // Says what the cluster is left with once this node is down.
