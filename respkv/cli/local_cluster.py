@@ -27,6 +27,7 @@ from respkv.cli.connection import LOOPBACK, Address
 from respkv.cli.output import RefusedError
 from respkv.cli.slow_link import SlowLink
 from respkv.cluster.state import NODE_FILE, RING_FILE
+from respkv.config.archive_url import absolute_url
 from respkv.config.conf_file import configure, option_lines, with_directives
 from respkv.config.directives import lookup
 from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, MemberAddress, region_problem
@@ -228,6 +229,9 @@ def directives_of(arguments: Sequence[str]) -> dict[str, list[str]]:
                 "Start others one by one with `respkv server`."
             )
         found[directive.name] = line.arguments
+        if directive.name == "archive-url":
+            # As with `dir`: a node may be started again from another folder.
+            found[directive.name] = [absolute_url(word) for word in line.arguments]
     return found
 
 

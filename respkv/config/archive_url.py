@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 _BUCKET = re.compile(r"s3://[A-Za-z0-9][\w.-]*(/[\w.=+-]+)*/?")
 _SCHEME = re.compile(r"[A-Za-z][\w+.-]*:/")
@@ -14,6 +15,10 @@ def is_bucket(url: str) -> bool:
 
 def folder_in(url: str) -> str:
     return url.removeprefix("file://")
+
+
+def absolute_url(url: str) -> str:
+    return str(Path(url).absolute()) if url and not _SCHEME.match(url) else url
 
 
 def url_problem(url: str) -> str:

@@ -44,3 +44,9 @@ def test_a_directive_replaces_its_old_lines() -> None:
     directives = {"cluster-nodes": ["127.0.0.1:1@2", "127.0.0.1:3@4"], "dir": ["/a b/c"]}
     once = with_directives("", directives)
     assert with_directives(once, directives) == once
+
+
+def test_the_folder_of_an_archive_does_not_depend_on_where_a_node_is_started_again(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    for given, kept in {"old": str(tmp_path / "old"), "s3://bucket/a": "s3://bucket/a", "": ""}.items():
+        assert directives_of(["--archive-url", given]) == {"archive-url": [kept]}
