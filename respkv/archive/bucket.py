@@ -27,6 +27,9 @@ _TEXT_LEN_MAX: Final = 300
 _SECRET_NAME: Final = re.compile(r"AWS_.*(KEY|TOKEN|SECRET).*")
 _USER_IN_URL: Final = re.compile(r"(?<=://)[^/\s]*@")
 _S3_ERROR: Final = re.compile(r"<Code>(.*?)</Code>\s*(?:<Message>(.*?)</Message>)?", re.DOTALL)
+_WORD: Final = re.compile(r"[!-~]*")
+_ENDPOINT: Final = re.compile(r"https?://[\w.:@%\[\]~+=-]+(/[\w./%~+=-]*)?", re.ASCII)
+_REQUEST_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION")
 _ROLE_VARIABLES: Final = (
     "AWS_WEB_IDENTITY_TOKEN_FILE",
     "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
@@ -42,6 +45,7 @@ class Bucket(Storage):
         name, _, prefix = url.removeprefix("s3://").partition("/")
         names = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
         endpoint = next(filter(None, map(os.environ.get, names)), "")
+        _check_variables(endpoint=endpoint)
         _check_credentials(has_endpoint=bool(endpoint))
         client: ClientConfig = {
             "allow_http": endpoint.startswith("http://"),
@@ -94,6 +98,15 @@ class Bucket(Storage):
         for start in range(0, len(names), _DELETIONS_MAX):
             with self._explained(), suppress(FileNotFoundError, NotFoundError):
                 self._store.delete(list(names[start : start + _DELETIONS_MAX]))
+
+
+def _check_variables(*, endpoint: str) -> None:
+    """With these, obstore would panic. A secret that was read from a file often ends with a line break."""
+    for name in _REQUEST_VARIABLES:
+        if not _WORD.fullmatch(os.environ.get(name, "")):
+            raise StorageAwayError(f"{name} has a space, a line break or a character that is not ASCII")
+    if endpoint and not _ENDPOINT.fullmatch(endpoint):
+        raise StorageAwayError("AWS_ENDPOINT_URL has to be http://HOST[:PORT] or https://HOST[:PORT]")
 
 
 def _check_credentials(*, has_endpoint: bool) -> None:

@@ -49,6 +49,10 @@ _PIECE_NAME: Final = re.compile(r"(\d{20})-(\d{20})-(\d{20})-(\d{15})-([0-9a-f]{
 T = TypeVar("T")
 
 
+class LaterFormatError(DamageError):
+    """An object is whole, but a later release has written it."""
+
+
 class Piece(msgspec.Struct, frozen=True):
     """Whole records of one segment of a log, as they are on the disk."""
 
@@ -161,7 +165,7 @@ def unseal(name: str, data: bytes) -> bytes:
     if xxh3_64_digest(view) != data[-_CHECKSUM_BYTES:]:
         raise DamageError(f"{name} is damaged: it fails its checksum")
     if number > FORMAT:
-        raise DamageError(f"{name} has format {number} of archives, and this release reads format {FORMAT}")
+        raise LaterFormatError(f"{name} has format {number} of archives, and this release reads format {FORMAT}")
     if (own := str(view[_HEADER.size : _HEADER.size + size], "ascii", "replace")) != name:
         raise DamageError(f"{name} is foreign: it was written as {own}")
     try:

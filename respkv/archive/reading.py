@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, TypeVar
@@ -85,11 +85,15 @@ def object_names(chain: Chain) -> list[str]:
     return [*(f"{chain.path}/{BASE}/{chunk}" for chunk in chunks), *(f"{chain.path}/{LOG}/{name}" for name in pieces)]
 
 
-def fault_of(storage: Storage, name: str) -> tuple[str, str]:
+def log_chunk_names(chain: Chain) -> set[str]:
+    return {f"{chain.path}/{BASE}/{chunk}" for base in chain.index.bases for chunk in base.log}
+
+
+def fault_of(storage: Storage, log_chunks: Container[str], name: str) -> tuple[str, str]:
     """Read an object, and return its name with what is wrong with it, or with an empty string."""
     try:
         content = storage.get(name)
-        if name.split("/")[-2] == LOG:
+        if name.split("/")[-2] == LOG or name in log_chunks:
             deque(layout.unpack(name, content, Piece).records(), maxlen=0)
     except DamageError as error:
         return name, str(error) if name in str(error) else f"{name} is damaged: {error}"

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from respkv.archive import layout
 from respkv.archive.chains import chains_of
-from respkv.archive.layout import BASE, DIGEST, INDEX, LOG, Base, Index, parse_piece_name
+from respkv.archive.layout import BASE, DIGEST, INDEX, LOG, Base, Index, LaterFormatError, parse_piece_name
 from respkv.archive.shipping import Shipper
 from respkv.archive.storage import Storage
 from respkv.errors import DamageError
@@ -24,10 +24,13 @@ def delete_old(shipper: Shipper, *, is_base_begun: bool) -> None:
     """
     storage, chain, retention_s = shipper.storage, shipper.chain, shipper.index.retention_s
     pieces = {name: each for each in storage.objects(f"{chain}/{LOG}") if (name := parse_piece_name(each.name))}
-    if not pieces or not shipper.index.bases:
+    if not pieces:
         return
     now_s = max(each.modified_s for each in pieces.values())
     old_end = max([name.end for name, each in pieces.items() if each.modified_s <= now_s - retention_s], default=0)
+    if not shipper.index.bases:
+        storage.delete([f"{chain}/{LOG}/{name}" for name in pieces if name.end <= old_end])
+        return
     first = [shipper.index.bases[0], *(base for base in shipper.index.bases if base.position < old_end)][-1]
     named = {chunk for base in shipper.index.bases for chunk in base.chunks()}
     if first is not shipper.index.bases[0]:
@@ -59,18 +62,21 @@ def _delete_if_ended(storage: Storage, chain: str, *, now_s: float, retention_s:
     name = f"{chain}/{INDEX}"
     try:
         index = layout.unpack(name, storage.get(name), Index)
-    except DamageError:
-        # A later release may have written it. `respkv archive` names it.
+    except LaterFormatError:
         return
+    except DamageError:
+        # Nothing can be restored from such a chain, and each restore would name it for ever.
+        index = Index(retention_s)
     limit_s = now_s - max(retention_s, index.retention_s)
-    is_index_old = all(each.modified_s < limit_s for each in storage.objects(chain))
+    own = storage.objects(chain)
+    is_index_old = all(each.modified_s < limit_s for each in own)
     # A running node replaces its index with each base, so most chains need not be listed.
     if index.bases and not is_index_old:
         return
     objects = {
         f"{chain}/{part}/{each.name}": each for part in (BASE, LOG) for each in storage.objects(f"{chain}/{part}")
     }
-    if all(each.modified_s < limit_s for each in objects.values()) and (objects or is_index_old):
+    if all(each.modified_s < limit_s for each in objects.values()) and (objects or (own and is_index_old)):
         storage.put(name, layout.pack(Index(index.retention_s)))
         storage.delete(list(objects))
         storage.delete([name])

@@ -75,12 +75,19 @@ class Storage(ABC):
 class Folder(Storage):
     """A folder on this machine, or one that is mounted from another.
 
-    Only `begin_chain` makes folders. So a mount that has gone is not replaced by the disk below it.
+    Only `begin_chain` makes folders, and only on the mount of the last chain. So a mount that has gone is not replaced
+    by the disk below it.
     """
 
-    def __init__(self, root: Path, *, free_bytes_min: Callable[[Path], int] = lambda _: 0) -> None:
-        """`free_bytes_min` says how much space has to stay free in a folder. Its disk may be that of a node."""
+    def __init__(
+        self, root: Path, *, free_bytes_min: Callable[[Path], int] = lambda _: 0, mount_file: Path | None = None
+    ) -> None:
+        """`free_bytes_min` says how much space has to stay free in a folder. Its disk may be that of a node.
+
+        A node remembers the mount in `mount_file`.
+        """
         self._root = root
+        self._mount_file = mount_file
         self._free_bytes_min = free_bytes_min
 
     @contextmanager
@@ -96,6 +103,21 @@ class Folder(Storage):
         if not self._root.is_dir():
             raise StorageAwayError(f"{self._root} is no folder")
 
+    def _check_mount(self) -> None:
+        if self._mount_file is None:
+            return
+        root = mount = ""
+        with self._explained(), suppress(FileNotFoundError):
+            root, _, mount = os.fsdecode(self._mount_file.read_bytes()).partition("\n")
+        if root == str(self._root) and not Path(mount).is_mount():
+            raise StorageAwayError(f"{mount} is not mounted. If the archive has moved, delete {self._mount_file}")
+
+    def _remember_mount(self) -> None:
+        if self._mount_file is not None:
+            folder = self._root.resolve()
+            mount = next(path for path in (folder, *folder.parents) if path.is_mount())
+            replace_file(self._mount_file, os.fsencode(f"{self._root}\n{mount}"))
+
     def _put(self, name: str, data: bytes) -> None:
         self._check_root()
         with self._explained():
@@ -109,6 +131,7 @@ class Folder(Storage):
     def _get(self, name: str) -> bytes:
         with self._explained(), suppress(FileNotFoundError):
             return (self._root / name).read_bytes()
+        self._check_mount()
         self._check_root()
         raise MissingError(name)
 
@@ -137,10 +160,12 @@ class Folder(Storage):
 
     def begin_chain(self, chain: str) -> None:
         path = self._root / chain
+        self._check_mount()
         with self._explained():
             # One by one, so that other users of the machine may read none of them.
             for folder in (self._root, path.parents[1], path.parent, path, path / LOG, path / BASE):
                 make_directory(folder)
+            self._remember_mount()
 
     def end_chain(self, chain: str) -> None:
         shutil.rmtree(self._root / chain, ignore_errors=True)

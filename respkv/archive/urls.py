@@ -9,12 +9,14 @@ from respkv.archive.storage import Folder, Storage, StorageAwayError
 from respkv.config.archive_url import folder_in, is_bucket, url_problem
 
 
-def open_storage(url: str, *, free_bytes_min: Callable[[Path], int] = lambda _: 0) -> Storage:
-    """Raises StorageAwayError, and ModuleNotFoundError without obstore. `free_bytes_min` is for a folder."""
+def open_storage(
+    url: str, *, free_bytes_min: Callable[[Path], int] = lambda _: 0, mount_file: Path | None = None
+) -> Storage:
+    """Raises StorageAwayError, and ModuleNotFoundError without obstore. The options are for a `Folder`."""
     if problem := url_problem(url):
         raise StorageAwayError(problem)
     if not is_bucket(url):
-        return Folder(Path(folder_in(url)).absolute(), free_bytes_min=free_bytes_min)
+        return Folder(Path(folder_in(url)).absolute(), free_bytes_min=free_bytes_min, mount_file=mount_file)
     from respkv.archive.bucket import Bucket  # noqa: PLC0415 - obstore is optional
 
     return Bucket(url)

@@ -55,15 +55,15 @@ def run_archive(
 
     Exit code 0: all is well; 1: nothing can be restored, or something is damaged, missing or foreign, and was named.
     """
-    if verify + conf + (rdb is not None) > 1 or (at and not conf and rdb is None):
+    if verify + conf + (rdb is not None) > 1 or (at is not None and not conf and rdb is None):
         raise RefusedError("give only one of --verify, --rdb and --conf. --at is for the last two")
     if rdb is not None and rdb.exists() and not rdb.is_file():
         raise RefusedError(f"cannot write {rdb}: it exists, and is not a regular file")
-    archives = open_archive(url, cluster=cluster)
+    archives, at = open_archive(url, cluster=cluster), LATEST if at is None else at
     if rdb is not None:
-        return _write_file(find_moment(archives, at or LATEST), rdb.resolve())
+        return _write_file(find_moment(archives, at), rdb.resolve())
     if conf:
-        return _print_configuration(find_moment(archives, at or LATEST))
+        return _print_configuration(find_moment(archives, at))
     codes = [_show(archived, verify=verify) for archived in archives]
     return max(codes) if any(archived.stretches for archived in archives) else EXIT_PROBLEM
 
@@ -106,8 +106,9 @@ def _members_without_chain(archived: Archived) -> list[str]:
 
 def _verify(archived: Archived, names: list[str]) -> list[str]:
     faults = {}
+    log_chunks = {name for chain in archived.chains for name in reading.log_chunk_names(chain)}
     with progress_bar("reading", total=len(names)) as show:
-        for name, fault in reading.read_ahead(partial(reading.fault_of, archived.storage), names):
+        for name, fault in reading.read_ahead(partial(reading.fault_of, archived.storage, log_chunks), names):
             if fault:
                 faults[name] = fault
             show(advance=1)
@@ -131,10 +132,13 @@ def _write_file(moment: ArchivedMoment, path: Path) -> int:
 
 
 def _print_configuration(moment: ArchivedMoment) -> int:
+    import respkv.commands.registry  # noqa: F401 - the rules of users name commands and their categories
+
     with moment.merged(has_rows=False) as (cut, _):
         settings, defaults = Settings(), Settings()
         settings.update(shared_config.shared_settings(cut.config))
     print(f"# The shared directives that differ from their defaults, and the users, of {moment}")
+    print("# Those that each node has for itself, such as requirepass and cluster-secret, are not in an archive.")
     for directive in SHARED:
         if settings.value(directive) != defaults.value(directive):
             print(line_for(directive.name, directive.words(settings.value(directive))))

@@ -22,6 +22,7 @@ from respkv.archive.layout import PieceName
 from respkv.archive.storage import Storage
 from respkv.archive.urls import open_storage
 from respkv.cli.extras import install_command
+from respkv.cli.interruptions import signals_as_interrupts
 from respkv.cli.output import RefusedError, progress_bar
 from respkv.cli.share import build_share
 from respkv.errors import DamageError, PeerProtocolError, StorageError
@@ -85,13 +86,26 @@ class Archived:
         with _readable():
             return times.stretches_of(self.chains)
 
-    def find(self, wall_ms: int | None) -> Clocks | None:
+    def find(self, wall_ms: int | None) -> ArchivedMoment | None:
         """Return the moment of a time, or the latest one, unless it cannot be restored."""
         if wall_ms is None:
-            return times.latest_moment(self.chains, self.stretches)
+            return self._latest()
         moment = times.moment_at(self.chains, wall_ms, clocks_of=self._clocks_of)
         is_there = moment is not None and any(each.first.stamp <= moment <= each.last.stamp for each in self.stretches)
-        return Clocks(moment, wall_ms) if moment is not None and is_there else None
+        return ArchivedMoment(self, Clocks(moment, wall_ms)) if moment is not None and is_there else None
+
+    def _latest(self) -> ArchivedMoment | None:
+        """Later faults count, too: without them, it might be a later moment."""
+        if (clocks := times.latest_moment(self.chains, self.stretches)) is None:
+            return None
+        found = ArchivedMoment(self, clocks, [fault.text for fault in self.faults if fault.first > clocks.stamp])
+        end_ms = max(chain.pieces[-1].clocks.wall_ms for chain in self.chains if chain.pieces)
+        if end_ms > clocks.wall_ms + 2 * times.TOGETHER_MS:
+            found.warnings.append(
+                f"warning: some nodes have shipped their logs until {show_time(end_ms)}, but too few for a later time "
+                "with all writes. `respkv archive URL` shows the times that --at takes"
+            )
+        return found
 
     def _clocks_of(self, chain: Chain, name: PieceName) -> list[Clocks]:
         """The restore names a damaged piece, if it needs that one."""
@@ -142,10 +156,10 @@ def open_archive(url: str, *, cluster: str | None) -> list[Archived]:
 
 def find_moment(archives: Sequence[Archived], at: str) -> ArchivedMoment:
     wall_ms = parse_time(at)
-    found = [ArchivedMoment(each, clocks) for each in archives if (clocks := each.find(wall_ms))]
+    found = [moment for each in archives if (moment := each.find(wall_ms))]
     if len(found) == 1:
         return found[0]
-    wanted = "no time" if wall_ms is None else f"not {show_time(wall_ms)}"
+    wanted = "no time with all acknowledged writes" if wall_ms is None else f"no data of {show_time(wall_ms)}"
     problem = "several clusters: choose one with --cluster" if found else f"{wanted}. These times can be restored"
     raise RefusedError("\n".join([f"the archive has {problem}:", *(each.describe() for each in archives)]))
 
@@ -167,7 +181,7 @@ class ArchivedMoment:
     def merged(self, *, has_rows: bool = True) -> Iterator[tuple[Cut, Path]]:
         """Yield the cut, and a temporary folder. Without rows, it only has the ring and the config."""
         try:
-            with tempfile.TemporaryDirectory(prefix="respkv-") as name, _readable():
+            with signals_as_interrupts(), tempfile.TemporaryDirectory(prefix="respkv-") as name, _readable():
                 folder, moment = Path(name), self.clocks.stamp
                 self.faults += [fault.text for fault in self.archived.faults if fault.first <= moment <= fault.last]
                 summaries = {
@@ -225,7 +239,7 @@ class ArchivedMoment:
         if cut.coverage < Coverage.WHOLE:
             self.faults.append("so many nodes are missing that acknowledged writes may be missing, too")
         elif self.faults:
-            self.warnings.append("the other pieces have all acknowledged writes, but the archive has faults:")
+            self.warnings.append("all that was acknowledged until that time was found, but the archive has faults:")
         return cut
 
     def remarks(self) -> list[str]:

@@ -1,4 +1,4 @@
-"""What a restore from an archive adds to that of a file: it makes the file, asks, and deletes the present keys.
+"""What a restore from an archive adds to that of a file: it chooses the time, and asks before keys are deleted.
 
 Rule 1: Nothing is deleted before the whole moment was read, checked and written into that file.
 """
@@ -10,7 +10,7 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
-from respkv.cli.archived import ArchivedMoment, find_moment, open_archive, parse_time
+from respkv.cli.archived import ArchivedMoment, find_moment, open_archive, parse_time, show_time
 from respkv.cli.output import RefusedError, say
 from respkv.cli.redis_databases import find_databases, show_databases
 from respkv.cli.redis_masters import Masters
@@ -44,23 +44,27 @@ def choose_moment(url: str, target: RedisNode, *, at: str, cluster: str | None) 
     return find_moment(archives, at)
 
 
-def make_room(target: RedisNode, numbers: Collection[int] | None, *, is_confirmed: bool) -> None:
-    """Delete the keys of some databases, or of all, once the user has agreed."""
+def ask(target: RedisNode, numbers: Collection[int] | None, *, is_confirmed: bool) -> list[RedisNode]:
+    """Return where FLUSHDB deletes the keys of some databases, or of all, once the user has agreed."""
     found = find_databases([target]) if numbers is None else numbers
     if found is None:
         raise RefusedError("nothing was written: the user may not list the databases. Give it +select +dbsize")
     databases = {number: Masters(target.in_database(number)) for number in found}
     counts = {number: count for number, masters in databases.items() if (count := masters.count())}
     if not counts:
-        return
+        return []
     say(
         f"this deletes all {sum(counts.values())} keys in these databases of {target.address}: {show_databases(counts)}"
     )
     if not is_confirmed and not _is_agreed():
         raise RefusedError("nothing was changed. --yes answers the question, and --into writes into a spare database")
-    for number in counts:
-        for node in databases[number].nodes:
-            node.demand(b"FLUSHDB")
+    return [node for number in counts for node in databases[number].nodes]
+
+
+def half_done(moment: ArchivedMoment) -> str:
+    """`latest` is not repeated: the archive goes on, so by now it may be the half that is done."""
+    options = f"--at {show_time(moment.clocks.wall_ms)} --cluster {moment.archived.cluster[:8]}"
+    return f"the restore is half done. Run it again with {options}"
 
 
 def _is_agreed() -> bool:

@@ -12,6 +12,20 @@ _ENDING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 @contextmanager
+def signals_as_interrupts() -> Iterator[None]:
+    """Raise KeyboardInterrupt for each signal that would end the process at once, such as that of a lost terminal."""
+    numbers = _ENDING if threading.current_thread() is threading.main_thread() else ()
+    changed = [number for number in numbers if signal.getsignal(number) is signal.SIG_DFL]
+    for number in changed:
+        signal.signal(number, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        for number in changed:
+            signal.signal(number, signal.SIG_DFL)
+
+
+@contextmanager
 def deferred_signals() -> Iterator[Callable[[], bool]]:
     """Put off a signal that would end the process until the block ends. Yields what tells whether one has come.
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import mmap
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import groupby
 from pathlib import Path
@@ -17,7 +17,7 @@ from typing import Annotated, cast
 import typer
 
 from respkv.cli import going_back
-from respkv.cli.archived import AtOption, ClusterOption
+from respkv.cli.archived import ArchivedMoment, AtOption, ClusterOption
 from respkv.cli.connection import Address, UnreachableError
 from respkv.cli.cut_file import write_cut
 from respkv.cli.output import EXIT_PROBLEM, RefusedError, complain, progress_bar, say
@@ -69,17 +69,42 @@ def run_restore(
     restore = partial(_restore_file, target, database=database, into=into)
     if at is None:
         return restore(Path(source), name=str(source), prepare=None if may_replace else partial(_check_empty, target))
+    moment = going_back.choose_moment(source, target, at=at, cluster=cluster)
+    is_whole = database is None and into is None
+    return _restore_moment(
+        moment, target, restore, is_whole=is_whole, may_replace=may_replace, is_confirmed=is_confirmed
+    )
 
-    def prepare(numbers: Collection[int]) -> None:
-        say("\n".join([f"restoring {moment}", *moment.remarks(), *saved.failures(), going_back.FENCING]))
-        if not may_replace:
-            is_whole = database is None and into is None
-            going_back.make_room(target, None if is_whole else numbers, is_confirmed=is_confirmed)
 
-    moment, saved = going_back.choose_moment(source, target, at=at, cluster=cluster), Tally("restored")
-    with moment.merged() as (cut, folder):
-        write_cut(cut, folder / "moment.rdb", saved)
-        code = restore(folder / "moment.rdb", name=str(moment), prepare=prepare)
+def _restore_moment(
+    moment: ArchivedMoment,
+    target: RedisNode,
+    restore: Callable[..., int],
+    *,
+    is_whole: bool,
+    may_replace: bool,
+    is_confirmed: bool,
+) -> int:
+    """`restore` is `_restore_file` with the cluster and the chosen databases."""
+    saved, advice = Tally("restored"), "nothing was changed"
+
+    def prepare(counts: dict[int, int]) -> None:
+        nonlocal advice
+        heading = f"restoring {moment} into these databases: {show_databases(counts) or 'none, as all were empty'}"
+        say("\n".join([heading, *moment.remarks(), *saved.failures(), going_back.FENCING]))
+        doomed = [] if may_replace else going_back.ask(target, None if is_whole else counts, is_confirmed=is_confirmed)
+        advice = going_back.half_done(moment)
+        for node in doomed:
+            node.demand(b"FLUSHDB")
+
+    try:
+        with moment.merged() as (cut, folder):
+            write_cut(cut, folder / "moment.rdb", saved)
+            # Functions belong to all databases, and the others go on.
+            code = restore(folder / "moment.rdb", name=str(moment), prepare=prepare, has_libraries=is_whole)
+    except (KeyboardInterrupt, UnreachableError):
+        complain(advice)
+        raise
     if moment.faults or saved.failed_count:
         complain("see the faults above")
     return EXIT_PROBLEM if moment.faults or saved.failed_count else code
@@ -92,23 +117,25 @@ def _restore_file(
     name: str,
     database: int | None,
     into: int | None,
-    prepare: Callable[[Collection[int]], None] | None,
+    prepare: Callable[[dict[int, int]], None] | None,
+    has_libraries: bool = True,
 ) -> int:
-    """`prepare` gets the databases that will be written, after all other checks."""
+    """`prepare` gets the databases that will be written, and how many keys each gets, after all other checks."""
     tally = Tally("restored")
     try:
         if not path.stat().st_size:
             raise RefusedError(f"{name}: the file is empty")
         with path.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
             file = files.File(cast("bytes", data))
-            targets = _choose_targets(file, database=database, into=into)
+            counts = Counter(record.database for record in file.records() if isinstance(record, files.Entry))
+            targets = _choose_targets(counts, database=database, into=into)
             check_target(cluster, targets.values(), advice="`--database N --into M` restores one database into another")
             if into is None:
                 _check_linearizable(cluster, file.linearizable.intersection(targets))
             if prepare is not None:
-                prepare(targets.values())
+                prepare({target: counts[number] for number, target in targets.items()})
             with progress_bar("restoring", total=len(data)) as show:
-                for _ in _restore(file, cluster, targets, tally):
+                for _ in _restore(file, cluster, targets, tally, has_libraries=has_libraries):
                     show(completed=file.position, said=f"{tally.count} keys")
     except OSError as error:
         raise RefusedError(f"cannot read {name}: {error.strerror}") from None
@@ -120,9 +147,8 @@ def _restore_file(
     return tally.report(f"from {name}")
 
 
-def _choose_targets(file: files.File, *, database: int | None, into: int | None) -> dict[int, int]:
+def _choose_targets(counts: dict[int, int], *, database: int | None, into: int | None) -> dict[int, int]:
     """Return, for each database of the file that is restored, the one that gets its keys."""
-    counts = Counter(record.database for record in file.records() if isinstance(record, files.Entry))
     held = f"the file has keys in these databases: {show_databases(counts) or 'none'}"
     if database is not None and database not in counts:
         raise RefusedError(f"there is nothing to restore from database {database}; {held}")
@@ -152,14 +178,15 @@ def _check_empty(cluster: RedisNode, numbers: Iterable[int]) -> None:
         )
 
 
-def _restore(file: files.File, cluster: RedisNode, targets: dict[int, int], tally: Tally) -> Iterator[None]:
+def _restore(
+    file: files.File, cluster: RedisNode, targets: dict[int, int], tally: Tally, *, has_libraries: bool = True
+) -> Iterator[None]:
     """Write the libraries of a file and the keys of some databases. Yields after each batch."""
     writers = {
         number: Writer(cluster.in_database(number), tally, is_expiry_absolute=True) for number in {0, *targets.values()}
     }
-    for number, records in groupby(
-        file.records(), lambda each: each.database if isinstance(each, files.Entry) else None
-    ):
+    wanted = (each for each in file.records() if has_libraries or not isinstance(each, files.Library))
+    for number, records in groupby(wanted, lambda each: each.database if isinstance(each, files.Entry) else None):
         tally.enter(number or 0)
         if number is None or number in targets:
             writer = writers[0 if number is None else targets[number]]

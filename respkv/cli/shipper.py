@@ -26,13 +26,13 @@ from respkv.archive.bases import add_base, is_base_due
 from respkv.archive.layout import INDEX
 from respkv.archive.retention import delete_old
 from respkv.archive.shipping import Place, Shipper, StateNoted, give_up_chain, saved_progress
-from respkv.archive.storage import Storage, StorageAwayError
+from respkv.archive.storage import StorageAwayError
 from respkv.archive.urls import open_storage
 from respkv.cli.child import NICENESS
 from respkv.engine.archiving import Report
 from respkv.errors import DamageError, StorageError
 from respkv.storage.files import make_directory
-from respkv.storage.holds import HOLDS_NAME
+from respkv.storage.holds import ARCHIVE_MOUNT, HOLDS_NAME, hold_path
 
 INTERVAL_S: Final = 3.0
 """Between two pieces. With a second until the log is synced, the archive is about five seconds behind."""
@@ -41,6 +41,8 @@ LAST_S: Final = 3.0
 """How long it may live without its node."""
 CHECK_S: Final = 60.0
 """How often it looks whether the index is still there."""
+RETRY_MAX_S: Final = 30.0
+"""Between two tries of a base. Each lists the whole chain."""
 PROBLEM_LEN_MAX: Final = 400
 DISK_MARGIN_BYTES: Final = 128 << 20
 COMPACTION_BYTES_MAX: Final = 2 << 30
@@ -110,7 +112,7 @@ class _Process:
                     break
 
     def _keep_bases(self, shipper: Shipper) -> None:
-        checked_at = time.monotonic()
+        checked_at, retry_s = time.monotonic(), 0.0
         while not self._is_ending.is_set():
             progress = shipper.progress
             is_due = is_base_due(shipper.index, position=progress.position, wall_ms=progress.clocks.wall_ms)
@@ -119,16 +121,19 @@ class _Process:
             elif time.monotonic() > checked_at + CHECK_S:
                 checked_at = time.monotonic()
                 self._try("bases", partial(_check_index, shipper))
-            time.sleep(INTERVAL_S if self._problems["bases"] else HURRIED_S * 4)
+            retry_s = min(retry_s + INTERVAL_S, RETRY_MAX_S) if self._problems["bases"] else 0
+            time.sleep(retry_s or HURRIED_S * 4)
 
     def _add_base(self, shipper: Shipper, *, is_due: bool) -> None:
         try:
             if is_due:
                 add_base(shipper, wait_for_state=partial(self._wait_for_state, shipper))
-        except StorageAwayError:
-            # This makes room in a storage that is full.
-            delete_old(shipper, is_base_begun=True)
+        except DamageError:
             raise
+        except (StorageAwayError, StorageError, OSError) as error:
+            # This makes room in a storage that is full. The log is still shipped, so the process goes on.
+            delete_old(shipper, is_base_begun=True)
+            raise StorageAwayError(str(error)) from None
         delete_old(shipper, is_base_begun=False)
 
     def _wait_for_state(self, shipper: Shipper, position: int) -> StateNoted:
@@ -176,7 +181,8 @@ def main() -> None:
     fcntl.flock(os.open(directory / HOLDS_NAME, os.O_RDONLY), fcntl.LOCK_EX)
 
     def begin() -> Shipper:
-        storage: Storage = open_storage(place.url, free_bytes_min=partial(_space_for_node, directory, min_free_bytes))
+        space = partial(_space_for_node, directory, min_free_bytes)
+        storage = open_storage(place.url, free_bytes_min=space, mount_file=hold_path(directory, ARCHIVE_MOUNT))
         return Shipper(storage, directory, place, retention_s=retention_s)
 
     process.run(begin)

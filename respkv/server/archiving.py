@@ -28,7 +28,7 @@ from respkv.errors import ConfigurationError
 from respkv.node.turns import THREAD_ENDED
 from respkv.server.children import command_of
 from respkv.server.sockets import Sockets
-from respkv.storage.holds import ARCHIVE_BASE_HOLD, ARCHIVE_HOLD, held_bytes, hold_path
+from respkv.storage.holds import ARCHIVE_BASE_HOLD, ARCHIVE_HOLD, ARCHIVE_MOUNT, held_bytes, hold_path
 
 LOOK_S: Final = 0.5
 PAUSE_S: Final = 1.0
@@ -63,6 +63,8 @@ class ArchiveProcess:
         if not self._settings.archive_url:
             # The node would go on adding segments to them.
             await trio.to_thread.run_sync(self._remove_holds)
+            with suppress(OSError):
+                await trio.Path(hold_path(self._directory, ARCHIVE_MOUNT)).unlink()
             return
         pause_s = PAUSE_S
         while True:

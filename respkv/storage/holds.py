@@ -30,6 +30,8 @@ HOLDS_NAME: Final = "holds"
 ARCHIVE_HOLD: Final = "archive"
 """It has the segments that are not shipped yet, and no tables."""
 ARCHIVE_BASE_HOLD: Final = "archive-base"
+ARCHIVE_MOUNT: Final = "archive-mount"
+"""A file beside the holds, which names the mount that has the folder of the archive."""
 TRIES_MAX: Final = 20
 _LINKS: Final = (f"log/*{SEGMENT_SUFFIX}", "tables/*.sst")
 

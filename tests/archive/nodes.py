@@ -7,7 +7,7 @@ import msgspec
 from respkv.archive.bases import add_base
 from respkv.archive.shipping import Place, Shipper
 from respkv.archive.storage import Folder
-from respkv.cli.archived import Archived, ArchivedMoment
+from respkv.cli.archived import Archived
 from respkv.config import shared_config
 from respkv.config.settings import Settings
 from respkv.moments.notes import NodeState, clock_note, state_note
@@ -90,8 +90,7 @@ def disks(folder, count):
 
 def moment_of(folder, at):
     """Return the moment of a time, or the latest one for None. None if it cannot be restored."""
-    archived = Archived(Folder(folder / "archive"), CLUSTER)
-    return (clocks := archived.find(at)) and ArchivedMoment(archived, clocks)
+    return Archived(Folder(folder / "archive"), CLUSTER).find(at)
 
 
 def keys_in(moment):

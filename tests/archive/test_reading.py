@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import shutil
+import signal
+import subprocess
+import sys
 
 import pytest
+from msgspec.structs import replace
 
 from respkv.archive import layout
 from respkv.cli.archived import parse_time, show_time
 from respkv.cli.output import RefusedError
+from respkv.config import shared_config
+from respkv.config.settings import Settings
+from respkv.moments.notes import state_note
 from tests.archive.nodes import keys_at, keys_in, moment_of
 from tests.cli.running import respkv
-from tests.storage.logs import flip
+from tests.storage.logs import flip, last_segment
 
 HOUR_MS = 3_600_000
 
@@ -42,7 +49,7 @@ def test_latest_is_what_all_nodes_have_unless_one_has_ended_long_before(three, t
     play(three[2:], [20000, 20100])
     latest = moment_of(tmp_path, None)
     assert (keys_in(latest), latest.faults) == ([100, 200, 300, 9000], [])
-    assert "made without node 11111111" in latest.warnings[0]
+    assert "made without node 11111111" in latest.warnings[-1]
     doubtful = moment_of(tmp_path, 20000)
     assert keys_in(doubtful)[-1] == 20000
     assert "acknowledged writes may be missing" in doubtful.faults[0]
@@ -117,3 +124,66 @@ def test_a_stray_file_a_node_without_archive_and_a_later_format_are_named(three,
 @pytest.mark.parametrize("text", ["2026-03-01T14:05:00.25Z", "2026-03-01 15:05:00,250+01:00", "20260301t140500.25z"])
 def test_times_are_read_in_the_forms_of_iso_8601_and_as_they_are_shown(text):
     assert parse_time(text) == parse_time(show_time(1772373900250)) == 1772373900250
+
+
+@pytest.mark.parametrize("lost", [1, 3])
+def test_latest_names_the_missing_piece_because_of_which_it_is_an_earlier_time(three, tmp_path, capsys, lost):
+    play(three, [100, 200, 300, 400])
+    for each in three[:lost]:
+        each.objects("log/*")[3].unlink()
+    assert respkv("archive", tmp_path / "archive", "--rdb", tmp_path / "dump.rdb") == 1
+    assert capsys.readouterr().out.count("are missing") == lost
+
+
+def test_latest_warns_if_too_few_nodes_have_shipped_later_writes(three, tmp_path):
+    play(three, [100, 200])
+    play(three[2:], [HOUR_MS])
+    latest = moment_of(tmp_path, None)
+    assert keys_in(latest) == [100]
+    assert show_time(HOUR_MS) in " ".join(latest.remarks())
+
+
+def test_the_ends_of_a_stretch_can_be_restored_as_they_are_shown(three, tmp_path):
+    for each, ahead_ms in zip(three, (-30, -20, 0), strict=True):
+        each.wall_ahead_ms = ahead_ms
+    play(three, [100, 200, 300])
+    (stretch,) = moment_of(tmp_path, None).archived.stretches
+    assert [keys_at(tmp_path, each.wall_ms) for each in stretch[:2]] == [[], [100, 200]]
+    assert keys_at(tmp_path, moment_of(tmp_path, None).clocks.wall_ms) == [100, 200]
+
+
+def test_verify_finds_a_record_that_was_damaged_before_a_base_took_it(disk, tmp_path, capsys):
+    disk.write(20, size=100)
+    disk.shipper.ship()
+    flip(segment := last_segment(disk.directory / "log"), segment.stat().st_size - 50)
+    disk.add_base(30)
+    disk.ship(40)
+    assert respkv("archive", tmp_path / "archive", "--verify") == 1
+    assert "fails its checksum" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_leaves_no_copies_of_the_data_behind(disk, tmp_path, number):
+    play([disk], [100, 200])
+    with pytest.raises(KeyboardInterrupt), moment_of(tmp_path, None).merged() as (_, folder):  # noqa: PT012
+        assert signal.getsignal(number) is not signal.SIG_DFL
+        signal.raise_signal(number)
+    assert not folder.exists()
+    assert signal.getsignal(number) is signal.SIG_DFL
+
+
+def test_an_empty_time_is_not_the_latest_one(disk, tmp_path, capsys):
+    play([disk], [100])
+    assert respkv("archive", tmp_path / "archive", "--conf", "--at", "") == 1
+    assert "--at takes" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_a_process_that_has_loaded_no_commands_prints_the_categories_of_a_user(disk, tmp_path):
+    config = shared_config.founding_config(Settings(), {"reader": b"on nopass ~* -@all +@read"})
+    disk.note(20, state_note(replace(disk.state, config=shared_config.encode(config))))
+    disk.ship(30)
+    command = [sys.executable, "-m", "respkv", "archive", tmp_path / "archive", "--conf"]
+    line = subprocess.run(command, check=True, capture_output=True, text=True).stdout.splitlines()[-1]
+    assert line.startswith("user reader on ")
+    assert line.endswith("+@read")

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import os
 import shutil
+from pathlib import Path
 
 import pytest
 
-from respkv.archive import local_log
+from respkv.archive import layout, local_log
 from respkv.archive.bases import is_base_due
 from respkv.archive.layout import Base, Index
 from respkv.archive.retention import delete_old
+from respkv.archive.shipping import give_up_chain
 from respkv.archive.storage import Folder, StorageAwayError
 from respkv.archive.urls import open_storage
 from respkv.errors import DamageError
@@ -111,6 +113,57 @@ def test_retention_keeps_the_base_of_its_first_second_and_deletes_chains_that_ha
     assert min(int(path.name.split("-")[1]) for path in own.objects("log/*")) == own.shipper.index.bases[0].position
 
 
+@pytest.mark.parametrize("harm", ["missing", "damaged", "later"])
+def test_retention_deletes_a_chain_without_an_index_but_not_that_of_a_later_release(three, monkeypatch, harm):
+    own, old, young = three
+    for each in (old, young):
+        (index,) = each.objects("index")
+        if harm == "missing":
+            index.unlink()
+        elif harm == "damaged":
+            flip(index, 20)
+        else:
+            with monkeypatch.context() as patch:
+                patch.setattr(layout, "FORMAT", layout.FORMAT + 1)
+                each.shipper.change_index(lambda index: index)
+    age([*old.objects("index"), *old.objects("*/*")], 2 * RETENTION_S)
+    delete_old(own.shipper, is_base_begun=False)
+    assert [bool(each.objects("*/*")) for each in (old, young)] == [harm == "later", True]
+
+
+def test_retention_also_bounds_a_chain_that_gets_no_base(disk):
+    give_up_chain(disk.directory)
+    disk.connect()
+    for at in (20, 30):
+        age(disk.objects("log/*"), 2 * RETENTION_S)
+        disk.ship(at)
+    delete_old(disk.shipper, is_base_begun=True)
+    assert len(disk.objects("log/*")) == 1
+
+
+def test_a_mount_that_has_gone_is_not_replaced_by_the_disk_below_it(disk, tmp_path, monkeypatch):
+    root, mounts = tmp_path / "archive", {Path("/"), tmp_path / "archive"}
+    monkeypatch.setattr(Path, "is_mount", lambda path: path in mounts)
+
+    def connect():
+        disk.storage = open_storage(str(root), mount_file=tmp_path / "mount")
+        disk.connect()
+
+    give_up_chain(disk.directory)
+    connect()
+    mounts.remove(root)
+    root.rename(tmp_path / "away")
+    root.mkdir()
+    with pytest.raises(StorageAwayError, match="not mounted"):
+        connect()
+    give_up_chain(disk.directory)
+    with pytest.raises(StorageAwayError, match="not mounted"):
+        connect()
+    assert not list(root.iterdir())
+    mounts.add(root)
+    connect()
+
+
 @pytest.mark.parametrize(
     ("age_s", "log_bytes", "is_due"),
     [(3600, 1 << 20, False), (3600, 1 << 30, True), (60, 1 << 30, False), (30000, 0, True)],
@@ -138,4 +191,21 @@ def test_a_url_with_credentials_is_refused_without_repeating_them(url, capsys):
 
 def test_s3_without_credentials_is_refused_at_once():
     with pytest.raises(StorageAwayError, match="AWS_ACCESS_KEY_ID"):
+        open_storage("s3://bucket")
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("AWS_ENDPOINT_URL", "127.0.0.1:1"),
+        ("AWS_ENDPOINT_URL", "http://127.0.0.1:1 "),
+        ("AWS_ACCESS_KEY_ID", "id\n"),
+        ("AWS_SESSION_TOKEN", "token\r"),
+    ],
+)
+def test_a_variable_at_which_obstore_would_panic_is_named(monkeypatch, name, value):
+    environment = {"AWS_ENDPOINT_URL": "http://127.0.0.1:1", "AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "key"}
+    for each in (environment | {name: value}).items():
+        monkeypatch.setenv(*each)
+    with pytest.raises(StorageAwayError, match=name):
         open_storage("s3://bucket")

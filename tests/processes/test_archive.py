@@ -10,6 +10,7 @@ import signal
 import pytest
 
 from respkv.cli.archived import show_time
+from respkv.cli.redis_target import Writer
 from respkv.storage.files import free_disk_bytes
 from tests.cli.running import respkv
 from tests.support.archives import now_ms, shipper_of, wait_archived
@@ -39,6 +40,31 @@ def fill(node):
         other.set("kept", 1)
 
 
+def go_back(node, url, *, at, before, capsys, monkeypatch):
+    """Refuse, restore into a spare database, interrupt, and restore all."""
+    monkeypatch.setattr("sys.stdin", io.StringIO("no\n"))
+    assert respkv("restore", url, "--at", at, "-p", node.port) == 1
+    said = capsys.readouterr().out
+    assert "fencing tokens" in said
+    assert "deletes all 1 keys" in said
+    assert list(contents(node)) == [(1, b"later")]
+    assert node.ask("FUNCTION", "LOAD", "REPLACE", LIBRARY.replace("7", "8")) == b"shop"
+    assert respkv("restore", url, "--at", at, "--database", 1, "--into", 2, "-p", node.port) == 0
+    assert "into these databases: 2 (1 keys)" in capsys.readouterr().out
+    assert node.ask("FCALL", "price", 0) == 8
+    assert sorted(contents(node)) == [(1, b"later"), (2, b"account")]
+    with monkeypatch.context() as patch:
+        patch.setattr(Writer, "write", lambda *_: signal.raise_signal(signal.SIGINT))
+        assert respkv("restore", url, "--at", at, "--yes", "-p", node.port) == 130
+    assert f"half done. Run it again with --at {at}" in capsys.readouterr().err
+    assert node.ask("SET", "later", 1) == b"OK"
+    monkeypatch.setattr("sys.stdin", io.StringIO("y\n"))
+    assert respkv("restore", url, "--at", at, "-p", node.port) == 0
+    assert contents(node) == before
+    assert respkv("restore", url, "--at", "2020-01-01T00:00Z", "-p", node.port) == 1
+    assert "These times can be restored" in capsys.readouterr().err
+
+
 def test_a_flush_is_undone_and_a_new_cluster_gets_the_data_the_users_and_the_directives(tmp_path, capsys, monkeypatch):
     url = tmp_path / "archive"
     directives = ["--archive-url", str(url), "--memtable-size", "1mb", "--appendfsync", "no"]
@@ -59,19 +85,7 @@ def test_a_flush_is_undone_and_a_new_cluster_gets_the_data_the_users_and_the_dir
         assert respkv("archive", url, "--verify") == 0
         assert ": flush of " in capsys.readouterr().out
 
-        monkeypatch.setattr("sys.stdin", io.StringIO("no\n"))
-        assert respkv("restore", url, "--at", at, "-p", node.port) == 1
-        said = capsys.readouterr().out
-        assert "fencing tokens" in said
-        assert "deletes all 1 keys" in said
-        assert list(contents(node)) == [(1, b"later")]
-        assert respkv("restore", url, "--at", at, "--database", 1, "--into", 2, "-p", node.port) == 0
-        assert sorted(contents(node)) == [(1, b"later"), (2, b"account")]
-        monkeypatch.setattr("sys.stdin", io.StringIO("y\n"))
-        assert respkv("restore", url, "--at", at, "-p", node.port) == 0
-        assert contents(node) == before
-        assert respkv("restore", url, "--at", "2020-01-01T00:00Z", "-p", node.port) == 1
-        assert "These times can be restored" in capsys.readouterr().err
+        go_back(node, url, at=at, before=before, capsys=capsys, monkeypatch=monkeypatch)
 
         # A node that stops in order ships the rest.
         assert node.ask("SET", "last", 1) == b"OK"
