@@ -55,7 +55,7 @@ _HOT_BY_PACKAGE: Final = {
     "linearizable": "leadership majority_read",
     "leader": "host reservations script_cache jobs summaries batching executor notifications takeovers internal_names "
     "blocked",
-    "engine": "spec client context forwarding catching_up table uses effects monitor pause",
+    "engine": "spec modes client context forwarding catching_up table uses effects monitor pause",
     "engine.plans": "script_thread script transaction",
     "commands": "hashes hash_fields lists sets internal transactions",
     "commands.keys": "basic",
@@ -64,7 +64,7 @@ _HOT_BY_PACKAGE: Final = {
     "commands.sorted_sets": "basic ranges",
     "commands.streams": "basic",
     "commands.strings": "counters basic",
-    "node.clients": "script_pipelines schedule redirects command_stats shortcuts session transaction dispatch "
+    "node.clients": "script_pipelines schedule offered redirects command_stats shortcuts session transaction dispatch "
     "admission client_writes",
     "node.membership": "topology clock_watch",
     "node.peers": "late_calls rpc_server frame_handlers",

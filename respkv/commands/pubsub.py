@@ -1,15 +1,28 @@
-"""Publishing messages, and subscribing to them. See the package `pubsub`."""
+"""Publishing messages, and subscribing to them. See the package `pubsub`.
+
+On a shard port, each subscriber is counted by exactly one master, because cluster clients add up the counts:
+
+Rule 1: A node counts its own subscribers of channels and patterns, as in Redis.
+Rule 2: The master of slot 0 also counts those on the nodes that the map lacks: in other regions, or without the port.
+Rule 3: The master of a shard channel's slot counts all its subscribers, as if they were connected to it.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from respkv.commands.cluster.masters import SWITCH_CHANNEL
+from respkv.commands.shared.ports import offered_ports, slot_masters
+from respkv.config.ports import SHARD
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command, container
 from respkv.engine.spec import ALL, FIRST
 from respkv.engine.table import wrong_subcommand
 from respkv.errors import ClientError
+from respkv.ids import NodeId
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.host import scripts_in
+from respkv.placement.slots import SLOT_COUNT, key_slot
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from respkv.resp.glob import PATTERN_BYTES_MAX, matches
 from respkv.resp.writer import array, bulk, bulks, integer
@@ -126,7 +139,11 @@ def _confirmation(request: Request, kind: int, name: bytes | None) -> bytes:
 def publish(request: Request) -> bytes:
     """Posts a message to a channel or a shard channel."""
     name, channel, message = request.words
-    return integer(request.context.messages.publish(_kind_to_publish(name, channel), channel, message))
+    kind = _kind_to_publish(name, channel)
+    count = request.context.messages.publish(kind, channel, message)
+    if uncounted := _uncounted_nodes(request, kind):
+        count = request.context.subscriptions.receivers(kind, channel, without=uncounted)
+    return integer(count)
 
 
 @at_leader("SPUBLISH")
@@ -152,6 +169,23 @@ def _kind_to_publish(name: bytes, channel: bytes) -> int:
 container("PUBSUB", group="pubsub", since="2.8.0")
 
 
+def _uncounted_nodes(request: Request, kind: int) -> Collection[NodeId]:
+    """Return the other nodes whose subscribers another master counts (rules 1 and 2)."""
+    context = request.context
+    if kind == SHARD_CHANNEL or not request.mode.divides_subscribers:
+        return ()
+    is_first = slot_masters(context, request.mode)[0] == context.me
+    return offered_ports(context, SHARD) if is_first else context.live.links
+
+
+def _counted_names(request: Request, kind: int, names: Collection[bytes]) -> Collection[bytes]:
+    """Leave out the shard channels that another master counts (rule 3)."""
+    if kind != SHARD_CHANNEL or not request.mode.divides_subscribers:
+        return names
+    masters = slot_masters(request.context, request.mode)
+    return [name for name in names if masters[key_slot(name) * len(masters) // SLOT_COUNT] == request.context.me]
+
+
 @command("PUBSUB|SHARDCHANNELS [pattern:pattern]", flags=_INTROSPECTION, since="7.0.0")
 @command("PUBSUB|CHANNELS [pattern:pattern]", flags=_INTROSPECTION, since="2.8.0")
 def pubsub_channels(request: Request) -> bytes:
@@ -159,7 +193,10 @@ def pubsub_channels(request: Request) -> bytes:
     subcommand, *patterns = request.words[1:]
     if len(patterns) > 1:
         raise wrong_subcommand(request.words)
-    names = request.context.subscriptions.names(_KINDS[subcommand.upper()])
+    kind = _KINDS[subcommand.upper()]
+    names = _counted_names(
+        request, kind, request.context.subscriptions.names(kind, without=_uncounted_nodes(request, kind))
+    )
     return bulks([name for name in names if not patterns or matches(patterns[0], name)])
 
 
@@ -168,13 +205,12 @@ def pubsub_channels(request: Request) -> bytes:
 def pubsub_numsub(request: Request) -> bytes:
     """Returns how many subscribers each of the channels has."""
     kind = _KINDS[request.words[1].upper()]
-    subscriptions = request.context.subscriptions
-    return array(
-        [part for name in request.words[2:] for part in (bulk(name), integer(subscriptions.count(kind, name)))]
-    )
+    subscriptions, names, uncounted = request.context.subscriptions, request.words[2:], _uncounted_nodes(request, kind)
+    counts = {name: subscriptions.count(kind, name, without=uncounted) for name in _counted_names(request, kind, names)}
+    return array([part for name in names for part in (bulk(name), integer(counts.get(name, 0)))])
 
 
 @command("PUBSUB|NUMPAT", flags=_INTROSPECTION, since="2.8.0")
 def pubsub_numpat(request: Request) -> bytes:
     """Returns a count of unique pattern subscriptions."""
-    return integer(len(request.context.subscriptions.names(PATTERN)))
+    return integer(len(request.context.subscriptions.names(PATTERN, without=_uncounted_nodes(request, PATTERN))))

@@ -65,11 +65,11 @@ def replicas_problem(settings: Settings, *, members: int | None) -> str:
 def _tls_problems(settings: Settings) -> Iterator[str]:
     if settings.tls_protocols and {"tlsv1.2", "tlsv1.3"}.isdisjoint(map(str.lower, settings.tls_protocols)):
         yield "tls-protocols must name TLSv1.2 or TLSv1.3, because older versions are never used"
-    if not settings.tls_port and not settings.encrypts_links:
+    if not settings.tls_ports() and not settings.encrypts_links:
         return
     for_links = "tls-cluster" if settings.tls_cluster else "tls-replication"
     if not settings.tls_cert_file or not settings.tls_key_file:
-        yield f"{'tls-port' if settings.tls_port else for_links} needs tls-cert-file and tls-key-file"
+        yield f"{next(iter(settings.tls_ports()), for_links)} needs tls-cert-file and tls-key-file"
     if bool(settings.tls_client_cert_file) != bool(settings.tls_client_key_file):
         yield "tls-client-cert-file and tls-client-key-file must be set together"
     if not settings.tls_ca_cert_file and not settings.tls_ca_cert_dir:
@@ -97,20 +97,35 @@ def quorum_problems(quorums: Quorums, *, read_name: str = "read-quorum", write_n
 def start_problems(settings: Settings) -> Iterator[str]:
     # Without a list the ring may be on disk, and its size is not known here.
     yield from combination_problems(settings, members=len(settings.cluster_nodes) or None)
+    yield from _port_problems(settings)
+    if settings.has_tcp_ports:
+        yield from _bind_problems(settings)
+
+
+def _port_problems(settings: Settings) -> Iterator[str]:
     if not settings.cluster_port and settings.client_port > PORT_MAX - CLUSTER_PORT_OFFSET:
         yield (
             f"port {settings.client_port} is too high to add {CLUSTER_PORT_OFFSET} for the cluster port: "
             "set cluster-port"
         )
     ports = {"port": settings.port, "tls-port": settings.tls_port, "cluster-port": settings.cluster_port}
+    further = {f"{kind}-port": port.number for kind, port in settings.mode_ports().items()}
+    ports |= further
     for one, other in combinations(ports, 2):
         if ports[one] == ports[other] != 0:
             yield f"{one} and {other} are both {ports[one]}"
+    for name, number in further.items():
+        if number == settings.peer_port and not settings.cluster_port:
+            yield f"{name} {number} is the port for other nodes: choose another, or set cluster-port"
+    if settings.sentinel_port.number and not settings.standalone_port.number:
+        yield "sentinel-port needs standalone-port, because it sends its clients there"
     if not settings.has_tcp_ports:
-        if settings.cluster_nodes or settings.cluster_port:
-            wanted_by = "cluster-nodes" if settings.cluster_nodes else "cluster-port"
+        wanting = {"cluster-nodes": settings.cluster_nodes, "cluster-port": settings.cluster_port, **further}
+        if wanted_by := next(filter(wanting.get, wanting), ""):
             yield f"{wanted_by} needs a port or a tls-port: with port 0 and a unixsocket the node opens no TCP port"
-        return
+
+
+def _bind_problems(settings: Settings) -> Iterator[str]:
     for address in settings.bind:
         if not _can_be_looked_up(address):
             yield f"bind {address} is no IP address or host name"

@@ -29,6 +29,7 @@ from respkv.config.directive import (
 )
 from respkv.config.eviction import EVICTION_POLICIES, NO_EVICTION
 from respkv.config.founders import founder_problem, gateway_problem, host_problem, region_problem, zone_problem
+from respkv.config.ports import PortDirective
 
 CLUSTER_SECRET_LENGTH_MIN = 16
 
@@ -112,6 +113,15 @@ class Network:
     port = Integer("6379", maximum=65535, at_start=True)
     """The port for clients without TLS. 0: none if tls-port or unixsocket is set, and otherwise a free port, which
     the node writes to its log."""
+    standalone_port = PortDirective("0", at_start=True)
+    """A further port, on which the node is one Redis server: it answers for all keys, and refuses CLUSTER and SENTINEL.
+    NUMBER, or NUMBER tls. 0: none. Use it for clients that take `port` for a cluster, such as StackExchange.Redis."""
+    sentinel_port = PortDirective("0", at_start=True)
+    """A further port, on which the node is a Redis Sentinel and serves no data. It names the standalone ports of the
+    nodes, so it needs standalone-port. NUMBER, or NUMBER tls. 0: none."""
+    shard_port = PortDirective("0", at_start=True)
+    """A further port, on which the node is one master of a Redis Cluster: it redirects, and counts only its share of
+    the keys and subscribers. NUMBER, or NUMBER tls. 0: none. With `cluster-enabled no` it is like standalone-port."""
     unixsocket = Text("", at_start=True)
     """The path of a Unix socket for clients; a relative one is inside dir. Empty: none. With `port 0` and no tls-port
     the node opens no TCP port at all, and cannot have other nodes."""
@@ -226,7 +236,7 @@ class ClientLimits:
     scan_scope = Choice("cluster", choices=("cluster", "primary"))
     """Which keys DBSIZE, SCAN, KEYS, RANDOMKEY and FLUSHALL are about. `cluster`: those of the whole cluster, whichever
     node is asked. `primary`: those in the slots that CLUSTER SLOTS assigns to this node. Use it for clients that ask
-    every node and add up."""
+    every node and add up, or give them shard-port. It has no effect on standalone-port and shard-port."""
 
 
 class Security:
@@ -284,6 +294,12 @@ class Cluster:
     containers, with `bind *`. It has no port and no brackets."""
     cluster_announce_port = Integer("0", maximum=65535, at_start=True)
     """The port at which clients reach this node. 0: the value of port, or of tls-port if port is 0."""
+    cluster_announce_standalone_port = Integer("0", maximum=65535, at_start=True)
+    """The port at which clients reach the standalone-port of this node. 0: its number."""
+    cluster_announce_sentinel_port = Integer("0", maximum=65535, at_start=True)
+    """The port at which clients reach the sentinel-port of this node. 0: its number."""
+    cluster_announce_shard_port = Integer("0", maximum=65535, at_start=True)
+    """The port at which clients reach the shard-port of this node. 0: its number."""
     cluster_announce_bus_port = Integer("0", maximum=65535, at_start=True)
     """The port at which other nodes reach this node. 0: the value of cluster-port."""
     cluster_gateway = Text("", at_start=True, check=gateway_problem)
@@ -321,7 +337,7 @@ class Cluster:
     """Reply -MOVED for keys of which this node has no copy, and -CLUSTERDOWN instead of -NOQUORUM while it reaches no
     other node. Cluster clients then find new nodes, and leave those that are cut off. Set it on all nodes if all your
     clients are cluster clients. Other clients do not follow -MOVED, unless they send RESPKV REDIRECT NO first. With
-    `no`, every node answers for every key."""
+    `no`, every node answers for every key. It has no effect on standalone-port and shard-port."""
     sentinel_names = Words("mymaster", maximum=64, check=sentinel_name_problem)
     """The names of masters that clients of Redis Sentinel may ask for, besides db0 to db15. They stand for the same
     node as db0, and select no database. Set it on all nodes."""

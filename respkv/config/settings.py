@@ -15,6 +15,7 @@ from respkv.config.directive import AnyDirective, PerDatabase
 from respkv.config.directives import ACCEPTED, STORED, AllGroups, lookup
 from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, is_loopback, is_wildcard, parse_founder
 from respkv.config.legacy import SupersededValues
+from respkv.config.ports import SENTINEL, SHARD, STANDALONE, Port
 from respkv.errors import ConfigurationError
 
 T = TypeVar("T")
@@ -117,6 +118,25 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
     def client_port(self) -> int:
         """The port that is announced to others. 0: the system chooses one."""
         return self.port or self.tls_port
+
+    def mode_ports(self) -> dict[str, Port]:
+        """Return the open ports that have one mode, by their kind."""
+        ports = {STANDALONE: self.standalone_port, SENTINEL: self.sentinel_port, SHARD: self.shard_port}
+        return {kind: port for kind, port in ports.items() if port.number}
+
+    def announced_mode_ports(self) -> dict[str, Port]:
+        """Return the same ports as clients reach them."""
+        announced = {
+            STANDALONE: self.cluster_announce_standalone_port,
+            SENTINEL: self.cluster_announce_sentinel_port,
+            SHARD: self.cluster_announce_shard_port,
+        }
+        return {kind: Port(announced[kind] or port.number, port.has_tls) for kind, port in self.mode_ports().items()}
+
+    def tls_ports(self) -> dict[str, int]:
+        """Return all ports for clients with TLS, by the names of their directives."""
+        further = {f"{kind}-port": port.number for kind, port in self.mode_ports().items() if port.has_tls}
+        return ({"tls-port": self.tls_port} if self.tls_port else {}) | further
 
     @property
     def has_tcp_ports(self) -> bool:

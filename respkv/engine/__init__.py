@@ -5,6 +5,7 @@
 `renames`        has the names that `rename-command` gives them on one node.
 `context`        is what a handler is given: its request, and parts of the node.
 `client`         is a connection, as commands see it; `pause` holds back its commands.
+`modes`          says which kind of Redis server the node is on each of its ports.
 `read_contexts`  remembers what a connection has read of keys that keep siblings.
 `users`          has the rules of users, `acl_file` reads them from files, and `acl` refuses what they may not do.
 `monitor`        and `slowlog` record commands; `latencies` tells how long they took.

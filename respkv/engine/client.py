@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from respkv.config.founders import is_unix_address
 from respkv.coordinator.batches import ReplyQueue
 from respkv.databases import SPREAD, database_of
+from respkv.engine.modes import ONE_SERVER
 from respkv.engine.read_contexts import CausalContexts
 from respkv.engine.spec import Command, Queued
 from respkv.engine.users import DEFAULT_USER, User
@@ -69,6 +70,7 @@ class Client(ReplyQueue):
         "lib_name",
         "lib_version",
         "local_address",
+        "mode",
         "name",
         "no_touch",
         "out",
@@ -100,6 +102,8 @@ class Client(ReplyQueue):
     def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:  # noqa: PLR0915 - one for each field
         super().__init__(NULL_2)
         self.id, self.address, self.local_address = client_id, address, local_address
+        self.mode = ONE_SERVER
+        """Which kind of server the node is for it."""
         self.created = self.last_active = now
         self.last_command = "NULL"
         self.name = self.lib_name = self.lib_version = b""
@@ -166,6 +170,11 @@ class Client(ReplyQueue):
     def is_internal(self) -> bool:
         """Whether it is the node's own process for SAVE, which no setting for clients may keep from any key."""
         return self.user is INTERNAL_USER
+
+    @property
+    def is_watcher(self) -> bool:
+        """Whether its subscriptions get only the events of Sentinel."""
+        return not self.mode.has_data
 
     @property
     def is_only_subscriber(self) -> bool:

@@ -22,6 +22,7 @@ from respkv.coordinator.replica import Replica
 from respkv.databases import DATABASES, SPREAD, linearizable_prefix, prefix_for
 from respkv.engine.archiving import Archiving
 from respkv.engine.client import Client
+from respkv.engine.modes import PortMode, PortModes
 from respkv.engine.pause import ClientPause
 from respkv.engine.renames import Renames
 from respkv.engine.snapshots import Snapshots
@@ -58,6 +59,8 @@ class Context:
     me: NodeId
     settings: Settings
     """All directives, as CONFIG GET shows them."""
+    modes: PortModes
+    """Which kind of server the node is on each port."""
     cluster: ClusterState
     """The ring and the settings that all nodes share."""
     ring_paxos: RingPaxos
@@ -232,6 +235,11 @@ class Request:
         """The client, for commands that no node passes on to another one."""
         assert self.client is not None
         return self.client
+
+    @property
+    def mode(self) -> PortMode:
+        """That of the client. A script has that of `port`, because it may run on any node."""
+        return self.context.modes.usual if self.client is None else self.client.mode
 
     @property
     def now_ms(self) -> int:

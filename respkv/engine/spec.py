@@ -170,7 +170,7 @@ class Command:
     lists_keys: bool = False
     """Whether it needs the names of all keys, which scripts have only in a database that is together."""
     covers_cluster: bool = False
-    """Whether any node answers it for the whole cluster if `scan-scope` is `cluster`."""
+    """Whether any node answers it for the whole cluster unless `PortMode.divides_keys` is set."""
     splits: bool = False
     """Whether it is a write that is split if its keys are in several partitions."""
     returns_map: bool = False

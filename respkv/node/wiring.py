@@ -17,6 +17,7 @@ from respkv.cluster.upgrades import Upgrades
 from respkv.commands.cluster.masters import MasterSwitches
 from respkv.commands.legacy.fields import publish_ring_hash
 from respkv.commands.server.basic import SYNC, SYNCED
+from respkv.config.ports import encode_ports
 from respkv.config.shared_config import flush_stamps_in, libraries_in
 from respkv.consensus.acceptor import Acceptor
 from respkv.coordinator.coordinator import Coordinator
@@ -28,6 +29,7 @@ from respkv.engine.archiving import Archiving
 from respkv.engine.catching_up import CatchingUp
 from respkv.engine.context import Context
 from respkv.engine.forwarding import Forwarding
+from respkv.engine.modes import PortModes
 from respkv.engine.monitor import show_line
 from respkv.engine.plans.script import script_node_of
 from respkv.engine.renames import Renames
@@ -417,6 +419,7 @@ class Wiring:
             is_stopping=lambda: self.stopping.code is not None,
         )
         self.context = Context(
+            modes=PortModes(self.settings),
             me=self.me,
             settings=self.settings,
             renames=Renames(self.settings.rename_command),
@@ -473,7 +476,8 @@ class Wiring:
         context = self.context
         self.scripts = Scripts(turn=self._turn, texts=self._texts, node=script_node_of(context))
         self.command_stats = CommandStats(context)
-        self.master_switches = MasterSwitches(context)
+        modes = [context.modes.usual, *context.modes.further.values()]
+        self.master_switches = [MasterSwitches(context, mode) for mode in modes if mode.has_sentinel]
         self.schedule = ClientSchedule(self.coordinator, self.executor.limits, self.clients, context.pause)
         self.dispatcher = Dispatcher(
             context,
@@ -649,7 +653,8 @@ class Wiring:
         self.operations.start(self._texts.fetch(wanted, everywhere=route.is_linearizable), on_done=lambda _: then())
 
     def _follow_routes(self) -> None:
-        self.master_switches.follow_routes()
+        for switches in self.master_switches:
+            switches.follow_routes()
         self.clock_watch.far_members = self.coordinator.table.far_members
         self.notifications.use_routes(self.coordinator.table, me=self.me)
         self.regions.follow_routes()
@@ -677,6 +682,7 @@ class Wiring:
         cluster.show_consistency()
         self._turn.apply_settings(settings)
         self.executor.apply_settings(settings)
+        self.context.modes.follow_settings(is_spread=cluster.is_spread)
         self.admission.apply_limits()
         self.notifications.apply_settings(settings)
         self.executor.keyspace.set_observer(self.notifications if self.notifications.is_on else None)
@@ -688,6 +694,8 @@ class Wiring:
         membership.publish(published.RING_EPOCH, cluster.ring.epoch)
         publish_ring_hash(membership, cluster.ring)
         membership.publish(published.TLS_PORT, settings.tls_port if settings.port else 0)
+        if ports := settings.announced_mode_ports():
+            membership.publish(published.PORTS, encode_ports(ports))
         membership.publish(published.CONFIG_HASH, f"{cluster.config_hash:016x}")
         libraries = libraries_in(cluster.config)
         if self.scripts.use_libraries(libraries):

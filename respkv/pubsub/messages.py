@@ -74,14 +74,18 @@ class Messages:
         return count
 
     def tell_each(self, channel: bytes, text_for: Callable[[Subscriber], bytes]) -> None:
-        """Send each subscriber of this node a text of its own. Other nodes get nothing."""
-        here = self._subscriptions.here
-        for client in here[CHANNEL].get(channel, ()):
-            _push([client], 3, _WORDS[CHANNEL], bulk(channel) + bulk(text_for(client)))
-        for pattern, clients in here[PATTERN].items():
-            if matches(pattern, channel):
-                for client in clients:
-                    _push([client], 4, _PATTERN_WORD + bulk(pattern), bulk(channel) + bulk(text_for(client)))
+        """Send each subscriber of this node a text of its own. Other nodes get nothing.
+
+        Watchers get it too. An empty text is not sent.
+        """
+        for here in (self._subscriptions.here, self._subscriptions.watchers):
+            for client in here[CHANNEL].get(channel, ()):
+                if text := text_for(client):
+                    _push([client], 3, _WORDS[CHANNEL], bulk(channel) + bulk(text))
+            for pattern, clients in here[PATTERN].items():
+                for client in list(clients) if matches(pattern, channel) else []:
+                    if text := text_for(client):
+                        _push([client], 4, _PATTERN_WORD + bulk(pattern), bulk(channel) + bulk(text))
 
     def send_collected(self) -> None:
         """Send the messages of this turn to other nodes, all together for each node."""

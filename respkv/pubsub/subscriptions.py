@@ -9,12 +9,14 @@ every message that is published after that, on whichever of them. Other regions 
 Rule 2: A node that has not yet told its subscriptions gets all messages.
 Rule 3: The first tracking client of a node is announced at once, so that the link has this before its reads. A replica
 that learns of it later would not report what it has changed in between.
+Rule 4: The subscriptions of a *watcher*, the client of a sentinel port, are neither told nor counted. Lettuce
+subscribes to all channels there, and must not get the messages of applications.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, Literal, Protocol, cast
 
 from respkv.cluster.live_nodes import LiveNodes
@@ -55,6 +57,10 @@ class Subscriber(Protocol):
     """How many of these are shard channels."""
     held: HeldReplies | None
     """The replies that wait until other nodes know of its subscriptions."""
+
+    @property
+    def is_watcher(self) -> bool:
+        """Whether rule 4 applies to it."""
 
     def push(self, message: bytes) -> None:
         """Send a message that is no reply to a command."""
@@ -136,6 +142,8 @@ class Subscriptions:
         self._rpc = rpc
         self.here: tuple[dict[bytes, dict[Any, None]], ...] = ({}, {}, {}, {})
         """For each kind: the clients of this node by channel or pattern."""
+        self.watchers: tuple[dict[bytes, dict[Any, None]], ...] = ({}, {})
+        """The same for the channels and patterns of watchers."""
         self.elsewhere: dict[NodeId, tuple[dict[bytes, int], ...]] = {}
         """For each node that has told its subscriptions, and each kind: the number of subscribers by channel or
         pattern."""
@@ -150,6 +158,9 @@ class Subscriptions:
         if (kind, name) not in client.topics:
             client.topics[kind, name] = None
             client.shard_channels_count += kind == SHARD_CHANNEL
+            if client.is_watcher:
+                self.watchers[kind].setdefault(name, {})[client] = None
+                return
             self.here[kind].setdefault(name, {})[client] = None
             self._changed[kind, name] = None
             self._announcement.hold(client)
@@ -190,36 +201,40 @@ class Subscriptions:
         if (kind, name) in client.topics:
             del client.topics[kind, name]
             client.shard_channels_count -= kind == SHARD_CHANNEL
-            clients = self.here[kind][name]
-            del clients[client]
-            if not clients:
-                del self.here[kind][name]
-            self._changed[kind, name] = None
+            by_name = (self.watchers if client.is_watcher else self.here)[kind]
+            del by_name[name][client]
+            if not by_name[name]:
+                del by_name[name]
+            if not client.is_watcher:
+                self._changed[kind, name] = None
 
     def remove_all(self, client: Subscriber) -> None:
         for kind, name in list(client.topics):
             self.remove(client, kind, name)
 
-    def names(self, kind: int) -> set[bytes]:
-        """Return the channels or patterns that have subscribers on any node that can be reached."""
-        return set(self.here[kind]).union(*[told[kind] for told in self._told()])
+    def names(self, kind: int, *, without: Collection[NodeId] = ()) -> set[bytes]:
+        """Return the channels or patterns that have subscribers here, or on other nodes that can be reached."""
+        return set(self.here[kind]).union(*[told[kind] for told in self._told(without)])
 
-    def count(self, kind: int, name: bytes) -> int:
-        """Return how many subscribers a channel or pattern has on all nodes that can be reached."""
-        return len(self.here[kind].get(name, ())) + sum(told[kind].get(name, 0) for told in self._told())
+    def count(self, kind: int, name: bytes, *, without: Collection[NodeId] = ()) -> int:
+        """Return how many subscribers a channel or pattern has here, and on other nodes that can be reached."""
+        return len(self.here[kind].get(name, ())) + sum(told[kind].get(name, 0) for told in self._told(without))
 
-    def receivers(self, kind: int, channel: bytes) -> int:
+    def receivers(self, kind: int, channel: bytes, *, without: Collection[NodeId] = ()) -> int:
         """Return how many clients get a message on this channel, as far as this node knows."""
-        count = len(self.here[kind].get(channel, ())) + sum([number for _, number in self.nodes_for(kind, channel)])
+        count = len(self.here[kind].get(channel, ()))
+        count += sum([number for node, number in self.nodes_for(kind, channel) if node not in without])
         if kind == CHANNEL:
             count += sum(
                 [len(clients) for pattern, clients in list(self.here[PATTERN].items()) if matches(pattern, channel)]
             )
         return count
 
-    def _told(self) -> list[tuple[dict[bytes, int], ...]]:
+    def _told(self, without: Collection[NodeId]) -> list[tuple[dict[bytes, int], ...]]:
         """Return the subscriptions on the other nodes that can be reached."""
-        return [self.elsewhere[node] for node in list(self._live.links) if node in self.elsewhere]
+        return [
+            self.elsewhere[node] for node in list(self._live.links) if node in self.elsewhere and node not in without
+        ]
 
     def nodes_for(self, kind: int, channel: bytes) -> list[tuple[NodeId, int]]:
         """Return the nodes that need a message on this channel, and how many subscribers each has."""

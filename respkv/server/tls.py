@@ -79,7 +79,7 @@ def _context(settings: Settings, protocol: int, verify_mode: ssl.VerifyMode) -> 
     # cluster-secret.
     context.check_hostname = False
     context.verify_mode = verify_mode
-    if not settings.tls_port and not settings.encrypts_links:
+    if not settings.tls_ports() and not settings.encrypts_links:
         return context
     settings = _with_located_files(settings)
     _choose_protocols(context, settings)

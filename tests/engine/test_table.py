@@ -205,8 +205,8 @@ def test_flags_of_arguments_are_simple_strings() -> None:
 
 
 def test_clients_are_not_told_to_add_up_replies_that_cover_the_whole_cluster() -> None:
-    assert tips(COMMANDS["DBSIZE"], scan_scope="cluster") == []
-    assert tips(COMMANDS["DEL"], scan_scope="cluster") == ["request_policy:multi_shard", "response_policy:agg_sum"]
+    assert tips(COMMANDS["DBSIZE"], divides_keys=False) == []
+    assert tips(COMMANDS["DEL"], divides_keys=False) == ["request_policy:multi_shard", "response_policy:agg_sum"]
 
 
 def test_names_are_found_in_any_case() -> None:

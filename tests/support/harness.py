@@ -160,9 +160,13 @@ class World:
         ring_size: int = 64,
         epoch_ms: int = EPOCH_MS,
         delay_s: tuple[float, float] = (0.0002, 0.002),
+        of_node: Callable[[int], dict[str, str]] = lambda _index: {},
         **directives: str,
     ) -> None:
-        """Messages between nodes take `delay_s`, the shortest and the longest time."""
+        """Messages between nodes take `delay_s`, the shortest and the longest time.
+
+        `of_node` returns further directives for the node with an index.
+        """
         self.seed = seed
         self.epoch_ms = epoch_ms
         self.rng = random.Random(seed)
@@ -192,7 +196,9 @@ class World:
         )
         linearizable = [number for number in range(16) if named.get(f"db{number}-consistency") == "linearizable"]
         self.ring = msgspec.structs.replace(self.ring, linearizable=tuple(linearizable))
-        self.processes = [Process(self, address, named) for address in self.addresses]
+        self.processes = [
+            Process(self, address, named | of_node(index)) for index, address in enumerate(self.addresses)
+        ]
         self.by_node = {process.address.node: process for process in self.processes}
         for process in self.processes:
             process.arrivals += [
@@ -233,10 +239,10 @@ class World:
         """Return the index of the node that leads a key."""
         return self.processes.index(self.by_node[self.nodes[0].executor.leader_of(key)])
 
-    def connect(self, index: int = 0, *, address: str = "127.0.0.1:50000") -> Connection:
-        """Connect a client to a node."""
+    def connect(self, index: int = 0, *, address: str = "127.0.0.1:50000", port: int = 0) -> Connection:
+        """Connect a client to a node, by default at its `port`."""
         self._next_client_id += 1
-        self.arrive(index, (turns.CLIENT_OPENED, self._next_client_id, address, f"127.0.0.1:{7001 + index}"))
+        self.arrive(index, (turns.CLIENT_OPENED, self._next_client_id, address, f"127.0.0.1:{port or 7001 + index}"))
         return Connection(self, index, self._next_client_id)
 
     def arrive(self, index: int, *arrivals: turns.Arrival) -> None:

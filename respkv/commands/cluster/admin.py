@@ -263,11 +263,17 @@ def _parse_quorums(
 
 @command("RESPKV|REDIRECT <YES | NO>", flags=f"{_FLAGS} noscript no_auth", waits=True)
 def respkv_redirect(request: Request) -> bytes:
-    """Chooses whether cluster-redirect applies to this connection. After NO it gets neither MOVED nor CLUSTERDOWN."""
+    """Chooses whether cluster-redirect applies to this connection. After NO it gets neither MOVED nor CLUSTERDOWN.
+
+    A shard-port then also answers for all keys, subscribers and databases.
+    """
     choice = request.words[2].upper()
     if choice not in {b"YES", b"NO"}:
         raise SyntaxProblemError
-    request.connection.takes_redirects = choice == b"YES"
+    client = request.connection
+    client.takes_redirects, client.mode = choice == b"YES", request.context.modes.at(client.local_address)
+    if not client.takes_redirects and client.mode.for_tools is not None:
+        client.mode = client.mode.for_tools
     return OK
 
 

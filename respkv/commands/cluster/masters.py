@@ -6,6 +6,10 @@ Rule 2: A node that cannot serve a database names no master for it. The client t
 Rule 3: Each node tells only its own subscribers of a change, as each Sentinel does. It does so when its
 routes change, so these messages do not depend on what gossip says about the links of other nodes.
 Rule 4: Clients stay in their region. In place of a leader in another one, they get a replica in theirs.
+Rule 5: A sentinel port names standalone ports, and so only nodes that have one (see `shared.ports`).
+Rule 6: Lettuce never asks a second Sentinel after an error. So in spite of rule 2, a sentinel port answers a question
+for one name with a replica that it cannot reach. If the network is cut, that one can probably serve. If it can serve no
+database at all, it accepts no connection.
 """
 
 from __future__ import annotations
@@ -13,13 +17,16 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from respkv.cluster.members import MemberView
-from respkv.cluster.published import REFUSES
+from respkv.cluster.published import PORTS, REFUSES
 from respkv.commands.cluster.members import members_by_id, port_of, uses_tls
+from respkv.commands.shared.ports import offered_ports, stand_in
 from respkv.config.founders import is_unix_address, is_wildcard
+from respkv.config.ports import SENTINEL, STANDALONE, decode_ports
 from respkv.config.settings import Settings
 from respkv.consensus.leaders import leader_with_majority
 from respkv.engine.client import Client
 from respkv.engine.context import Context
+from respkv.engine.modes import PortMode
 from respkv.ids import NodeId
 from respkv.pubsub.subscriptions import Subscriber
 
@@ -38,12 +45,46 @@ def databases_by_name(settings: Settings) -> dict[str, int]:
     return dict.fromkeys(settings.sentinel_names, 0) | {f"db{number}": number for number in range(settings.databases)}
 
 
-def master_of(context: Context, database: int) -> NodeId | None:
+def master_of(context: Context, database: int, mode: PortMode) -> NodeId | None:
     """Return the node to which clients of a database are sent, or None if this node knows none that can serve it."""
     leader = _routed_leader(context, database)
     if leader and database in context.cluster.ring.linearizable:
         leader = leader_with_majority(database, context.coordinator.table, context.membership, me=context.me)
-    return _in_region(context, database, leader)
+    return _with_port(context, database, _in_region(context, database, leader), mode)
+
+
+def serves_any(context: Context) -> bool:
+    """Return whether this node can name a master for any database."""
+    return any(master_of(context, database, context.modes.usual) for database in range(context.settings.databases))
+
+
+def replicas_of(context: Context, database: int, mode: PortMode) -> list[NodeId]:
+    """Return the replicas of a database that clients may be sent to, also its master. `port` names none."""
+    if mode.kind != SENTINEL or not context.cluster.ring.epoch:
+        return []
+    ports = offered_ports(context, STANDALONE)
+    return [node for node in context.coordinator.table.primaries(_first_partition(context, database)) if node in ports]
+
+
+def guess_master(context: Context, database: int, mode: PortMode) -> NodeId | None:
+    """Return a replica that this node cannot reach (rule 6). They take turns, because some may be dead."""
+    away = [node for node in replicas_of(context, database, mode) if node not in context.coordinator.table.usable]
+    return away[int(context.turn.now) % len(away)] if away else None
+
+
+def _with_port(context: Context, database: int, leader: NodeId | None, mode: PortMode) -> NodeId | None:
+    """Return the leader of a database, or the node that stands in for it because it lacks the port (rule 5)."""
+    if leader is None or mode.kind != SENTINEL:
+        return leader
+    return stand_in(
+        context, leader, partition=_first_partition(context, database), among=offered_ports(context, STANDALONE)
+    )
+
+
+def _first_partition(context: Context, database: int) -> int:
+    ring = context.coordinator.table.ring
+    # In an older format the databases have no replicas yet. They get them when a client has connected and sent SELECT.
+    return ring.layout.partitions_behind(context.prefix_for(database if ring.together_count else 0)).start
 
 
 def _in_region(context: Context, database: int, leader: NodeId | None) -> NodeId | None:
@@ -60,33 +101,36 @@ def _in_region(context: Context, database: int, leader: NodeId | None) -> NodeId
 def _routed_leader(context: Context, database: int) -> NodeId | None:
     """Return the leader of a database, or of its first partition. Returns None if this node cannot serve it."""
     table = context.coordinator.table
-    ring = table.ring
-    if not ring.epoch or not context.settings.has_tcp_ports:
+    if not table.ring.epoch or not context.settings.has_tcp_ports:
         return None
-    # In an older format the databases have no replicas yet. They get them when a client has connected and sent SELECT.
-    prefix = context.prefix_for(database if ring.together_count else 0)
-    partition = ring.layout.partitions_behind(prefix).start
+    partition = _first_partition(context, database)
     route = table.routes[partition]
     # Fallbacks alone can be a quorum, but they have none of the data.
     return table.first_live[partition] if route.has_quorum() and route.primaries_up else None
 
 
-def address_for(client: Client, member: MemberView, settings: Settings) -> Address:
-    """Return the address at which a client reaches a node: with TLS if the client is connected with TLS."""
+def address_for(client: Client, member: MemberView, settings: Settings, *, kind: str = STANDALONE) -> Address:
+    """Return the address at which a client reaches a node.
+
+    A client of a sentinel port gets the port of this kind. Others get `port`, or `tls-port` if they use TLS.
+    """
     host = member.address.host
     if is_wildcard(host):
         # Such a node has no peers, so the client is connected to it.
         loopback = "::1" if ":" in host else "127.0.0.1"
         used = client.local_address.rpartition(":")[0].strip("[]")
         host = loopback if is_unix_address(client.local_address) else used
+    if client.mode.kind == SENTINEL and (port := decode_ports(member.application.get(PORTS)).get(kind)):
+        return Address(host, port.number)
     return Address(host, port_of(member, with_tls=uses_tls(client, settings)))
 
 
 class MasterSwitches:
-    """Publishes `+switch-master`."""
+    """Publishes `+switch-master` to the clients of one mode."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, mode: PortMode) -> None:
         self._context = context
+        self._mode = mode
         self._named: dict[int, MemberView] = {}
         """The last master of each database. It stays while this node names none."""
 
@@ -94,7 +138,8 @@ class MasterSwitches:
         """Tell the subscribers of this node which masters have changed."""
         context = self._context
         names = databases_by_name(context.settings)
-        masters = {each: _in_region(context, each, _routed_leader(context, each)) for each in names.values()}
+        leaders = {each: _in_region(context, each, _routed_leader(context, each)) for each in names.values()}
+        masters = {each: _with_port(context, each, leader, self._mode) for each, leader in leaders.items()}
         members = members_by_id(context)
         former = self._named
         self._named = former | {database: members[node] for database, node in masters.items() if node in members}
@@ -110,6 +155,8 @@ class MasterSwitches:
 
         def text_for(client: Subscriber) -> bytes:
             assert isinstance(client, Client)
+            if client.mode is not self._mode:
+                return b""
             words = (name, *address_for(client, old, settings), *address_for(client, new, settings))
             return " ".join(map(str, words)).encode("utf-8", "surrogateescape")
 

@@ -8,6 +8,8 @@ from collections.abc import Iterable
 from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.published import CLEANUP, DONE, HINTS, MOVES, MOVES_SINCE, TLS_PORT
 from respkv.commands.cluster.reports import Change
+from respkv.commands.shared.ports import offered_ports
+from respkv.config.ports import SHARD
 from respkv.config.settings import Settings
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
@@ -79,6 +81,14 @@ def ports_for(request: Request, members: dict[NodeId, MemberView]) -> dict[NodeI
     """Return the port of each node for clients like this one: with TLS if it is connected with TLS."""
     with_tls = uses_tls(request.client, request.context.settings)
     return {node: port_of(member, with_tls=with_tls) for node, member in members.items()}
+
+
+def map_ports(request: Request, members: dict[NodeId, MemberView]) -> dict[NodeId, int]:
+    """Return those of the members that a client's map of slots shows, with their ports."""
+    if request.mode.kind != SHARD:
+        return ports_for(request, members)
+    ports = offered_ports(request.context, SHARD)
+    return {node: ports[node] for node in members if node in ports}
 
 
 def state_name(member: MemberView) -> str:

@@ -8,7 +8,8 @@ that it sees.
 Rule 4: CLUSTER SHARDS lists a node that is down in the shard of a live one, as Redis lists a former master after a
 failover. go-redis sends commands such as PING, DBSIZE and FLUSHALL to the master of every shard, even of one without
 slots, and fails if that is down.
-Rule 5: only the own region is shown, so that clients never connect to another one.
+Rule 5: only the own region is shown, so that clients never connect to another one. On a shard port, only the
+nodes that have one are shown (see `shared.ports`).
 """
 
 from __future__ import annotations
@@ -19,9 +20,11 @@ from itertools import groupby
 from typing import TypeVar
 
 from respkv.cluster.members import MemberState, MemberView
-from respkv.commands.cluster.members import near_members, ports_for, state_name
+from respkv.commands.cluster.members import map_ports, near_members, state_name
+from respkv.commands.shared.ports import offered_ports, slot_masters
 from respkv.config.founders import is_wildcard
-from respkv.engine.context import Context, Request
+from respkv.config.ports import SHARD
+from respkv.engine.context import Request
 from respkv.engine.declare import command, container
 from respkv.ids import NodeId
 from respkv.placement.slots import SLOT_COUNT, key_slot
@@ -57,7 +60,9 @@ def cluster_info(request: Request) -> bytes:
         "cluster_slots_ok": served * width,
         "cluster_slots_pfail": (ring.size - served - dead) * width,
         "cluster_slots_fail": dead * width,
-        "cluster_known_nodes": context.cluster.members_count - len(context.cluster.far_members),
+        "cluster_known_nodes": len(offered_ports(context, SHARD))
+        if request.mode.kind == SHARD
+        else context.cluster.members_count - len(context.cluster.far_members),
         "cluster_size": sum(owned > 0 for owned in ring.owned_counts.values()),
         "cluster_current_epoch": ring.epoch,
         "cluster_my_epoch": ring.epoch,
@@ -105,17 +110,16 @@ def cluster_nodes(request: Request) -> bytes:
     context = request.context
     lines = []
     members = near_members(context)
-    ports, slots = ports_for(request, members), _slots_of_masters(context)
-    for node, member in members.items():
+    slots = _slots_of_masters(request)
+    for node, port in map_ports(request, members).items():
+        member = members[node]
         address = member.address
         flags = f"{'myself,' if node == context.me else ''}{FLAGS[member.state]}"
         link = "connected" if member.link_open and member.state is not MemberState.DOWN else "disconnected"
         shown = "".join(f" {first}-{last}" if last > first else f" {first}" for first, last in slots[node])
         # The times of pings and pongs are 0, because they would differ from node to node.
         epoch = context.cluster.ring.epoch
-        lines.append(
-            f"{node} {_host(member)}:{ports[node]}@{address.cluster_port} {flags} - 0 0 {epoch} {link}{shown}\n"
-        )
+        lines.append(f"{node} {_host(member)}:{port}@{address.cluster_port} {flags} - 0 0 {epoch} {link}{shown}\n")
     return verbatim("".join(lines), request.resp)
 
 
@@ -125,12 +129,13 @@ def cluster_shards(request: Request) -> bytes:
     shards: dict[NodeId, list[dict[str, object]]] = {}
     failed = []
     members = near_members(request.context)
-    ports, slots = ports_for(request, members), _slots_of_masters(request.context)
-    for node, member in members.items():
+    slots = _slots_of_masters(request)
+    for node, port in map_ports(request, members).items():
+        member = members[node]
         is_down = state_name(member) == "down"
         description: dict[str, object] = {
             "id": node,
-            "port": ports[node],
+            "port": port,
             "ip": _host(member),
             "endpoint": _host(member),
             "role": "master",
@@ -154,9 +159,9 @@ def cluster_slots(request: Request) -> bytes:
     """Returns the mapping of cluster slots to nodes."""
     context, resp = request.context, request.resp
     members = near_members(context)
-    places = [(node, _host(members[node]), port) for node, port in ports_for(request, members).items()]
+    places = [(node, _host(members[node]), port) for node, port in map_ports(request, members).items()]
     reply: bytes = context.cached(
-        f"slots {resp}", (context.coordinator.table, places), lambda: _encode_slots(context, places, resp)
+        f"slots {resp} {request.mode.kind}", (context.coordinator.table, places), lambda: _encode_slots(request, places)
     )
     return reply
 
@@ -169,15 +174,16 @@ def _host(member: MemberView) -> str:
     return "" if is_wildcard(member.address.host) else member.address.host
 
 
-def _encode_slots(context: Context, places: list[tuple[NodeId, str, int]], resp: int) -> bytes:
-    table = context.coordinator.table
+def _encode_slots(request: Request, places: list[tuple[NodeId, str, int]]) -> bytes:
+    table, resp = request.context.coordinator.table, request.resp
     encoded = {
         node: array([bulk(host.encode()), integer(port), bulk(node.encode()), mapping([], resp)])
         for node, host, port in places
     }
+    shown = table.usable.intersection(encoded)
     live = [
-        (master, *(node for node in table.primaries(partition) if node != master and node in table.usable))
-        for partition, master in enumerate(table.first_live[: table.ring.size])
+        (master, *(node for node in table.primaries(partition) if node != master and node in shown))
+        for partition, master in enumerate(slot_masters(request.context, request.mode))
     ]
     introductions: dict[
         NodeId, bytes
@@ -192,10 +198,10 @@ def _encode_slots(context: Context, places: list[tuple[NodeId, str, int]], resp:
     return array([*introductions.values(), *rest])
 
 
-def _slots_of_masters(context: Context) -> defaultdict[NodeId, list[tuple[int, int]]]:
+def _slots_of_masters(request: Request) -> defaultdict[NodeId, list[tuple[int, int]]]:
     """Return the slots of which each node is the master: the first and the last of each range."""
     slots: defaultdict[NodeId, list[tuple[int, int]]] = defaultdict(list)
-    for first, last, master in _join(context.coordinator.table.first_live[: context.store.layout.ring_size]):
+    for first, last, master in _join(slot_masters(request.context, request.mode)):
         slots[master].append((first, last))
     return slots
 

@@ -9,10 +9,15 @@ applications, and show no more than CLUSTER SLOTS does.
 from __future__ import annotations
 
 from respkv.cluster.members import MemberView
-from respkv.commands.cluster.masters import address_for, databases_by_name, master_of
+from respkv.commands.cluster.masters import address_for, databases_by_name, guess_master, master_of, replicas_of
 from respkv.commands.cluster.members import members_by_id, state_name
+from respkv.commands.shared.ports import offered_ports
+from respkv.config.founders import host_and_port
+from respkv.config.ports import SENTINEL, STANDALONE
+from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container
+from respkv.engine.modes import PortMode
 from respkv.errors import ClientError, as_text
 from respkv.ids import NodeId
 from respkv.resp.writer import EMPTY_ARRAY, bulk, encode, null_array, simple
@@ -24,6 +29,7 @@ _CANNOT_SERVE = "this node cannot serve that database now; ask another node"
 container("SENTINEL", since="2.8.4")
 
 
+@command("SENTINEL|GET-PRIMARY-ADDR-BY-NAME master-name:string", flags=_FLAGS, since="8.0.0", tips=_TIPS)
 @command("SENTINEL|GET-MASTER-ADDR-BY-NAME master-name:string", flags=_FLAGS, since="2.8.4", tips=_TIPS)
 def get_master_address(request: Request) -> bytes:
     """Returns the host and port of the leader of a database. Its name is dbN, or one of sentinel-names."""
@@ -34,6 +40,7 @@ def get_master_address(request: Request) -> bytes:
     return encode([host, str(port)], request.resp)
 
 
+@command("SENTINEL|PRIMARY master-name:string", flags=_FLAGS, since="8.0.0", tips=_TIPS)
 @command("SENTINEL|MASTER master-name:string", flags=_FLAGS, since="2.8.4", tips=_TIPS)
 def sentinel_master(request: Request) -> bytes:
     """Returns the state of the leader of a database."""
@@ -41,20 +48,43 @@ def sentinel_master(request: Request) -> bytes:
     return encode(entry, request.resp)
 
 
+@command("SENTINEL|PRIMARIES", flags=_FLAGS, since="8.0.0", tips=_TIPS)
 @command("SENTINEL|MASTERS", flags=_FLAGS, since="2.8.4", tips=_TIPS)
 def sentinel_masters(request: Request) -> bytes:
     """Returns the leaders of all databases that this node can serve."""
     names = databases_by_name(request.context.settings)
-    masters = {name: node for name, database in names.items() if (node := master_of(request.context, database))}
+    masters = {name: node for name, each in names.items() if (node := master_of(request.context, each, request.mode))}
     return encode(_master_entries(request, masters), request.resp)
 
 
 @command("SENTINEL|SLAVES master-name:string", flags=_FLAGS, since="2.8.0")
 @command("SENTINEL|REPLICAS master-name:string", flags=_FLAGS, since="5.0.0")
 def sentinel_replicas(request: Request) -> bytes:
-    """Returns an empty list, because every node is a master."""
-    _named_database(request)
-    return EMPTY_ARRAY
+    """Returns the other replicas of a database on a sentinel-port, and an empty list on other ports."""
+    context, database = request.context, _named_database(request)
+    master = master_of(context, database, request.mode)
+    if master is None:
+        return EMPTY_ARRAY
+    members = members_by_id(context)
+    master_host, master_port = address_for(request.connection, members[master], context.settings)
+    entries = []
+    for node in _other_replicas(context, database, request.mode, master=master):
+        is_up = node in context.coordinator.table.usable
+        host, port = address_for(request.connection, members[node], context.settings)
+        flags = "slave" if is_up else "s_down,slave,disconnected"
+        entries.append(
+            _entry(request, members[node], name=host_and_port(host, port), flags=flags)
+            | {
+                "role-reported": "slave",
+                "master-link-down-time": "0",
+                "master-link-status": "ok" if is_up else "err",
+                "master-host": master_host,
+                "master-port": str(master_port),
+                "slave-priority": "100",
+                "slave-repl-offset": "0",
+            }
+        )
+    return encode(entries, request.resp)
 
 
 @command("SENTINEL|SENTINELS master-name:string", flags=_FLAGS, since="2.8.4", tips=_TIPS)
@@ -62,9 +92,9 @@ def sentinel_sentinels(request: Request) -> bytes:
     """Returns the other nodes."""
     _named_database(request)
     entries = []
-    for member in _other_nodes(request.context):
+    for member in _other_nodes(request.context, request.mode):
         flags = "s_down,sentinel,disconnected" if state_name(member) == "down" else "sentinel"
-        entries.append(_entry(request, member, name=member.address.node, flags=flags))
+        entries.append(_entry(request, member, name=member.address.node, flags=flags, kind=SENTINEL))
     return encode(entries, request.resp)
 
 
@@ -72,8 +102,9 @@ def sentinel_sentinels(request: Request) -> bytes:
 def check_quorum(request: Request) -> bytes:
     """Checks whether this node reaches enough replicas of a database."""
     context = request.context
-    usable = f"{1 + sum(state_name(member) != 'down' for member in _other_nodes(context))} usable Sentinels."
-    if master_of(context, _named_database(request)) is None:
+    others = _other_nodes(context, request.mode)
+    usable = f"{1 + sum(state_name(member) != 'down' for member in others)} usable Sentinels."
+    if master_of(context, _named_database(request), request.mode) is None:
         raise ClientError(f"{usable} Too few replicas of the database can be reached", code="NOQUORUM")
     return simple(f"OK {usable} Quorum and failover authorization can be reached")
 
@@ -84,6 +115,32 @@ def sentinel_myid(request: Request) -> bytes:
     return bulk(request.context.me.encode())
 
 
+def sentinel_fields(context: Context, client: Client) -> dict[str, object]:
+    """Return the section of INFO that only a sentinel port has."""
+    names, members, mode = databases_by_name(context.settings), members_by_id(context), client.mode
+    fields: dict[str, object] = {
+        "sentinel_masters": len(names),
+        "sentinel_tilt": 0,
+        "sentinel_tilt_since_seconds": -1,
+        **dict.fromkeys(("sentinel_running_scripts", "sentinel_scripts_queue_length"), 0),
+        "sentinel_simulate_failure_flags": 0,
+    }
+    sentinels_count = 1 + len(_other_nodes(context, mode))
+    for number, (name, database) in enumerate(names.items()):
+        master = master_of(context, database, mode)
+        named = master or guess_master(context, database, mode) or context.me
+        host, port = address_for(client, members[named], context.settings)
+        fields[f"master{number}"] = (
+            f"name={name},status={'ok' if master else 'odown'},address={host}:{port},"
+            f"slaves={len(_other_replicas(context, database, mode, master=named))},sentinels={sentinels_count}"
+        )
+    return fields
+
+
+def _other_replicas(context: Context, database: int, mode: PortMode, *, master: NodeId) -> list[NodeId]:
+    return [node for node in replicas_of(context, database, mode) if node != master]
+
+
 def _named_database(request: Request) -> int:
     database = databases_by_name(request.context.settings).get(as_text(request.words[2]))
     if database is None:
@@ -92,32 +149,39 @@ def _named_database(request: Request) -> int:
 
 
 def _named_master(request: Request) -> NodeId:
-    node = master_of(request.context, _named_database(request))
+    context, database = request.context, _named_database(request)
+    node = master_of(context, database, request.mode) or guess_master(context, database, request.mode)
     if node is None:
         raise ClientError(_CANNOT_SERVE, code="IDONTKNOW")
     return node
 
 
-def _other_nodes(context: Context) -> list[MemberView]:
+def _other_nodes(context: Context, mode: PortMode) -> list[MemberView]:
     """Return the other members of the region, except those that have left. Clients remember them as Sentinels."""
     others = context.cluster.ring.active - context.cluster.far_members - {context.me}
+    if mode.kind == SENTINEL:
+        others = others.intersection(offered_ports(context, SENTINEL))
     return [member for node, member in members_by_id(context).items() if node in others]
 
 
-def _entry(request: Request, member: MemberView, *, name: str, flags: str) -> dict[str, str]:
-    host, port = address_for(request.connection, member, request.context.settings)
+def _entry(request: Request, member: MemberView, *, name: str, flags: str, kind: str = STANDALONE) -> dict[str, str]:
+    host, port = address_for(request.connection, member, request.context.settings, kind=kind)
     return {"name": name, "ip": host, "port": str(port), "runid": member.address.node, "flags": flags}
 
 
 def _master_entries(request: Request, masters: dict[str, NodeId]) -> list[dict[str, str]]:
     context = request.context
-    members = members_by_id(context)
-    common = {
-        "role-reported": "master",
-        "config-epoch": str(context.cluster.ring.epoch),
-        "num-slaves": "0",
-        "num-other-sentinels": str(len(_other_nodes(context))),
-        # Each node decides alone that a leader is down.
-        "quorum": "1",
-    }
-    return [_entry(request, members[node], name=name, flags="master") | common for name, node in masters.items()]
+    members, databases = members_by_id(context), databases_by_name(context.settings)
+    others_count = len(_other_nodes(context, request.mode))
+    return [
+        _entry(request, members[node], name=name, flags="master")
+        | {
+            "role-reported": "master",
+            "config-epoch": str(context.cluster.ring.epoch),
+            "num-slaves": str(len(_other_replicas(context, databases[name], request.mode, master=node))),
+            "num-other-sentinels": str(others_count),
+            # Each node decides alone that a leader is down.
+            "quorum": "1",
+        }
+        for name, node in masters.items()
+    ]

@@ -101,8 +101,8 @@ def hello(request: Request) -> bytes:
         "version": redis_version(request.context, earlier=EARLIER_IN_HELLO),
         "proto": client.resp,
         "id": client.id,
-        "mode": "cluster" if request.context.cluster.is_spread else "standalone",
-        "role": "master",
+        "mode": client.mode.name,
+        **({"role": "master"} if client.mode.has_data else {}),
         "modules": [],
     }
     return encode(answer, client.resp)
@@ -165,7 +165,7 @@ def reset(request: Request) -> bytes:
     client.set_reply_mode("on")
     client.readonly = client.no_touch = False
     client.chosen_quorums = None
-    client.takes_redirects = True
+    client.takes_redirects, client.mode = True, request.context.modes.at(client.local_address)
     client.sync_options = NO_SYNC_OPTIONS
     users = request.context.users
     client.set_user(users.default, authenticated=users.is_open)
@@ -177,6 +177,8 @@ def select(request: Request) -> bytes | Steps:
     """Changes the selected database."""
     context = request.context
     database = context.parse_database(request.words[1], is_internal=request.connection.is_internal)
+    if database and not request.mode.has_databases:
+        raise ClientError("SELECT is not allowed in cluster mode")
     if database and context.cluster.is_founded and not context.upgrades.has(formats.DATABASES):
         return _select_after_switch(request, database)
     request.connection.prefix = context.prefix_for(database)

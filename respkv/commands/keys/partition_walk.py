@@ -17,10 +17,11 @@ from typing import Any
 from respkv.cluster.published import FORMAT
 from respkv.commands.keys import listings
 from respkv.commands.keys.listings import PIECE_ROWS_MAX, ListRequest, Piece, Role, ScanRequest
+from respkv.commands.shared.ports import slot_masters
 from respkv.coordinator.routes import Route
 from respkv.coordinator.rpc import is_error
 from respkv.datatypes.kinds.table import KINDS
-from respkv.engine.context import Context, Request
+from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.errors import NoQuorumError, QuorumTimeoutError
 from respkv.ids import NodeId
@@ -39,18 +40,17 @@ Groups = dict[Readers, list[int]]
 
 def partitions_in_scope(request: Request) -> Sequence[int]:
     """Return the partitions that a command on all keys covers."""
-    context, client = request.context, request.client
     if request.prefix:
-        return context.store.layout.partitions_behind(request.prefix)
-    return range(context.cluster.ring.size) if client and client.is_internal else spread_in_scope(context)
+        return request.context.store.layout.partitions_behind(request.prefix)
+    return spread_in_scope(request)
 
 
-def spread_in_scope(context: Context) -> Sequence[int]:
-    """Return the partitions of the spread database that this node answers for: see `scan-scope`."""
-    table = context.coordinator.table
-    if context.settings.scan_scope == "primary":
-        return [partition for partition in range(table.ring.size) if table.first_live[partition] == context.me]
-    return range(table.ring.size)
+def spread_in_scope(request: Request) -> Sequence[int]:
+    """Return the partitions of the spread database that this node answers for in the mode of a client."""
+    context, mode = request.context, request.mode
+    if mode.divides_keys:
+        return [partition for partition, master in enumerate(slot_masters(context, mode)) if master == context.me]
+    return range(context.coordinator.table.ring.size)
 
 
 def shares_of(groups: Groups) -> dict[NodeId, list[int]]:

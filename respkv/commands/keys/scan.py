@@ -1,4 +1,4 @@
-"""Commands on all keys of a database. Of the spread one they may cover only what this node leads: see `scan-scope`."""
+"""Commands on all keys of a database. Of the spread one they may cover only what this node leads: see `PortMode`."""
 
 from __future__ import annotations
 
@@ -198,7 +198,7 @@ def _flush(request: Request, databases: Sequence[int]) -> Steps:
     parse_mode(request.words[1:], (b"SYNC", b"ASYNC"))
     cluster = request.context.cluster
     databases = yield from _empty_linearizable(request, databases)
-    pending = dict.fromkeys(spread_in_scope(request.context), 0)
+    pending = dict.fromkeys(spread_in_scope(request), 0)
     if 0 in databases and cluster.is_spread and len(pending) < cluster.ring.size:
         # A flush stamp removes everything. To remove a part of the keys, delete each of them.
         walk = Walk(request)

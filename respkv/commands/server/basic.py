@@ -6,6 +6,7 @@ import math
 from collections.abc import Generator
 from typing import Any, Final
 
+from respkv.commands.cluster.masters import databases_by_name
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import WriteBatch
 from respkv.databases import is_linearizable
@@ -37,8 +38,12 @@ def time(db: Keyspace, _: list[bytes]) -> bytes:
 
 
 @command("ROLE", flags="noscript loading stale fast", group="server", since="2.8.12", categories="dangerous admin")
-def role(_: Request) -> bytes:
-    """Returns the replication role. Every node is a master without replicas."""
+def role(request: Request) -> bytes:
+    """Returns the replication role. Every node is a master without replicas, except on its sentinel-port."""
+    if not request.mode.has_data:
+        return array(
+            [bulk(b"sentinel"), bulks([name.encode() for name in databases_by_name(request.context.settings)])]
+        )
     return array([bulk(b"master"), integer(0), EMPTY_ARRAY])
 
 

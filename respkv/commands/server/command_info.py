@@ -30,10 +30,9 @@ _FLAGS_OF_ACCESS = {READ: ["RO", "access"], WRITE: ["RW", "update"], BOTH: ["RW"
 )
 def command_(request: Request) -> bytes:
     """Returns detailed information about all commands."""
-    scope = request.context.settings.scan_scope
     reply: bytes = request.context.cached(
-        f"commands {request.resp}",
-        scope,
+        f"commands {request.resp} {request.mode.divides_keys}",
+        None,
         lambda: encode([_describe(entry, request) for entry in request.context.renames.listed()], request.resp),
     )
     return reply
@@ -154,7 +153,7 @@ def _describe(entry: Command, request: Request) -> list[object]:
         keys.last,
         keys.step,
         status_set([f"@{category}" for category in categories_of(entry)], resp),
-        dict.fromkeys(tips(entry, scan_scope=request.context.settings.scan_scope)).keys(),
+        dict.fromkeys(tips(entry, divides_keys=request.mode.divides_keys)).keys(),
         Encoded(set_of([encode(each, resp) for each in _key_specifications(entry, resp)], resp)),
         [_describe(each, request) for each in entry.subcommands.values()] or nothing,
     ]
@@ -190,9 +189,9 @@ def _key_specifications(entry: Command, resp: int) -> list[dict[str, object]]:
     ]
 
 
-def tips(entry: Command, *, scan_scope: str) -> list[str]:
+def tips(entry: Command, *, divides_keys: bool) -> list[str]:
     """Return the tips of a command. A client must not add up replies that each cover the whole cluster."""
-    is_whole = entry.covers_cluster and scan_scope == "cluster"
+    is_whole = entry.covers_cluster and not divides_keys
     return [tip for tip in entry.tips.split() if not (is_whole and "_policy:" in tip)]
 
 

@@ -41,10 +41,11 @@ def config_get(request: Request) -> bytes:
     """Returns the effective values of configuration parameters."""
     context = request.context
     found = context.settings.matching(request.words[2:], matches=matches)
+    shown = {name.encode(): text.encode() for name, text in request.mode.directives().items()}
     if absolute := context.facts.get("dir"):
         # Backup scripts run in another directory than the node.
-        found = [(name, absolute if name.lower() == b"dir" else value) for name, value in found]
-    return mapping([(bulk(name), bulk(value)) for name, value in found], request.resp)
+        shown[b"dir"] = absolute
+    return mapping([(bulk(name), bulk(shown.get(name.lower(), value))) for name, value in found], request.resp)
 
 
 def _secrets(words: list[bytes]) -> slice:

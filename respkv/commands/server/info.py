@@ -12,6 +12,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
+from respkv.commands.cluster.sentinel import sentinel_fields
 from respkv.commands.server.info_respkv import OWN_SECTIONS, flatten
 from respkv.commands.server.latency import histograms
 from respkv.commands.shared.version import EARLIER_IN_INFO, redis_version
@@ -19,6 +20,7 @@ from respkv.config.quoting import printable
 from respkv.databases import DATABASES, database_of
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
+from respkv.engine.modes import CLUSTER, PortMode
 from respkv.engine.plans.script import ask_node
 from respkv.engine.table import all_entries
 from respkv.keyspace.room import policy_of
@@ -45,13 +47,26 @@ ALL_WORDS = frozenset((b"all", b"everything"))
 def info(request: Request) -> bytes:
     """Returns information and statistics about the server."""
     words = {word.lower() for word in request.words[1:]} or {b"default"}
+    sections = _sections_for(request)
     wanted = [
         name
-        for name in SECTIONS
+        for name in sections
         if name.encode() in words or words & ALL_WORDS or (b"default" in words and name not in ONLY_ON_REQUEST)
     ]
-    sections = SECTIONS | {"memory": partial(memory_fields, database=database_of(request.prefix))}
     return verbatim("\r\n".join(_format(name, sections[name](request.context)) for name in wanted), request.resp)
+
+
+def _sections_for(request: Request) -> dict[str, Callable[[Context], Fields]]:
+    """Return the sections as a client sees them, in its mode and its database."""
+    server = partial(_server, mode=request.mode)
+    if not request.mode.has_data:
+        sentinel = partial(sentinel_fields, client=request.connection)
+        return {"server": server, "clients": _clients, "stats": _stats, "cpu": _cpu, "sentinel": sentinel}
+    return SECTIONS | {
+        "server": server,
+        "memory": partial(memory_fields, database=database_of(request.prefix)),
+        "cluster": partial(_cluster, mode=request.mode),
+    }
 
 
 def _format(name: str, fields: Fields) -> str:
@@ -84,14 +99,20 @@ def _run_id(context: Context) -> str:
     return hashlib.sha1(context.me.encode() + context.cluster.actor, usedforsecurity=False).hexdigest()
 
 
-def _server(context: Context) -> Fields:
-    facts, turn = context.facts, context.turn
+def _cluster(context: Context, mode: PortMode | None = None) -> Fields:
+    return {"cluster_enabled": int((mode or context.modes.usual).name == CLUSTER)}
+
+
+def _server(context: Context, mode: PortMode | None = None) -> Fields:
+    facts, turn, mode = context.facts, context.turn, mode or context.modes.usual
     uptime_s = int(turn.now - context.started)
     return {
         "redis_version": redis_version(context, earlier=EARLIER_IN_INFO),
         "redis_git_sha1": "00000000",
         **_zeros("redis_git_dirty redis_build_id"),
-        "redis_mode": "cluster" if context.cluster.is_spread else "standalone",
+        "redis_mode": mode.name,
+        # This is Valkey's word.
+        **({"server_mode": mode.name} if mode.kind else {}),
         "os": facts.get("os", ""),
         "arch_bits": 64,
         "monotonic_clock": "POSIX clock_gettime",
@@ -99,7 +120,7 @@ def _server(context: Context) -> Fields:
         "process_id": facts.get("process_id", 0),
         "process_supervised": facts.get("supervisor", "no"),
         "run_id": _run_id(context),
-        "tcp_port": facts.get("tcp_port", context.settings.client_port),
+        "tcp_port": mode.port.number if mode.port else facts.get("tcp_port", context.settings.client_port),
         "server_time_usec": turn.wall_ms * 1000,
         "uptime_in_seconds": uptime_s,
         "uptime_in_days": uptime_s // 86400,
@@ -329,7 +350,7 @@ SECTIONS: dict[str, Callable[[Context], Fields]] = {
     "commandstats": _commandstats,
     "errorstats": _errorstats,
     "latencystats": _latencystats,
-    "cluster": lambda context: {"cluster_enabled": int(context.cluster.is_spread)},
+    "cluster": _cluster,
     "keyspace": _keyspace,
     **OWN_SECTIONS,
 }

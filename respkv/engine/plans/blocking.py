@@ -171,7 +171,7 @@ class Blocked:
 
         Cluster clients leave a node that is cut off only after -CLUSTERDOWN.
         """
-        return not self._request.context.settings.cluster_redirect and any(map(may_write, wait.commands.values()))
+        return not self._request.mode.redirects and any(map(may_write, wait.commands.values()))
 
     def _receive(self, answer: Result[tuple[Wait, bytes]], wait: Wait, reply: bytes) -> None:
         if not answer.is_set:

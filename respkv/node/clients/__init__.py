@@ -4,6 +4,7 @@
 `session`        runs the commands of one client and sends the replies in order.
 `shortcuts`      decides which commands may skip the general path.
 `schedule`       decides which sessions go on.
+`offered`        refuses the commands that the mode of a connection lacks.
 `redirects`      sends cluster clients to other nodes.
 `dispatch`       runs a command here or on the leader of its key.
 `script_pipelines`  sends the pipelined scripts of a client to their leader together.

@@ -5,7 +5,9 @@ from __future__ import annotations
 import ipaddress
 from typing import Final
 
+from respkv.commands.cluster.masters import serves_any
 from respkv.config.founders import is_unix_address
+from respkv.engine.modes import PortMode
 from respkv.node.clients.dispatch import DISMISSED, Dispatcher
 from respkv.node.clients.session import Session
 from respkv.node.turns import Departures
@@ -51,7 +53,8 @@ class Admission:
         """Accept a new client, or tell it why not."""
         users = self._dispatcher.context.users
         self._statistics.connections_received_total += 1
-        refusal = self._refusal(address)
+        mode = self._dispatcher.context.modes.at(local_address)
+        refusal = self._refusal(address, mode)
         if refusal is not None:
             self._statistics.connections_rejected_total += 1
             if refusal:
@@ -63,6 +66,7 @@ class Admission:
         session = Session(
             client_id, dispatcher=self._dispatcher, reader=reader, address=address, local_address=local_address
         )
+        session.mode = mode
         session.set_user(users.default, authenticated=users.is_open)
         self.clients[client_id] = session
 
@@ -90,7 +94,7 @@ class Admission:
         session.make_internal()
         self.clients[client_id] = session
 
-    def _refusal(self, address: str) -> bytes | None:
+    def _refusal(self, address: str, mode: PortMode) -> bytes | None:
         settings = self._settings
         if self.is_closed:
             return STOPPING
@@ -102,6 +106,9 @@ class Admission:
             return FULL
         if settings.protected_mode and self._dispatcher.context.users.is_open and not _is_local(address):
             return PROTECTED
+        if not mode.has_data and not serves_any(self._dispatcher.context):
+            # Lettuce asks the next Sentinel after a failed connection, but not after an error.
+            return b""
         return None
 
     def dismiss(self, *, is_on: bool) -> None:

@@ -380,7 +380,7 @@ class _Waiting:
             )
         elif session.is_dismissed and reply == DISMISSED:
             self.end_calls(NO_ITEMS, b"")
-        elif self._dispatcher.shortcuts.redirects and reply.startswith(b"-NOQUORUM"):
+        elif session.mode.redirects and reply.startswith(b"-NOQUORUM"):
             self.end_calls(
                 NO_ITEMS, as_cluster_down(self._dispatcher.context, session, command, error_from(reply)).reply()
             )

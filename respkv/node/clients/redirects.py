@@ -1,4 +1,4 @@
-"""MOVED and CLUSTERDOWN, which make cluster clients read the map of slots again (`cluster-redirect`). Pure.
+"""MOVED and CLUSTERDOWN, which make cluster clients read the map of slots again (`PortMode.redirects`). Pure.
 
 Any node can run any command. So a redirect is only advice, and in doubt the command runs here.
 
@@ -11,7 +11,8 @@ Rule 3: CLUSTERDOWN only replaces NOQUORUM, so it also means that nothing was do
 from __future__ import annotations
 
 from respkv.cluster.published import RING_EPOCH
-from respkv.commands.cluster.members import members_by_id, ports_for
+from respkv.commands.cluster.members import map_ports, members_by_id
+from respkv.commands.shared.ports import slot_masters
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
 from respkv.engine.spec import Command
@@ -19,12 +20,12 @@ from respkv.errors import ClientError, ClusterDownError, MovedError, NoQuorumErr
 from respkv.placement.slots import SLOT_COUNT, key_slot
 
 
-def is_redirected(context: Context, client: Client) -> bool:
+def is_redirected(client: Client) -> bool:
     """Return whether a client gets MOVED and CLUSTERDOWN. The commands of an EXEC that has begun never do.
 
     Nor does a database that is together, because it has no slots.
     """
-    return context.settings.cluster_redirect and client.takes_redirects and not client.is_admitted and not client.prefix
+    return client.mode.redirects and client.takes_redirects and not client.is_admitted and not client.prefix
 
 
 def is_cut_off(context: Context) -> bool:
@@ -33,12 +34,6 @@ def is_cut_off(context: Context) -> bool:
     if cluster.is_founded and cluster.members_count - len(cluster.far_members) == 1:
         return False
     return len(context.live.near()) == 1
-
-
-def check_cluster_support(command: Command) -> None:
-    """Refuse the commands of Redis Cluster, as a standalone Redis does."""
-    if command.shown_name.partition("|")[0] in {"cluster", "asking", "readonly", "readwrite"}:
-        raise ClientError("This instance has cluster support disabled")
 
 
 def check_membership(context: Context, client: Client, command: Command) -> None:
@@ -52,7 +47,7 @@ def check_membership(context: Context, client: Client, command: Command) -> None
             ("notice", "closing a client that asks for data, because this node has left its cluster")
         )
         client.begin_closing()
-        error = ClusterDownError if context.settings.cluster_redirect else NoQuorumError
+        error = ClusterDownError if client.mode.redirects else NoQuorumError
         raise error("this node has left its cluster; nothing was done")
 
 
@@ -70,13 +65,13 @@ def check_place(context: Context, client: Client, command: Command, words: list[
     partition = slot * table.ring.size // SLOT_COUNT
     if table.holds[partition] or _continues_transaction(client):
         return
-    leader = table.first_live[partition]
+    leader = slot_masters(context, client.mode)[partition]
     epoch = context.membership.application_value(leader, RING_EPOCH)
     knows_ring = isinstance(epoch, int) and epoch >= table.ring.epoch
     if knows_ring and leader in table.stored(partition) and leader not in table.suspects:
         members = members_by_id(context)
         if leader in members:
-            ports = ports_for(Request(context, words, client=client, resp=client.resp, quorum=None), members)
+            ports = map_ports(Request(context, words, client=client, resp=client.resp, quorum=None), members)
             raise MovedError(slot, host=members[leader].address.host, port=ports[leader])
 
 
@@ -94,9 +89,6 @@ def _continues_transaction(client: Client) -> bool:
 def as_cluster_down(context: Context, client: Client, command: Command, error: ClientError) -> ClientError:
     """Return the error that a redirected client gets: CLUSTERDOWN instead of NOQUORUM if this node is cut off."""
     is_down = (
-        error.code == NoQuorumError.code
-        and command.needs_others
-        and is_redirected(context, client)
-        and is_cut_off(context)
+        error.code == NoQuorumError.code and command.needs_others and is_redirected(client) and is_cut_off(context)
     )
     return ClusterDownError() if is_down else error

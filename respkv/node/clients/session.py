@@ -26,7 +26,8 @@ from respkv.engine.table import COMMANDS, TABLE, find, unknown_command, unknown_
 from respkv.engine.users import User
 from respkv.errors import ArgumentCountError, ClientError, TransactionAbortedError
 from respkv.node.clients.dispatch import ClientJob, Dispatcher
-from respkv.node.clients.redirects import check_cluster_support, check_membership, check_place, is_redirected
+from respkv.node.clients.offered import check_cluster_support, check_known
+from respkv.node.clients.redirects import check_membership, check_place, is_redirected
 from respkv.node.clients.schedule import ScheduledClient
 from respkv.node.clients.shortcuts import Rights, is_usual
 from respkv.resp.reader import RequestReader
@@ -167,8 +168,8 @@ class Session(ScheduledClient):
         coordinator, in_flight_max = dispatcher.coordinator, 0 if self._is_held or self._postponed else self._window
         out, pending, busy, table = self.out, self.pending, self.busy, self._table
         shortcuts, long_bytes_max = dispatcher.shortcuts, schedule.long_bytes_max()
-        are_open, room = shortcuts.are_open and not schedule.is_starting, shortcuts.room
-        admits_all = are_open and shortcuts.admit_all()
+        are_open, room = shortcuts.are_open(self.mode) and not schedule.is_starting, shortcuts.room
+        admits_all = are_open and shortcuts.admit_all(self.mode)
         position = sets = gets = quick = 0
         self._schedule.touch(self)
         command = None
@@ -182,7 +183,12 @@ class Session(ScheduledClient):
             if may_skip and command is not None and (len(words) == 3 if is_set else command is GET and len(words) == 2):
                 key = stored(self.prefix, words[1])
                 if (self._rights is None or self._rights.allow(command, words, [key])) and (
-                    admits_all or (shortcuts.admit_set(key, expires=False) if is_set else shortcuts.admit_read(key))
+                    admits_all
+                    or (
+                        shortcuts.admit_set(key, self.mode, expires=False)
+                        if is_set
+                        else shortcuts.admit_read(key, self.mode)
+                    )
                 ):
                     user = BLIND_WRITES if is_set else READS
                     if pending and busy.get(key, user) != user:
@@ -265,7 +271,9 @@ class Session(ScheduledClient):
     def _set_expiring(self, command: Command, words: list[bytes], *, value: bytes, at_ms: int) -> bool:
         dispatcher, named = self._dispatcher, command.with_stored_names(self.prefix, words)
         keys = [named[1]]
-        if not (dispatcher.shortcuts.admit_set(keys[0], expires=True) and self._may_use(command, words, keys)):
+        if not (
+            dispatcher.shortcuts.admit_set(keys[0], self.mode, expires=True) and self._may_use(command, words, keys)
+        ):
             return False
         try:
             self._wait_plainly(command, dispatcher.set_expiring(command, named, self, value=value, at_ms=at_ms), keys)
@@ -276,7 +284,7 @@ class Session(ScheduledClient):
     def _get_many(self, words: list[bytes]) -> bool:
         dispatcher, prefix = self._dispatcher, self.prefix
         keys = [stored(prefix, words[place]) for place in range(1, len(words))]
-        if not (dispatcher.shortcuts.admit_reads(keys) and self._may_use(MGET, words, keys)):
+        if not (dispatcher.shortcuts.admit_reads(keys, self.mode) and self._may_use(MGET, words, keys)):
             return False
         try:
             self._wait_plainly(MGET, dispatcher.get_many(MGET, [words[0], *keys], keys, self), keys)
@@ -334,7 +342,7 @@ class Session(ScheduledClient):
         dispatcher, reply = self._dispatcher, None
         user = self.busy.get(key) if self.busy else None
         is_taken = user is not None and self._is_taken(key, dispatcher.executor.leader_of(key), is_write=is_write)
-        if is_taken or not dispatcher.shortcuts.admit_quick(command, key, is_restricted=rights is not None):
+        if is_taken or not dispatcher.shortcuts.admit_quick(command, key, self.mode, is_restricted=rights is not None):
             return False
         dispatcher.note_quick(command, key)
         try:
@@ -689,6 +697,8 @@ def resolve(command: Command | None, words: list[bytes], client: Client, context
     """Return the command or subcommand. Raises the ClientError that Redis would reply with."""
     if command is None:
         raise unknown_command(words)
+    if client.mode.kind:
+        check_known(context, client.mode, command, words)
     if command.subcommands and len(words) > 1:
         found = command.subcommands.get(words[1].upper())
         if found is None:
@@ -705,10 +715,10 @@ def resolve(command: Command | None, words: list[bytes], client: Client, context
     if client.is_only_subscriber and not (command.subscribes or command.for_subscribers):
         allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET"
         raise ClientError(f"Can't execute '{command.shown_name}': only {allowed} are allowed in this context")
-    if command.group == "cluster" and not context.cluster.is_spread:
-        check_cluster_support(command)
+    if command.group == "cluster":
+        check_cluster_support(client.mode, command)
     if not context.cluster.is_founded:
         check_membership(context, client, command)
-    if is_redirected(context, client):
+    if is_redirected(client):
         check_place(context, client, command, words)
     return command

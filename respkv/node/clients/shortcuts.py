@@ -18,6 +18,7 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.databases import begins_with_any, database_of, is_linearizable, shown
 from respkv.engine.client import Client
 from respkv.engine.context import Context
+from respkv.engine.modes import PortMode
 from respkv.engine.spec import Command
 from respkv.engine.users import User
 from respkv.ids import NodeId
@@ -32,6 +33,7 @@ def is_usual(client: Client) -> bool:
     """Return whether the state of a connection lets its next command take a shortcut."""
     return (
         client.authenticated
+        and client.mode.has_data
         and client.transaction is None
         and client.chosen_quorums is None
         and client.tracking is None
@@ -68,10 +70,10 @@ class Shortcuts:
         self._context = context
         self._coordinator = context.coordinator
         self._notifications = context.notifications
-        self.are_open = True
+        self._are_open = True
         """Whether any command may take a shortcut in this turn."""
-        self.redirects = False
-        """The value of `cluster-redirect` at the beginning of this turn."""
+        self._is_cut_off: bool | None = None
+        """None until a client that is redirected has needed it in this turn."""
         self.room: DatabaseLimits | None = None
         """Set in turns that begin while a database has a limit, or its uses are counted."""
         self.closed: frozenset[int] = frozenset()
@@ -85,56 +87,62 @@ class Shortcuts:
 
     def begin_turn(self, *, is_overloaded: bool) -> None:
         context = self._context
-        self.redirects = context.settings.cluster_redirect
+        self._is_cut_off = None
         self.room = context.executor.keyspace.room
         self.closed = context.linearizable.closings.closed
         self._is_paused = context.pause.until is not None
-        self.are_open = not (
-            is_overloaded
-            or context.monitors
-            or context.logs_all()
-            or (self._is_paused and context.pause.is_for_all)
-            or (self.redirects and is_cut_off(context))
+        self._are_open = not (
+            is_overloaded or context.monitors or context.logs_all() or (self._is_paused and context.pause.is_for_all)
         )
 
-    def admit_all(self) -> bool:
+    def are_open(self, mode: PortMode) -> bool:
+        """Return whether any command of a client may take a shortcut. Only the general path replies CLUSTERDOWN."""
+        if not mode.redirects:
+            return self._are_open
+        if self._is_cut_off is None:
+            self._is_cut_off = is_cut_off(self._context)
+        return self._are_open and not self._is_cut_off
+
+    def admit_all(self, mode: PortMode) -> bool:
         """Return whether GET and SET without options need not ask `admit_read` and `admit_set` at present."""
         coordinator, notifications = self._coordinator, self._notifications
         return (
             coordinator.load_queue.is_unneeded()
-            and not (self.redirects or self._is_paused or self.closed or coordinator.local_actor.policy.is_used)
+            and not (mode.redirects or self._is_paused or self.closed or coordinator.local_actor.policy.is_used)
             and (self.room is None or not self.room.has_shortage())
             and not (notifications.leads_sets or self._doubts_leaders())
         )
 
-    def admit_read(self, key: bytes) -> bool:
+    def admit_read(self, key: bytes, mode: PortMode) -> bool:
         """Return whether a key may be read on the plain way."""
-        return self._coordinator.is_ready(key) and self._is_ordinary(key)
+        return self._coordinator.is_ready(key) and self._is_ordinary(key, mode)
 
-    def admit_reads(self, keys: list[bytes]) -> bool:
+    def admit_reads(self, keys: list[bytes], mode: PortMode) -> bool:
         """The same for the keys of an MGET. Only the general path reads a repeated one once."""
-        return len(set(keys)) == len(keys) and (self.admit_all() or all(map(self.admit_read, keys)))
+        return len(set(keys)) == len(keys) and (self.admit_all(mode) or all(self.admit_read(key, mode) for key in keys))
 
-    def admit_set(self, key: bytes, *, expires: bool) -> bool:
+    def admit_set(self, key: bytes, mode: PortMode, *, expires: bool) -> bool:
         """Return whether a key may be written on the plain way."""
         notifications = self._notifications
         if notifications.leads_expiring_sets if expires else notifications.leads_sets:
             return False
-        return self.admit_read(key) and self._takes_write(key) and not self.leader_may_miss_end(key)
+        return self.admit_read(key, mode) and self._takes_write(key) and not self.leader_may_miss_end(key)
 
-    def admit_quick(self, command: Command, key: bytes, *, is_restricted: bool) -> bool:
+    def admit_quick(self, command: Command, key: bytes, mode: PortMode, *, is_restricted: bool) -> bool:
         """Return whether a command that has `Command.quick` may take the quick way. `key` is its first one."""
         coordinator = self._coordinator
         # These may use any key, so they need the rights and the causal contexts of their client.
         uses_others = command.keys.count_at > 0 or command.has_patterns
         if uses_others and (is_restricted or coordinator.local_actor.policy.is_used):
             return False
-        return self._is_ordinary(key) and (not (command.is_write or command.may_replicate) or self._takes_write(key))
+        return self._is_ordinary(key, mode) and (
+            not (command.is_write or command.may_replicate) or self._takes_write(key)
+        )
 
-    def _is_ordinary(self, key: bytes) -> bool:
+    def _is_ordinary(self, key: bytes, mode: PortMode) -> bool:
         """Only the general path redirects clients, and remembers which siblings they have read."""
         coordinator = self._coordinator
-        if self.redirects and not coordinator.table.holds[coordinator.store.partition(key)]:
+        if mode.redirects and not coordinator.table.holds[coordinator.store.partition(key)]:
             return False
         policy = coordinator.local_actor.policy
         return not (policy.is_used and policy.keeps_siblings(key))

@@ -50,6 +50,7 @@ class Transaction(Session):
         if self.user is not self.subject.user or not self.authenticated:
             self.set_user(self.subject.user)
         self.prefix = self.subject.prefix
+        self.mode = self.subject.mode
         self.resp = self.subject.resp
         self.chosen_quorums = self.subject.chosen_quorums
         self.readonly = self.subject.readonly

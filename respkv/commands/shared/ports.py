@@ -1,0 +1,55 @@
+"""Which nodes have the ports with one mode, and which of them stand in for the nodes that lack them.
+
+Rule 1: The client of such a port is only sent to a port of the same kind, in the same region, and with TLS only if this
+node's has TLS. A node of an earlier release has none.
+Rule 2: Every node serves every key. So a node with the port can stand in for one without it, at the cost of a hop.
+Rule 3: Nodes that see the same members choose the same stand-in. So the shares of all masters add up to the whole.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from respkv.cluster.published import PORTS
+from respkv.config.ports import SHARD, decode_ports
+from respkv.engine.context import Context
+from respkv.engine.modes import PortMode
+from respkv.ids import NodeId
+
+
+def offered_ports(context: Context, kind: str) -> dict[NodeId, int]:
+    """Return the nodes that have a kind of port, and its number (rule 1). This node must have one."""
+    cluster, value_of = context.cluster, context.membership.application_value
+    near = {node: value_of(node, PORTS) for node in (context.me, *cluster.members) if node not in cluster.far_members}
+
+    def find() -> dict[NodeId, int]:
+        has_tls = context.settings.mode_ports()[kind].has_tls
+        ports = {node: decode_ports(text).get(kind) for node, text in near.items()}
+        return {node: port.number for node, port in ports.items() if port and port.has_tls == has_tls}
+
+    found: dict[NodeId, int] = context.cached(f"{kind} ports", near, find)
+    return found
+
+
+def stand_in(context: Context, wanted: NodeId, *, partition: int, among: Collection[NodeId]) -> NodeId:
+    """Return the wanted node if it is among these, or else a live one of them, if possible a replica."""
+    if wanted in among:
+        return wanted
+    table = context.coordinator.table
+    candidates = (*table.primaries(partition), *sorted(context.cluster.ring.active))
+    return next((node for node in candidates if node in among and node in table.usable), context.me)
+
+
+def slot_masters(context: Context, mode: PortMode) -> Sequence[NodeId]:
+    """Return for each partition of the spread database the node that clients of a mode see as its master."""
+    table = context.coordinator.table
+    ports = offered_ports(context, SHARD) if mode.kind == SHARD else None
+
+    def find() -> Sequence[NodeId]:
+        leaders = table.first_live[: table.ring.size]
+        if ports is None:
+            return leaders
+        return [stand_in(context, leader, partition=number, among=ports) for number, leader in enumerate(leaders)]
+
+    found: Sequence[NodeId] = context.cached(f"masters {mode.kind}", (table, ports), find)
+    return found

@@ -1,0 +1,99 @@
+"""Which kind of Redis server a node is for a connection. The port decides that. Pure.
+
+Rule: Commands ask the mode of their connection, never `scan-scope`, `cluster-redirect` or `cluster-enabled`. Those only
+choose parts of the mode of `port`, which is also that of `tls-port` and `unixsocket`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.config.ports import SENTINEL, SHARD, STANDALONE, Port
+from respkv.config.settings import Settings
+
+CLUSTER: Final = "cluster"
+
+
+class PortMode:
+    """What the connections of one port have in common. At first it is that of one Redis. `PortModes` changes it."""
+
+    __slots__ = (
+        "divides_keys",
+        "divides_subscribers",
+        "for_tools",
+        "has_data",
+        "has_databases",
+        "has_sentinel",
+        "kind",
+        "name",
+        "port",
+        "redirects",
+    )
+
+    def __init__(self, kind: str = "", port: Port | None = None) -> None:
+        self.kind = kind
+        """STANDALONE, SENTINEL or SHARD, and empty for `port`. Maps and Sentinel's replies name ports by it."""
+        self.port = port
+        """Set together with `kind`."""
+        self.name = SENTINEL if kind == SENTINEL else STANDALONE
+        """What INFO and HELLO say. Only CLUSTER has the commands of Redis Cluster."""
+        self.has_data = kind != SENTINEL
+        """Whether it has keys, and the messages of other clients."""
+        self.has_sentinel = kind in {"", SENTINEL}
+        """Whether it has SENTINEL and `+switch-master`."""
+        self.has_databases = True
+        """Whether SELECT takes other numbers than 0."""
+        self.redirects = False
+        """Whether it replies MOVED and CLUSTERDOWN."""
+        self.divides_keys = False
+        """Whether commands on all keys of the spread database cover only the slots of this node."""
+        self.divides_subscribers = False
+        """Whether PUBSUB and PUBLISH count only this node's share of the subscribers."""
+        self.for_tools: PortMode | None = None
+        """The mode after RESPKV REDIRECT NO, if that is another one."""
+
+    def directives(self) -> dict[str, str]:
+        """Return the values that CONFIG GET shows in place of those of `port`."""
+        if self.port is None:
+            return {}
+        number = str(self.port.number)
+        return {
+            "port": "0" if self.port.has_tls else number,
+            "tls-port": number if self.port.has_tls else "0",
+            "cluster-enabled": "yes" if self.name == CLUSTER else "no",
+            "cluster-redirect": "yes" if self.redirects else "no",
+            "scan-scope": "primary" if self.divides_keys else "cluster",
+        }
+
+
+ONE_SERVER: Final = PortMode(STANDALONE)
+"""The mode of clients without a port, such as the node's own process for SAVE."""
+
+
+class PortModes:
+    """The modes of all ports of a node."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self.usual = PortMode()
+        """That of `port`."""
+        self.further = {kind: PortMode(kind, port) for kind, port in settings.mode_ports().items()}
+        """Those of the other open ports, by their kind."""
+        self._by_number = {str(port.number): self.further[kind] for kind, port in settings.mode_ports().items()}
+        if SHARD in self.further:
+            self.further[SHARD].for_tools = PortMode(SHARD, settings.shard_port)
+
+    def at(self, local_address: str) -> PortMode:
+        """Return the mode of a client that has connected to this address."""
+        return self._by_number.get(local_address.rpartition(":")[2], self.usual)
+
+    def follow_settings(self, *, is_spread: bool) -> None:
+        """Choose the parts that can change. Without a spread database there are no slots, and so no shards."""
+        usual, shard = self.usual, self.further.get(SHARD)
+        usual.name = CLUSTER if is_spread else STANDALONE
+        usual.redirects = self._settings.cluster_redirect
+        usual.divides_keys = self._settings.scan_scope == "primary"
+        if shard is not None and shard.for_tools is not None:
+            shard.name = shard.for_tools.name = usual.name
+            shard.redirects = shard.divides_keys = shard.divides_subscribers = is_spread
+            shard.has_databases = not is_spread

@@ -1,0 +1,36 @@
+"""Refuses the commands that a node does not have in the mode of a connection, in the words of Redis. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.engine.context import Context
+from respkv.engine.modes import CLUSTER, PortMode
+from respkv.engine.spec import Command
+from respkv.engine.table import unknown_command
+from respkv.errors import ClientError
+
+_OF_SENTINEL: Final = frozenset(
+    {"ACL", "AUTH", "CLIENT", "COMMAND", "HELLO", "INFO", "PING", "QUIT", "RESET", "ROLE", "SENTINEL"}
+    | {"SUBSCRIBE", "UNSUBSCRIBE", "PSUBSCRIBE", "PUNSUBSCRIBE"}
+)
+"""Unlike Redis Sentinel it lacks SHUTDOWN, which would stop a node with data."""
+_ABOUT_DATA: Final = frozenset({b"PAUSE", b"UNPAUSE", b"TRACKING"})
+"""Subcommands of CLIENT. With TRACKING, a client of a Sentinel would learn the names of keys."""
+
+
+def check_known(context: Context, mode: PortMode, command: Command, words: list[bytes]) -> None:
+    """Raise ClientError if this kind of server has no such command. `command` is no subcommand."""
+    name = command.name
+    if mode.has_data:
+        if name == "SENTINEL" and not mode.has_sentinel:
+            raise unknown_command(words)
+    elif name not in _OF_SENTINEL or (name == "CLIENT" and len(words) > 1 and words[1].upper() in _ABOUT_DATA):
+        port = context.settings.announced_mode_ports()["standalone"].number
+        raise ClientError(f"{unknown_command(words)}(this is a sentinel-port; the node serves data on port {port})")
+
+
+def check_cluster_support(mode: PortMode, command: Command) -> None:
+    """Refuse the commands of Redis Cluster, as a standalone Redis does."""
+    if mode.name != CLUSTER and command.shown_name.partition("|")[0] in {"cluster", "asking", "readonly", "readwrite"}:
+        raise ClientError("This instance has cluster support disabled")
