@@ -84,11 +84,21 @@ def connect(address: Address, *, timeout_s: float = REPLY_TIMEOUT_S) -> Any:
 
 
 def _log_in(connection: Any) -> None:
-    """Begin a connection. The node has to answer for all keys, even with `cluster-redirect`."""
-    connection.on_connect()
+    """Begin a connection. The node has to answer for all keys, even with `cluster-redirect` or on a shard port.
+
+    Only after that does a shard port allow SELECT.
+    """
+    database, connection.db = connection.db, 0
+    try:
+        connection.on_connect()
+    finally:
+        connection.db = database
     connection.send_command("RESPKV", "REDIRECT", "NO")
     # Redis and older nodes do not know the command.
     with suppress(redis.ResponseError):
+        connection.read_response()
+    if database:
+        connection.send_command("SELECT", database)
         connection.read_response()
 
 

@@ -31,6 +31,7 @@ from respkv.config.archive_url import absolute_url
 from respkv.config.conf_file import configure, option_lines, with_directives
 from respkv.config.directives import lookup
 from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, MemberAddress, region_problem
+from respkv.config.ports import SENTINEL, SHARD, STANDALONE
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError
 from respkv.migration.steps import awaits_migration
@@ -46,6 +47,8 @@ REGION_NAMES = ("eu", "us", "asia", "africa", "oceania")
 ROUND_TRIP_MS = 80
 NODES_MAX = 100
 FIRST_PORT = 7001
+MODE_PORT_OFFSETS = {STANDALONE: 100, SENTINEL: 200, SHARD: 300}
+"""How far the ports of `--all-ports` are above that of their node. NODES_MAX nodes fit between them."""
 SECRET_BYTES = 32
 ABOUT_NAME = "cluster.json"
 CONF_HEADING = (
@@ -64,6 +67,7 @@ OWNED = frozenset(
         "cluster-announce-bus-port",
         "logfile",
         "daemonize",
+        *(f"{prefix}{kind}-port" for kind in MODE_PORT_OFFSETS for prefix in ("", "cluster-announce-")),
     }
 )
 """`respkv up` sets these directives itself, because they differ between nodes or hold the cluster together."""
@@ -120,6 +124,11 @@ class LocalCluster:
     new_nodes: tuple[LocalNode, ...] = ()
     """The nodes that join now."""
     round_trip_ms: int = 0
+    has_all_ports: bool = False
+
+    def mode_ports_of(self, node: LocalNode) -> dict[str, int]:
+        """Return the further ports of a node by their kind."""
+        return {kind: node.port + offset for kind, offset in MODE_PORT_OFFSETS.items() if self.has_all_ports}
 
     @property
     def regions(self) -> list[str]:
@@ -185,6 +194,7 @@ class LocalCluster:
         founders = self.nodes[: self.founders_count]
         return {
             "port": [str(node.port)],
+            **{f"{kind}-port": [str(port)] for kind, port in self.mode_ports_of(node).items()},
             "cluster-port": [str(node.cluster_port)],
             "cluster-announce-ip": [LOOPBACK],
             "dir": [str(node.folder.resolve())],
@@ -222,6 +232,7 @@ def directives_of(arguments: Sequence[str]) -> dict[str, list[str]]:
         if directive.name in OWNED:
             raise ConfigurationError(
                 f"--{line.name} is what `respkv up` sets for each node; --nodes, --port and --dir are yours."
+                + " So is --all-ports." * any(kind in directive.name for kind in MODE_PORT_OFFSETS)
             )
         if directive.name == "bind" and line.arguments != [LOOPBACK]:
             raise ConfigurationError(
@@ -243,10 +254,11 @@ def open_cluster(
     directives: Mapping[str, Sequence[str]],
     region_count: int | None = None,
     round_trip_ms: int | None = None,
+    has_all_ports: bool = False,
 ) -> LocalCluster:
     """Return the cluster in a folder, with more nodes or regions if that is wanted, or a new one. Write nothing.
 
-    `node_count` is for each region.
+    `node_count` is for each region. A cluster that has all ports keeps them.
     """
     # First of all, because a later release may have changed the other files, too.
     for state in sorted(folder.glob("n*/state")):
@@ -268,7 +280,12 @@ def open_cluster(
         raise RefusedError(f"port {port} is too high: nodes reach each other on their port + {CLUSTER_PORT_OFFSET}")
     nodes = tuple(LocalNode(port + index, folder / f"n{index + 1}", region) for index, region in enumerate(regions))
     new_nodes = nodes[held.nodes :] if held.nodes else ()
-    return LocalCluster(folder, nodes, directives, held.founders or held.nodes or count, new_nodes, round_trip_ms)
+    # New nodes begin with the file of the first one, and must not take its ports.
+    has_all_ports = has_all_ports or f"\n{STANDALONE}-port {port + MODE_PORT_OFFSETS[STANDALONE]}\n" in read_text(
+        nodes[0].conf_path
+    )
+    founders_count = held.founders or held.nodes or count
+    return LocalCluster(folder, nodes, directives, founders_count, new_nodes, round_trip_ms, has_all_ports)
 
 
 def _regions_of_nodes(folder: Path, held: About, *, node_count: int | None, region_count: int | None) -> list[str]:
@@ -325,7 +342,7 @@ def held_by_this_process(cluster: LocalCluster) -> Iterator[None]:
                 f"stop them first:\n{how_to_stop(running)}"
             )
         for node in cluster.nodes:
-            for port in (node.port, node.cluster_port):
+            for port in (node.port, node.cluster_port, *cluster.mode_ports_of(node).values()):
                 if is_taken(port):
                     raise RefusedError(
                         f"port {port} is in use; stop what listens there, or choose another --port and --dir"

@@ -15,7 +15,7 @@ import typer
 
 from respkv.cli import extras, processes
 from respkv.cli.compilation import compile_in_background
-from respkv.cli.connection import connect
+from respkv.cli.connection import LOOPBACK, connect
 from respkv.cli.legacy import Restart
 from respkv.cli.local_cluster import (
     NODES_MAX,
@@ -33,12 +33,14 @@ from respkv.cli.units import show_nodes
 from respkv.config.conf_file import settings_in
 from respkv.config.database_directives import OF_DATABASES
 from respkv.config.directives import ACCEPTED
+from respkv.config.ports import SENTINEL, SHARD, STANDALONE
 from respkv.errors import ConfigurationError
 from respkv.server.config_file import read_files
 
 TICK_S = 0.1
 PATIENCE_S = 10.0
 LOG_LINES_SHOWN = 5
+ADDRESSES_SHOWN = 3
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 ROUND_TRIP_MS_MAX = 1000
 
@@ -49,6 +51,13 @@ RegionsOption = Annotated[
         max=len(REGION_NAMES),
         help="How many regions, with a slow link between them.",
         show_default="1, or what the folder holds",
+    ),
+]
+AllPortsOption = Annotated[
+    bool,
+    typer.Option(
+        "--all-ports",
+        help="Also open standalone-port, sentinel-port and shard-port, at 100, 200 and 300 above each port. They stay.",
     ),
 ]
 RoundTripOption = Annotated[
@@ -89,6 +98,7 @@ def run_cluster(
         ),
     ] = None,
     folder: Annotated[Path, typer.Option("--dir", help="Where the data is kept.")] = Path("respkv-data"),
+    all_ports: AllPortsOption = False,
     restart: Annotated[
         bool, typer.Option("--restart", help="Start nodes again that die, but not those that were told to stop.")
     ] = False,
@@ -112,6 +122,7 @@ def run_cluster(
             directives=directives_of(arguments or []),
             region_count=regions,
             round_trip_ms=round_trip,
+            has_all_ports=all_ports,
         )
         with held_by_this_process(cluster), cluster.linked():
             cluster.write()
@@ -252,6 +263,8 @@ class Supervisor:
         ]
         if extras.is_installed("console"):
             lines.append(f"  {own_command()} console -p {port}{password}")
+        if self._cluster.has_all_ports:
+            lines += ["", *urls_for_clients(self._cluster, list(self._running))]
         if regions:
             far, cut = nodes[-1], shlex.quote(str(self._cluster.cut_path(regions[-1])))
             lines += [
@@ -278,6 +291,21 @@ class Supervisor:
         others = [node for node in self._nodes if node.is_running()]
         if others:
             say(f"Still running, as this `respkv up` did not start them:\n{how_to_stop(others)}")
+
+
+def urls_for_clients(cluster: LocalCluster, running: list[LocalNode]) -> list[str]:
+    """Return the lines that say which URL suits which client. They name up to three nodes of the first region."""
+    nodes = [node for node in running if node.region == running[0].region][:ADDRESSES_SHOWN]
+    login = ":PASSWORD@" if cluster.address_of(nodes[0]).password else ""
+    ports = {kind: [cluster.mode_ports_of(node)[kind] for node in nodes] for kind in (STANDALONE, SENTINEL, SHARD)}
+    sentinels = ",".join(f"{LOOPBACK}:{port}" for port in ports[SENTINEL])
+    urls = {
+        "a single server": f"redis://{login}{LOOPBACK}:{ports[STANDALONE][0]}/1",
+        "Sentinel": f"redis-sentinel://{login}{sentinels}/1#db1    (the master of database 1 is db1)",
+    }
+    if settings_in(str(nodes[0].conf_path), read=read_files).cluster_enabled == "yes":
+        urls["Redis Cluster"] = f"redis://{login}{LOOPBACK}:{ports[SHARD][0]}"
+    return ["  client for       URL", *(f"  {kind:<15}  {url}" for kind, url in urls.items())]
 
 
 def unmet_directives(cluster: LocalCluster, node: LocalNode) -> list[str]:

@@ -154,8 +154,8 @@ def _clients_max(settings: Settings) -> int:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     free = soft - min(DESCRIPTORS_RESERVED, soft // 2)
-    # Each TLS port has up to a handshake for so many clients.
-    return max(free * CLIENTS_PER_HANDSHAKE // (CLIENTS_PER_HANDSHAKE + 1) if settings.tls_port else free, 1)
+    # The TLS ports for clients together have up to a handshake for so many clients.
+    return max(free * CLIENTS_PER_HANDSHAKE // (CLIENTS_PER_HANDSHAKE + 1) if settings.tls_ports() else free, 1)
 
 
 def _share_one_heap() -> None:
@@ -181,6 +181,10 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
     tls_listeners = _listen(settings, settings.bind, settings.tls_port) if settings.tls_port else []
     peer_listeners = _listen(settings, _peer_bind(settings), settings.peer_port) if settings.has_tcp_ports else []
     port = _port_of(client_listeners or tls_listeners)
+    for further in settings.mode_ports().values():
+        (tls_listeners if further.has_tls else client_listeners).extend(
+            _listen(settings, settings.bind, further.number)
+        )
     me = settings.announced_address(port=port, cluster_port=_port_of(peer_listeners))
     if _peer_bind(settings) != settings.bind:
         logfile.write("notice", "the port for other nodes is only on 127.0.0.1: set cluster-secret to form a cluster")
@@ -241,7 +245,8 @@ def _describe_ports(settings: Settings, *, port: int, cluster_port: int) -> str:
         return f"clients only on {path}"
     tls = f" and with TLS on {settings.tls_port}" if settings.port and settings.tls_port else ""
     unix = f" and on {path}" if settings.unixsocket else ""
-    return f"clients on port {port}{tls}{unix}, nodes on {cluster_port}"
+    further = "".join(f", {kind}-port {settings.show(f'{kind}-port')}" for kind in settings.mode_ports())
+    return f"clients on port {port}{tls}{unix}{further}, nodes on {cluster_port}"
 
 
 def _open_ports(
