@@ -10,11 +10,13 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
+from redis.exceptions import NoPermissionError
+
 from respkv.cli.archived import ArchivedMoment, find_moment, open_archive, parse_time, show_time
 from respkv.cli.output import RefusedError, say
 from respkv.cli.redis_databases import find_databases, show_databases
 from respkv.cli.redis_masters import Masters
-from respkv.cli.redis_node import RedisNode
+from respkv.cli.redis_node import RedisNode, is_unknown
 from respkv.config.archive_url import is_bucket
 
 FENCING: Final = (
@@ -53,12 +55,22 @@ def ask(target: RedisNode, numbers: Collection[int] | None, *, is_confirmed: boo
     counts = {number: count for number, masters in databases.items() if (count := masters.count())}
     if not counts:
         return []
+    _check_rights(target)
     say(
         f"this deletes all {sum(counts.values())} keys in these databases of {target.address}: {show_databases(counts)}"
     )
     if not is_confirmed and not _is_agreed():
         raise RefusedError("nothing was changed. --yes answers the question, and --into writes into a spare database")
     return [node for number in counts for node in databases[number].nodes]
+
+
+def _check_rights(target: RedisNode) -> None:
+    """A user who may delete, but not write, must not begin. No node accepts this payload, so nothing changes."""
+    (reply,) = target.ask([b"RESTORE", b"any key", 0, b"", b"REPLACE"])
+    if isinstance(reply, NoPermissionError) or is_unknown(reply):
+        raise RefusedError(
+            f"nothing was changed: a restore needs RESTORE on all keys, but {target.address} said: {reply}"
+        )
 
 
 def half_done(moment: ArchivedMoment) -> str:

@@ -47,6 +47,9 @@ def go_back(node, url, *, at, before, capsys, monkeypatch):
     said = capsys.readouterr().out
     assert "fencing tokens" in said
     assert "deletes all 1 keys" in said
+    assert node.ask("ACL", "SETUSER", "default", "-restore") == b"OK"
+    assert respkv("restore", url, "--at", at, "--yes", "-p", node.port) == 1
+    assert node.ask("ACL", "SETUSER", "default", "+@all") == b"OK"
     assert list(contents(node)) == [(1, b"later")]
     assert node.ask("FUNCTION", "LOAD", "REPLACE", LIBRARY.replace("7", "8")) == b"shop"
     assert respkv("restore", url, "--at", at, "--database", 1, "--into", 2, "-p", node.port) == 0
