@@ -36,7 +36,8 @@ SELECT_RATIO = 0.15
 class Connection:
     """The client's side of one connection."""
 
-    def __init__(self, world: World, process: Process, history: History, rng: random.Random) -> None:
+    def __init__(self, world: World, process: Process, history: History, rng: random.Random, *, kind: str = "") -> None:
+        """`kind` is that of the port, and empty for `port`."""
         self.world = world
         self.process = process
         self.history = history
@@ -60,7 +61,7 @@ class Connection:
         self._last_sent_at = 0.0
         self._last_received_at = 0.0
         self._answered_at = 0.0
-        self.client_id = process.open_channel(self)
+        self.client_id = process.open_channel(self, kind=kind)
 
     @property
     def is_alive(self) -> bool:
@@ -290,8 +291,8 @@ class Reader(Connection):
     It can wait for replies, and its requests are not part of the checked history.
     """
 
-    def __init__(self, world: World, process: Process) -> None:
-        super().__init__(world, process, History(), random.Random(0))
+    def __init__(self, world: World, process: Process, *, kind: str = "") -> None:
+        super().__init__(world, process, History(), random.Random(0), kind=kind)
         self.uses_scripts = False
 
     def ask(self, *commands: list[bytes]) -> list[object]:

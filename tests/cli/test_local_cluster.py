@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import re
 import socket
 import stat
 from pathlib import Path
@@ -9,8 +10,9 @@ import pytest
 
 from respkv import formats
 from respkv.cli.connection import LOOPBACK
-from respkv.cli.local_cluster import LocalCluster, held_by_this_process, open_cluster
+from respkv.cli.local_cluster import LocalCluster, directives_of, held_by_this_process, open_cluster
 from respkv.cli.output import RefusedError
+from respkv.cli.up import urls_for_clients
 from respkv.config.conf_file import configure
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
@@ -23,6 +25,23 @@ from tests.upgrades.releases import FORMAT_1, FORMAT_2
 def open_new(folder: Path, **directives: str) -> LocalCluster:
     given = {name.replace("_", "-"): [value] for name, value in directives.items()}
     return open_cluster(folder, node_count=3, first_port=7101, directives=given)
+
+
+def test_all_ports_stay_and_new_nodes_get_their_own(tmp_path: Path) -> None:
+    open_cluster(tmp_path, node_count=2, first_port=7001, directives={}, has_all_ports=True).write()
+    grown = open_cluster(tmp_path, node_count=3, first_port=None, directives={})
+    grown.write()
+    ports = [[port.number for port in settings_of(node.conf_path).mode_ports().values()] for node in grown.nodes]
+    assert ports == [[7101, 7201, 7301], [7102, 7202, 7302], [7103, 7203, 7303]]
+    assert [
+        line.split("  ")[1:2] + re.findall(r"\S+://\S+", line) for line in urls_for_clients(grown, [*grown.nodes])[1:]
+    ] == [
+        ["a single server", "redis://127.0.0.1:7101/1"],
+        ["Sentinel", "redis-sentinel://127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203/1#db1"],
+        ["Redis Cluster", "redis://127.0.0.1:7301"],
+    ]
+    with pytest.raises(ConfigurationError, match="--all-ports"):
+        directives_of(["--shard-port", "7301"])
 
 
 def settings_of(path: Path) -> Settings:
