@@ -68,7 +68,11 @@ def open_files_of(node):
 
 
 @pytest.mark.parametrize(
-    "server", [pytest.param(each, marks=pytest.mark.stock(each)) for each in ("redis-server", *programs.SERVERS)]
+    "server",
+    [
+        pytest.param(each, marks=pytest.mark.stock(each))
+        for each in ("redis-server", "redis-7.2", "redis-8", "valkey-9")
+    ],
 )
 def test_each_cli_gets_all_keys_or_only_the_functions(node, tmp_path, server):
     program, path = str(programs.find(server)).removesuffix("-server") + "-cli", tmp_path / "got.rdb"
