@@ -122,8 +122,10 @@ spec:
             requests:
               cpu: 100m
           volumeMounts:
+            - { name: tmp, mountPath: /tmp }
             - { name: secret, mountPath: /etc/respkv, readOnly: true }
       volumes:
+        - { name: tmp, emptyDir: {} }
         - { name: secret, secret: { secretName: "respkv", defaultMode: 0440 } }
 ---
 apiVersion: apps/v1

@@ -9,7 +9,7 @@ import pytest
 
 from respkv import __version__
 from respkv.config.conf_file import configure
-from tools.chart import CHART, MANIFEST, ChartError, manifest, objects_in, render
+from tools.chart import ALL_OFF, ALL_ON, ALTERNATIVES, CHART, MANIFEST, ChartError, manifest, objects_in, render
 from tools.generate_conf import NAMES, names
 
 needs_helm = pytest.mark.stock("helm")
@@ -61,6 +61,30 @@ def test_names_and_the_fields_that_kubernetes_cannot_change_are_those_of_earlier
 
 
 @needs_helm
+@pytest.mark.parametrize("values", [{}, ALL_ON, ALL_OFF, ALTERNATIVES], ids=["defaults", "on", "off", "alternatives"])
+def test_a_node_accepts_the_files_and_listens_on_the_ports_of_its_pod_and_of_the_services(values):
+    text = render(values, release="other")
+    assert render(values, release="other") == text, "an upgrade with the same values must change nothing"
+    objects = objects_in(text)
+    settings = settings_of(objects)
+    assert settings.requirepass == values.get("secret", {}).get("password", "")
+    directives = ["port", "tls-port", "cluster-port", "standalone-port", "sentinel-port", "shard-port"]
+    listening = {int(settings.show(name).partition(" ")[0] or 0) for name in directives} - {0}
+    pod = only(objects, "StatefulSet")["spec"]["template"]
+    ports = {each["name"]: each["containerPort"] for each in pod["spec"]["containers"][0]["ports"]}
+    assert set(ports.values()) == listening
+    services = [each["spec"] for each in objects.values() if each["kind"] == "Service"]
+    for_clients = [
+        ports[port["targetPort"]] if "targetPort" in port else port["port"]
+        for spec in services
+        if spec["selector"].items() <= pod["metadata"]["labels"].items() and "clusterIP" not in spec
+        for port in spec["ports"]
+    ]
+    assert sorted(for_clients) == sorted(listening - {settings.peer_port})
+    assert pod["spec"]["terminationGracePeriodSeconds"] == settings.shutdown_timeout + 20
+
+
+@needs_helm
 def test_directives_survive_the_types_of_yaml():
     config = {"maxmemory": 2_000_000_000, "sloppy-quorum": False, "read-repair": False, "save": "", "timeout": None}
     settings = settings_of(objects_in(render({"config": config})))
@@ -95,6 +119,7 @@ def test_pods_are_replaced_only_if_their_files_change(change, replaced):
     [
         ({"replicas": 5}, "replicas.* not allowed"),
         ({"nodes": 2}, "nodes.*3"),
+        ({"nodes": 5, "scaleDownFrom": 5}, "set scaleDownFrom back to 0"),
         ({"storage": {"size": "20gb"}}, "storage.size"),
         ({"spread": {"zones": True}}, "spread.zones.*required.*preferred.*none"),
         ({"fullnameOverride": "x" * 53}, "at most 52"),

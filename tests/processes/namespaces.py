@@ -24,7 +24,7 @@ def ip(line: str) -> None:
     subprocess.run(["ip", *line.split()], check=True)
 
 
-def run_in_namespace(scene: Callable[[Path], None], folder: Path) -> None:
+def run_in_namespace(scene: Callable[[Path], None], folder: Path, *, within_s: float = PATIENCE_S) -> None:
     """Call a function of a module in a new process, whose network has only a loopback interface. It needs no root."""
     refusal = subprocess.run([*UNSHARE, "true"], capture_output=True, text=True, check=False)
     if refusal.returncode:
@@ -35,7 +35,7 @@ def run_in_namespace(scene: Callable[[Path], None], folder: Path) -> None:
         cwd=ROOT,
         capture_output=True,
         text=True,
-        timeout=PATIENCE_S,
+        timeout=within_s,
         check=False,
         preexec_fn=dying_with(os.getpid()),
     )

@@ -58,7 +58,7 @@
   "^(port|tls-(port|cert-file|key-file|ca-cert-file|auth-clients|cluster|replication))$" "tls"
   "^(standalone|sentinel|shard)-port$" "services"
   "^archive-" "archive"
-  "^cluster-(nodes|port|announce-(ip|port|bus-port))$" "nodes and clusterDomain"
+  "^cluster-(nodes|port|announce-(ip|((bus|standalone|sentinel|shard)-)?port))$" "nodes and clusterDomain"
 }}
 {{- $known := .Files.Lines "directives.txt" }}
 {{- range $directive, $_ := .Values.config }}
@@ -94,6 +94,9 @@
 {{/* Pods that are removed together can have all replicas of a key. `helm template` sees no StatefulSet. */}}
 {{- define "respkv.checkScaleDown" -}}
 {{- $name := include "respkv.name" . }}
+{{- if and .Values.scaleDownFrom (le (int .Values.scaleDownFrom) (int .Values.nodes)) }}
+{{- fail "set scaleDownFrom back to 0: it would allow a later upgrade to remove nodes that have not left" }}
+{{- end }}
 {{- $now := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int }}
 {{- if and (gt $now (int .Values.nodes)) (ne $now (int .Values.scaleDownFrom)) }}
 {{- $nodes := list }}

@@ -31,11 +31,13 @@ spec:
           readinessProbe: { tcpSocket: { port: metrics } }
           resources: {{- toYaml .Values.metrics.resources | nindent 12 }}
           volumeMounts:
+            - { name: tmp, mountPath: /tmp }
             - { name: secret, mountPath: /etc/respkv, readOnly: true }
             {{- if $onlyTls }}
             {{- include "respkv.tlsMount" . | nindent 12 }}
             {{- end }}
       volumes:
+        - { name: tmp, emptyDir: {} }
         - { name: secret, secret: { secretName: {{ include "respkv.secretName" . | quote }}, defaultMode: 0440 } }
         {{- if $onlyTls }}
         {{- include "respkv.tlsVolume" . | nindent 8 }}
