@@ -11,7 +11,6 @@ from respkv.config.settings import Settings
 from respkv.databases import prefix_for
 from respkv.node import turns
 from respkv.placement.slots import SLOT_COUNT, key_slot
-from tests.node.test_redirects import key_at
 from tests.support.harness import World
 
 USUAL, STANDALONE, SENTINEL, SHARD = 7001, 7101, 7201, 7301
@@ -58,6 +57,11 @@ def masters(world, *, asked=0):
     ranges = at(world, SHARD, asked)("CLUSTER", "SLOTS")
     assert sum(last - first + 1 for first, last, *_ in ranges) == SLOT_COUNT
     return {port: at(world, SHARD, port - SHARD) for port in sorted({entry[2][1] for entry in ranges})}
+
+
+def key_at(world, index, *, is_held):
+    node = world.nodes[index]
+    return next(key for key in KEYS if node.coordinator.table.holds[node.store.partition(key)] == is_held).decode()
 
 
 def scanned(client):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from respkv.config.ports import STANDALONE
 from respkv.engine.context import Context
 from respkv.engine.modes import CLUSTER, PortMode
 from respkv.engine.spec import Command
@@ -26,8 +27,8 @@ def check_known(context: Context, mode: PortMode, command: Command, words: list[
         if name == "SENTINEL" and not mode.has_sentinel:
             raise unknown_command(words)
     elif name not in _OF_SENTINEL or (name == "CLIENT" and len(words) > 1 and words[1].upper() in _ABOUT_DATA):
-        port = context.settings.announced_mode_ports()["standalone"].number
-        raise ClientError(f"{unknown_command(words)}(this is a sentinel-port; the node serves data on port {port})")
+        port = context.settings.announced_mode_ports()[STANDALONE].number
+        raise ClientError(f"unknown command '{name}': this is a sentinel-port; the node serves data on port {port}")
 
 
 def check_cluster_support(mode: PortMode, command: Command) -> None:

@@ -183,12 +183,7 @@ class Session(ScheduledClient):
             if may_skip and command is not None and (len(words) == 3 if is_set else command is GET and len(words) == 2):
                 key = stored(self.prefix, words[1])
                 if (self._rights is None or self._rights.allow(command, words, [key])) and (
-                    admits_all
-                    or (
-                        shortcuts.admit_set(key, self.mode, expires=False)
-                        if is_set
-                        else shortcuts.admit_read(key, self.mode)
-                    )
+                    admits_all or shortcuts.admit_plain(key, self.mode, is_set=is_set)
                 ):
                     user = BLIND_WRITES if is_set else READS
                     if pending and busy.get(key, user) != user:

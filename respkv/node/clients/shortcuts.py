@@ -104,7 +104,7 @@ class Shortcuts:
         return self._are_open and not self._is_cut_off
 
     def admit_all(self, mode: PortMode) -> bool:
-        """Return whether GET and SET without options need not ask `admit_read` and `admit_set` at present."""
+        """Return whether GET and SET without options need not ask `admit_plain` at present."""
         coordinator, notifications = self._coordinator, self._notifications
         return (
             coordinator.load_queue.is_unneeded()
@@ -112,6 +112,10 @@ class Shortcuts:
             and (self.room is None or not self.room.has_shortage())
             and not (notifications.leads_sets or self._doubts_leaders())
         )
+
+    def admit_plain(self, key: bytes, mode: PortMode, *, is_set: bool) -> bool:
+        """Return whether a GET, or a SET without options, may take the plain way."""
+        return self.admit_set(key, mode, expires=False) if is_set else self.admit_read(key, mode)
 
     def admit_read(self, key: bytes, mode: PortMode) -> bool:
         """Return whether a key may be read on the plain way."""
