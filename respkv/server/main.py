@@ -85,7 +85,6 @@ def run_server(arguments: list[str]) -> int:
             # Free the memory of the last node before the next one needs it.
             gc.unfreeze()
             gc.collect()
-        supervision.report_stopping()
         return code
     except (ConfigurationError, OSError) as error:
         supervision.report_failure(f"cannot start: {error}")
@@ -208,7 +207,8 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
             post=sockets.post,
             post_from_thread=sockets.post_from_thread,
         )
-        reactor = Reactor(sockets, Clients(sockets), Peers(sockets, secret=secret, certificates=certificates), disk)
+        peers = Peers(sockets, secret=secret, certificates=certificates)
+        reactor = Reactor(sockets, Clients(sockets), peers, disk, on_stopping=supervision.report_stopping)
         _open_ports(reactor, certificates, clients=client_listeners, tls_clients=tls_listeners, nodes=peer_listeners)
         take_over_collector()
         where = f"{_describe_ports(settings, port=port, cluster_port=me.cluster_port)}; data in {directory.path}"

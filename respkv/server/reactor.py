@@ -38,7 +38,10 @@ One round of trio takes as long as several requests, because its code has left t
 class Reactor:
     """Runs the turns of a node."""
 
-    def __init__(self, sockets: Sockets, clients: Clients, peers: Peers, disk: Disk) -> None:
+    def __init__(
+        self, sockets: Sockets, clients: Clients, peers: Peers, disk: Disk, *, on_stopping: Callable[[], None]
+    ) -> None:
+        """`on_stopping` is called once, in the turn in which the process begins to stop."""
         self.sockets = sockets
         self.clients = clients
         self.peers = peers
@@ -47,6 +50,8 @@ class Reactor:
         self.syncs = SyncSender(clients, Path(sockets.settings.dir))
         self.shares = ShareFiles(Path(sockets.settings.dir), post=sockets.post)
         self.exit_code: int | None = None
+        self._on_stopping = on_stopping
+        self._is_stopping = False
         self._polled_at = 0.0
         """When the sockets were last polled."""
         self._shared_at = 0.0
@@ -112,6 +117,10 @@ class Reactor:
                 if link is not None:
                     link.send_control(frame)
         self._rare(departures)
+        code = node.stopping.code
+        if code is not None and code != turns.START_AGAIN and not self._is_stopping:
+            self._is_stopping = True
+            self._on_stopping()
         self.clients.throttle()
 
     async def _work(self, work: Callable[[], None], done: Callable[[], object]) -> None:

@@ -42,3 +42,8 @@ def test_the_template_differs_from_the_unit_only_in_what_each_instance_needs_for
     assert differing == {"Description", "ExecStart", "StateDirectory", "RuntimeDirectory"}
     assert all("%i" in template[name] for name in differing)
     assert f"--dir /var/lib/{template['StateDirectory']} " in template["ExecStart"]
+
+
+def test_a_node_may_write_its_log_although_the_system_is_read_only() -> None:
+    unit = unit_of("respkv.service")
+    assert (unit["ProtectSystem"], unit.get("LogsDirectory")) == ("strict", "respkv")

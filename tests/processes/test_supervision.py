@@ -189,6 +189,36 @@ def test_systemd_learns_when_the_node_is_ready_and_when_it_stops(folder: Path, m
             assert process.wait(PATIENCE_S) == 0
 
 
+@pytest.mark.slow_cases
+@pytest.mark.parametrize("cause", ["SHUTDOWN", "SIGTERM"])
+def test_systemd_learns_of_a_stop_when_it_begins(folder: Path, cause: str) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(str(folder / "notify"))
+        systemd.settimeout(PATIENCE_S)
+        # The log goes to the same socket, which keeps the order.
+        command = [*SERVER, "--dir", ".", *ONLY_UNIX, "--supervised", "systemd"]
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as log:
+            log.connect(str(folder / "notify"))
+            variables = environment(NOTIFY_SOCKET=str(folder / "notify"))
+            process = subprocess.Popen(command, cwd=folder, env=variables, stdout=log.fileno())
+        with process:
+            try:
+                while b"READY=1" not in systemd.recv(4096):
+                    pass
+                with wire_at(folder / "s") as wire:
+                    if cause == "SIGTERM":
+                        process.terminate()
+                    else:
+                        wire.send(packed("SHUTDOWN"))
+                    told = b""
+                    while not told.endswith(b"stopped\n"):
+                        told += systemd.recv(4096)
+                assert told.count(b"STOPPING=1\n") == 1
+                assert process.wait(PATIENCE_S) == 0
+            finally:
+                process.kill()
+
+
 def test_upstart_sees_the_node_stop_itself_when_it_is_ready(folder: Path) -> None:
     with started(folder, *ONLY_UNIX, "--supervised", "upstart", UPSTART_JOB="respkv") as process:
         state = Path(f"/proc/{process.pid}/status")
