@@ -14,6 +14,8 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from respkv.cli.replies import pairs_of as pairs_of  # noqa: PLC0414 - for those who connect
+from respkv.cli.replies import refusal_of as refusal_of  # noqa: PLC0414
 from respkv.config.founders import host_and_port
 from respkv.errors import RespkvError
 
@@ -121,20 +123,9 @@ def explained(address: Address) -> Iterator[None]:
         ) from None
 
 
-def refusal_of(error: Exception) -> str:
-    """Return the text of a server's error, with the likely cause if it lacks the command."""
-    unknown, found, _ = str(error).partition(", with args beginning with")
-    return f"{unknown}. This tool needs it; see whether rename-command has taken it away" if found else str(error)
-
-
 def report_of(client: Any, form: type[T], *words: str | bytes) -> T:
     """Run a subcommand of RESPKV whose reply is JSON."""
     reply = client.execute_command("RESPKV", *words)
     if not isinstance(reply, bytes):
         raise msgspec.DecodeError(f"{type(reply).__name__} instead of a bulk string")
     return msgspec.json.decode(reply, type=form)
-
-
-def pairs_of(reply: bytes) -> dict[str, str]:
-    """Return the fields of an INFO reply. Only CR LF ends a line: clients can get other line breaks into some."""
-    return dict(line.split(":", 1) for line in reply.decode("utf-8", "replace").split("\r\n") if ":" in line)

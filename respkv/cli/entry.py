@@ -1,7 +1,7 @@
 """The start of every process.
 
 Rule 1: a node imports no command-line library, because five nodes that start together on two cores would feel it. So
-this file recognizes `server` by itself.
+this file recognizes `server` by itself. The same holds for `ready`, which runs every few seconds.
 """
 
 from __future__ import annotations
@@ -35,6 +35,11 @@ def main() -> int:
         from respkv.cli.server_options import run_option
 
         return run_option(arguments[1], arguments[2:])
+    if arguments[:1] == ["ready"]:
+        from respkv.cli.probe import plain_options, run_probe
+
+        if (options := plain_options(arguments[1:], os.environ)) is not None:
+            return run_probe(options)
     from respkv.compilation import load_compiled
 
     if wants_server(arguments):

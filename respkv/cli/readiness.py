@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import redis
 
-from respkv.cli.connection import Address, connect, pairs_of, report_of
-from respkv.commands.cluster.reports import Status
-from respkv.databases import DATABASES
+from respkv.cli.connection import Address, connect
+from respkv.cli.replies import pairs_of, service_of
 
 PROBE_TIMEOUT_S = 1.0
 
@@ -21,24 +20,6 @@ class View(NamedTuple):
     counting: int
     """How many members it sees up and complete."""
     state: str
-
-
-def service_of(client: Any) -> dict[str, str]:
-    """Return the fields of CLUSTER INFO that say what a node serves.
-
-    With `cluster-enabled no` there is no such command and there are no slots, so they count databases instead.
-    """
-    if pairs_of(client.execute_command("INFO", "cluster")).get("cluster_enabled") != "0":
-        return pairs_of(client.execute_command("CLUSTER", "INFO"))
-    status = report_of(client, Status, "STATUS")
-    served = status.cluster.databases_with_quorum
-    return {
-        "cluster_state": "ok" if served == DATABASES else "fail",
-        "cluster_known_nodes": str(len(status.nodes)),
-        "cluster_slots_assigned": str(DATABASES if status.cluster.epoch else 0),
-        "cluster_slots_ok": str(served),
-        "unit": "databases",
-    }
 
 
 def view_of(address: Address) -> View:

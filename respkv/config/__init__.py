@@ -10,4 +10,5 @@
 `shared_config` is the versioned config that all nodes share. `founders` reads the addresses in `cluster-nodes`.
 `last_start` remembers the configuration, so that the next start can tell which lines were edited.
 `quoting` splits lines into words. `conf_file` reads redis.conf and the command line, and does CONFIG REWRITE.
+`includes` finds the files that a configuration includes, and reads single directives from them.
 """

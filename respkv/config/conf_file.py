@@ -18,21 +18,12 @@ from respkv.config import legacy, redis_directives
 from respkv.config.checks import culprit, start_problems
 from respkv.config.directive import AnyDirective, InvalidArgumentError, RenamedCommands
 from respkv.config.directives import ACCEPTED, STORED, lookup
+from respkv.config.includes import INCLUDE_DEPTH_MAX, STANDARD_INPUT, TEXT_BYTES_MAX, Reader, find_files
 from respkv.config.quoting import in_quotes, split_words
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
 
-Reader = Callable[[str], Iterable[tuple[str, str]]]
-"""Returns the name and the text of each file that a path or a glob pattern names; `-` is standard input.
-
-A pattern may match nothing, but a path that cannot be read raises `OSError`. Invalid UTF-8 is decoded with
-`surrogateescape`.
-"""
-STANDARD_INPUT = "-"
 COMMAND_LINE = "the command line"
-INCLUDE_DEPTH_MAX = 16
-TEXT_BYTES_MAX = 4 << 20
-"""The limit for an ACL file, and for a configuration file with all that it includes."""
 FAULTS_MAX = 100
 """Reading ends after this many bad lines."""
 _SHOWN_CHARACTERS_MAX = 1000
@@ -240,7 +231,7 @@ def _load_files(start: Start, path: str, *, read: Reader, depth: int, include: L
         raise start.refusal(f"{path} is included by {INCLUDE_DEPTH_MAX} files that include each other")
     try:
         folder = start.settings.dir if include and "dir" in start.given else ""
-        for source, text in _find(path, read=read, folder=folder):
+        for source, text in find_files(path, read=read, folder=folder):
             start.characters_count += len(text) + len(source)
             if start.characters_count > TEXT_BYTES_MAX:
                 raise start.refusal(
@@ -252,26 +243,6 @@ def _load_files(start: Start, path: str, *, read: Reader, depth: int, include: L
         if include is None:
             raise start.refusal(reason) from None
         start.note(include.fault(reason))
-
-
-def _find(path: str, *, read: Reader, folder: str) -> Iterator[tuple[str, str]]:
-    """Read the files of a path or pattern. If there are none, look inside a folder, as Redis does inside `dir`."""
-    has_fallback = bool(folder) and not path.startswith("/")
-    is_found, missing = False, None
-    try:
-        for file in read(path):
-            is_found = True
-            yield file
-    except FileNotFoundError as error:
-        missing = error
-    if has_fallback and not is_found:
-        with suppress(FileNotFoundError):
-            # The name of the folder is no pattern.
-            for file in read(re.sub(r"[*?[]", r"[\g<0>]", folder) + "/" + path):
-                missing = None
-                yield file
-    if missing:
-        raise missing
 
 
 def _load_text(start: Start, text: str, *, source: str, read: Reader, depth: int) -> None:

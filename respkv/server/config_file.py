@@ -9,11 +9,12 @@ import os
 import sys
 from collections.abc import Iterable
 from pathlib import Path
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
-from respkv.config.conf_file import STANDARD_INPUT, TEXT_BYTES_MAX
-from respkv.config.settings import Settings
-from respkv.storage.files import replace_file
+from respkv.config.includes import STANDARD_INPUT, TEXT_BYTES_MAX
+
+if TYPE_CHECKING:
+    from respkv.config.settings import Settings
 
 
 def read_files(path: str) -> Iterable[tuple[str, str]]:
@@ -65,6 +66,9 @@ class ConfigFile:
 
     def replace(self, text: str) -> None:
         """Replace the file. After an OSError the old file is unchanged."""
+        # `respkv ready` only reads, and has to start quickly.
+        from respkv.storage.files import replace_file  # noqa: PLC0415
+
         # It may hold a password now, so its group may still read it, but not everybody.
         mode = 0o600 if self._is_private else self.path.stat().st_mode & 0o770
         replace_file(self.path, text.encode("utf-8", "surrogateescape"), mode=mode)

@@ -7,7 +7,8 @@ from fnmatch import fnmatchcase
 
 import pytest
 
-from respkv.config.conf_file import Reader, Start, configure
+from respkv.config.conf_file import Start, configure
+from respkv.config.includes import Reader
 from respkv.errors import ConfigurationError
 
 

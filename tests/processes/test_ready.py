@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -13,8 +14,9 @@ import pytest
 
 from respkv.cli.processes import dying_with
 from tests.cli.running import respkv
+from tests.support.certificates import Authority
 from tests.support.http_client import request
-from tools.cluster.harness import HOST, PATIENCE_S, ROOT, running_cluster, wait_until
+from tools.cluster.harness import HOST, PATIENCE_S, ROOT, free_ports, running_cluster, wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -61,6 +63,53 @@ def test_only_a_node_that_serves_passes_the_probe(tmp_path: Path, capsys: pytest
         (tmp_path / "respkv.conf").unlink()
         assert respkv(*probe) == 1
         assert "respkv.conf" in capsys.readouterr().err
+
+
+def test_the_probe_loads_no_large_library(tmp_path: Path) -> None:
+    """They take ten times as long as all else, and the probe runs every few seconds."""
+    with running_cluster(tmp_path, count=1) as cluster:
+        wait_until("it is ready", lambda: respkv("ready", "-p", cluster[0].port) == 0)
+        (tmp_path / "respkv.conf").write_text(f"port {cluster[0].port}\n")
+        words = ["ready", "--conf", str(tmp_path / "respkv.conf"), "-p", str(cluster[0].port)]
+        command = [sys.executable, "-X", "importtime", "-m", "respkv", *words]
+        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout) == (0, "ready\n")
+    loaded = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
+    assert "socket" in loaded
+    large = {"redis", "typer", "rich", "msgspec", "trio", "ssl", "dataclasses", "respkv.compilation"}
+    assert loaded & large == set()
+
+
+@pytest.mark.stock("openssl")
+@pytest.mark.slow_cases
+@pytest.mark.parametrize("way", ["port", "socket", "tls"])
+def test_the_probe_finds_the_node_of_a_file(tmp_path: Path, way: str, capsys: pytest.CaptureFixture[str]) -> None:
+    port, cluster_port = free_ports(2)
+    authority = Authority(tmp_path / "ca")
+    authority.issue("node", passphrase="of the key")
+    tls = f"tls-cert-file {authority.path('node.crt')}\ntls-key-file {authority.path('node.key')}\n"
+    tls += f"tls-key-file-pass 'of the key'\ntls-ca-cert-file {authority.path('ca.crt')}\n"
+    lines = {
+        "port": f"port {port}\ncluster-port {cluster_port}\nbind 127.0.0.2",
+        "socket": "port 0\nunixsocket s",
+        "tls": f"port 0\ntls-port {port}\ncluster-port {cluster_port}\n{tls}",
+    }
+    conf = tmp_path / "respkv.conf"
+    # The path of a socket has at most 107 bytes.
+    with tempfile.TemporaryDirectory() as folder:
+        conf.write_text(f"dir {folder}\nrequirepass sesame\n{lines[way]}\n")
+        command = [sys.executable, "-m", "respkv", "server", str(conf)]
+        with subprocess.Popen(command, cwd=ROOT, preexec_fn=dying_with(os.getpid())) as node:  # noqa: PLW1509
+            try:
+                wait_until("it is ready", lambda: respkv("ready", "--conf", conf) == 0)
+                # An edit must not take all nodes out of service at once.
+                conf.write_text(f"{conf.read_text()}no-such-directive 1\n")
+                assert respkv("ready", f"--conf={conf}") == 0
+                capsys.readouterr()
+                assert respkv("ready", "--conf", conf, "-a", "wrong") == 2
+                assert "refused the password: invalid username-password pair" in capsys.readouterr().err
+            finally:
+                node.kill()
 
 
 @pytest.mark.slow

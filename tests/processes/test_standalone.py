@@ -5,8 +5,8 @@ import json
 from respkv.cli.connection import Address
 from respkv.cli.key import show_key
 from respkv.cli.readiness import problem_among
-from respkv.cli.ready import check_ready
 from respkv.cli.status import show_status
+from tests.cli.running import respkv
 from tools.cluster.harness import running_cluster, wait_until
 
 
@@ -14,7 +14,7 @@ def test_tools_work_and_a_node_with_the_other_value_joins(tmp_path, capsys):
     with running_cluster(tmp_path, count=2, directives=["--cluster-enabled", "no", "--ring-size", "16"]) as cluster:
         addresses = [Address(node.host, node.port) for node in cluster.running]
         wait_until("the nodes are ready", lambda: problem_among(addresses) is None)
-        wait_until("the first node is ready", lambda: check_ready(addresses[0]) == 0)
+        wait_until("the first node is ready", lambda: respkv("ready", "-p", cluster[0].port) == 0)
         assert cluster[0].client(db=3).set("k", "three")
         assert cluster[0].ask("SET", "k", "zero") == b"OK"
         capsys.readouterr()

@@ -1,0 +1,62 @@
+"""Reads what a node says about itself. It imports no library, for rule 1 of `probe`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from respkv.databases import DATABASES
+
+
+def pairs_of(reply: bytes) -> dict[str, str]:
+    """Return the fields of an INFO reply. Only CR LF ends a line: clients can get other line breaks into some."""
+    return dict(line.split(":", 1) for line in reply.decode("utf-8", "replace").split("\r\n") if ":" in line)
+
+
+def refusal_of(error: Exception | str) -> str:
+    """Return the text of a server's error, with the likely cause if it lacks the command."""
+    unknown, found, _ = str(error).partition(", with args beginning with")
+    return f"{unknown}. This tool needs it; see whether rename-command has taken it away" if found else str(error)
+
+
+def service_of(client: Any) -> dict[str, str]:
+    """Return the fields of CLUSTER INFO that say what a node serves.
+
+    With `cluster-enabled no` there is no such command and there are no slots, so they count databases instead.
+    """
+    if pairs_of(client.execute_command("INFO", "cluster")).get("cluster_enabled") != "0":
+        return pairs_of(client.execute_command("CLUSTER", "INFO"))
+    import json
+
+    status = json.loads(client.execute_command("RESPKV", "STATUS"))
+    served = status["cluster"].get("databases_with_quorum", 0)
+    return {
+        "cluster_state": "ok" if served == DATABASES else "fail",
+        "cluster_known_nodes": str(len(status["nodes"])),
+        "cluster_slots_assigned": str(DATABASES if status["cluster"]["epoch"] else 0),
+        "cluster_slots_ok": str(served),
+        "unit": "databases",
+    }
+
+
+def why_not_ready(fields: Mapping[str, str]) -> str:
+    """Judge the fields of INFO and of `service_of`. Returns an empty string if the node is ready."""
+    # Other regions have no part in what this one serves.
+    members = int(fields.get("respkv_near_nodes") or fields["cluster_known_nodes"])
+    counting = int(fields.get("respkv_near_nodes_counting") or fields["respkv_nodes_counting"])
+    served, slots = int(fields["cluster_slots_ok"]), int(fields["cluster_slots_assigned"])
+    if not slots:
+        return "this node belongs to no cluster"
+    if fields.get("respkv_stopping") == "1":
+        return "this node is stopping"
+    # A rolling upgrade must not stop the next node while this one does not count.
+    if int(fields["respkv_rebuilding"]):
+        return "this node is being rebuilt from the other replicas"
+    if "respkv_near_nodes" in fields and fields.get("respkv_n") == "0":
+        return f"region {fields['respkv_region']} has no copy of the data: it is still being added, or has left"
+    # What the majority cannot serve, no other node can. Without any ready node, clients would lose all other keys as
+    # well.
+    if served == slots or (served and 2 * counting > members):
+        return ""
+    unit = fields.get("unit", "slots")
+    return f"{slots - served} of {slots} {unit} have no quorum, and {counting} of {members} nodes count"
