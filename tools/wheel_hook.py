@@ -1,4 +1,4 @@
-"""Adds compiled files to the wheel, if the environment that builds it has some for these sources.
+"""Adds the files of conf/ to the wheel, and compiled files if its environment has some for these sources.
 
 So `respkv compile`, and then `pip wheel --no-build-isolation --no-deps .`, make a wheel for this platform. Other builds
 make one for all.
@@ -14,6 +14,7 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from respkv.cli.conf_files import conf_files
 from respkv.compilation import compiled_folder
 
 
@@ -21,8 +22,10 @@ class CompiledFiles(BuildHookInterface):  # type: ignore[misc]
     """The hook that hatchling runs."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Let the compiled files be installed where `respkv server` looks for them."""
-        del version
+        """Let the files be installed where `respkv conf` and `respkv server` look for them."""
+        # An editable installation uses the clone. A folder `respkv` in the environment would only be in its way.
+        if version != "editable":
+            build_data["force_include"] |= {str(path): f"respkv/conf/{name}" for name, path in conf_files().items()}
         folder = compiled_folder()
         if folder.is_dir():
             build_data["shared_data"][str(folder)] = f"{folder.parent.name}/{folder.name}"

@@ -6,7 +6,11 @@
 `server_options` has the options of redis-server that start no node
 `connection`    connects to one node and explains failures
 `status`        shows the state of the cluster
-`ready`         says whether clients should be sent to a node
+`replies`       reads what a node says about itself
+`ready`         declares the command that says whether clients should be sent to a node
+`probe`         runs it, without libraries
+`probe_target`  finds the node for it
+`probe_connection` asks that node
 `console/`      serves a page that shows the cluster, and metrics for Prometheus
 `key`           shows where a key is stored and what each replica holds
 `ring_changes`  lets nodes leave, and shows before what would move
@@ -20,6 +24,8 @@
 `snapshot`      is the process in which a node does that for SAVE and BGSAVE
 `share`         is the process in which a node builds its share of a backup
 `child`         is what these processes do first
+`conf`          prints the files for configuration and deployment
+`conf_files`    says which these are, and where
 `compilation`   compiles the hot files
 `extras`        says whether optional libraries are installed, and how to add them
 `units`         formats bytes, counts, shares and durations

@@ -37,6 +37,7 @@ COMMANDS = {
     "backup": "backups:run_backup",
     "restore": "restoring:run_restore",
     "archive": "archive:run_archive",
+    "conf": "conf:show_conf",
     "compile": "compilation:run_compile",
     "repair": "repair:run_repair",
     **{
@@ -149,8 +150,8 @@ def server(
 
     CONF_FILE contains directives like those of redis.conf (- reads standard input). Each directive can also be given as
     an option, which takes precedence over the file: `respkv server my.conf --port 7001 --maxmemory 1gb`.
-    conf/respkv.conf explains all directives. As with redis-server, -v or --version, --test-memory MEGABYTES and
-    --check-system start no node.
+    `respkv conf respkv.conf` explains all directives. As with redis-server, -v or --version, --test-memory MEGABYTES
+    and --check-system start no node.
 
     After SIGTERM or SIGINT the node hands over what it leads, and stops. A second signal stops it at once.
 

@@ -10,6 +10,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -47,8 +48,13 @@ class RefusedError(RespkvError):
 
 def own_command() -> str:
     """Return how the user called respkv, so that the shown commands can be copied."""
-    installed = Path(sys.argv[0]).name == "respkv"
-    return os.environ.get("RESPKV_COMMAND") or ("respkv" if installed else f"{sys.executable} -m respkv")
+    if command := os.environ.get("RESPKV_COMMAND"):
+        return command
+    program, on_path = Path(sys.argv[0]), shutil.which("respkv")
+    if program.name != "respkv":
+        return shlex.join([sys.executable, "-m", "respkv"])
+    is_on_path = on_path is not None and Path(on_path).resolve() == program.resolve()
+    return "respkv" if is_on_path else shlex.quote(str(program.absolute()))
 
 
 def addressed(text: str, address: Address) -> str:

@@ -276,7 +276,8 @@ class Supervisor:
             ]
         if self._cluster.new_nodes:
             names = ", ".join(node.name for node in self._cluster.new_nodes)
-            lines += ["", f"New: {names}. Data moves there by itself, and `respkv status -p {port}` shows how far."]
+            status = f"{own_command()} status -p {port}{password}"
+            lines += ["", f"New: {names}. Data moves there by itself, and `{status}` shows how far."]
         lines += ["", "Ctrl-C stops all nodes."]
         return "\n".join(lines)
 

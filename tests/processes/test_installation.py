@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from respkv.cli.conf_files import conf_files
 from respkv.compilation import compiled_folder
 from tests.support.supervisor import ask, free_run, supervised
 from tools.cluster.harness import ROOT, wait_until
@@ -72,9 +73,13 @@ def serve(respkv: Path, folder: Path) -> str:
 
 
 def test_a_clone_serves_and_names_the_command_that_adds_the_console(clone: Path, tmp_path: Path) -> None:
+    (clone / "conf/secret.conf").write_text("requirepass secret")
     respkv = install(clone, tmp_path)
     shutil.rmtree(clone)
+    assert list((tmp_path / "env").rglob("secret.conf")) == []
+    assert run(respkv, "conf", "respkv.service", cwd=tmp_path) == (ROOT / "conf/respkv.service").read_text()
     said = serve(respkv, tmp_path)
+    assert f"  {respkv} status -p " in said
     assert " console -p " not in said
     assert "Compiling" not in said
     assert "-m pip install 'mypy[mypyc]" in run(respkv, "compile", cwd=tmp_path, code=1)
@@ -110,7 +115,7 @@ def test_a_wheel_from_the_sdist_has_all_files_and_serves(clone: Path, tmp_path: 
     run(*pip, "wheel", "--no-deps", sdist, cwd=tmp_path)
     (wheel,) = tmp_path.glob("*-py3-none-any.whl")
     with zipfile.ZipFile(wheel) as archive:
-        assert files - set(archive.namelist()) == set()
+        assert (files | {f"respkv/conf/{name}" for name in conf_files()}) - set(archive.namelist()) == set()
         archive.extractall(tmp_path / "unpacked")
     # Otherwise nodes would not find the compiled files of a wheel.
     assert compiled_folder(tmp_path / "unpacked/respkv") == compiled_folder()
