@@ -31,7 +31,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from tests.support.client_programs import PATIENT, Program, running_program
-from tools.cluster.harness import HOST, ROOT, Cluster, NodeProcess, free_ports, running_cluster, wait_until
+from tools.cluster.harness import HOST, Cluster, NodeProcess, free_ports, running_cluster, wait_until
 from tools.programs import find
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -40,6 +40,8 @@ MODES = ("standalone", "sentinel", "shard")
 DATABASES = {"standalone": 1, "sentinel": 2, "shard": 0}
 PUSHES = 10
 """So many are acknowledged before the kill, and again after it."""
+RECOVERY_S = 90
+"""Clients can fail in different steps, and pytest ends the whole run if a test takes 300 s."""
 
 
 @dataclass(frozen=True)
@@ -91,12 +93,11 @@ class Run:
         assert (line := self.program.read()) == "ready", line
 
     def wait_echo(self, text: str) -> None:
-        wait_until(f"the subscriber gets `{text}`", lambda: self.ask(f"echo {text}") == "ok")
+        wait_until(f"the subscriber gets `{text}`", lambda: self.ask(f"echo {text}") == "ok", within_s=RECOVERY_S)
 
     def push_across(self, *, has_begun: threading.Barrier, is_killed: threading.Event) -> None:
         """Push numbers without a pause for the kill, until `PUSHES` were sent and acknowledged after it."""
         numbers = map(str, itertools.count())
-        afterwards = []
         try:
             for number in itertools.islice(numbers, PUSHES):
                 self.expect(f"push {self.key} {number}", "ok")
@@ -108,10 +109,11 @@ class Run:
             number, is_afterwards = next(numbers), is_killed.is_set()
             if self.ask(f"push {self.key} {number}") == "ok":
                 self.acknowledged.append(number)
-                afterwards.extend([number] * is_afterwards)
-            return len(afterwards) >= PUSHES
+                return is_afterwards
+            return False
 
-        wait_until("it goes on after the kill", push)
+        for _ in range(PUSHES):
+            wait_until("it goes on after the kill", push, within_s=RECOVERY_S)
 
 
 def for_all(runs: list[Run], step: Callable[[Run], object], *, meanwhile: Callable[[], object] = lambda: None) -> None:
@@ -170,8 +172,6 @@ class Nodes:
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory) -> Iterator[Nodes]:
-    if "shard-port" not in (ROOT / "conf" / "respkv.conf").read_text():
-        pytest.skip("nodes do not have these ports yet")
     with running_cluster(tmp_path_factory.mktemp("ports"), count=3, directives=PATIENT, start=False) as cluster:
         taken = {port for node in cluster.nodes for port in (node.port, node.cluster_port)}
         free = (port for port in free_ports(3 * len(MODES) + len(taken)) if port not in taken)
@@ -230,7 +230,10 @@ def runs_of(nodes, tmp_path_factory) -> Callable[[str], dict[str, Run]]:
 
     def runs_of(mode: str) -> dict[str, Run]:
         if mode not in played:
+            # If the cluster fails, the tests of the other clients do not try again.
+            played[mode] = {}
             played[mode] = play(nodes, mode, tmp_path_factory.mktemp(mode))
+        assert played[mode], "see the first test of this mode"
         return played[mode]
 
     return runs_of

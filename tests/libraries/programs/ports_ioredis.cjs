@@ -27,6 +27,14 @@ function stepsOf(client) {
       assert.deepEqual(await client.mget(PAIR), ["1", "2"]);
       client.defineCommand("sum", { numberOfKeys: 2, lua: SUM });
       assert.equal(await client.sum(...PAIR), 3);
+      if (MODE === "sentinel") {
+        // The check would refuse every node, because each says that it is a master.
+        const options = { role: "slave", enableReadyCheck: false };
+        const replica = new Redis({ sentinels: ADDRESSES, name: MASTER_NAME, db: DATABASE, ...options });
+        assert.equal(await replica.get(PAIR[0]), "1");
+        assert.notEqual(replica.stream.remotePort, client.stream.remotePort);
+        replica.disconnect();
+      }
     },
     async count() {
       let [size, scanned] = [0, 0];

@@ -9,7 +9,12 @@ const OPEN = {
   standalone: (addresses) => createClient({ socket: addresses[0], database: DATABASE }),
   sentinel: (addresses) =>
     createSentinel({ name: MASTER_NAME, sentinelRootNodes: addresses, nodeClientOptions: { database: DATABASE } }),
-  shard: (addresses) => createCluster({ rootNodes: addresses.map((socket) => ({ socket })) }),
+  shard: (addresses) =>
+    createCluster({
+      rootNodes: addresses.map((socket) => ({ socket })),
+      // By default it reads the map five seconds after it has lost a node.
+      topologyRefreshOnReconnectionAttemptStrategy: 500,
+    }),
 };
 
 async function connect(addresses = ADDRESSES) {

@@ -9,7 +9,8 @@ from redis.cluster import ClusterNode
 if MODE == "standalone":
     client = redis.Redis(*ADDRESSES[0], db=DATABASE, decode_responses=True)
 elif MODE == "sentinel":
-    client = redis.Sentinel(ADDRESSES).master_for(MASTER_NAME, db=DATABASE, decode_responses=True)
+    sentinel = redis.Sentinel(ADDRESSES)
+    client = sentinel.master_for(MASTER_NAME, db=DATABASE, decode_responses=True)
 else:
     client = redis.RedisCluster(startup_nodes=[ClusterNode(*each) for each in ADDRESSES], decode_responses=True)
 
@@ -30,6 +31,10 @@ def usual():
     assert mget(list(VALUES)) == list(VALUES.values())
     assert client.pipeline(transaction=True).incrby(PAIR[0], 1).incrby(PAIR[1], 2).execute() == [1, 2]
     assert client.register_script(SUM)(keys=PAIR) == 3
+    if MODE == "sentinel":
+        replica = sentinel.slave_for(MASTER_NAME, db=DATABASE)
+        assert replica.info()["tcp_port"] != client.info()["tcp_port"]
+        assert replica.get(PAIR[0]) == b"1"
 
 
 def count():
