@@ -69,7 +69,9 @@ def _ask(options: Mapping[str, str]) -> str:
     connection = ProbeConnection(target)
     try:
         connection.log_in()
-        fields = pairs_of(connection.execute_command("INFO", "respkv", "quorum"))
+        fields = pairs_of(connection.execute_command("INFO", "respkv", "quorum", "sentinel"))
+        if "sentinel_masters" in fields:
+            raise RespkvError(f"{target} is a sentinel-port; ask a port on which the node serves data")
         if "respkv_rebuilding" not in fields:
             raise RespkvError(f"{target} is no node of respkv")
         return why_not_ready(fields | service_of(connection))

@@ -22,7 +22,7 @@ def refusal_of(error: Exception | str) -> str:
 def service_of(client: Any) -> dict[str, str]:
     """Return the fields of CLUSTER INFO that say what a node serves.
 
-    With `cluster-enabled no` there is no such command and there are no slots, so they count databases instead.
+    With `cluster-enabled no` and on a standalone port there is no such command, so they count databases instead.
     """
     if pairs_of(client.execute_command("INFO", "cluster")).get("cluster_enabled") != "0":
         return pairs_of(client.execute_command("CLUSTER", "INFO"))
@@ -30,10 +30,12 @@ def service_of(client: Any) -> dict[str, str]:
 
     status = json.loads(client.execute_command("RESPKV", "STATUS"))
     served = status["cluster"].get("databases_with_quorum", 0)
+    # A spread database 0 is not among those that are counted.
+    count = DATABASES - status["cluster"].get("is_spread", False)
     return {
-        "cluster_state": "ok" if served == DATABASES else "fail",
+        "cluster_state": "ok" if served == count else "fail",
         "cluster_known_nodes": str(len(status["nodes"])),
-        "cluster_slots_assigned": str(DATABASES if status["cluster"]["epoch"] else 0),
+        "cluster_slots_assigned": str(count if status["cluster"]["epoch"] else 0),
         "cluster_slots_ok": str(served),
         "unit": "databases",
     }

@@ -78,6 +78,8 @@ def test_tools_say_that_a_sentinel_port_has_no_data(
         assert respkv(*words) != 0, words
         assert f"serves data on port {port_of(filled[0], STANDALONE)}" in "".join(capsys.readouterr()), words
     assert not path.exists()
+    assert respkv("ready", "-p", port) != 0
+    assert "is a sentinel-port" in capsys.readouterr().err
 
 
 @pytest.mark.slow
