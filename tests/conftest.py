@@ -1,6 +1,7 @@
 """Settings for all tests, and the cluster that most tests with real processes share.
 
-Tests that need a missing program are skipped. With `--require-programs`, which CI gives, they fail.
+Tests that need a missing program are skipped. With `--require-programs`, which CI gives, they fail,
+except those of `LARGE_CLIENTS`.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from respkv.compilation import SWITCH, compiled_folder
 from tests.support.stock import stock_server
 from tools.cluster.forks import wants_compiled
 from tools.cluster.harness import Cluster, running_cluster, wait_until
-from tools.programs import advice, find
+from tools.programs import LARGE_CLIENTS, advice, find
 
 # Nodes run their sources, so an edit takes effect at once. With `RESPKV_COMPILED=yes`, as in CI, they must be compiled.
 os.environ.setdefault(SWITCH, "no")
@@ -113,7 +114,7 @@ def check_programs(item: pytest.Item) -> None:
     """Skip or fail a test that needs a missing program, and say what to install."""
     needed = {program for marker in item.iter_markers("stock") for program in marker.args}
     if missing := sorted(program for program in needed if find(program) is None):
-        if item.config.getoption("require_programs"):
+        if item.config.getoption("require_programs") and LARGE_CLIENTS.keys().isdisjoint(missing):
             pytest.fail(advice(missing), pytrace=False)
         pytest.skip(advice(missing))
 

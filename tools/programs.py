@@ -30,8 +30,21 @@ PACKAGES = {
     "chromium": "chromium",
     "node": "nodejs",
     "npm": "npm",
+    "go": "golang-go",
+    "php": "php-cli",
+    "ruby": "ruby",
+    "redigo": "golang-github-gomodule-redigo-dev",
+    "redigo-sentinel": "golang-github-fzambia-sentinel-dev",
+    "redisc": "golang-github-mna-redisc-dev",
+    "phpredis": "php-redis",
+    "predis": "php-predis",
+    "redis-rb": "ruby-redis",
 }
-"""The Debian package of each program."""
+"""The Debian package of each program or library."""
+LIBRARIES = {"redigo", "redigo-sentinel", "redisc", "phpredis", "predis", "redis-rb"}
+"""Those of `PACKAGES` that put nothing on PATH."""
+GO_OFFLINE = {"GO111MODULE": "off", "GOPROXY": "off", "GOTOOLCHAIN": "local"}
+"""With these variables, Go builds from the sources in GOPATH and downloads nothing."""
 SERVERS = {
     "redis-7.2": ("redis-server", "7.2"),
     "redis-8": ("redis-server", "8"),
@@ -59,16 +72,24 @@ NPM_PACKAGES = {
 }
 """Libraries for Node.js, and their versions."""
 NODE_MODULES = SERVERS_FOLDER / "npm" / "node_modules"
+LARGE_CLIENTS = {name: SERVERS_FOLDER / name for name in ("go-redis", "jedis")}
+"""Their folders. Only `python -m tools.large_clients` installs them, so even CI skips their tests."""
 POLICY = Path("/usr/sbin/policy-rc.d")
 
 
 def missing() -> list[str]:
-    """Return the programs that are not on PATH."""
-    return [program for program in PACKAGES if shutil.which(program) is None]
+    """Return the ones of `PACKAGES` that are not installed."""
+    return [program for program in PACKAGES if find(program) is None]
 
 
 def find(program: str) -> str | None:
-    """Return the path of one of `FROM_CONDA_FORGE` or `NPM_PACKAGES`, or of a program on PATH."""
+    """Return the path of one of the programs and libraries above, or of any program on PATH."""
+    if program in LIBRARIES:
+        # Unlike the documentation, this file is also kept in slim images.
+        checksums = Path(f"/var/lib/dpkg/info/{PACKAGES[program]}.md5sums")
+        return str(checksums) if checksums.exists() else None
+    if program in LARGE_CLIENTS:
+        return str(LARGE_CLIENTS[program]) if (LARGE_CLIENTS[program] / "complete").exists() else None
     if program in NPM_PACKAGES:
         # npm writes this file when all packages are complete.
         is_installed = (NODE_MODULES / ".package-lock.json").exists() and (NODE_MODULES / program).exists()
@@ -84,13 +105,15 @@ def find(program: str) -> str | None:
 def advice(programs: list[str]) -> str:
     """Say how to get these missing programs."""
     steps = []
-    own = FROM_CONDA_FORGE | ETCD | NPM_PACKAGES
+    own = FROM_CONDA_FORGE | ETCD | NPM_PACKAGES | LARGE_CLIENTS
     if packages := sorted({PACKAGES.get(program, program) for program in programs if program not in own}):
         steps.append(f"install Debian's {', '.join(packages)}")
     if any(program in FROM_CONDA_FORGE for program in programs):
         steps.append("run `.venv/bin/python -m tools.programs`, which needs micromamba")
     elif any(program in NPM_PACKAGES for program in programs):
         steps.append("run `.venv/bin/python -m tools.programs`, which needs npm")
+    if any(program in LARGE_CLIENTS for program in programs):
+        steps.append("run `.venv/bin/python -m tools.large_clients`")
     if any(program in ETCD for program in programs):
         steps.append("install Debian's etcd-server, or run `.venv/bin/python -m tools.programs --etcd`")
     return f"{', '.join(programs)} missing: {' and '.join(steps)}"

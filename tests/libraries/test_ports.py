@@ -60,6 +60,12 @@ CLIENTS = [
     Client("glide-all-addresses", "ports_glide.py", modes=("standalone",)),
     Client("ioredis", "ports_ioredis.cjs", ("node", "ioredis")),
     Client("node-redis", "ports_node_redis.cjs", ("node", "redis")),
+    Client("go-redis", "ports_go_redis.go", ("go-redis",)),
+    Client("redigo", "ports_redigo.go", ("go", "redigo", "redigo-sentinel", "redisc")),
+    Client("jedis", "ports_jedis.java", ("jedis",)),
+    Client("phpredis", "ports_phpredis.php", ("php", "phpredis")),
+    Client("predis", "ports_predis.php", ("php", "predis")),
+    Client("redis-rb", "ports_redis_rb.rb", ("ruby", "redis-rb")),
     # With the Sentinel client of node-redis, the adapters also fail on Redis.
     Client("socket.io", "ports_socket_io.cjs", SOCKET_IO, modes=("standalone", "shard")),
     Client("socket.io-ioredis", "ports_socket_io.cjs", SOCKET_IO),

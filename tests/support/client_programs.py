@@ -12,7 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tools.cluster.harness import PATIENCE_S, ROOT
-from tools.programs import NODE_MODULES
+from tools.large_clients import go_redis_variables
+from tools.programs import GO_OFFLINE, LARGE_CLIENTS, NODE_MODULES
 
 PROGRAMS = ROOT / "tests" / "libraries" / "programs"
 PATIENT = ["--request-timeout", "20000", "--lua-time-limit", "20000", "--gossip-interval", "1000"]
@@ -41,11 +42,23 @@ class Program:
         return self._process.wait(PATIENCE_S)
 
 
+def command_for(name: str, folder: Path) -> tuple[list[str | Path], dict[str, str]]:
+    """Return the command that runs a program, and the variables that its language needs."""
+    path = PROGRAMS / name
+    if path.suffix == ".go":
+        with_debians = GO_OFFLINE | {"GOPATH": "/usr/share/gocode", "GOCACHE": str(folder.parent / "go-cache")}
+        variables = go_redis_variables() if name == "ports_go_redis.go" else with_debians
+        return ["go", "run", path, PROGRAMS / "ports_protocol.go"], variables | {"GOTMPDIR": str(folder)}
+    if path.suffix == ".java":
+        return ["java", "-XX:TieredStopAtLevel=1", "--class-path", LARGE_CLIENTS["jedis"] / "*", path], {}
+    return [{".py": sys.executable, ".cjs": "node", ".php": "php", ".rb": "ruby"}[path.suffix], path], {}
+
+
 @contextlib.contextmanager
 def running_program(name: str, folder: Path, **variables: str) -> Iterator[Program]:
     """Run a program with these environment variables. At the end, kill it and the workers that it has started."""
-    command = ["node" if name.endswith(".cjs") else sys.executable, PROGRAMS / name]
-    environment = os.environ | {"PYTHONPATH": str(PROGRAMS), "NODE_PATH": str(NODE_MODULES)} | variables
+    command, of_language = command_for(name, folder)
+    environment = os.environ | {"PYTHONPATH": str(PROGRAMS), "NODE_PATH": str(NODE_MODULES)} | of_language | variables
     # Compiling the libraries takes most of the time, so the programs of a session share their bytecode.
     environment |= {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(folder.parent / "bytecode")}
     with subprocess.Popen(
