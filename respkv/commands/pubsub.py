@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from respkv.commands.cluster.masters import SWITCH_CHANNEL
-from respkv.commands.shared.ports import offered_ports, slot_masters
+from respkv.commands.shared.ports import master_of_name, offered_ports, slot_masters
 from respkv.config.ports import SHARD
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command, container
@@ -22,7 +22,6 @@ from respkv.errors import ClientError
 from respkv.ids import NodeId
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.host import scripts_in
-from respkv.placement.slots import SLOT_COUNT, key_slot
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from respkv.resp.glob import PATTERN_BYTES_MAX, matches
 from respkv.resp.writer import array, bulk, bulks, integer
@@ -183,7 +182,7 @@ def _counted_names(request: Request, kind: int, names: Collection[bytes]) -> Col
     if kind != SHARD_CHANNEL or not request.mode.divides_subscribers:
         return names
     masters = slot_masters(request.context, request.mode)
-    return [name for name in names if masters[key_slot(name) * len(masters) // SLOT_COUNT] == request.context.me]
+    return [name for name in names if master_of_name(masters, name) == request.context.me]
 
 
 @command("PUBSUB|SHARDCHANNELS [pattern:pattern]", flags=_INTROSPECTION, since="7.0.0")

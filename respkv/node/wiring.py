@@ -17,7 +17,8 @@ from respkv.cluster.upgrades import Upgrades
 from respkv.commands.cluster.masters import MasterSwitches
 from respkv.commands.legacy.fields import publish_ring_hash
 from respkv.commands.server.basic import SYNC, SYNCED
-from respkv.config.ports import encode_ports
+from respkv.commands.shared.ports import hears_of
+from respkv.config.ports import SHARD, encode_ports
 from respkv.config.shared_config import flush_stamps_in, libraries_in
 from respkv.consensus.acceptor import Acceptor
 from respkv.coordinator.coordinator import Coordinator
@@ -239,7 +240,12 @@ class Wiring:
             on_new_link=lambda: self.tracking.forget_all(),  # noqa: PLW0108 - it is built later
             on_tracked=lambda: self.tracking.listen(),  # noqa: PLW0108
         )
-        self.messages = Messages(self.subscriptions, turn=self._turn)
+        has_shard_port = SHARD in self.settings.mode_ports()
+        self.messages = Messages(
+            self.subscriptions,
+            turn=self._turn,
+            hears_of=(lambda client, key: hears_of(self.context, client, key)) if has_shard_port else None,
+        )
         self.notifications = Notifications(
             self.messages,
             store=self.store,

@@ -37,7 +37,11 @@ _PUSH_HEADERS: Final = {3: b">3\r\n", 4: b">4\r\n"}
 class Messages:
     """Publishes messages, and receives those that other nodes publish."""
 
-    def __init__(self, subscriptions: Subscriptions, *, turn: Turn) -> None:
+    def __init__(
+        self, subscriptions: Subscriptions, *, turn: Turn, hears_of: Callable[[Subscriber, bytes], bool] | None
+    ) -> None:
+        """`hears_of` tells whether a client gets the keyspace events of a key. Without it, all do."""
+        self._hears_of = hears_of
         self._subscriptions = subscriptions
         self._turn = turn
         self._outgoing: dict[NodeId, list[Message]] = {}
@@ -63,15 +67,28 @@ class Messages:
         count = 0
         if clients:
             count = len(clients)
-            _push(clients, 3, _WORDS[kind], bulk(channel) + bulk(text))
+            _push(self._hearing(clients, kind, channel, text), 3, _WORDS[kind], bulk(channel) + bulk(text))
         if kind == CHANNEL and here[PATTERN]:
             body = b""
             for pattern, clients in here[PATTERN].items():
                 if matches(pattern, channel):
                     count += len(clients)
                     body = body or bulk(channel) + bulk(text)
-                    _push(clients, 4, _PATTERN_WORD + bulk(pattern), body)
+                    _push(self._hearing(clients, kind, channel, text), 4, _PATTERN_WORD + bulk(pattern), body)
         return count
+
+    def _hearing(self, clients: Iterable[Subscriber], kind: int, channel: bytes, text: bytes) -> Iterable[Subscriber]:
+        """Leave out the clients that get this keyspace event from another node."""
+        hears_of = self._hears_of
+        if hears_of is None or kind != CHANNEL:
+            return clients
+        if channel.startswith(b"__keyevent@"):
+            key = text
+        elif channel.startswith(b"__keyspace@"):
+            key = channel.partition(b":")[2]
+        else:
+            return clients
+        return [client for client in clients if hears_of(client, key)]
 
     def tell_each(self, channel: bytes, text_for: Callable[[Subscriber], bytes]) -> None:
         """Send each subscriber of this node a text of its own. Other nodes get nothing.

@@ -1,5 +1,6 @@
 """On each of `standalone-port`, `sentinel-port` and `shard-port`, a node is one kind of Redis server."""
 
+import re
 from collections import Counter
 
 import pytest
@@ -217,6 +218,29 @@ def test_shard_ports_add_up_to_the_keys_and_subscribers(lacking, dead):
     first_count = nodes[SHARD]("DBSIZE")
     assert (nodes[SHARD]("FLUSHALL"), world.connect()("DBSIZE")) == (b"OK", len(KEYS) - first_count)
     assert (set(all_of("FLUSHALL")), world.connect()("DBSIZE")) == ({b"OK"}, 0)
+
+
+@pytest.mark.parametrize(("lacking", "dead"), [((), ()), ((1,), (3,))])
+def test_each_keyspace_event_comes_from_the_master_of_its_key(lacking, dead):
+    """A master of a Redis Cluster reports only its own keys, so cluster clients subscribe on all masters."""
+    world = world_of(4, lacking=lacking)
+    writer = world.connect()
+    assert writer("CONFIG", "SET", "notify-keyspace-events", "KE$") == b"OK"
+    for index in dead:
+        world.crash(index)
+    world.run(2.0)
+    listeners = masters(world) | {STANDALONE: at(world, STANDALONE), USUAL: world.connect()}
+    for listener in listeners.values():
+        listener.ask("SUBSCRIBE __keyevent@0__:set", "PSUBSCRIBE __keyspace@0__:*", "SUBSCRIBE __keys")
+    assert writer("MSET", *(word for key in KEYS for word in (key, 1))) == b"OK"
+    writer("PUBLISH", "__keys", "no event")
+    world.run(1.0)
+    for port, listener in listeners.items():
+        own, got = world.connect(port % 100 - 1, port=port)("KEYS", "*"), listener.take()
+        assert (len(own) == len(KEYS)) == (port in {STANDALONE, USUAL})
+        assert sorted(re.findall(rb"__keyspace@0__:(key\d+)", got)) == sorted(own)
+        assert sorted(re.findall(rb":set\r\n\$\d\r\n(key\d+)", got)) == sorted(own)
+        assert b"no event" in got
 
 
 def test_shard_port_redirects_while_port_does_not():

@@ -12,9 +12,12 @@ from collections.abc import Collection, Sequence
 
 from respkv.cluster.published import PORTS
 from respkv.config.ports import SHARD, decode_ports
+from respkv.engine.client import Client
 from respkv.engine.context import Context
 from respkv.engine.modes import PortMode
 from respkv.ids import NodeId
+from respkv.placement.slots import SLOT_COUNT, key_slot
+from respkv.pubsub.subscriptions import Subscriber
 
 
 def offered_ports(context: Context, kind: str) -> dict[NodeId, int]:
@@ -53,3 +56,17 @@ def slot_masters(context: Context, mode: PortMode) -> Sequence[NodeId]:
 
     found: Sequence[NodeId] = context.cached(f"masters {mode.kind}", (table, ports), find)
     return found
+
+
+def master_of_name(masters: Sequence[NodeId], name: bytes) -> NodeId:
+    """Return the one of `slot_masters` that has the slot of a key or a shard channel."""
+    return masters[key_slot(name) * len(masters) // SLOT_COUNT]
+
+
+def hears_of(context: Context, client: Subscriber, key: bytes) -> bool:
+    """Return whether a client gets the keyspace events of a key from this node.
+
+    A master of a Redis Cluster reports only its own keys, so cluster clients subscribe on all masters.
+    """
+    assert isinstance(client, Client)
+    return not client.mode.divides_subscribers or master_of_name(slot_masters(context, client.mode), key) == context.me
