@@ -139,8 +139,9 @@ def _check_earlier_manifest(plane: ControlPlane) -> None:
     warnings = plane.apply(MANIFEST.read_text(), namespace="earlier")
     expect("conf/kubernetes.yaml is applied over them without a warning", warnings, "")
     _wait_admitted(plane, "earlier", 4)
-    forced = ["--force-conflicts"] if run(*plane.helm, "version", "--short") >= "v4" else []
-    _install(plane, "earlier", {}, "--take-ownership", *forced)
+    # With server-side apply, each later change of a field that kubectl has set would be a conflict.
+    client_side = ["--server-side=false"] if run(*plane.helm, "version", "--short") >= "v4" else []
+    _install(plane, "earlier", {}, "--take-ownership", *client_side)
     generation = plane.get("statefulset/respkv", "-n", "earlier")["metadata"]["generation"]
     expect("Helm takes these objects over, and replaces no pod", generation, 2)
     _install(plane, "earlier", {"config": {"write-quorum": "all"}})
