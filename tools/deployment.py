@@ -21,13 +21,20 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from tools.deployments.checks import FailedError, SkippedError, Workspace
 from tools.deployments.compose import check_compose
+from tools.deployments.containers import check_containers
+from tools.deployments.image import check_image
 from tools.deployments.kubernetes import check_kubernetes
+from tools.deployments.systemd import check_template, check_unit
 
 EXIT_FAILED = 1
 EXIT_SKIPPED = 3
 
 CHECKS: dict[str, Callable[[Workspace], None]] = {
     "compose": check_compose,
+    "image": check_image,
+    "containers": check_containers,
+    "unit": check_unit,
+    "template": check_template,
     "kubernetes": check_kubernetes,
 }
 """The first line of a function's docstring says what it shows."""
@@ -76,4 +83,7 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit("interrupted")

@@ -13,8 +13,8 @@ import shlex
 import shutil
 import subprocess
 import time
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar
@@ -107,6 +107,24 @@ def run(
         output = (done.stdout + done.stderr)[-SHOWN_CHARACTERS_MAX:]
         raise FailedError(f"`{shlex.join(map(str, words))}` exited with {done.returncode}:\n{output}")
     return done.stdout.strip()
+
+
+@contextmanager
+def running(*words: str | Path, log: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a program in the background, and stop it with SIGTERM. If the check fails, show the end of its output."""
+    with log.open("wb") as file:
+        process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=file, stderr=file, start_new_session=True)
+    with process:
+        try:
+            yield process
+        except FailedError:
+            print(f"  {log.name}: {log.read_text(errors='replace')[-SHOWN_CHARACTERS_MAX:]}", flush=True)
+            raise
+        finally:
+            process.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(PATIENCE_S)
+            process.kill()
 
 
 def probe(what: str, *words: str | Path, within_s: float = PATIENCE_S) -> str:
