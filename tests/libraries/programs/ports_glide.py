@@ -26,7 +26,7 @@ async def connect():
     if MODE == "shard":
         return await glide.GlideClusterClient.create(kind(addresses, **options))
     if CLIENT == "glide-all-addresses":
-        # Otherwise it insists that only one of them is a master.
+        # Otherwise it insists that only one of them is a master. It now takes the first that answers.
         options["node_discovery_mode"] = glide.NodeDiscoveryMode.STATIC
     else:
         del addresses[1:]

@@ -6,13 +6,15 @@ import redis
 from ports_protocol import ADDRESSES, CLIENT, DATABASE, ECHO_S, MASTER_NAME, MODE, PAIR, SUM, VALUES, serve
 from redis.cluster import ClusterNode
 
+OPTIONS = {"decode_responses": True, "socket_timeout": 30}
+
 if MODE == "standalone":
-    client = redis.Redis(*ADDRESSES[0], db=DATABASE, decode_responses=True)
+    client = redis.Redis(*ADDRESSES[0], db=DATABASE, **OPTIONS)
 elif MODE == "sentinel":
-    sentinel = redis.Sentinel(ADDRESSES)
-    client = sentinel.master_for(MASTER_NAME, db=DATABASE, decode_responses=True)
+    sentinel = redis.Sentinel(ADDRESSES, **OPTIONS)
+    client = sentinel.master_for(MASTER_NAME, db=DATABASE)
 else:
-    client = redis.RedisCluster(startup_nodes=[ClusterNode(*each) for each in ADDRESSES], decode_responses=True)
+    client = redis.RedisCluster(startup_nodes=[ClusterNode(*each) for each in ADDRESSES], **OPTIONS)
 
 
 def subscribe():
@@ -34,7 +36,7 @@ def usual():
     if MODE == "sentinel":
         replica = sentinel.slave_for(MASTER_NAME, db=DATABASE)
         assert replica.info()["tcp_port"] != client.info()["tcp_port"]
-        assert replica.get(PAIR[0]) == b"1"
+        assert replica.get(PAIR[0]) == "1"
 
 
 def count():
@@ -56,7 +58,7 @@ def echo(text):
                 return
     except redis.ConnectionError:
         if MODE == "shard":
-            # The subscriber of a cluster client stays with its first node, also with Redis.
+            # The subscriber of a cluster client stays with the node that it has first chosen.
             subscriber = subscribe()
         raise
     raise TimeoutError
