@@ -71,7 +71,8 @@ CLIENTS = [
     Client("socket.io-ioredis", "ports_socket_io.cjs", SOCKET_IO),
     Client("socket.io-sharded", "ports_socket_io.cjs", SOCKET_IO, modes=("standalone", "shard")),
     Client("socket.io-streams", "ports_socket_io.cjs", SOCKET_IO, modes=("standalone", "shard")),
-    Client("socket.io-streams-ioredis", "ports_socket_io.cjs", SOCKET_IO, modes=("sentinel",)),
+    Client("socket.io-sharded-ioredis", "ports_socket_io.cjs", SOCKET_IO, modes=("standalone", "sentinel")),
+    Client("socket.io-streams-ioredis", "ports_socket_io.cjs", SOCKET_IO),
 ]
 
 
