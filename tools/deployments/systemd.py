@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import shlex
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -142,11 +143,30 @@ def _booted(workspace: Workspace, name: str) -> Iterator[Machine]:
     place = f"--directory={root}", f"--machine=respkv-{secrets.token_hex(4)}"
     log = workspace.folder / f"{name}.log"
     # At SIGTERM, systemd-nspawn lets the machine shut down.
-    with running(nspawn, *options, *place, "systemd.unit=basic.target", log=log) as process:
+    with _removing_cgroups(), running(nspawn, *options, *place, "systemd.unit=basic.target", log=log) as process:
         wait_for("systemd has booted", partial(_has_booted, process, log))
         machine = Machine(_init_of(process))
         print(f"  {machine.shell('systemctl --version').splitlines()[0]}")
         yield machine
+
+
+@contextmanager
+def _removing_cgroups() -> Iterator[None]:
+    """systemd-nspawn leaves two empty groups below that of this process. The kernel keeps one that is in use."""
+    own = {line.split(":", 2)[2].strip("/") for line in Path("/proc/self/cgroup").read_text().splitlines()}
+    places = [
+        Path("/sys/fs/cgroup", hierarchy, group, name)
+        for hierarchy in ("", "unified", "systemd")
+        for group in own
+        for name in ("payload", "supervisor")
+    ]
+    new = [place for place in places if not place.exists()]
+    try:
+        yield
+    finally:
+        for folder in [folder for place in new for folder, _, _ in os.walk(place, topdown=False)]:
+            with suppress(OSError):
+                Path(folder).rmdir()
 
 
 def _init_of(nspawn: subprocess.Popen[bytes]) -> int:
