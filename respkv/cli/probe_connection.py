@@ -61,7 +61,7 @@ class ProbeConnection:
             self._socket.sendall(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(w), w) for w in encoded))
             return self._reply()
         except TimeoutError:
-            raise self._silent("Timeout reading from socket") from None
+            raise self._silent(f"Timeout reading from {self._target}") from None
         except OSError as error:
             raise self._silent(f"Error while reading from {self._target} : {error.args}") from None
 
