@@ -16,11 +16,13 @@ from respkv.config.directive import (
     YesNo,
 )
 from respkv.config.directives import DIRECTIVES
+from respkv.config.ports import PortDirective
 from respkv.config.settings import Settings
 
 TEXTS = st.text(st.characters(codec="utf-8", exclude_categories=["Cc", "Cs"]), max_size=20)
 SPECIAL = {
     "ring-size": st.integers(4, 14).map(lambda exponent: str(1 << exponent)),
+    "archive-url": st.sampled_from(["", "/mnt/an archive", "file:///mnt/archive", "s3://backups/shop"]),
     "dbfilename": st.sampled_from(["dump.rdb", "a b", "ä"]),
     "rename-command": st.just(""),  # CONFIG REWRITE does not write it.
     "availability-zone": st.text("abcXYZ019-_.", max_size=8),
@@ -72,6 +74,8 @@ def arguments(directive: AnyDirective) -> st.SearchStrategy[str]:
     match directive:
         case DatabaseDirective():
             return st.just("") | arguments(directive.kind)
+        case PortDirective():
+            return st.builds("{}{}".format, st.integers(1, 65535), st.sampled_from(["", " tls"])) | st.just("0")
         case YesNo():
             return st.sampled_from(["yes", "no", "YES"])
         case Memory():
