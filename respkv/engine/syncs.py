@@ -15,10 +15,12 @@ from respkv.coordinator.operations import Operations
 from respkv.engine.client import Client
 from respkv.engine.snapshots import Snapshots
 from respkv.errors import ClientError
-from respkv.transport.steps import Result, Steps, Until
+from respkv.transport.steps import Pause, Result, Steps, Until
 
 SYNCS_MAX: Final = 2
 """Each takes a process, and the disk space of a backup."""
+REFUSAL_DELAY_S: Final = 1.0
+"""Redis connects again as soon as its SYNC is refused, and logs each try."""
 REFUSAL_LOG_S: Final = 60.0
 """A replica asks again every second."""
 NO_REPLICAS: Final = (
@@ -64,6 +66,11 @@ class Syncs:
             self._refusal_logged_at = self._turn.now
             self._turn.events.append(("warning", f"refusing {client.address} as a replica: {NO_REPLICAS}"))
         return ClientError(NO_REPLICAS)
+
+    def refuse_sync(self, client: Client) -> Steps:
+        """Reply with that error after a delay, which paces the tries of a replica."""
+        yield Pause(self._turn.now + REFUSAL_DELAY_S)
+        return self.refuse_replica(client).reply()
 
     def begin(self, client: Client, mark: bytes) -> Result[bytes]:
         """Begin to send a snapshot, and return the future rest of the reply. Raises ClientError if it cannot begin."""

@@ -142,6 +142,14 @@ def test_sync_is_refused_unless_the_client_wants_only_the_snapshot(world):
     )
 
 
+def test_a_replica_is_refused_once_a_second(world):
+    """Redis connects again as soon as SYNC fails. It did so 500 times a second, and wrote 2 GB of log an hour."""
+    client, began = world.connect(0), world.now
+    for _ in range(3):
+        assert b"can have no replica" in client.ask("SYNC")
+    assert 3 <= world.now - began < 4
+
+
 def test_fallbacks_alone_are_no_quorum_for_a_backup():
     """`respkv backup` repeats its request after NOQUORUM. It gave up at once, when it found the shares missing."""
     world = World(5)

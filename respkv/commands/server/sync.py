@@ -68,7 +68,7 @@ def sync(request: Request) -> Steps:
     if not request.may_wait:
         raise ClientError("Command not allowed inside a transaction")
     if not options.is_snapshot_only:
-        raise syncs.refuse_replica(client)
+        return (yield from syncs.refuse_sync(client))
     # The size is known, but redis-cli only cuts off the rest of a longer, former file if it gets a mark.
     mark = request.context.rng.randbytes(files.MARK_BYTES // 2).hex().encode() if options.knows_end_mark else b""
     if not options.has_keys:
