@@ -13,6 +13,8 @@
 {{- include "respkv.checkArchive" .Values.archive }}
 {{- include "respkv.checkConfig" . }}
 {{- include "respkv.checkMemory" . }}
+{{- include "respkv.checkRequests" (list "resources" .Values.resources) }}
+{{- include "respkv.checkRequests" (list "metrics.resources" .Values.metrics.resources) }}
 {{- include "respkv.checkScaleDown" . }}
 {{- end }}
 
@@ -89,6 +91,26 @@
 {{- fail (printf "config.maxmemory must be well below resources.limits.memory (%v), and not 0, or the kernel kills the nodes" $limit) }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{/* Helm merges the defaults into the user's values, so a request can exceed a limit that the user has never seen. */}}
+{{- define "respkv.checkRequests" -}}
+{{- $path := first . }}
+{{- $resources := last . | default dict }}
+{{- range $name, $measure := dict "cpu" "respkv.millicores" "memory" "respkv.bytes" }}
+{{- $request := get ($resources.requests | default dict) $name }}
+{{- $limit := get ($resources.limits | default dict) $name }}
+{{- if and $request $limit }}
+{{- if gt (include $measure $request | int64) (include $measure $limit | int64) }}
+{{- fail (printf "raise %s.limits.%s (%v), or lower %s.requests.%s (%v): a request cannot exceed its limit" $path $name $limit $path $name $request) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "respkv.millicores" -}}
+{{- $text := toString . }}
+{{- mulf (trimSuffix "m" $text) (hasSuffix "m" $text | ternary 1 1000) | int64 -}}
 {{- end }}
 
 {{/* Pods that are removed together can have all replicas of a key. `helm template` sees no StatefulSet. */}}
