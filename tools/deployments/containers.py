@@ -24,7 +24,8 @@ USER = 1000
 PROBE_S_MAX = 0.1
 ASK = """
 import sys, redis
-client = redis.Redis(port=int(sys.argv[1]), password=sys.argv[2], protocol=2, decode_responses=True, retry=None)
+options = dict(protocol=2, decode_responses=True, retry=None, socket_timeout=100)
+client = redis.Redis(port=int(sys.argv[1]), password=sys.argv[2], **options)
 client.response_callbacks.clear()
 print(client.execute_command(*sys.argv[3:]))
 """
