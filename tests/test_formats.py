@@ -23,6 +23,8 @@ MAY_COMPARE = {
     "node/membership/joining.py",
     "node/membership/newcomers.py",
     "cli/console/events.py",
+    # An archive has formats of its own.
+    "archive/layout.py",
     # The handshake, and the simulator's processes and links, which act like those of earlier releases.
     "transport/handshake.py",
     "server/links.py",

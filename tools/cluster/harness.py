@@ -15,6 +15,7 @@ import subprocess
 import sys
 import time
 import warnings
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
@@ -43,6 +44,8 @@ HOST = "127.0.0.1"
 # Below the ports that the kernel uses for outgoing connections.
 PORTS = range(20000, 32000)
 TAKEN_PORTS_MAX = 200
+_GIVEN_PORTS: deque[int] = deque(maxlen=500)
+"""A node that was just started may not listen on its ports yet."""
 PATIENCE_S = 180.0
 POLL_S = 0.03
 LOG_LINES_SHOWN = 15
@@ -77,12 +80,15 @@ def free_ports(count: int) -> list[int]:
     with contextlib.ExitStack() as stack:
         ports: list[int] = []
         for port in SystemRandom().sample(PORTS, count + TAKEN_PORTS_MAX):
+            if port in _GIVEN_PORTS:
+                continue
             probe = stack.enter_context(socket.socket())
             try:
                 probe.bind((HOST, port))
             except OSError:
                 continue
             ports.append(port)
+            _GIVEN_PORTS.append(port)
             if len(ports) == count:
                 return ports
     raise AssertionError("no free ports")
