@@ -132,6 +132,9 @@ FEW_SETS: Final = Feature(
     "a first ring with few replica sets, from seven nodes on",
     "nothing. Only a cluster that is founded in it has one",
 )
+DOCUMENTS: Final = Feature(7, "a JSON document", "the first `JSON.SET` or `RESTORE` of one. It waits for the switch")
+FILTERS: Final = Feature(7, "a Bloom filter", "the first command that creates one. It waits for the switch")
+SEARCH: Final = Feature(7, "a search index", "the first `FT.CREATE`. It waits for the switch")
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
 """All of the above. The table in docs/upgrading.md is generated from it."""
 

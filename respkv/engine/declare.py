@@ -27,8 +27,8 @@ FLAGS = frozenset({
     "no_mandatory_keys", "no_multi", "noscript", "pubsub", "readonly", "skip_monitor", "skip_slowlog", "stale", "write",
 })  # fmt: skip
 GROUPS = frozenset({
-    "bitmap", "cluster", "connection", "generic", "geo", "hash", "hyperloglog", "list", "pubsub", "scripting", "server",
-    "set", "sorted-set", "stream", "string", "transactions",
+    "bf", "bitmap", "cluster", "connection", "generic", "geo", "hash", "hyperloglog", "json", "list", "pubsub",
+    "scripting", "search", "server", "set", "sorted-set", "stream", "string", "transactions",
 })  # fmt: skip
 """The ACL categories of a command follow from its flags and its group, so a misspelt one would change its rights."""
 
