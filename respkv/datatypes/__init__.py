@@ -2,6 +2,7 @@
 
 `elements`       cells, their sections, and the writes that a copy has seen
 `types`          the parts that commands read and change
+`json`           JSON texts, paths and documents
 `rdb`            the format of Redis for payloads and files
 `kinds`          one class for each type, and the table of all
 `collection`     one copy of a key: changes, deltas, merging, and its bytes

@@ -1,0 +1,108 @@
+"""JSON as clients send and get it, and its limits."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from respkv.errors import ClientError
+
+Json: TypeAlias = Any
+"""A plain value: a dict with keys of str, a list, str, int, float, bool or None."""
+
+TEXT_BYTES_MAX: Final = 8 << 20
+DEPTH_MAX: Final = 127
+"""How many objects and arrays may be inside each other, as in Redis."""
+INTEGER_MIN: Final = -(1 << 63)
+INTEGER_MAX: Final = (1 << 64) - 1
+"""Other integers become doubles, as in Redis."""
+
+_decode: Final = msgspec.json.Decoder().decode
+_encode: Final = msgspec.json.Encoder().encode
+_OUTLINE: Final = bytes(
+    ord("0") if byte in b"0123456789" else ord("[") if byte in b"[{" else byte if byte == ord(".") else ord(" ")
+    for byte in range(256)
+)
+"""Reduces a text to its digits, points and opening brackets. Searching that is much faster than walking the value."""
+_LONG_DIGITS: Final = b"0" * 19
+_POSITION: Final = re.compile(r"JSON is malformed: (.*) \(byte (\d+)\)")
+
+
+class TooLargeError(ClientError):
+    """A text or a document would exceed TEXT_BYTES_MAX."""
+
+    text = f"a JSON document can have at most {TEXT_BYTES_MAX} bytes"
+
+
+class TooDeepError(ClientError):
+    """A text or a document would exceed DEPTH_MAX."""
+
+    text = f"recursion limit exceeded: a JSON document can have at most {DEPTH_MAX} levels"
+
+
+def decode(text: bytes) -> Json:
+    """Return the value of a client's text. Raises ClientError if it is malformed, too long or too deep."""
+    if len(text) > TEXT_BYTES_MAX:
+        raise TooLargeError
+    try:
+        value = _decode(text)
+    except RecursionError:
+        raise TooDeepError from None
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise _malformed(text, error) from None
+    outline = text.translate(_OUTLINE)
+    if outline.count(b"[") > DEPTH_MAX and depth_of(value) > DEPTH_MAX:
+        raise TooDeepError
+    if _LONG_DIGITS in outline and outline.count(_LONG_DIGITS) > outline.count(b"." + _LONG_DIGITS):
+        return _without_huge_integers(value)
+    return value
+
+
+def decode_stored(text: bytes) -> Json:
+    """Return the value of a text that `encode` has made."""
+    return _decode(text)
+
+
+def encode(value: Json) -> bytes:
+    return _encode(value)
+
+
+def depth_of(value: Json) -> int:
+    """Return how many objects and arrays are inside each other. A scalar has 0."""
+    depth = 0
+    level = [value] if isinstance(value, (dict, list)) else []
+    while level:
+        depth += 1
+        level = [
+            member
+            for container in level
+            for member in (container.values() if isinstance(container, dict) else container)
+            if isinstance(member, (dict, list))
+        ]
+    return depth
+
+
+def _without_huge_integers(value: Json) -> Json:
+    if isinstance(value, dict):
+        return {name: _without_huge_integers(member) for name, member in value.items()}
+    if isinstance(value, list):
+        return [_without_huge_integers(member) for member in value]
+    if isinstance(value, int) and not INTEGER_MIN <= value <= INTEGER_MAX:
+        try:
+            return float(value)
+        except OverflowError:
+            raise ClientError("invalid JSON: number out of range") from None
+    return value
+
+
+def _malformed(text: bytes, error: Exception) -> ClientError:
+    if isinstance(error, UnicodeDecodeError):
+        return ClientError("invalid JSON: a string is not UTF-8")
+    if isinstance(error, msgspec.ValidationError):
+        return ClientError("invalid JSON: number out of range")
+    found = _POSITION.match(str(error))
+    cause, offset = (found[1], int(found[2])) if found else ("unexpected end", len(text))
+    line, column = text.count(b"\n", 0, offset) + 1, offset - text.rfind(b"\n", 0, offset)
+    return ClientError(f"invalid JSON: {cause} at line {line} column {column}")
