@@ -60,19 +60,48 @@ sentinel|pending-scripts sentinel|primaries sentinel|primary sentinel|remove sen
 sentinel|sentinels sentinel|set sentinel|simulate-failure sentinel|slaves slaveof swapdb sync trimslots vadd vcard vdim
 vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim xackdel xcfgset xdelex xidmprecord xnack
 """
+_OF_BUILT_IN_MODULES = """
+bf.add bf.card bf.debug bf.exists bf.info bf.insert bf.loadchunk bf.madd bf.mexists bf.reserve bf.scandump
+ft._aliasaddifnx ft._aliasdelifx ft._alterifnx ft._createifnx ft._dropifx ft._dropindexifx ft._list ft.add ft.aggregate
+ft.aliasadd ft.aliasdel ft.aliasupdate ft.alter ft.config ft.create ft.cursor ft.debug ft.del ft.dictadd ft.dictdel
+ft.dictdump ft.drop ft.dropindex ft.explain ft.explaincli ft.get ft.hybrid ft.info ft.mget ft.profile ft.safeadd
+ft.search ft.spellcheck ft.sugadd ft.sugdel ft.sugget ft.suglen ft.synadd ft.syndump ft.synupdate ft.tagvals
+json.arrappend json.arrindex json.arrinsert json.arrlen json.arrpop json.arrtrim json.clear json.debug json.del
+json.forget json.get json.merge json.mget json.mset json.numincrby json.nummultby json.numpowby json.objkeys json.objlen
+json.resp json.set json.strappend json.strlen json.toggle json.type
+"""
 
 FORMAT_3_COMMANDS: Final = frozenset(_FORMAT_3.split())
 """What respkv had when format 3 was its newest. Such nodes refuse rules about other commands. Never add to it."""
-KNOWN_COMMANDS: Final = FORMAT_3_COMMANDS | frozenset(_FURTHER.split())
+KNOWN_COMMANDS: Final = FORMAT_3_COMMANDS | frozenset(_FURTHER.split()) | frozenset(_OF_BUILT_IN_MODULES.split())
 """With those of Redis 7.0, Redis 8.8, Valkey 9.1 and Sentinel. Each command of respkv has to be here."""
 KNOWN_CONTAINERS: Final = frozenset(name.partition("|")[0] for name in KNOWN_COMMANDS if "|" in name)
 """Those that have subcommands."""
 FURTHER_CATEGORIES: Final = ("array", "json", "search", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest")
 """The ACL categories of Redis 8 and its modules that format 3 lacks."""
-_OF_MODULE: Final = re.compile(r"(json|_?ft|search|ts|timeseries|bf|cf|cms|topk|tdigest)\.[a-z0-9_.]{1,40}")
-"""Commands of the modules that come with Redis 8. respkv has none, so a typo behind the dot leaves none open."""
+_OF_MODULE: Final = re.compile(r"(_ft|search|ts|timeseries|cf|cms|topk|tdigest)\.[a-z0-9_.]{1,40}")
+"""Commands of Redis 8 with a prefix of which respkv has none. So a typo behind the dot leaves no command open."""
+_VECTOR_SETS: Final = "vadd|vcard|vdim|vemb|vgetattr|vinfo|vismember|vlinks|vrandmember|vrange|vrem|vsetattr|vsim"
+_LEFT_OUT: Final = {
+    r"cf\..+": "respkv has no cuckoo filters",
+    r"topk\..+": "respkv has no top-k sketches",
+    r"cms\..+": "respkv has no count-min sketches",
+    r"tdigest\..+": "respkv has no t-digests",
+    r"(ts|timeseries)\..+": "respkv has no time series",
+    _VECTOR_SETS: "respkv has no vector sets. FT.CREATE and FT.SEARCH find nearest vectors",
+    r"(_?ft|search)\..+": "of the search commands, respkv has FT.CREATE, FT.SEARCH, FT.AGGREGATE, FT.INFO, "
+    "FT.DROPINDEX, FT.DROP and FT._LIST",
+    r"bf\.debug": "respkv shows the layers of a Bloom filter only as totals, with BF.INFO",
+}
+"""Why commands of the modules of Redis 8 are refused, by a pattern for their names."""
 
 
 def is_known_command(name: str) -> bool:
     """Return whether some server has a command or subcommand with this name, which is in small letters."""
     return name in KNOWN_COMMANDS or _OF_MODULE.fullmatch(name) is not None
+
+
+def why_left_out(name: bytes) -> str:
+    """Return what to tell a client that sends a command of a module which respkv lacks. Empty for other names."""
+    lowered = name[:64].lower().decode("latin-1")
+    return next((reason for pattern, reason in _LEFT_OUT.items() if re.fullmatch(pattern, lowered)), "")

@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from respkv.config.command_names import why_left_out
 from respkv.engine.spec import Command
 from respkv.errors import ClientError, as_text
 from respkv.leader.notifications import KeyEvents
@@ -90,6 +91,8 @@ def all_entries() -> Iterator[Command]:
 
 def unknown_command(words: list[bytes]) -> ClientError:
     name = _shown(words[0], NAME_SHOWN_MAX)
+    if find(words[0]) is None and (reason := why_left_out(words[0])):
+        return ClientError(f"unknown command '{name}': {reason}")
     shown = ""
     for argument in words[1:]:
         if len(shown) >= ARGUMENTS_SHOWN_BYTES_MAX:

@@ -8,6 +8,8 @@ effect once the command exists. A rule that restricts a user and cannot be enfor
 Rule 5: Nodes of format 3 and earlier lock a user out if they do not know one of its rules. So the stored form wraps
 such rules in key patterns that the next rule discards: `+@all ~rule:+@all ~rule:-save resetkeys`. Format 4 cannot be
 waited for, because a cluster is founded with its users.
+Rule 6: Releases without JSON, search and filters accept any name behind `json.`, `ft.` and `bf.`. Such a typo is
+refused now, but one in a stored user is skipped, because it must not lock the user out.
 """
 
 from __future__ import annotations
@@ -32,14 +34,15 @@ from respkv.resp.glob import PATTERN_BYTES_MAX, matches
 _TYPES: Final = ("set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo", "stream")
 CATEGORIES: Final = (
     *("keyspace", "read", "write", *_TYPES, "pubsub", "admin", "fast", "slow", "blocking", "dangerous"),
-    *("connection", "transaction", "scripting"),
+    *("connection", "transaction", "scripting", "bloom", "search", "json"),
 )
 """In the order of ACL CAT."""
 _OF_GROUP: Final = {
     "generic": "keyspace",
     "sorted-set": "sortedset",
     "transactions": "transaction",
-    **{name: name for name in (*_TYPES, "connection", "scripting")},
+    "bf": "bloom",
+    **{name: name for name in (*_TYPES, "connection", "scripting", "search", "json")},
 }
 _OF_FLAG: Final = {"write": "write", "readonly": "read", "admin": "admin", "pubsub": "pubsub", "blocking": "blocking"}
 _UNKNOWN: Final = "Unknown command or category name in ACL"
@@ -124,6 +127,7 @@ COMMAND_RULES_MAX: Final = 1000
 """For one selector. It is more than there are commands."""
 _WRAPPER: Final = b"~rule:"
 _WRAPPED: Final = re.compile(rb"(?<= )((?:~rule:\S+ )+)(resetkeys)?")
+_ABOUT_MODULE: Final = re.compile(rb" [+-]((?:json|ft|bf)\.[a-z0-9_.]{1,40})(\|[^ )]+)?(?![^ )])")
 _NO_DATABASE_RULES: Final = (
     "Users cannot be limited to some databases. Write alldbs, and limit the user by key patterns or by -select"
 )
@@ -448,8 +452,9 @@ def hash_of(password: bytes) -> bytes:
 def read_user(name: bytes, rules: bytes) -> User:
     """Return the user that `User.rules` describes. If a rule is wrong, the user may do nothing."""
     unwrapped = _WRAPPED.sub(lambda found: _unwrapped(found[1]) if found[2] else found[0], rules)
+    known = _ABOUT_MODULE.sub(lambda found: found[0] if is_known_command(found[1].decode()) else b"", unwrapped)
     try:
-        return User(name).with_rules(unwrapped.split(b" "))
+        return User(name).with_rules(known.split(b" "))
     except ClientError:
         return User(name)
 

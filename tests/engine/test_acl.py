@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from respkv.engine.users import User, read_user
 from respkv.errors import ClientError
+from respkv.resp.replies import blobs_in
 from tests.support.harness import World
 from tests.support.script import play
 from tests.support.stock import StockConnection, differences
@@ -38,6 +39,23 @@ def test_replies_are_those_of_redis(stock_7_2: Path, nodes: int, protocol: int) 
             for command in section:
                 assert differences([command], ours.ask(command), theirs.ask(command)) == []
             assert ours.is_closed == theirs.is_closed
+
+
+@pytest.mark.stock("redis-7.2")
+def test_the_categories_are_those_of_redis_and_of_the_modules_that_are_built_in(stock_7_2: Path) -> None:
+    with StockConnection(stock_7_2) as theirs:
+        expected = [*blobs_in(theirs.ask("ACL CAT")), b"bloom", b"search", b"json"]
+    assert blobs_in(World().connect().ask("ACL CAT")) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "missing"),
+    [("ts.add", "time series"), ("CF.ADD", "cuckoo"), ("VADD", "vector sets"), ("FT.ALTER", "respkv has FT.CREATE")],
+)
+def test_commands_of_other_modules_are_refused_by_name(name: str, missing: str) -> None:
+    reply = World().connect().ask(f"{name} k 1").decode()
+    assert reply.startswith(f"-ERR unknown command '{name}': ")
+    assert missing in reply
 
 
 COMMANDS = """

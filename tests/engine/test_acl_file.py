@@ -32,7 +32,7 @@ def may(user: User, line: str) -> bool:
     ("rules", "allowed", "denied"),
     [
         ("~* +@all -flushall -migrate -replicaof -module|load -client|capa", "MODULE LIST", "FLUSHALL"),
-        ("~* &* alldbs -@all +psync +json.get +@search +get (%R~b alldbs +ft.search +hget)", "HGET b f", "HGET a f"),
+        ("~* &* alldbs -@all +psync +ts.get +@cuckoo +get (%R~b alldbs +ft.alter +hget)", "HGET b f", "HGET a f"),
         ("+@all -select +select|1 +select|2", "SELECT 2", "SELECT 0"),
         ("+select|1 +debug|SLEEP -@connection", "DEBUG sleep 0", "SELECT 1"),
         ("+select|1 -@all +ping", "PING", "SELECT 1"),
@@ -45,9 +45,19 @@ def test_rules_are_enforced(rules: str, allowed: str, denied: str) -> None:
 
 
 def test_rules_about_commands_of_other_servers_are_kept_and_cost_nothing() -> None:
-    user = user_with("on ~* &* +@all -replicaof -@json +JSON.GET -failover +failover")
-    assert user.shown() == b"on sanitize-payload ~* &* +@all -replicaof -@json +json.get +failover"
+    user = user_with("on ~* &* +@all -replicaof -@timeseries +TS.GET -failover +failover")
+    assert user.shown() == b"on sanitize-payload ~* &* +@all -replicaof -@timeseries +ts.get +failover"
     assert not user.is_restricted
+
+
+def test_a_typo_that_an_earlier_release_has_stored_locks_nobody_out() -> None:
+    def stored(*rules: str) -> bytes:
+        wrapped = " ".join(f"~rule:{rule}" for rule in ("+@all", *rules))
+        return f"on nopass +@all {wrapped} resetkeys ~a (+@all {wrapped} resetkeys ~b)".encode()
+
+    user = read_user(b"u", stored("-json.sett", "-del", "+bf.ad|x", "-ft.create", "-bf.x"))
+    assert user == read_user(b"u", stored("-del", "-ft.create"))
+    assert (may(user, "GET a"), may(user, "GET b"), may(user, "DEL a")) == (True, True, False)
 
 
 def test_comments_blank_lines_and_tabs() -> None:
@@ -61,6 +71,7 @@ def test_all_bad_lines_are_named_with_their_reason() -> None:
     reasons = {
         "+@all -flushal": "Unknown command",
         "+@all -@dangerus": "Unknown command or category",
+        "+@all -json.sett": "Unknown command",
         "+@all -config.set": "Unknown command",
         "+@all -config|sett": "Unknown command",
         "+@all -select|1": "Unknown command",

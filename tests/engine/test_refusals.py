@@ -147,7 +147,7 @@ def test_a_script_catches_a_refusal_until_it_has_written():
         ("redis.pcall('LOLWUT')", "Unknown Redis command"),
         ("redis.call('pfselftest')", "Unknown Redis command"),
         ("redis.call('CLUSTER', 'SYNCSLOTS')", "Unknown Redis command"),
-        ("redis.call('JSON.SET', KEYS[1], '$', 1)", "Unknown Redis command"),
+        ("redis.call('TS.ADD', KEYS[1], '*', 1)", "Unknown Redis command called from script: respkv has no time"),
         ("string.rep('x', 200 * 2^20)", "not enough memory"),
     ],
 )

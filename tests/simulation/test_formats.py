@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 
 import pytest
 
@@ -245,6 +246,24 @@ def test_write_regions_in_the_file_is_ignored_in_earlier_formats():
 def versions(scene, index):
     hello, info = scene.ask(index, "HELLO 2", "INFO server")
     return hello[3].decode(), info.partition(b"redis_version:")[2].split()[0].decode()
+
+
+def modules(scene, index):
+    listed, hello, info = scene.ask(index, "MODULE LIST", "HELLO 2", "INFO modules")
+    assert hello[-1] == listed
+    assert re.findall(rb"module:name=(\w+),ver=(\d+),", info) == [(each[1], b"%d" % each[3]) for each in listed]
+    return {each[1]: each[3] for each in listed}
+
+
+def test_modules_are_named_only_while_all_members_have_their_commands():
+    scene = Scene(first_format=6)
+    restart(scene, 1, newest_format=6)
+    scene.wait_for_rest()
+    assert modules(scene, 0) == {}
+    restart(scene, 1, newest_format=7)
+    scene.wait_for_rest()
+    assert modules(scene, 0) == {b"bf": 80400, b"search": 80400, b"ReJSON": 80400}
+    assert in_use(scene) == [6, 6, 6]
 
 
 def test_the_higher_version_of_redis_is_named_only_while_all_members_have_its_commands():

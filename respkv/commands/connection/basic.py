@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from respkv import formats
 from respkv.commands.connection.client import check_name
 from respkv.commands.connection.tracking import stop_tracking
+from respkv.commands.shared.modules import listed_modules
 from respkv.commands.shared.options import options_in
 from respkv.commands.shared.version import EARLIER_IN_HELLO, redis_version
 from respkv.databases import database_of
@@ -103,7 +104,7 @@ def hello(request: Request) -> bytes:
         "id": client.id,
         "mode": client.mode.name,
         **({"role": "master"} if client.mode.has_data else {}),
-        "modules": [],
+        "modules": listed_modules(request.context) if client.mode.has_data else [],
     }
     return encode(answer, client.resp)
 

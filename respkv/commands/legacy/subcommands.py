@@ -167,7 +167,7 @@ GRAPH_ROWS = 4
 @command("MODULE|LOADEX path [CONFIG (name value) ...] [ARGS args ...]", flags=_MODULE, since="7.0.0", unsupported=True)
 @command("MODULE|UNLOAD name", flags=_MODULE, since="4.0.0", unsupported=True)
 def module_refused(_: Request) -> bytes:
-    """Always refused, because there are no modules."""
+    """Always refused, because JSON, search and Bloom filters are built in, and nothing can be loaded."""
     raise ClientError("respkv loads no modules")
 
 

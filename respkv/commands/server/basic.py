@@ -7,6 +7,7 @@ from collections.abc import Generator
 from typing import Any, Final
 
 from respkv.commands.cluster.masters import databases_by_name
+from respkv.commands.shared.modules import listed_modules
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import WriteBatch
 from respkv.databases import is_linearizable
@@ -16,7 +17,7 @@ from respkv.errors import ClientError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.regions.acks import wait_for_regions
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_milliseconds
-from respkv.resp.writer import EMPTY_ARRAY, OK, array, bulk, bulks, integer
+from respkv.resp.writer import EMPTY_ARRAY, OK, array, bulk, bulks, encode, integer
 from respkv.transport.rpc_methods import NOTHING, RAW, RpcMethod
 from respkv.transport.steps import Step, Steps, Until
 
@@ -153,9 +154,9 @@ def _count_copies(request: Request, last: Any) -> int:
 
 
 @command("MODULE|LIST", flags="admin noscript", since="4.0.0", tips="nondeterministic_output_order")
-def module_list(_: Request) -> bytes:
-    """Returns all loaded modules. There are none."""
-    return EMPTY_ARRAY
+def module_list(request: Request) -> bytes:
+    """Returns the modules of Redis whose commands are built in."""
+    return encode(listed_modules(request.context), request.resp)
 
 
 @command("MONITOR", flags="admin noscript loading stale", group="server")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from respkv.commands.shared.modules import BUILT_IN
 from respkv.commands.shared.options import parse_choice
 from respkv.engine.context import Request
 from respkv.engine.declare import command, help_subcommand
@@ -61,8 +62,11 @@ def command_list(request: Request) -> bytes:
         kind, wanted = parse_choice(words[1], (b"MODULE", b"ACLCAT", b"PATTERN")), words[2]
         if kind == b"PATTERN":
             found = [entry for entry in found if matches(wanted.lower(), entry.shown_name.lower().encode())]
+        elif kind == b"MODULE":
+            groups = [module.group for module in BUILT_IN if module.name.encode() == wanted]
+            found = [entry for entry in found if entry.group in groups]
         else:
-            category = wanted.decode("latin-1").lower() if kind == b"ACLCAT" else ""
+            category = wanted.decode("latin-1").lower()
             found = [entry for entry in found if category in categories_of(entry)]
     return bulks([entry.shown_name.encode() for entry in found])
 

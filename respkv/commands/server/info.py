@@ -15,6 +15,7 @@ from typing import Any
 from respkv.commands.cluster.sentinel import sentinel_fields
 from respkv.commands.server.info_respkv import OWN_SECTIONS, flatten
 from respkv.commands.server.latency import histograms
+from respkv.commands.shared.modules import module_fields
 from respkv.commands.shared.version import EARLIER_IN_INFO, redis_version
 from respkv.config.quoting import printable
 from respkv.databases import DATABASES, database_of
@@ -70,10 +71,12 @@ def _sections_for(request: Request) -> dict[str, Callable[[Context], Fields]]:
 
 
 def _format(name: str, fields: Fields) -> str:
+    """A field whose value is a list has a line for each item."""
     lines = [f"# {name.capitalize() if name != 'cpu' else 'CPU'}"]
     for field, value in fields.items():
-        text = f"{value:.2f}" if isinstance(value, float) else str(value)
-        lines.append(printable(f"{field}:{text}"))
+        for each in value if isinstance(value, list) else [value]:
+            text = f"{each:.2f}" if isinstance(each, float) else str(each)
+            lines.append(printable(f"{field}:{text}"))
     return "".join(f"{line}\r\n" for line in lines)
 
 
@@ -346,7 +349,7 @@ SECTIONS: dict[str, Callable[[Context], Fields]] = {
     "stats": _stats,
     "replication": _replication,
     "cpu": _cpu,
-    "modules": lambda _: {},
+    "modules": module_fields,
     "commandstats": _commandstats,
     "errorstats": _errorstats,
     "latencystats": _latencystats,

@@ -20,7 +20,7 @@ from functools import partial
 from typing import Final, NoReturn
 
 from respkv import formats
-from respkv.config.command_names import is_known_command
+from respkv.config.command_names import is_known_command, why_left_out
 from respkv.databases import SPREAD, database_of, prefix_of, shown, stored
 from respkv.engine.acl import check_in_script, is_allowed_in_script
 from respkv.engine.client import Client
@@ -136,8 +136,9 @@ def _allow(words: list[bytes]) -> _Allowed:
     command = find_with_subcommand(words)
     if command is None:
         name = b"|".join(words[:2]) if find(words[0]) else words[0]
+        text = f"{_UNKNOWN}: {reason}" if (reason := why_left_out(name)) else _UNKNOWN
         # Redis would run a command that only respkv lacks.
-        raise (RefusalError if is_known_command(name.lower().decode("latin-1")) else ClientError)(_UNKNOWN)
+        raise (RefusalError if is_known_command(name.lower().decode("latin-1")) else ClientError)(text)
     if not command.accepts(len(words)):
         raise ClientError("Wrong number of args calling Redis command from script")
     run = COMMANDS[command.name.partition("|")[0]].in_script or command.run
