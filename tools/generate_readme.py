@@ -41,6 +41,7 @@ TITLES = {
     "stream": "Streams",
     "bitmap": "Bitmaps",
     "hyperloglog": "HyperLogLogs",
+    "bf": "Bloom filters",
     "geo": "Places",
     "generic": "Keys",
     "transactions": "Transactions",

@@ -21,10 +21,11 @@ from respkv.cli.connection import UnreachableError
 from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode, batched, is_unknown
 from respkv.cli.tally import ONLY_NEWEST, Tally
 from respkv.config.quoting import printable
-from respkv.datatypes.kinds.base import Pieces
+from respkv.datatypes.kinds.base import Kind, Pieces
 from respkv.datatypes.kinds.table import KINDS
+from respkv.datatypes.rdb.encoding import sealed
 from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
-from respkv.errors import RespkvError
+from respkv.errors import ClientError, RespkvError
 from respkv.placement.slots import key_slot
 
 SCAN_COUNT: Final = 500
@@ -89,6 +90,8 @@ class KeyReader:
         for key, size in zip(keys, self._sizes_of(keys), strict=True):
             if size > BATCH_BYTES_MAX and (large := self._large(key, size)) is not None:
                 yield [large]
+            elif size > BATCH_BYTES_MAX and (item := self._in_chunks(key)) is not None:
+                yield [item]
             else:
                 sizes[key] = size
         for batch in batched(sizes, sizes.__getitem__, BATCH_BYTES_MAX):
@@ -165,9 +168,21 @@ class KeyReader:
 
     # --- pieces
 
-    def _large(self, key: bytes, size: int) -> Large | None:
+    def _kind_of(self, key: bytes) -> Kind[Any, Any] | None:
         (name,) = self._node.ask([b"TYPE", key])
-        kind = KINDS.visible.get(KINDS.named(name)) if isinstance(name, bytes) else None
+        return KINDS.visible.get(KINDS.named(name)) if isinstance(name, bytes) else None
+
+    def _in_chunks(self, key: bytes) -> Item | None:
+        """Read a large value with the commands of its type. If that fails, DUMP is tried, which also says why."""
+        kind = self._kind_of(key)
+        with suppress(AskError, LeftOutError, ClientError):
+            body = None if kind is None else kind.dump_in_chunks(key, self._need)
+            if body is not None and (expiry := self._last_expiry(key)) is not None:
+                return Item(key, expiry, sealed(body))
+        return None
+
+    def _large(self, key: bytes, size: int) -> Large | None:
+        kind = self._kind_of(key)
         if kind is None or kind.pieces is None:
             return None
         return Large(key, kind.pieces, self._elements(key, size, kind.pieces), partial(self._last_expiry, key))

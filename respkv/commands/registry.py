@@ -46,6 +46,7 @@ MODULES: Final = (
     "server.moments",
     "keys.dumps",
     "server.sync",
+    "filters",
     "sets",
     "sorted_sets.algebra",
     "sorted_sets.ranges",

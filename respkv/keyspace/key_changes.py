@@ -26,7 +26,7 @@ from respkv.versions.records import ABSENT, COLLECTION, FOREVER, FORM_AT, NEVER,
 
 
 class UnionWrites:
-    """The writes to the cells of bitmaps and HyperLogLogs (see `datatypes.types.unions`)."""
+    """The writes to the cells of bitmaps, HyperLogLogs and Bloom filters (see `datatypes.types.unions`)."""
 
     def __init__(self) -> None:
         self.unsent_bytes = 0

@@ -43,6 +43,7 @@ _CLASSES: Final = {
     "z": "zadd zincr zrem zpopmin zpopmax zremrangebyscore zremrangebyrank zremrangebylex "
     "zunionstore zinterstore zdiffstore zrangestore geosearchstore georadiusstore",
     "t": "xadd xdel xtrim xsetid xgroup-create xgroup-destroy xgroup-setid xgroup-createconsumer xgroup-delconsumer",
+    "d": "bloom.add bloom.reserve",
     "x": "expired",
     "e": "evicted",
     "n": "new",

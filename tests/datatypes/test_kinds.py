@@ -265,6 +265,8 @@ class Sample(NamedTuple):
     """Adds the number to the element `x`."""
     wrong: tuple[bytes, bytes] | None = None
     """A name and a value that no cell of this type can have."""
+    counts: bool = False
+    """Whether it counts its additions with totals, although no command adds an amount."""
 
 
 SAMPLES = {
@@ -274,6 +276,7 @@ SAMPLES = {
     "hash": Sample("HSET {k} e{n} {n}", "HGETALL {k}", "listpack", "HINCRBY {k} x {n}"),
     "stream": Sample("XADD {k} {n}-1 f v", "XRANGE {k} - +", "stream", wrong=(b"e", b"")),
     "string": Sample("SETBIT {k} {n} 1", "GET {k}", "raw", "INCRBY {k} {n}", (b"e", b"")),
+    "MBbloom--": Sample("BF.ADD {k} e{n}", "DUMP {k}", "raw", wrong=(b"e", b""), counts=True),
     "Votes": Sample("VOTE.ADD {k} e{n} {n}", "VOTE.SCAN {k} 0", "raw", "VOTE.ADD {k} x {n}", (b"e", b"text")),
     "note": Sample("NOTE.ADD {k} e{n}", "NOTE.GET {k}", "raw", wrong=(b"e", b"")),
 }
@@ -303,7 +306,7 @@ def after(name: str, commands: list[str]) -> list[bytes]:
 
 def test_each_type_has_a_sample() -> None:
     assert {kind.name: kind.numbers is not None for kind in KINDS.visible.values()} == {
-        name: bool(sample.increment) for name, sample in SAMPLES.items()
+        name: bool(sample.increment) or sample.counts for name, sample in SAMPLES.items()
     }
 
 
@@ -337,8 +340,8 @@ def test_a_deletion_between_deltas_that_have_overtaken_each_other(name: str) -> 
     exchange(writer, deleter)
     # The deletion has seen the third element. But a line of a note is early without its note.
     kept = (2, 3) if name == "note" else (2,)
-    # The second write of a bitmap has replaced its first one.
-    expected = after(name, [] if name == "string" else lines(SAMPLES[name].add, *kept))
+    # The second write of a bitmap or a small filter has replaced its first one.
+    expected = after(name, [] if name in {"string", "MBbloom--"} else lines(SAMPLES[name].add, *kept))
     assert shown(writer, name) == shown(deleter, name) == expected
 
 

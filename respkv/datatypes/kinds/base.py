@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sized
-from typing import Final, Generic, TypeVar, cast
+from typing import Any, Final, Generic, TypeVar, cast
 
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import NO_VERSION, Cell
@@ -151,6 +151,13 @@ class Kind(PartKind, Generic[P, V]):
         part.version, part.context = NO_VERSION, CausalContext()
         self.restore(value, part)
         return part.values().items()
+
+    def dump_in_chunks(self, key: bytes, ask: Callable[..., Any]) -> bytes | None:
+        """Return what `dump` would for a large key of a server, read with short commands that `ask` runs there.
+
+        None means that it has to be read with DUMP. Only a type without `pieces` is asked.
+        """
+        return None
 
     def part_in(self, parts: Parts) -> P:
         return cast("P", parts.parts[self.code])

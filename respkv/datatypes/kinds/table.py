@@ -7,6 +7,7 @@ from typing import Any, Final
 from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.kinds.base import HiddenKind, Kind, PartKind
+from respkv.datatypes.kinds.filters import FILTER_KIND
 from respkv.datatypes.kinds.hashes import HASH_KIND
 from respkv.datatypes.kinds.hidden import DeadlineKind, ReceiptKind
 from respkv.datatypes.kinds.lists import LIST_KIND
@@ -59,7 +60,17 @@ class Kinds:
 
 
 KINDS: Final = Kinds(
-    [LIST_KIND, SET_KIND, SORTED_SET_KIND, HASH_KIND, STREAM_KIND, STRING_KIND, ReceiptKind(), DeadlineKind()]
+    [
+        LIST_KIND,
+        SET_KIND,
+        SORTED_SET_KIND,
+        HASH_KIND,
+        STREAM_KIND,
+        STRING_KIND,
+        FILTER_KIND,
+        ReceiptKind(),
+        DeadlineKind(),
+    ]
 )
 
 

@@ -7,6 +7,7 @@
 `fields`           a hash without its expired fields, as commands see and change it
 `receipt_part`     the hidden part that holds receipts
 `unions`           the cells of bitmaps and HyperLogLogs, whose concurrent values are united
+`filters`          the part of a Bloom filter; `filter_layers` has the sizes of its layers, and the bits of an item
 
 What strings and scores stand for:
 

@@ -191,10 +191,10 @@ def _tau(share: float) -> float:
     return total / 3
 
 
-def murmur_hash(data: bytes) -> int:
-    """Return MurmurHash64A with Redis's seed."""
+def murmur_hash(data: bytes, seed: int = _HASH_SEED) -> int:
+    """Return MurmurHash64A. The default is Redis's seed for HyperLogLogs."""
     size = len(data)
-    found = _HASH_SEED ^ (size * _HASH_FACTOR & _MASK)
+    found = seed ^ (size * _HASH_FACTOR & _MASK)
     for word in struct.unpack_from(f"<{size // 8}Q", data):
         word = word * _HASH_FACTOR & _MASK  # noqa: PLW2901 - a second name would only take time
         found = (found ^ (word ^ word >> 47) * _HASH_FACTOR & _MASK) * _HASH_FACTOR & _MASK

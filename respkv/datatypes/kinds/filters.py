@@ -1,0 +1,93 @@
+"""Bloom filters. `types.filters` describes their cells. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from respkv import formats
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import Cell
+from respkv.datatypes.elements.numbers import DECIMALS
+from respkv.datatypes.elements.parts import Part, Parts
+from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.kinds.base import Kind
+from respkv.datatypes.rdb.filters import MODULE_NAME, SavedLayer, packed_filter, read_filter, read_header
+from respkv.datatypes.types.filters import COUNT_MAX, PIECE_BYTES, Filter, is_of_filter, pieces_of
+
+
+class FilterKind(Kind[Filter, list[SavedLayer]]):
+    """It has no hidden cells, so long scripts and restores write its cells one by one."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            code=ord("B"),
+            name=MODULE_NAME,
+            is_ordered=True,
+            numbers=DECIMALS,
+            feature=formats.FILTERS,
+            is_patched_whole=False,
+            readers={MODULE_NAME: read_filter},
+            pieces=None,
+        )
+
+    def new_part(self, cells: Cells) -> Part:
+        return Filter(cells)
+
+    def are_valid(self, cells: dict[bytes, Cell]) -> bool:
+        return all(is_of_filter(name, cell) for name, cell in cells.items())
+
+    def encoding(self, part: Filter) -> bytes:
+        return b"raw"
+
+    def dump(self, part: Filter, seen: CausalContext) -> bytes:
+        layers = part.layers()
+        return packed_filter(layers, [part.read_bits(layer, 0, layer.size_bytes) for layer in layers])
+
+    def dump_in_chunks(self, key: bytes, ask: Callable[..., Any]) -> bytes | None:
+        """Bits are never cleared, so the chunks have at least the items of the moment at which the header was read."""
+        cursor, header = ask(b"BF.SCANDUMP", key, 0)
+        layers = read_header(header)
+        bitmaps: list[bytes] = []
+        for layer in layers:
+            chunks: list[bytes] = []
+            end = cursor + layer.size_bytes
+            while 0 < cursor < end:
+                cursor, chunk = ask(b"BF.SCANDUMP", key, cursor)
+                chunks.append(chunk)
+            if cursor != end:
+                return None
+            bitmaps.append(b"".join(chunks))
+        # A merge can put a layer between the others, which moves the chunks.
+        is_unmoved = list(read_header(ask(b"BF.SCANDUMP", key, 0)[1]))[: len(layers)] == list(layers)
+        return packed_filter(layers, bitmaps) if is_unmoved else None
+
+    def restore(self, value: list[SavedLayer], part: Filter) -> None:
+        for name, cell in self.cells_of(value):
+            part.put(name, cell)
+
+    def restore_cost(self, value: list[SavedLayer]) -> int:
+        return sum([1 + len(saved.bitmap) // PIECE_BYTES for saved in value])
+
+    def cells_of(self, value: list[SavedLayer]) -> Iterable[tuple[bytes, bytes]]:
+        by_shape: dict[bytes, SavedLayer] = {}
+        for saved in value:
+            other = by_shape.get(saved.layer.shape)
+            by_shape[saved.layer.shape] = saved if other is None else _united(saved, other)
+        for saved in by_shape.values():
+            yield saved.layer.name, b"%d" % saved.items_count
+        for shape in sorted(by_shape):
+            yield from pieces_of(by_shape[shape].layer, 0, by_shape[shape].bitmap)
+
+    def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
+        self.part_in(target).copy_from(self.part_in(source))
+
+
+def _united(one: SavedLayer, other: SavedLayer) -> SavedLayer:
+    """Return one layer with the items of two that have the same shape."""
+    bits = int.from_bytes(one.bitmap, "little") | int.from_bytes(other.bitmap, "little")
+    count = min(one.items_count + other.items_count, COUNT_MAX)
+    return SavedLayer(max(one.layer, other.layer), count, bits.to_bytes(one.layer.size_bytes, "little"))
+
+
+FILTER_KIND: Final = FilterKind()
