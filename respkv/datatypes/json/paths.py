@@ -30,7 +30,7 @@ from respkv.datatypes.json.selectors import (
     Wildcard,
 )
 from respkv.datatypes.json.texts import Json, decode
-from respkv.errors import ClientError
+from respkv.errors import ClientError, RefusalError
 
 __all__ = ["NESTING_MAX", "PATH_BYTES_MAX", "Location", "Match", "Path", "parse_path"]
 
@@ -52,18 +52,24 @@ _OPERATOR: Final = re.compile(r"==|!=|<=|>=|<|>")
 class Path:
     """A parsed path. It is shared by all commands that use the same text, and never changes."""
 
-    def __init__(self, text: str, selectors: list[Selector], *, is_legacy: bool) -> None:
+    def __init__(self, selectors: list[Selector], *, given: str, text: str) -> None:
+        self.given = given
         self.text = text
         """With `$`, also for a legacy path."""
-        self.is_legacy = is_legacy
+        self.is_legacy = given != text
         self.is_root = not selectors
         self.is_static = all(isinstance(selector, (Name, Index)) for selector in selectors)
         """Whether it has only single names and indexes."""
         self.selectors = selectors
 
-    def find(self, root: Json) -> list[Match]:
-        """Return the matches, in the order of the path. A union can name a value twice."""
-        return Search(root).run(self.selectors, root)
+    def find(self, root: Json, search: Search | None = None) -> list[Match]:
+        """Return the matches, in the order of the path. A union can name a value twice.
+
+        The paths of one command share a `search`, and so the limit on their work. Raises ClientError at that limit.
+        """
+        search = search or Search()
+        search.root = root
+        return search.run(self.selectors, root)
 
     def values(self, root: Json) -> list[Json]:
         return [value for _, value in self.find(root)]
@@ -86,15 +92,14 @@ def parse_path(text: bytes) -> Path:
 
 def _parse(word: bytes) -> Path:
     if len(word) > PATH_BYTES_MAX:
-        raise ClientError(f"a JSON path can have at most {PATH_BYTES_MAX} bytes")
+        raise RefusalError(f"a JSON path can have at most {PATH_BYTES_MAX} bytes")
     try:
-        text = word.decode()
+        text = given = word.decode()
     except UnicodeDecodeError:
         raise ClientError("invalid JSON path: it is not UTF-8") from None
-    is_legacy = text != "$" and not text.startswith(("$.", "$["))
-    if is_legacy:
+    if text != "$" and not text.startswith(("$.", "$[")):
         text = "$" if text == "." else f"${text}" if text.startswith(".") else f"$.{text}"
-    return Path(text, _Parser(text).whole_path(), is_legacy=is_legacy)
+    return Path(_Parser(text).whole_path(), given=given, text=text)
 
 
 class _Parser:
@@ -163,7 +168,7 @@ class _Parser:
     def _condition(self) -> Condition:
         self._nesting += 1
         if self._nesting > NESTING_MAX:
-            raise ClientError(f"a JSON path can have at most {NESTING_MAX} levels of filters and parentheses")
+            raise RefusalError(f"a JSON path can have at most {NESTING_MAX} levels of filters and parentheses")
         choices = [self._conjunction()]
         while self._take("||"):
             choices.append(self._conjunction())
@@ -184,7 +189,7 @@ class _Parser:
             return condition
         left = self._operand()
         if self._take("=~"):
-            raise ClientError("regular expressions (=~) are not supported in JSON paths")
+            raise RefusalError("regular expressions (=~) are not supported in JSON paths")
         operator = self._match(_OPERATOR)
         if operator:
             return Comparison(left=left, operator=operator, right=self._operand())

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final, TypeAlias
 
 from respkv.datatypes.json.texts import Json
-from respkv.errors import ClientError
+from respkv.errors import RefusalError
 
 Location: TypeAlias = tuple[str | int, ...]
 """The names and indexes from the root to a value. Indexes are not negative."""
@@ -22,16 +22,16 @@ _NOTHING: Final = object()
 
 
 class Search:
-    """The root of the document, and the work that is still allowed."""
+    """The work that one command may still do, and the root of the document that it searches."""
 
-    def __init__(self, root: Json) -> None:
-        self.root = root
+    def __init__(self) -> None:
+        self.root: Json = None
         self._steps_left = STEPS_MAX
 
     def charge(self, steps: int) -> None:
         self._steps_left -= steps
         if self._steps_left < 0:
-            raise ClientError(f"the path needs more than {STEPS_MAX} steps in this document")
+            raise RefusalError(f"the path needs more than {STEPS_MAX} steps in this document")
 
     def charge_members(self, location: Location, count: int) -> None:
         """Deep members cost more, because each gets a copy of the location."""
@@ -130,13 +130,16 @@ class Descent(Selector):
 
 
 class Filter(Selector):
-    """`[?(condition)]`: the members of an object or array for which the condition holds."""
+    """`[?(condition)]`: the members of an object or array for which the condition holds.
+
+    As in Redis, a scalar is tested itself, so that `$.stock[?(@ > 0)]` makes a change depend on the value.
+    """
 
     def __init__(self, condition: Condition) -> None:
         self._condition = condition
 
     def select(self, location: Location, value: Json, found: list[Match], search: Search) -> None:
-        members = _members(location, value, search)
+        members = _members(location, value, search) if isinstance(value, (dict, list)) else [(location, value)]
         found.extend([member for member in members if self._condition.holds(member[1], search)])
 
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from respkv.errors import ClientError
+from respkv.errors import ClientError, RefusalError
 
 Json: TypeAlias = Any
 """A plain value: a dict with keys of str, a list, str, int, float, bool or None."""
@@ -30,7 +31,7 @@ _LONG_DIGITS: Final = b"0" * 19
 _POSITION: Final = re.compile(r"JSON is malformed: (.*) \(byte (\d+)\)")
 
 
-class TooLargeError(ClientError):
+class TooLargeError(RefusalError):
     """A text or a document would exceed TEXT_BYTES_MAX."""
 
     text = f"a JSON document can have at most {TEXT_BYTES_MAX} bytes"
@@ -69,6 +70,24 @@ def encode(value: Json) -> bytes:
     return _encode(value)
 
 
+def pieces_of(value: Json, *, indent: bytes, newline: bytes, space: bytes) -> Iterator[bytes]:
+    """Yield the text of a value with INDENT, NEWLINE and SPACE of JSON.GET. It can be far longer than the document."""
+
+    def walk(inner: Json, margin: bytes) -> Iterator[bytes]:
+        if not inner or not isinstance(inner, (dict, list)):
+            yield _encode(inner)
+            return
+        is_object = isinstance(inner, dict)
+        before, deeper = b"{" if is_object else b"[", margin + indent
+        for member in inner:
+            yield b"%b%b%b:%b" % (before, deeper, _encode(member), space) if is_object else before + deeper
+            yield from walk(inner[member] if is_object else member, deeper)
+            before = b","
+        yield margin + (b"}" if is_object else b"]")
+
+    return walk(value, newline)
+
+
 def depth_of(value: Json) -> int:
     """Return how many objects and arrays are inside each other. A scalar has 0."""
     depth = 0
@@ -98,7 +117,9 @@ def _without_huge_integers(value: Json) -> Json:
 
 
 def _malformed(text: bytes, error: Exception) -> ClientError:
-    if isinstance(error, UnicodeDecodeError):
+    try:
+        text.decode()
+    except UnicodeDecodeError:
         return ClientError("invalid JSON: a string is not UTF-8")
     if isinstance(error, msgspec.ValidationError):
         return ClientError("invalid JSON: number out of range")
