@@ -37,7 +37,8 @@ _HOT_BY_PACKAGE: Final = {
     "transport": "codec bounds frames packets steps rpc_methods turn",
     "datatypes.types": "deadlines lists sorted_sets entry_ids streams unions ranking receipt_part fields filters",
     "datatypes.elements": "causal_context cells numbers sections parts receipts names",
-    "datatypes.kinds": "base strings hashes sets sorted_sets lists streams filters hidden table",
+    "datatypes.json": "cells totals orphans containers tree parts documents",
+    "datatypes.kinds": "base strings hashes sets sorted_sets lists streams filters documents hidden table",
     "datatypes": "collection folding packed packed_hashes packed_totals validity",
     "scripting": "machine",
     "storage": "log_format log timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "

@@ -222,18 +222,18 @@ class Collection(Parts):
 
     def _remove_elements(self) -> None:
         self._keep_touched()
-        early = self.early_cells()
+        early = self.early_cells(self.context)
         self._remove_parts([kind for kind in self.parts if kind != RECEIPTS])
         for (kind, name), cell in early.items():
             self._part_of(kind).replace(name, cell)
 
-    def early_cells(self) -> dict[tuple[int, bytes], Cell]:
-        """Return the hidden cells that outlast a removal of all elements, by type and name."""
+    def early_cells(self, seen: CausalContext) -> dict[tuple[int, bytes], Cell]:
+        """Return the hidden cells that outlast a removal of all elements that were `seen`, by type and name."""
         found: dict[tuple[int, bytes], Cell] = {}
         for hidden in KINDS.hidden:
             part = self.parts.get(hidden.code)
             if part is not None:
-                for name, cell in hidden.early_cells(part, self.context).items():
+                for name, cell in hidden.early_cells(part, seen).items():
                     found[hidden.code, name] = cell
         return found
 
@@ -244,12 +244,12 @@ class Collection(Parts):
         intervals = self.context.intervals
         if len(intervals) == 1 and actor in intervals and self.context.floor == NO_FLOOR:
             return False
-        return any(kind in KINDS.counting and has_other_totals(part.cells, actor) for kind, part in self.parts.items())
+        return any(has_receipts(kind) and has_other_totals(part.cells, actor) for kind, part in self.parts.items())
 
     def remove_each(self, version: bytes) -> None:
         """Do what `clear` does, but leave receipts. The delta does not repeat the earlier ones."""
         self.begin(version)
-        early = self.early_cells()
+        early = self.early_cells(self.context)
         for kind in [kind for kind in self.parts if kind != RECEIPTS]:
             part = self.part(kind, version)
             for name in list(part.cells):
@@ -665,6 +665,12 @@ class Collection(Parts):
     def _only_base(self) -> Cell | None:
         """Return the base of a string (see `unions`), unless the key has other cells."""
         return self.parts[STRING].cells.get(BASE) if list(self.parts) == [STRING] and self.count() == 1 else None
+
+
+def has_receipts(kind: int) -> bool:
+    """Return whether the removal of a total of a type can leave a receipt."""
+    numbers = KINDS.all[kind].numbers
+    return numbers is not None and numbers.need_receipts()
 
 
 def version_before(version: bytes) -> bytes:

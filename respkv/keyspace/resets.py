@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from respkv import formats
-from respkv.datatypes.collection import Collection
+from respkv.datatypes.collection import Collection, has_receipts
 from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.cells import anchors_in, entries_of, without
 from respkv.datatypes.elements.receipts import RECEIPTS
@@ -61,7 +61,7 @@ class Resets:
 
     def remove_seen(self, collection: Collection, seen: Collection, version: bytes) -> None:
         """Remove what an earlier copy held. An element that was written since stays, a number with what was added."""
-        early = collection.early_cells()
+        early = collection.early_cells(collection.context) | collection.early_cells(seen.context)
         for kind in [kind for kind in collection.parts if kind != RECEIPTS]:
             part = collection.part(kind, version)
             for name, cell in list(part.cells.items()):
@@ -72,7 +72,7 @@ class Resets:
                 elif len(known) == len(anchors):
                     part.remove(name)
                 elif entries_of(cell)[1] and kind in seen.parts and name in seen.parts[kind].cells:
-                    if not self._want_receipts():
+                    if not has_receipts(kind) or not self._want_receipts():
                         continue
                     if known:
                         part.change(name, without(cell, known))

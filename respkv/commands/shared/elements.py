@@ -12,14 +12,14 @@ from respkv import formats
 from respkv.commands.shared.options import parse_mode
 from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST
 from respkv.datatypes.elements.names import sample
-from respkv.datatypes.kinds.base import Kind, P
+from respkv.datatypes.kinds.base import E, Kind
 from respkv.errors import ClientError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, parse_signed
 from respkv.resp.writer import bulk, integer
 
 
-def elements_of(db: Keyspace, key: bytes, kind: Kind[P, Any]) -> P:
+def elements_of(db: Keyspace, key: bytes, kind: Kind[E, Any]) -> E:
     """Return the elements of a key to read them. Only change what `Keyspace.write` returns. Raises WrongTypeError."""
     part = db.read(key, kind)
     return kind.empty if part is None else part
@@ -65,7 +65,7 @@ def random_name(db: Keyspace, key: bytes, kind: Kind[Any, Any]) -> bytes:
     return db.nil if part is None else bulk(part.cells.choose(db.rng))
 
 
-def random_names(db: Keyspace, words: list[bytes], kind: Kind[P, Any], *, option: bytes = b"") -> tuple[P, list[bytes]]:
+def random_names(db: Keyspace, words: list[bytes], kind: Kind[E, Any], *, option: bytes = b"") -> tuple[E, list[bytes]]:
     """Return the collection and the names that these commands choose with a count.
 
     `option` asks for the values, too.

@@ -7,7 +7,7 @@ from typing import Any, Final
 from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.options import Options, Parsers, parse_options
 from respkv.datatypes.elements.names import scan
-from respkv.datatypes.kinds.base import Kind, P
+from respkv.datatypes.kinds.base import E, Kind
 from respkv.datatypes.kinds.table import KINDS
 from respkv.errors import SyntaxProblemError
 from respkv.keyspace.keyspace import Keyspace
@@ -54,7 +54,7 @@ def parse_pattern(word: bytes) -> bytes | None:
     return None if word == b"*" else word
 
 
-def scan_names(db: Keyspace, words: list[bytes], kind: Kind[P, Any]) -> tuple[P, int, list[bytes], bool]:
+def scan_names(db: Keyspace, words: list[bytes], kind: Kind[E, Any]) -> tuple[E, int, list[bytes], bool]:
     """Return the collection of HSCAN, SSCAN or ZSCAN, the next cursor, and the names that were found.
 
     The last result says whether the client wants only the names.

@@ -54,6 +54,10 @@ class Numbers(ABC):
 
     # --- receipts
 
+    def need_receipts(self) -> bool:
+        """Return whether the name of a removed number can be shown again, so that its removed totals would count."""
+        return True
+
     @abstractmethod
     def beyond(self, total: bytes, amount: bytes) -> bytes:
         """Return the increment of a total without an amount that was removed. It has no result."""

@@ -138,6 +138,13 @@ class Part:
         """Return about how much memory it takes, if it is large."""
         return self.cells.memory_bytes()
 
+    def cache_bytes(self) -> int:
+        """Return about how much memory it takes for what it has decoded from its cells, and can decode again."""
+        return 0
+
+    def drop_cache(self) -> None:
+        """Free what `cache_bytes` counts."""
+
     def free(self) -> bool:
         """Free some of a large part that nobody needs any more. Returns whether there is more."""
         return self.cells.free(SECTIONS_FREED)

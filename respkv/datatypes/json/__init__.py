@@ -1,6 +1,13 @@
 """JSON documents.
 
-`texts`      JSON as clients send and get it, and its limits
-`selectors`  the parts of a path, and how they find values
-`paths`      parses paths, with and without `$`
+`texts`       JSON as clients send and get it, and its limits
+`selectors`   the parts of a path, and how they find values
+`paths`       parses paths, with and without `$`
+`cells`       the names and values of the cells that hold a document
+`totals`      numbers that were incremented
+`orphans`     finds the cells that nobody can see again
+`containers`  an object or an array with changes over its text
+`tree`        the decoded value, which follows the changes of the cells
+`parts`       the root link and the hidden cells as parts of a collection
+`documents`   a document as commands read and change it
 """

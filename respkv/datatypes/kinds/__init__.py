@@ -3,7 +3,6 @@
 `base`   what such a class has to answer
 `table`  lists all of them
 
-`filters` has Bloom filters.
-`strings`, `hashes`, `sets`, `sorted_sets`, `lists` and `streams` have the types that clients see, and `hidden` has
-receipts and deadlines. docs/internals/extending.md says how to add one.
+`strings`, `hashes`, `sets`, `sorted_sets`, `lists`, `streams`, `filters` and `documents` have the types that clients
+see, and `hidden` has receipts and deadlines. docs/internals/extending.md says how to add one.
 """

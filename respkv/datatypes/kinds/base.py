@@ -22,8 +22,10 @@ from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.rdb.encoding import Reader
 from respkv.formats import Feature
 
-P = TypeVar("P", bound=Part)
-"""The class through which commands read and change the elements of a type."""
+P = TypeVar("P")
+"""The class through which commands read and change the elements of a type: its part, or a view of its parts."""
+E = TypeVar("E", bound=Part)
+"""The same for a type whose elements are cells."""
 V = TypeVar("V")
 """A value as a payload of DUMP has it, without versions. It is false if it has no elements."""
 
@@ -147,9 +149,9 @@ class Kind(PartKind, Generic[P, V]):
 
     def cells_of(self, value: V) -> Iterable[tuple[bytes, bytes]]:
         """Return the names and values of the cells that `restore` writes, in the order in which they have to arrive."""
-        part = cast("P", self.empty_part())
+        part = self.empty_part()
         part.version, part.context = NO_VERSION, CausalContext()
-        self.restore(value, part)
+        self.restore(value, cast("P", part))
         return part.values().items()
 
     def dump_in_chunks(self, key: bytes, ask: Callable[..., Any]) -> bytes | None:

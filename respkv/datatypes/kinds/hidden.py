@@ -34,7 +34,7 @@ class ReceiptKind(HiddenKind):
         return True
 
     def follows(self, kind: PartKind) -> bool:
-        return kind.numbers is not None
+        return kind.numbers is not None and kind.numbers.need_receipts()
 
     def link(self, parts: dict[int, Part]) -> None:
         receipts = parts.get(RECEIPTS)

@@ -7,6 +7,7 @@ from typing import Any, Final
 from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.kinds.base import HiddenKind, Kind, PartKind
+from respkv.datatypes.kinds.documents import DOCUMENT_KIND, ContentKind
 from respkv.datatypes.kinds.filters import FILTER_KIND
 from respkv.datatypes.kinds.hashes import HASH_KIND
 from respkv.datatypes.kinds.hidden import DeadlineKind, ReceiptKind
@@ -68,8 +69,10 @@ KINDS: Final = Kinds(
         STREAM_KIND,
         STRING_KIND,
         FILTER_KIND,
+        DOCUMENT_KIND,
         ReceiptKind(),
         DeadlineKind(),
+        ContentKind(),
     ]
 )
 

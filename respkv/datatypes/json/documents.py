@@ -1,0 +1,291 @@
+"""A document as commands read and change it. Pure.
+
+Every change is an ordinary write or removal of `cells`. The leader also frees what is dead, which changes nothing that
+anybody sees. It *collects* the cells inside a value that is gone (see `orphans` for rules 1 to 3), and it *trims* a
+body: it writes it again with blanks in place of dead members.
+
+Rule 4: A trim writes the body, never the link. Otherwise it would undo a concurrent deletion.
+Rule 5: A body lists its own blanks, and a deletion sets the mask even on a blank. Another leader's trim may win.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.datatypes.elements.cells import Cell
+from respkv.datatypes.elements.parts import Parts
+from respkv.datatypes.elements.sections import Cells, size_of
+from respkv.datatypes.json import orphans
+from respkv.datatypes.json.cells import (
+    BODY,
+    CONTENTS,
+    DOCUMENT,
+    LINK,
+    MASK_BITS,
+    MIDDLE,
+    ROOT,
+    TOTALS,
+    bits_in,
+    body_value,
+    has_blanks,
+    link_value,
+    links_in,
+    mask_name,
+    mask_value,
+    member_id,
+    position_in,
+    scalar_of,
+    target_of,
+    text_of,
+)
+from respkv.datatypes.json.containers import Container, Members, Text
+from respkv.datatypes.json.parts import Contents, Root
+from respkv.datatypes.json.paths import Location
+from respkv.datatypes.json.texts import Json, encode
+from respkv.datatypes.json.totals import amount_for, in_range
+from respkv.datatypes.json.tree import NUMBER_BYTES_MAX, TOP_SLOT, Tree, shown_link
+from respkv.datatypes.types.lists import between
+from respkv.versions.records import stamp_at
+
+TRIMMED_AT_ONCE_BYTES_MAX: Final = 4096
+"""Such a body is trimmed after each deletion, and a longer one when half of it is dead."""
+_NO_CELLS: Final = Cells(is_ordered=True)
+
+
+class Document:
+    """A view of the two parts of a key. Locations and indexes must exist, unless a method says otherwise."""
+
+    __slots__ = ("_parts",)
+
+    def __init__(self, parts: Parts) -> None:
+        self._parts = parts
+
+    # --- reading
+
+    def _links(self) -> Cell | None:
+        root = self._parts.parts.get(DOCUMENT)
+        return None if root is None else root.cells.get(ROOT)
+
+    def _contents(self) -> Cells:
+        contents = self._parts.parts.get(CONTENTS)
+        return _NO_CELLS if contents is None else contents.cells
+
+    def _tree(self) -> Tree:
+        contents, root = self._parts.parts.get(CONTENTS), self._links()
+        return contents.tree(root) if isinstance(contents, Contents) else Tree(_NO_CELLS, root)
+
+    def exists(self) -> bool:
+        """Return whether there is a value. A root link has none while the delta that removes it is late."""
+        return bool(shown_link(self._contents(), self._links())[0])
+
+    def _unchanged_text(self) -> bytes:
+        """Return the text of the root link, or nothing if anything may lie over it."""
+        cells = self._contents()
+        if len(cells) > 1:
+            return b""
+        link, body = shown_link(cells, self._links())
+        if body:
+            return b"" if has_blanks(body) else text_of(body)
+        return scalar_of(link) if link and not len(cells) else b""
+
+    def text(self) -> bytes:
+        """Return the compact JSON."""
+        return self._unchanged_text() or encode(self.value())
+
+    def value(self) -> Json:
+        """Return what clients see. The caller must not change it, and later changes of the document do not either."""
+        return self._tree().value()
+
+    @property
+    def size_max(self) -> int:
+        """How long `text` is at most, without making it. The keys of deleted members still count."""
+        cells = self._contents()
+        return self._tree().size if len(cells) > 1 else cells.packed_bytes() + size_of(self._links()) + NUMBER_BYTES_MAX
+
+    def _find(self, location: Location) -> tuple[Container, bytes]:
+        """Return the container that has a location, and its slot there."""
+        tree = self._tree()
+        container, slot = tree.top, TOP_SLOT
+        for step in location:
+            inner = tree.inner(container, slot)
+            assert inner is not None
+            container, slot = inner, inner.slot_of(step)
+        return container, slot
+
+    def _container_at(self, location: Location) -> Container:
+        parent, slot = self._find(location)
+        container = self._tree().inner(parent, slot)
+        assert container is not None
+        return container
+
+    # --- changes
+
+    def replace(self, text: bytes, value: Json) -> None:
+        """Replace the document, or create it. `text` is `encode(value)`."""
+        root, is_container = self._root(), isinstance(value, (dict, list))
+        text_id = root.new_text_id()
+        root.put(ROOT, link_value(text_id, rank=b"", scalar=b"" if is_container else text))
+        if is_container or CONTENTS in self._parts.parts:
+            contents = self._changing()
+            self._collect(contents, root=None)
+            contents.note_search(root.cells.get(ROOT))
+            if is_container:
+                contents.put(text_id + BODY, body_value(text, {}))
+
+    def set(self, location: Location, value: Json) -> None:
+        """Replace a value, or add a member to an object."""
+        if not location:
+            self.replace(encode(value), value)
+            return
+        contents = self._begin()
+        container, slot = self._find(location)
+        text_id = self._root().new_text_id()
+        rank = container.rank_for(slot, text_id=text_id) if isinstance(container, Members) else b""
+        self._remove_inside(contents, container, [slot])
+        _write(contents, container.id + LINK + slot, value, text_id=text_id, rank=rank)
+        self._trim_if_due(contents, [container.text], has_deleted=False)
+
+    def insert(self, location: Location, index: int, values: list[Json]) -> None:
+        """Add elements to an array, before the one with an index. Its length stands for the end."""
+        contents, root = self._begin(), self._root()
+        container = self._container_at(location)
+        start = b""
+        for value in values:
+            text_id = root.new_text_id()
+            start = start or _free_place(container, index, text_id)
+            _write(contents, container.id + LINK + start + text_id, value, text_id=text_id, rank=b"")
+
+    def delete(self, locations: list[Location]) -> None:
+        """Delete values other than the root. All locations mean what they did before the call."""
+        contents, wanted = self._begin(), dict.fromkeys(locations)
+        slots: dict[Container, list[bytes]] = {}
+        for location in wanted:
+            assert location
+            if not any(location[:length] in wanted for length in range(1, len(location))):
+                container, slot = self._find(location)
+                slots.setdefault(container, []).append(slot)
+        for container, deleted in slots.items():
+            self._delete(contents, container, deleted)
+        self._trim_if_due(contents, [container.text for container in slots], has_deleted=True)
+
+    def clear(self, location: Location) -> None:
+        """Delete the members of an object or an array. Those that another leader adds meanwhile stay."""
+        contents = self._begin()
+        container = self._container_at(location)
+        self._delete(contents, container, container.slots())
+        self._trim_if_due(contents, [container.text], has_deleted=True)
+
+    def add(self, location: Location, amount: Json) -> Json:
+        """Add to a number in a way that adds up with the increments of other leaders. Returns the result."""
+        contents = self._begin()
+        container, slot = self._find(location)
+        value_id, _, written = self._tree().source_of(container, slot)
+        result, name = in_range(container.member(slot) + amount), value_id + TOTALS
+        contents.add(name, amount_for(written, contents.cells.get(name), result=result), encode(result))
+        return result
+
+    def _root(self) -> Root:
+        root = self._parts.changing(DOCUMENT)
+        assert isinstance(root, Root)
+        return root
+
+    def _changing(self) -> Contents:
+        contents = self._parts.changing(CONTENTS)
+        assert isinstance(contents, Contents)
+        return contents
+
+    def _begin(self) -> Contents:
+        """Return the contents to change them, without the cells that merges have left dead."""
+        contents, root = self._changing(), self._links()
+        if contents.is_search_due(root):
+            self._collect(contents, root=root)
+            contents.note_search(root)
+        return contents
+
+    def _delete(self, contents: Contents, container: Container, slots: list[bytes]) -> None:
+        self._remove_inside(contents, container, slots)
+        masks: dict[int, int] = {}
+        for slot in slots:
+            if slot in container.targets:
+                contents.remove(container.id + LINK + slot)
+            if must_mask(container, slot):
+                number, bit = divmod(position_in(slot), MASK_BITS)
+                masks[number] = masks.get(number, 0) | 1 << bit
+        for number, bits in masks.items():
+            name = mask_name(container.id, number)
+            contents.put(name, mask_value(bits_in(contents.cells.get(name)) | bits))
+
+    # --- freeing what is dead
+
+    def _collect(self, contents: Contents, *, root: Cell | None) -> None:
+        if len(contents.cells):
+            for name in orphans.dead_names(contents.cells, self._parts.context, root=root):
+                contents.remove(name)
+
+    def _remove_inside(self, contents: Contents, container: Container, slots: list[bytes]) -> None:
+        """Collect the cells of the values in some slots, also of those that have lost."""
+        value_ids: list[bytes] = []
+        for slot in slots:
+            if slot in container.targets:
+                value_ids += [target_of(link) for link in links_in(contents.cells.get(container.id + LINK + slot))]
+            elif slot in container.inner or slot in container.incremented:
+                value_ids.append(member_id(container.id, position_in(slot)))
+        for name in orphans.names_inside(contents.cells, value_ids):
+            contents.remove(name)
+
+    def _trim_if_due(self, contents: Contents, texts: list[Text], *, has_deleted: bool) -> None:
+        tree = self._tree()
+        for text in dict.fromkeys(texts):
+            is_short = has_deleted and text.size <= TRIMMED_AT_ONCE_BYTES_MAX
+            if text.dead_bytes and (is_short or 2 * text.dead_bytes >= text.size):
+                self.trim(contents, tree, text)
+
+    def trim(self, contents: Contents, tree: Tree, text: Text) -> None:
+        """Write a body again without its dead members. No id changes."""
+        blanks: dict[bytes, int] = {}
+        trimmed = encode(_trimmed(tree, text.id, text.written, blanks))
+        contents.put(text.id + BODY, body_value(trimmed, {name: mask_value(bits) for name, bits in blanks.items()}))
+
+
+def must_mask(container: Container, slot: bytes) -> bool:
+    """Return whether the deletion of a member sets a mask: always if the text has a position for it (rule 5)."""
+    return 0 <= position_in(slot) < len(container.written)
+
+
+def _write(contents: Contents, name: bytes, value: Json, *, text_id: bytes, rank: bytes) -> None:
+    """Write a link and its text."""
+    text, is_container = encode(value), isinstance(value, (dict, list))
+    if is_container:
+        contents.put(text_id + BODY, body_value(text, {}))
+    contents.put(name, link_value(text_id, rank=rank, scalar=b"" if is_container else text))
+
+
+def _free_place(array: Container, index: int, version: bytes) -> bytes:
+    """Return how the places of new elements begin. At the ends, concurrent ones stand in the order of their time."""
+    count = len(array.value)
+    before, after = array.slot_of(index - 1) if index else b"", array.slot_of(index) if index < count else b""
+    if not after:
+        start = (MIDDLE + stamp_at(version, 0)).to_bytes(8, "big")
+        if start + version > before:
+            return start
+    elif not before:
+        start = (MIDDLE - stamp_at(version, 0)).to_bytes(8, "big")
+        if start < after[:8]:
+            return start
+    return between(before, after)
+
+
+def _trimmed(tree: Tree, value_id: bytes, written: Json, blanks: dict[bytes, int]) -> Json:
+    """Return a value of a text with blanks for its dead members, and add those to the masks in `blanks`."""
+    container = tree.changed(value_id)
+    if container is None:
+        return written
+    members: list[Json] = []
+    for position in range(len(written)):
+        if container.shows_written(position):
+            members.append(_trimmed(tree, member_id(value_id, position), container.written_at(position), blanks))
+        else:
+            name = mask_name(value_id, position // MASK_BITS)
+            blanks[name] = blanks.get(name, 0) | 1 << position % MASK_BITS
+            members.append(0)
+    return dict(zip(written, members, strict=True)) if isinstance(written, dict) else members

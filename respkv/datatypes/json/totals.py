@@ -1,0 +1,79 @@
+"""The numbers of a document that were incremented. Pure.
+
+A number is what its text has, plus the totals of all leaders (see `elements.cells`).
+
+Rule 1: Clients add doubles, and totals add decimals exactly. So the amount of an increment is the exact distance to the
+result that the client was told. Then a leader's own view never differs from its reply.
+Rule 2: A number is a double from the first fraction on, as in Redis. The results in the totals say so.
+Rule 3: Totals need no receipts. A removal ends the id of the number, and nothing that is added to it is shown again.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from decimal import Context, Decimal
+from typing import Final
+
+from respkv.datatypes.elements.cells import TOTAL_HEADER_BYTES, Cell, counting, is_sum
+from respkv.datatypes.elements.numbers import Decimals
+from respkv.datatypes.json.texts import INTEGER_MAX, INTEGER_MIN, Json
+
+_EXACT: Final = Context(prec=1000)
+_is_amount: Final = re.compile(rb"-?[0-9]{1,400}(?:\.[0-9]{1,400})?").fullmatch
+_has_fraction: Final = re.compile(rb" .*[.e]").search
+
+
+class DocumentNumbers(Decimals):
+    """Decimals without exponents, which can hold any sum of doubles."""
+
+    def need_receipts(self) -> bool:
+        return False
+
+    def is_amount(self, amount: bytes) -> bool:
+        return _is_amount(amount) is not None
+
+    def sum_for(self, cell: Cell, replaced: list[bytes], *, header: bytes, versions: bytes) -> bytes:
+        # A sum has no result, so another total has to say that the number is a double.
+        if _make_double(replaced) and not _make_double([total for total in cell[1] if total not in replaced]):
+            return b""
+        return super().sum_for(cell, replaced, header=header, versions=versions)
+
+
+NUMBERS: Final = DocumentNumbers()
+
+
+def is_number(value: object) -> bool:
+    return isinstance(value, (int, float)) and not isinstance(value, bool)
+
+
+def _make_double(totals: list[bytes]) -> bool:
+    return any(not is_sum(total) and _has_fraction(total, TOTAL_HEADER_BYTES) for total in totals)
+
+
+def _exact_sum(written: Json, totals: list[bytes]) -> Decimal:
+    exact = Decimal(repr(written))
+    for total in totals:
+        exact = _EXACT.add(exact, Decimal(NUMBERS.amount_in(total).decode()))
+    return exact
+
+
+def in_range(number: Json) -> Json:
+    """Return the nearest number that a document can hold."""
+    if isinstance(number, int) and INTEGER_MIN <= number <= INTEGER_MAX:
+        return number
+    return float(max(-sys.float_info.max, min(number, sys.float_info.max)))
+
+
+def shown_number(written: Json, cell: Cell) -> Json:
+    """Return a number, given what its text has and the cell with its totals."""
+    totals = counting(cell)[1]
+    exact = _exact_sum(written, totals)
+    is_double = isinstance(written, float) or exact != exact.to_integral_value() or _make_double(totals)
+    return in_range(float(exact) if is_double else int(exact))
+
+
+def amount_for(written: Json, cell: Cell | None, *, result: Json) -> bytes:
+    """Return the amount that leads to a result (rule 1)."""
+    distance = _EXACT.subtract(Decimal(repr(result)), _exact_sum(written, counting(cell)[1]))
+    return f"{distance:f}".encode()

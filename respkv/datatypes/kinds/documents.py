@@ -1,0 +1,128 @@
+"""JSON documents, and the hidden type that has all their cells but the root link (see `json.cells`). Pure."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from respkv import formats
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import Cell
+from respkv.datatypes.elements.parts import Part, Parts
+from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.json import orphans
+from respkv.datatypes.json.cells import CONTENTS, DOCUMENT, ROOT, is_content, is_link, links_in
+from respkv.datatypes.json.documents import Document
+from respkv.datatypes.json.parts import Contents, Root
+from respkv.datatypes.json.texts import Json, decode, encode
+from respkv.datatypes.json.totals import NUMBERS
+from respkv.datatypes.kinds.base import HiddenKind, Kind, PartKind
+from respkv.datatypes.rdb.encoding import Reader, length, string
+from respkv.datatypes.rdb.layouts import MODULE_VALUE
+from respkv.errors import ClientError, MalformedDumpError
+
+MODULE_NAME: Final = "ReJSON-RL"
+MODULE_ID: Final = 0x45E25238DF912C03
+"""The name, and version 3: one string with the JSON. Redis 8.8 writes a binary version 4, and still reads this one."""
+_STRING_FIELD: Final = 5
+_END: Final = 0
+_BYTES_PER_MEMBER: Final = 100
+"""RESTORE takes about as long for so much JSON as for a member of a set."""
+
+
+class Whole(NamedTuple):
+    """The document in a payload."""
+
+    text: bytes
+    value: Json
+
+
+def dump_text(text: bytes) -> bytes:
+    """Return the payload for the JSON of a document, without its footer."""
+    return b"%c%b%c%b%c" % (MODULE_VALUE, length(MODULE_ID), _STRING_FIELD, string(text), _END)
+
+
+def _read(reader: Reader) -> Whole:
+    if reader.length() != MODULE_ID or reader.length() != _STRING_FIELD:
+        raise MalformedDumpError
+    source = reader.string()
+    if reader.length() != _END:
+        raise MalformedDumpError
+    try:
+        value = decode(source)
+    except ClientError:
+        raise MalformedDumpError from None
+    return Whole(encode(value), value)
+
+
+class DocumentKind(Kind[Document, Whole]):
+    """DUMP, RESTORE and copies take the document as it is shown, and write it as one text."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            code=DOCUMENT,
+            name=MODULE_NAME,
+            is_ordered=False,
+            numbers=None,
+            feature=formats.DOCUMENTS,
+            is_patched_whole=True,
+            readers={MODULE_NAME: _read},
+            pieces=None,
+        )
+
+    def new_part(self, cells: Cells) -> Part:
+        return Root(cells)
+
+    def are_valid(self, cells: dict[bytes, Cell]) -> bool:
+        return len(cells) == 1 and ROOT in cells and all(is_link(link, above=b"") for link in links_in(cells[ROOT]))
+
+    def for_reading(self, parts: Parts, now_ms: int) -> Document | None:
+        document = Document(parts)
+        return document if document.exists() else None
+
+    def for_writing(self, part: Part, parts: Parts) -> Document:
+        return Document(parts)
+
+    def encoding(self, part: Document) -> bytes:
+        return b"raw"
+
+    def dump(self, part: Document, seen: CausalContext) -> bytes:
+        return dump_text(part.text())
+
+    def restore(self, value: Whole, part: Document) -> None:
+        part.replace(value.text, value.value)
+
+    def restore_cost(self, value: Whole) -> int:
+        return 1 + len(value.text) // _BYTES_PER_MEMBER
+
+    def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
+        document = self.for_reading(source, now_ms)
+        if document is not None:
+            Document(target).replace(document.text(), document.value())
+
+
+class ContentKind(HiddenKind):
+    """The links, bodies, masks and totals. Those of one value are neighbours."""
+
+    def __init__(self) -> None:
+        super().__init__(code=CONTENTS, is_ordered=True, numbers=NUMBERS)
+
+    def new_part(self, cells: Cells) -> Part:
+        return Contents(cells)
+
+    def are_valid(self, cells: dict[bytes, Cell]) -> bool:
+        for name, cell in cells.items():  # noqa: SIM110 - a generator would take longer than the check
+            if not is_content(name, cell):
+                return False
+        return True
+
+    def follows(self, kind: PartKind) -> bool:
+        return kind.code == DOCUMENT
+
+    def link(self, parts: dict[int, Part]) -> None:
+        """A `Document` finds both parts whenever it needs them."""
+
+    def early_cells(self, part: Part, seen: CausalContext) -> dict[bytes, Cell]:
+        return orphans.early_cells(part.cells, seen)
+
+
+DOCUMENT_KIND: Final = DocumentKind()
