@@ -19,6 +19,7 @@ from respkv.simulation.clients import GIVE_UP_S, Client, Connection, Reader, una
 from respkv.simulation.edits import Edits
 from respkv.simulation.faults import Faults
 from respkv.simulation.features import Feature
+from respkv.simulation.filters import Filters
 from respkv.simulation.ledgers import Ledgers
 from respkv.simulation.linearizable_load import LinearizableLoad
 from respkv.simulation.network import Link
@@ -63,6 +64,7 @@ class ShortRun:
             subscribers = Subscribers(world, self._fork())
             self._beside += [kind(world, self._fork()) for kind in (Ledgers, Absence, Operator, Edits, Observer)]
             self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]
+            self._beside.append(Filters(world))
         self._backups = backups
         self._beside.append(backups)
         world.network.on_wide_frame = self._on_wide_frame

@@ -42,6 +42,8 @@ MIXED_SHOWN_BY = {
     "change of kind waits for no write": (28, 148, 347),
     "copies never vote": (555, 925, 1992),
     "copy passes for the original": (2, 28, 65),
+    "filter has the layers of one side": (64, 85, 97),
+    "later piece of a filter wins": (72, 113, 156),
     "later score beats a better one": (13, 107, 147),
     "long script knows no regions": (1554, 2049, 2763),
     "old hints enter as late writes": (498, 1074, 1214),
