@@ -41,6 +41,7 @@ TITLES = {
     "stream": "Streams",
     "bitmap": "Bitmaps",
     "hyperloglog": "HyperLogLogs",
+    "json": "JSON documents",
     "bf": "Bloom filters",
     "geo": "Places",
     "generic": "Keys",

@@ -66,9 +66,10 @@ ft._aliasaddifnx ft._aliasdelifx ft._alterifnx ft._createifnx ft._dropifx ft._dr
 ft.aliasadd ft.aliasdel ft.aliasupdate ft.alter ft.config ft.create ft.cursor ft.debug ft.del ft.dictadd ft.dictdel
 ft.dictdump ft.drop ft.dropindex ft.explain ft.explaincli ft.get ft.hybrid ft.info ft.mget ft.profile ft.safeadd
 ft.search ft.spellcheck ft.sugadd ft.sugdel ft.sugget ft.suglen ft.synadd ft.syndump ft.synupdate ft.tagvals
-json.arrappend json.arrindex json.arrinsert json.arrlen json.arrpop json.arrtrim json.clear json.debug json.del
-json.forget json.get json.merge json.mget json.mset json.numincrby json.nummultby json.numpowby json.objkeys json.objlen
-json.resp json.set json.strappend json.strlen json.toggle json.type
+json.arrappend json.arrindex json.arrinsert json.arrlen json.arrpop json.arrtrim json.clear json.debug
+json.debug|help json.debug|memory json.del json.forget json.get json.merge json.mget json.mset json.numincrby
+json.nummultby json.numpowby json.objkeys json.objlen json.resp json.set json.strappend json.strlen json.toggle
+json.type
 """
 
 FORMAT_3_COMMANDS: Final = frozenset(_FORMAT_3.split())

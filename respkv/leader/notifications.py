@@ -43,7 +43,8 @@ _CLASSES: Final = {
     "z": "zadd zincr zrem zpopmin zpopmax zremrangebyscore zremrangebyrank zremrangebylex "
     "zunionstore zinterstore zdiffstore zrangestore geosearchstore georadiusstore",
     "t": "xadd xdel xtrim xsetid xgroup-create xgroup-destroy xgroup-setid xgroup-createconsumer xgroup-delconsumer",
-    "d": "bloom.add bloom.reserve",
+    "d": "bloom.add bloom.reserve json.set json.mset json.merge json.del json.clear json.toggle json.strappend "
+    "json.numincrby json.nummultby json.numpowby json.arrappend json.arrinsert json.arrpop json.arrtrim",
     "x": "expired",
     "e": "evicted",
     "n": "new",

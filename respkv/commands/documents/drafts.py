@@ -1,0 +1,169 @@
+"""Collects the changes of a command, and checks the limits of a document before it makes the first one.
+
+Rule: Changes are made in the order in which they were noted, so a location must be right after all earlier ones. A
+command therefore changes deeper values first (`deepest_first`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from respkv.datatypes.json.documents import Document
+from respkv.datatypes.json.paths import Location, Match
+from respkv.datatypes.json.texts import (
+    DEPTH_MAX,
+    TEXT_BYTES_MAX,
+    Json,
+    TooDeepError,
+    TooLargeError,
+    depth_of,
+    encode,
+)
+from respkv.datatypes.kinds.documents import DOCUMENT_KIND
+from respkv.keyspace.keyspace import Keyspace
+
+_DELETED: Final = object()
+_WRITTEN_BYTES_MAX: Final = 2 * TEXT_BYTES_MAX
+"""A long value for many matches is refused before its copies take much time or memory."""
+
+
+def deepest_first(matches: list[Match]) -> list[Match]:
+    """Return each match once. A change of one then moves none of the later ones."""
+    if len(matches) < 2:
+        return matches
+    return sorted(dict(matches).items(), key=lambda match: -len(match[0]))
+
+
+def outermost(matches: list[Match]) -> list[Match]:
+    """Return each match once, without those that are inside another."""
+    if len(matches) < 2:
+        return matches
+    values = dict(matches)
+    lengths = sorted({len(location) for location in values})
+    return [
+        (location, value)
+        for location, value in values.items()
+        if not any(location[:length] in values for length in lengths if length < len(location))
+    ]
+
+
+class Draft:
+    """The changes of one command to one key. All methods but `commit` may raise ClientError."""
+
+    def __init__(self, db: Keyspace, key: bytes, document: Document | None) -> None:
+        """Without a document, the first change has to set the root."""
+        self._db = db
+        self._key = key
+        self._document = document
+        self.exists = document is not None
+        self._changes: list[Callable[[Document], object]] = []
+        self._written_bytes = 0
+        self._growth_bytes = 0
+        """By how much the text grows at most."""
+        self._root: Json = None
+        self._unseen: list[Match] = []
+        """The values that were set or deleted, and that `_root` still lacks."""
+        self._copies: dict[int, Json] = {}
+        """The containers of `_root` that the document does not share, by id."""
+
+    def value(self) -> Json:
+        """Return the document as it will be. Only `put` and `remove_member` count, because no command looks at others.
+
+        It copies the containers that differ, so it costs little unless it is called after a change.
+        """
+        if self._root is None and self._document is not None:
+            self._root = self._document.value()
+        for location, value in self._unseen:
+            self._show(location, value)
+        self._unseen.clear()
+        return self._root
+
+    def _show(self, location: Location, value: Json) -> None:
+        if not location:
+            self._root = value
+            return
+        container = self._root = self._own(self._root)
+        for step in location[:-1]:
+            inner = container[step] = self._own(container[step])
+            container = inner
+        if value is _DELETED:
+            del container[location[-1]]
+        else:
+            container[location[-1]] = value
+
+    def _own(self, container: Json) -> Json:
+        if id(container) not in self._copies:
+            container = container.copy()
+            self._copies[id(container)] = container
+        return container
+
+    def put(self, location: Location, value: Json, *, old: Json) -> None:
+        """Replace a value. `old` is not read for the root."""
+        text = self._admit(value, depth=len(location))
+        if location:
+            self._unseen.append((location, value))
+            self._growth_bytes += len(text) - len(encode(old))
+            self._changes.append(lambda document: document.set(location, value))
+        else:
+            self.exists, self._document = True, None
+            self._growth_bytes = self._written_bytes = len(text)
+            self._unseen, self._changes = [(location, value)], []
+            self._changes.append(lambda document: document.replace(text, value))
+
+    def add_member(self, location: Location, value: Json) -> None:
+        """Add a member to an object."""
+        text = self._admit(value, depth=len(location))
+        self._growth_bytes += len(encode(location[-1])) + len(text) + len(b":,")
+        self._unseen.append((location, value))
+        self._changes.append(lambda document: document.set(location, value))
+
+    def remove_member(self, location: Location, *, old: Json) -> None:
+        """Delete a member of an object."""
+        self._growth_bytes -= len(encode(location[-1])) + len(encode(old)) + len(b":")
+        self._unseen.append((location, _DELETED))
+        self._changes.append(lambda document: document.delete([location]))
+
+    def remove_elements(self, location: Location, indexes: Iterable[int]) -> None:
+        locations: list[Location] = [(*location, index) for index in indexes]
+        if locations:
+            self._changes.append(lambda document: document.delete(locations))
+
+    def insert(self, location: Location, index: int, values: list[Json]) -> None:
+        text = self._admit(values, depth=len(location))
+        self._growth_bytes += len(text) - 1
+        self._changes.append(lambda document: document.insert(location, index, values))
+
+    def increment(self, location: Location, amount: int | float, *, old: Json) -> None:
+        self._growth_bytes += len(encode(old + amount)) - len(encode(old))
+        self._changes.append(lambda document: document.add(location, amount))
+
+    def clear(self, location: Location) -> None:
+        self._changes.append(lambda document: document.clear(location))
+
+    def _admit(self, value: Json, *, depth: int) -> bytes:
+        """Return the text of a value that will be inside so many containers."""
+        text = encode(value)
+        self._written_bytes += len(text)
+        if self._written_bytes > _WRITTEN_BYTES_MAX:
+            raise TooLargeError
+        if depth + text.count(b"[") + text.count(b"{") > DEPTH_MAX and depth + depth_of(value) > DEPTH_MAX:
+            raise TooDeepError
+        return text
+
+    def check(self) -> None:
+        """Refuse growth beyond the limit. A document that merging has made too large may still shrink."""
+        document, room = self._document, TEXT_BYTES_MAX - self._growth_bytes
+        if self._growth_bytes <= 0:
+            return
+        # `size_max` can be too high, but costs nothing.
+        if room < 0 or (document is not None and document.size_max > room and len(document.text()) > room):
+            raise TooLargeError
+
+    def commit(self) -> None:
+        """Check the size, and make the changes. Without any, the key is not written."""
+        self.check()
+        if self._changes:
+            document = self._db.write(self._key, DOCUMENT_KIND)
+            for change in self._changes:
+                change(document)
