@@ -1,8 +1,8 @@
 """Find and install the programs that tests need.
 
-`python -m tools.programs` installs `FROM_CONDA_FORGE` into `.programs`, with micromamba, and `NPM_PACKAGES`
-with npm. With `--debian`, which is for CI, it first installs `PACKAGES` into the system. It exits with 1 if one of
-these programs stays missing. `--etcd` installs only etcd, which one benchmark needs and no test.
+`python -m tools.programs` installs `FROM_CONDA_FORGE` into `.programs`, with micromamba, `NPM_PACKAGES` with npm,
+and `ENVIRONMENTS` with uv. With `--debian`, which is for CI, it first installs `PACKAGES` into the system. It exits
+with 1 if one of these programs stays missing. `--etcd` installs only etcd, which one benchmark needs and no test.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import os
 import shutil
 import subprocess
 import sys
+import venv
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -72,6 +73,23 @@ NPM_PACKAGES = {
 }
 """Libraries for Node.js, and their versions."""
 NODE_MODULES = SERVERS_FOLDER / "npm" / "node_modules"
+ENVIRONMENTS = {
+    "search-libraries": (
+        "redis==8.2.1",
+        "redisvl==0.30.0",
+        "redis-om==1.2.0",
+        "langchain-redis==0.2.6",
+        "langgraph==1.3.6",
+        "langgraph-checkpoint-redis==0.5.2",
+        "litellm==1.115.1",
+    ),
+    # These two need older releases of redisvl: mem0 calls a method that 0.28 has removed, and LlamaIndex asks for 0.4.
+    "mem0": ("mem0ai==2.2.1", "redis==8.2.1", "redisvl==0.27.2"),
+    "llama-index": ("llama-index-core==0.14.26", "llama-index-vector-stores-redis==0.9.0"),
+}
+"""Virtual environments, and their requirements. These libraries are large, and conflict, so they are not in `.venv`."""
+UV = "uv==0.13.15"
+"""It installs `ENVIRONMENTS` in seconds. pip takes almost two minutes."""
 LARGE_CLIENTS = {name: SERVERS_FOLDER / name for name in ("go-redis", "jedis")}
 """Their folders. Only `python -m tools.large_clients` installs them, so even CI skips their tests."""
 POLICY = Path("/usr/sbin/policy-rc.d")
@@ -90,6 +108,9 @@ def find(program: str) -> str | None:
         return str(checksums) if checksums.exists() else None
     if program in LARGE_CLIENTS:
         return str(LARGE_CLIENTS[program]) if (LARGE_CLIENTS[program] / "complete").exists() else None
+    if program in ENVIRONMENTS:
+        is_current = _stamp(program).exists() and tuple(_stamp(program).read_text().split()) == ENVIRONMENTS[program]
+        return shutil.which(SERVERS_FOLDER / program / "bin" / "python") if is_current else None
     if program in NPM_PACKAGES:
         # npm writes this file when all packages are complete.
         is_installed = (NODE_MODULES / ".package-lock.json").exists() and (NODE_MODULES / program).exists()
@@ -102,16 +123,23 @@ def find(program: str) -> str | None:
     return shutil.which(program)
 
 
+def _stamp(environment: str) -> Path:
+    """Return the file that lists the requirements of an environment, once all of them are installed."""
+    return SERVERS_FOLDER / environment / "installed.txt"
+
+
 def advice(programs: list[str]) -> str:
     """Say how to get these missing programs."""
     steps = []
-    own = FROM_CONDA_FORGE | ETCD | NPM_PACKAGES | LARGE_CLIENTS
+    own = FROM_CONDA_FORGE | ETCD | NPM_PACKAGES | ENVIRONMENTS | LARGE_CLIENTS
     if packages := sorted({PACKAGES.get(program, program) for program in programs if program not in own}):
         steps.append(f"install Debian's {', '.join(packages)}")
     if any(program in FROM_CONDA_FORGE for program in programs):
         steps.append("run `.venv/bin/python -m tools.programs`, which needs micromamba")
     elif any(program in NPM_PACKAGES for program in programs):
         steps.append("run `.venv/bin/python -m tools.programs`, which needs npm")
+    elif any(program in ENVIRONMENTS for program in programs):
+        steps.append("run `.venv/bin/python -m tools.programs`")
     if any(program in LARGE_CLIENTS for program in programs):
         steps.append("run `.venv/bin/python -m tools.large_clients`")
     if any(program in ETCD for program in programs):
@@ -212,6 +240,23 @@ def provide_npm_packages() -> None:
     subprocess.run(["npm", "install", *options, *packages], stdin=subprocess.DEVNULL, check=False)
 
 
+def provide_environments() -> None:
+    """Create the ones of `ENVIRONMENTS` that are missing or have other requirements."""
+    for name, requirements in ENVIRONMENTS.items():
+        if find(name):
+            continue
+        print(f"{name} missing: installing PyPI's {', '.join(requirements)}", flush=True)
+        folder = SERVERS_FOLDER / name
+        venv.create(folder, clear=True, symlinks=True)
+        python, uv = str(folder / "bin" / "python"), str(folder / "bin" / "uv")
+        steps = (
+            [sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--disable-pip-version-check", UV],
+            [uv, "pip", "install", "--quiet", "--no-cache", "--python", python, *requirements],
+        )
+        if all(subprocess.run(step, stdin=subprocess.DEVNULL, check=False).returncode == 0 for step in steps):
+            _stamp(name).write_text("\n".join(requirements) + "\n")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description="Install the programs that tests need.")
     parser.add_argument("--debian", action="store_true", help="also install Debian packages, which needs root")
@@ -220,12 +265,13 @@ def main() -> int:
     if arguments.etcd:
         provide_servers(ETCD)
         return 0 if find("etcd") else 1
-    wanted = [*FROM_CONDA_FORGE, *NPM_PACKAGES]
+    wanted = [*FROM_CONDA_FORGE, *NPM_PACKAGES, *ENVIRONMENTS]
     if arguments.debian:
         provide_packages()
         wanted += PACKAGES
     provide_servers(FROM_CONDA_FORGE)
     provide_npm_packages()
+    provide_environments()
     return 0 if all(map(find, wanted)) else 1
 
 

@@ -42,7 +42,7 @@ class Program:
         return self._process.wait(PATIENCE_S)
 
 
-def command_for(name: str, folder: Path) -> tuple[list[str | Path], dict[str, str]]:
+def command_for(name: str, folder: Path, python: str) -> tuple[list[str | Path], dict[str, str]]:
     """Return the command that runs a program, and the variables that its language needs."""
     path = PROGRAMS / name
     if path.suffix == ".go":
@@ -51,13 +51,13 @@ def command_for(name: str, folder: Path) -> tuple[list[str | Path], dict[str, st
         return ["go", "run", path, PROGRAMS / "ports_protocol.go"], variables | {"GOTMPDIR": str(folder)}
     if path.suffix == ".java":
         return ["java", "-XX:TieredStopAtLevel=1", "--class-path", LARGE_CLIENTS["jedis"] / "*", path], {}
-    return [{".py": sys.executable, ".cjs": "node", ".php": "php", ".rb": "ruby"}[path.suffix], path], {}
+    return [{".py": python, ".cjs": "node", ".php": "php", ".rb": "ruby"}[path.suffix], path], {}
 
 
 @contextlib.contextmanager
-def running_program(name: str, folder: Path, **variables: str) -> Iterator[Program]:
+def running_program(name: str, folder: Path, *, python: str = sys.executable, **variables: str) -> Iterator[Program]:
     """Run a program with these environment variables. At the end, kill it and the workers that it has started."""
-    command, of_language = command_for(name, folder)
+    command, of_language = command_for(name, folder, python)
     environment = os.environ | {"PYTHONPATH": str(PROGRAMS), "NODE_PATH": str(NODE_MODULES)} | of_language | variables
     # Compiling the libraries takes most of the time, so the programs of a session share their bytecode.
     environment |= {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(folder.parent / "bytecode")}
