@@ -7,6 +7,7 @@
     python tools/benchmark.py --large         a million elements in one key: cost of one more, memory, stalls, a restart
     python tools/benchmark.py --bitmaps       one SETBIT on 1 KB and on 4 MB, and one PFADD
     python tools/benchmark.py --cjson         the processor time of decoding and encoding JSON in a script
+    python tools/benchmark.py --documents     JSON beside hashes; search on 100,000 vectors: queries, turns, a restart
     python tools/benchmark.py --memory        resident memory of a node with a million keys, and with maxmemory 100mb
     python tools/benchmark.py --restart       how long a node with a million keys takes to serve again
     python tools/benchmark.py --stall         latency at a low fixed rate before, during and after a node is stopped
@@ -53,6 +54,7 @@ from tools.benchmarks import (  # noqa: E402
     cache,
     changes,
     databases,
+    documents,
     follow,
     json_scripts,
     large,
@@ -208,12 +210,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument(
-        "--scale", type=float, default=1, help="of --loads, --regions, --follow, --backups and --restore"
+        "--scale", type=float, default=1, help="of --loads, --regions, --follow, --backups, --documents and --restore"
     )
     parser.add_argument("--nodes", type=int, action="append", help="cluster sizes to measure (default 1 and 3)")
     parser.add_argument("--json", type=Path, help="also write the figures to this file")
     parser.add_argument("--types", action="store_true")
     parser.add_argument("--backups", nargs="*", choices=backups.ROWS, help="all rows, or these")
+    parser.add_argument("--documents", nargs="*", choices=documents.ROWS, help="all rows, or these")
     parser.add_argument("--restore", nargs="?", const="", metavar="ROWS", help="all rows, or those with this text")
     parser.add_argument("--follow", action="store_true")
     parser.add_argument("--test", action="append", choices=PLAIN + TYPES, help="measure only these")
@@ -231,6 +234,8 @@ def main() -> None:
         sys.exit(0 if regions.run(arguments) else 1)
     if arguments.backups is not None:
         sys.exit(0 if backups.run(arguments) else 1)
+    if arguments.documents is not None:
+        sys.exit(0 if documents.run(arguments) else 1)
     if arguments.restore is not None:
         restores.run(arguments.scale, only=arguments.restore)
         return

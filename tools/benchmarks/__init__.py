@@ -8,6 +8,7 @@ commands.
 `backups` measures `respkv backup`, and `restores` the turns of nodes during `respkv restore`.
 `archive` measures what the archive costs clients.
 `json_scripts` measures `cjson` in scripts.
+`documents` measures JSON documents beside hashes, and `search` an index.
 `cache` measures the hit rate of a cache, and whether its memory and its disk level off.
 `follow` measures how long writers stop when a Redis moves in.
 `regions/` measures regions behind a slow link.

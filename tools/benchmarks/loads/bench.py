@@ -150,18 +150,18 @@ class Bench:
         rounds = [encode(itertools.islice(endless, self.scaled(count))) for _ in range(self.rounds)]
         return [iter(rounds) for _ in systems]
 
+    def cost_of_next(self, system: System, rounds: Iterator[bytes], *, depth: int = 1) -> Cost:
+        """Play the next round at full speed, and return what an operation costs."""
+        before_s, began = system.processor_s(), time.monotonic()
+        run = system.play(self.replayer, next(rounds), depth=depth)
+        system.wait_quiet()
+        used_s, elapsed_s = system.processor_s() - before_s, time.monotonic() - began
+        return Cost(1e6 * used_s / run.operations, 1e6 * elapsed_s / run.operations)
+
     def costs(self, mix: Mix, systems: Sequence[System], *, depth: int = 1) -> list[list[Cost]]:
-        """Return what an operation costs each system in each round, at full speed."""
-
-        def measure(system: System, rounds: Iterator[bytes]) -> Cost:
-            before_s, began = system.processor_s(), time.monotonic()
-            run = system.play(self.replayer, next(rounds), depth=depth)
-            system.wait_quiet()
-            used_s, elapsed_s = system.processor_s() - before_s, time.monotonic() - began
-            return Cost(1e6 * used_s / run.operations, 1e6 * elapsed_s / run.operations)
-
-        rounds = self._rounds(mix, systems, mix.operations)
-        return self.in_turn([partial(measure, *each) for each in zip(systems, rounds, strict=True)])
+        """Return what an operation costs each system in each round."""
+        pairs = zip(systems, self._rounds(mix, systems, mix.operations), strict=True)
+        return self.in_turn([partial(self.cost_of_next, *each, depth=depth) for each in pairs])
 
     def latencies_s(self, mix: Mix, systems: Sequence[System], *, rate: int, round_s: int) -> list[list[float]]:
         """Return the latencies of each system in all rounds together, at a fixed rate."""

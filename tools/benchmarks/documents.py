@@ -1,0 +1,81 @@
+"""`tools/benchmark.py --documents`: its rows, and what a JSON document costs beside a hash with the same data."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import tempfile
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from random import Random
+
+from tools.benchmarks import search
+from tools.benchmarks.loads.bench import Bench, SharedServers, median_us, processor_us, ratio
+from tools.benchmarks.replay import Command, Replayer, encode
+from tools.benchmarks.rows import Figure, Figures, Table, print_tables
+
+KEYS = 3000
+FIELDS = 10
+VALUE_BYTES = 90
+"""With its names and punctuation, a document then has 1,021 bytes."""
+OPERATIONS = 6000
+"""In one round."""
+RATIO_MAX = 1.5
+
+Fields = dict[str, str]
+Build = Callable[[int, Fields], Command]
+PAIRS: dict[str, tuple[Build, Build]] = {
+    "JSON.SET / HSET": (
+        lambda number, fields: ("JSON.SET", f"json:{number}", "$", json.dumps(fields, separators=(",", ":"))),
+        lambda number, fields: ("HSET", f"hash:{number}", *(word for pair in fields.items() for word in pair)),
+    ),
+    "JSON.GET / HGETALL": (
+        lambda number, _: ("JSON.GET", f"json:{number}"),
+        lambda number, _: ("HGETALL", f"hash:{number}"),
+    ),
+}
+
+
+def _commands(build: Build, *, keys: int, count: int, seed: int) -> Iterator[list[Command]]:
+    """Go through the keys in turn. Each write changes all values."""
+    rng = Random(seed)
+    for number in range(count):
+        fields = {f"field{at}": rng.randbytes(VALUE_BYTES // 2).hex() for at in range(FIELDS)}
+        yield [build(number % keys, fields)]
+
+
+def _costs(bench: Bench, *, count: int) -> Figures:
+    keys, operations = bench.scaled(KEYS), bench.scaled(OPERATIONS)
+    with bench.respkv(count=count) as system:
+        for build in PAIRS["JSON.SET / HSET"]:
+            bench.write(system, _commands(build, keys=keys, count=keys, seed=0))
+        for title, pair in PAIRS.items():
+            measurements = []
+            for build in pair:
+                seeds = range(1, bench.rounds + 1)
+                rounds = (encode(_commands(build, keys=keys, count=operations, seed=seed)) for seed in seeds)
+                measurements.append(partial(bench.cost_of_next, system, iter(list(rounds))))
+            documents, hashes = map(processor_us, bench.in_turn(measurements))
+            found = ratio(documents, hashes)
+            measured = f"{median_us(documents)} / {median_us(hashes)} μs = {found}"
+            yield Figure(f"{title} of 1 KB, {search.NODES[count]}", measured).at_most(RATIO_MAX, found.median)
+
+
+ROWS = {
+    f"{name}-{count}": partial(row, count=count)
+    for name, row in (("json", _costs), ("search", search.measure))
+    for count in search.NODES
+}
+
+
+def run(arguments: argparse.Namespace) -> bool:
+    """Print the chosen rows, and return whether all goals are met."""
+    with tempfile.TemporaryDirectory() as top:
+        options = {"rounds": arguments.rounds, "scale": arguments.scale, "directives": arguments.directives}
+        bench = partial(Bench, **options, replayer=Replayer(Path(top)), shared=SharedServers(Path(top)))
+
+        def play(name: str, folder: Path) -> Figures:
+            return ROWS[name](bench(folder=folder))
+
+        return print_tables(Table({name: partial(play, name) for name in arguments.documents or ROWS}))

@@ -1,0 +1,210 @@
+"""The rows of `--documents` about search: building an index, queries, turns, memory and a restart.
+
+Every answer is checked, because a wrong one could be cheap. Turns are measured in processor time, as in `databases`.
+"""
+
+from __future__ import annotations
+
+import itertools
+import statistics
+import time
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from tools.benchmarks.databases import longest_turn_s
+from tools.benchmarks.loads.bench import Bench, System, ratio
+from tools.benchmarks.replay import Operation
+from tools.benchmarks.rows import Figure, Figures
+from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
+from tools.cluster.wire import Wire, Word, is_error
+
+NODES = {1: "one node", 3: "three nodes"}
+DOCUMENTS = 100_000
+DIMENSIONS = 384
+TAG_HITS = 100
+BEST = 10
+FILL_LEN = 10_000
+VECTOR_QUERIES = 20
+TAG_QUERIES = 200
+"""Both are those of one round."""
+SCAN_RATIO_MAX = 2
+TAG_MS_MAX = 2
+TURN_MS_MAX = 50
+REPLY_S = 120.0
+LOOK_S = 0.1
+INDEX = "documents"
+DEFINITION = (
+    f"FT.CREATE {INDEX} ON HASH PREFIX 1 doc: SCHEMA title TEXT group TAG number NUMERIC "
+    f"embedding VECTOR FLAT 6 TYPE FLOAT32 DIM {DIMENSIONS} DISTANCE_METRIC COSINE"
+)
+
+Vectors = NDArray[np.float32]
+
+
+def _random_vectors(count: int, *, seed: int) -> Vectors:
+    vectors = np.random.default_rng(seed).standard_normal((count, DIMENSIONS), dtype=np.float32)
+    vectors /= np.linalg.norm(vectors, axis=1, keepdims=True)
+    return vectors
+
+
+def _writes(vectors: Vectors, numbers: range) -> Iterator[Operation]:
+    for number in numbers:
+        title = f"report {number} about topic{number % 997} and place{number % 101}"
+        fields = ("title", title, "group", f"g{number // TAG_HITS}", "number", number)
+        yield [("HSET", f"doc:{number}", *fields, "embedding", vectors[number].tobytes())]
+
+
+def _ask(wire: Wire, *words: Word) -> Any:
+    if is_error(reply := wire.ask(*words)):
+        raise AssertionError(f"{words[0]!r} has failed: {reply}")
+    return reply
+
+
+def _expect(found: object, expected: object) -> None:
+    if found != expected:
+        raise AssertionError(f"a query has found {found} instead of {expected}")
+
+
+def _nearest(wire: Wire, vector: Vectors) -> set[int]:
+    query = f"*=>[KNN {BEST} @embedding $vector AS distance]"
+    options = ("RETURN", 2, "title", "distance", "SORTBY", "distance", "DIALECT", 2)
+    reply = _ask(wire, "FT.SEARCH", INDEX, query, *options, "PARAMS", 2, "vector", vector.tobytes())
+    return {int(key.removeprefix(b"doc:")) for key in reply[1::2]}
+
+
+def _scan(vectors: Vectors, vector: Vectors) -> set[int]:
+    """Unlike `@`, `vecdot` uses one core, as a node does."""
+    return set(np.argpartition(np.vecdot(vectors, vector), -BEST)[-BEST:].tolist())
+
+
+def _vector_queries(bench: Bench, system: System, wire: Wire, vectors: Vectors) -> Figures:
+    questions = _random_vectors(VECTOR_QUERIES, seed=1)
+    expected = [_scan(vectors, each) for each in questions]
+    elapsed_ms: list[float] = []
+
+    def cost_ms(find: Callable[[Vectors], set[int]], clock: Callable[[], float]) -> float:
+        before_s = clock()
+        _expect([find(each) for each in questions], expected)
+        return 1000 * (clock() - before_s) / len(questions)
+
+    def timed(vector: Vectors) -> set[int]:
+        began = time.perf_counter()
+        found = _nearest(wire, vector)
+        elapsed_ms.append(1000 * (time.perf_counter() - began))
+        return found
+
+    ours, bare = bench.in_turn(
+        [partial(cost_ms, timed, system.processor_s), partial(cost_ms, partial(_scan, vectors), time.thread_time)]
+    )
+    found = ratio(ours, bare)
+    measured = f"{statistics.median(ours):.1f} / {statistics.median(bare):.1f} ms = {found}"
+    yield Figure("the best ten / a scan by numpy", measured).at_most(SCAN_RATIO_MAX, found.median)
+    yield Figure("latency of the best ten", f"{statistics.median(elapsed_ms):.1f} ms")
+
+
+def _tag_queries(bench: Bench, wire: Wire, count: int) -> Figure:
+    groups = itertools.cycle(range(count // TAG_HITS))
+
+    def latency_ms() -> float:
+        began = time.perf_counter()
+        reply = _ask(wire, "FT.SEARCH", INDEX, f"@group:{{g{next(groups)}}}", "RETURN", 1, "title")
+        _expect((reply[0], len(reply[1::2])), (TAG_HITS, BEST))
+        return 1000 * (time.perf_counter() - began)
+
+    medians = [statistics.median(latency_ms() for _ in range(TAG_QUERIES)) for _ in range(bench.rounds)]
+    median = statistics.median(medians)
+    measured = f"{median:.2f} ms ({min(medians):.2f}-{max(medians):.2f})"
+    return Figure(f"latency of a query by tag, ten of {TAG_HITS} hits", measured).at_most(TAG_MS_MAX, median)
+
+
+def _turn(title: str, cluster: Cluster, *steps: Callable[[], object]) -> Figure:
+    began = time.monotonic()
+    longest_ms = 1000 * longest_turn_s(cluster, *steps)
+    measured = f"{longest_ms:.0f} ms, in {time.monotonic() - began:.1f} s"
+    return Figure(f"longest turn {title}", measured).at_most(TURN_MS_MAX, longest_ms)
+
+
+def _turns_of_queries(cluster: Cluster, wire: Wire, count: int) -> Figures:
+    def expect_total(total: int, *words: Word) -> None:
+        _expect(_ask(wire, *words)[0], total)
+
+    def search(*words: Word) -> Callable[[], None]:
+        return partial(expect_total, count, "FT.SEARCH", INDEX, *words)
+
+    questions = _random_vectors(VECTOR_QUERIES, seed=2)
+    yield _turn("of the best ten", cluster, *(partial(_nearest, wire, each) for each in questions))
+    yield _turn(f"of ten of {count:,} hits", cluster, search("report"), search("*", "SORTBY", "number", "DESC"))
+    yield _turn(f"of {count // 10:,} whole documents", cluster, search("report", "LIMIT", 0, count // 10))
+    yield _turn(f"of all {count:,} keys", cluster, search("report", "NOCONTENT", "LIMIT", 0, count))
+    grouping = ("GROUPBY", 1, "@group", "REDUCE", "AVG", 1, "@number")
+    yield _turn(
+        "of an aggregation", cluster, partial(expect_total, count // TAG_HITS, "FT.AGGREGATE", INDEX, "*", *grouping)
+    )
+
+
+def _finds_all(node: NodeProcess, count: int) -> bool:
+    return bool(node.ask("FT.SEARCH", INDEX, "*", "LIMIT", 0, 0) == [count])
+
+
+def _wait_indexed(nodes: Sequence[NodeProcess], count: int) -> None:
+    """Wait until each of these nodes has built its own index, and answers."""
+    for node in nodes:
+        wait_until(f"{node.name} has its index", partial(_is_indexed, node, count), every_s=LOOK_S)
+        wait_until(f"{node.name} finds all", partial(_finds_all, node, count))
+
+
+def _is_indexed(node: NodeProcess, count: int) -> bool:
+    return node.info("search").get("search_total_rows") == str(count)
+
+
+def _restart(cluster: Cluster, count: int) -> Figures:
+    node = cluster[0]
+    node.kill()
+    began = time.monotonic()
+    node.start()
+    wait_until("it serves", lambda: node.ask("PING") == b"PONG")
+    yield Figure("after kill -9, until it answers PING", f"{time.monotonic() - began:.1f} s")
+    seconds: list[float] = []
+
+    def wait_for(step: Callable[[], object]) -> None:
+        step()
+        seconds.append(time.monotonic() - began)
+
+    answering = partial(wait_until, "it finds all", partial(_finds_all, node, count))
+    steps = (answering, partial(_wait_indexed, [node], count))
+    yield _turn("while it builds its index again", cluster, *(partial(wait_for, step) for step in steps))
+    yield Figure("until it answers a query, and has its own index", f"{seconds[0]:.1f} s, {seconds[1]:.1f} s")
+
+
+def _memory_mb(cluster: Cluster) -> float:
+    return max(node.rss_bytes() for node in cluster.nodes) / 1e6
+
+
+def _figures(bench: Bench, cluster: Cluster, count: int) -> Figures:
+    system = System(cluster.nodes, [node.port for node in cluster.nodes])
+    vectors, empty_mb = _random_vectors(count, seed=0), _memory_mb(cluster)
+    for start in range(0, count, FILL_LEN):
+        bench.write(system, _writes(vectors, range(start, min(start + FILL_LEN, count))))
+    filled_mb = _memory_mb(cluster)
+    with cluster[0].connect(timeout_s=REPLY_S) as wire:
+        steps = (partial(_ask, wire, *DEFINITION.split()), partial(_wait_indexed, cluster.nodes, count))
+        yield _turn(f"while {count:,} documents are indexed", cluster, *steps)
+        system.wait_quiet()
+        measured = f"{empty_mb:.0f}, {filled_mb:.0f}, {_memory_mb(cluster):.0f} MB"
+        yield Figure("memory of a node: empty, with the documents, with the index", measured)
+        yield from _vector_queries(bench, system, wire, vectors)
+        yield _tag_queries(bench, wire, count)
+        yield from _turns_of_queries(cluster, wire, count)
+    yield from _restart(cluster, count)
+
+
+def measure(bench: Bench, *, count: int) -> Figures:
+    """Measure a cluster of so many nodes. Each of them has all documents."""
+    documents = TAG_HITS * bench.scaled(DOCUMENTS // TAG_HITS)
+    with running_cluster(bench.folder / "respkv", count=count, directives=bench.directives) as cluster:
+        for figure in _figures(bench, cluster, documents):
+            yield figure._replace(name=f"{NODES[count]}: {figure.name}")
