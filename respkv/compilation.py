@@ -59,7 +59,7 @@ _HOT_BY_PACKAGE: Final = {
     "engine": "spec modes client context forwarding catching_up table uses effects monitor pause",
     "engine.plans": "script_thread script transaction",
     "commands": "hashes hash_fields lists sets internal transactions",
-    "commands.documents": "drafts matches basic",
+    "commands.documents": "drafts basic",
     "commands.keys": "basic",
     "commands.scripting": "scripts pipelines",
     "commands.shared": "elements expiry options",

@@ -10,7 +10,7 @@ from respkv.commands.shared.options import parse_mode
 from respkv.datatypes.json.documents import Document
 from respkv.datatypes.json.paths import Location, Path, parse_path
 from respkv.datatypes.json.selectors import Name, Search, is_number
-from respkv.datatypes.json.texts import TEXT_BYTES_MAX, Json, TooLargeError, decode, encode, pieces_of
+from respkv.datatypes.json.texts import TEXT_BYTES_MAX, Json, decode, encode, pieces_of, too_large
 from respkv.datatypes.kinds.documents import DOCUMENT_KIND
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import WRITE
@@ -38,7 +38,7 @@ def json_set(db: Keyspace, words: list[bytes]) -> bytes:
     if path.is_root:
         text = encode(value)
         if len(text) > TEXT_BYTES_MAX:
-            raise TooLargeError
+            raise too_large()
         if mode and (db.read(key, DOCUMENT_KIND) is None) == (mode == b"XX"):
             return db.nil
         db.write(key, DOCUMENT_KIND).replace(text, value)
@@ -212,8 +212,8 @@ def json_del(db: Keyspace, words: list[bytes]) -> bytes:
     document = db.read(key, DOCUMENT_KIND)
     if document is None:
         return ZERO
-    locations = [()] if path.is_root else [location for location, _ in outermost(path.find(document.value()))]
-    if locations == [()]:
+    locations = [] if path.is_root else [location for location, _ in outermost(path.find(document.value()))]
+    if path.is_root or () in locations:
         db.delete(key)
         return ONE
     if locations:

@@ -15,10 +15,10 @@ from respkv.datatypes.json.texts import (
     DEPTH_MAX,
     TEXT_BYTES_MAX,
     Json,
-    TooDeepError,
-    TooLargeError,
     depth_of,
     encode,
+    too_deep,
+    too_large,
 )
 from respkv.datatypes.kinds.documents import DOCUMENT_KIND
 from respkv.keyspace.keyspace import Keyspace
@@ -146,9 +146,9 @@ class Draft:
         text = encode(value)
         self._written_bytes += len(text)
         if self._written_bytes > _WRITTEN_BYTES_MAX:
-            raise TooLargeError
+            raise too_large()
         if depth + text.count(b"[") + text.count(b"{") > DEPTH_MAX and depth + depth_of(value) > DEPTH_MAX:
-            raise TooDeepError
+            raise too_deep()
         return text
 
     def check(self) -> None:
@@ -158,7 +158,7 @@ class Draft:
             return
         # `size_max` can be too high, but costs nothing.
         if room < 0 or (document is not None and document.size_max > room and len(document.text()) > room):
-            raise TooLargeError
+            raise too_large()
 
     def commit(self) -> None:
         """Check the size, and make the changes. Without any, the key is not written."""

@@ -31,31 +31,28 @@ _LONG_DIGITS: Final = b"0" * 19
 _POSITION: Final = re.compile(r"JSON is malformed: (.*) \(byte (\d+)\)")
 
 
-class TooLargeError(RefusalError):
-    """A text or a document would exceed TEXT_BYTES_MAX."""
-
-    text = f"a JSON document can have at most {TEXT_BYTES_MAX} bytes"
+def too_large() -> ClientError:
+    return RefusalError(f"a JSON document can have at most {TEXT_BYTES_MAX} bytes")
 
 
-class TooDeepError(ClientError):
-    """A text or a document would exceed DEPTH_MAX."""
-
-    text = f"recursion limit exceeded: a JSON document can have at most {DEPTH_MAX} levels"
+def too_deep() -> ClientError:
+    """Return an ordinary error and no refusal, because Redis has this limit, too."""
+    return ClientError(f"recursion limit exceeded: a JSON document can have at most {DEPTH_MAX} levels")
 
 
 def decode(text: bytes) -> Json:
     """Return the value of a client's text. Raises ClientError if it is malformed, too long or too deep."""
     if len(text) > TEXT_BYTES_MAX:
-        raise TooLargeError
+        raise too_large()
     try:
         value = _decode(text)
     except RecursionError:
-        raise TooDeepError from None
+        raise too_deep() from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise _malformed(text, error) from None
     outline = text.translate(_OUTLINE)
     if outline.count(b"[") > DEPTH_MAX and depth_of(value) > DEPTH_MAX:
-        raise TooDeepError
+        raise too_deep()
     if _LONG_DIGITS in outline and outline.count(_LONG_DIGITS) > outline.count(b"." + _LONG_DIGITS):
         return _without_huge_integers(value)
     return value
