@@ -17,7 +17,7 @@ Imports go down only. Packages on one line do not import each other.
 `coordinator`            quorums: reads and writes
 `cluster`                the ring, the shared config, gossip, failure detection
 `keyspace`               the keys as commands read and change them
-`storage`                commit log, memory, tables, hints
+`storage` | `search`     commit log, memory, tables, hints | the search index of one node, and queries on it
 `datatypes` | `scripting`
                          hashes, sets, sorted sets, lists, streams and counters in memory | Lua
 `versions` | `resp` | `transport` | `placement`

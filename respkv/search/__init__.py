@@ -1,0 +1,26 @@
+"""Search over hashes and JSON documents: the index of one node, and the queries on it. It knows no cluster.
+
+Importing `definitions` or `results` loads neither numpy nor the stemmer, so a node without an index pays for neither.
+
+What a client sends:
+`arguments` reads the words of a command.
+`definitions` parses FT.CREATE.
+`requests` parses the options of FT.SEARCH and FT.AGGREGATE.
+`query_parser` parses a query into the nodes of `query_tree`.
+`steps` parses the steps of an aggregation, and `expressions` those of APPLY and FILTER, which call `functions`.
+
+The index:
+`index` is the entry: it keeps documents in segments, compacts them, and starts queries.
+`documents` takes the values of the fields from a hash or a JSON document.
+`words` splits texts into words and tags, and finds stems.
+`segments` holds up to 16,384 rows, with their `columns`, `postings` and `vectors`.
+
+A query:
+`effort` counts work, so that generators yield in time.
+`selection` finds the rows of a segment that match. `matching` checks a single document again.
+`scoring` computes BM25.
+`ranking` keeps the best hits.
+`aggregation` runs the steps of an aggregation, and collects rows in `sinks`, with the `reducers` of GROUPBY.
+`results` has what travels between nodes, and merges it.
+`replies` encodes the replies.
+"""

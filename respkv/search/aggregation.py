@@ -1,0 +1,200 @@
+"""Runs the steps of an aggregation.
+
+Each node runs the steps before the first GROUPBY, SORTBY or LIMIT on its own rows, and its share of that step. The node
+of the client joins the shares and runs the rest. With KNN, the nodes run no step: they send their K nearest rows,
+because only the K nearest of the whole cluster may go on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from respkv.databases import shown
+from respkv.search.definitions import NUMERIC
+from respkv.search.documents import Loaded, Source, load, load_all, shown_value
+from respkv.search.effort import Effort, Sliced
+from respkv.search.expressions import Row
+from respkv.search.functions import is_true, number_or_none
+from respkv.search.ranking import best_rows, measure
+from respkv.search.requests import Aggregation
+from respkv.search.results import HITS_MAX, Hit, Partial
+from respkv.search.scoring import Scorer, prepare_scorer
+from respkv.search.segments import View
+from respkv.search.selection import select
+from respkv.search.sinks import TIE, Groups, Listing, too_many_rows
+from respkv.search.steps import KEY, SCORE, Arrange, Compute, Group, Step
+from respkv.search.vectors import Rows
+
+Outcome = tuple[int, list[Row]]
+"""The count of rows before the last SORTBY or LIMIT has cut them, and the rows."""
+
+
+class _Stage:
+    """Some APPLY and FILTER steps, and the step that collects their rows. The last stage may lack that one."""
+
+    def __init__(self, steps: Sequence[Step]) -> None:
+        count = next((place for place, step in enumerate(steps) if not isinstance(step, Compute)), len(steps))
+        self._computed = [step for step in steps[:count] if isinstance(step, Compute)]
+        self._last = last = steps[count] if count < len(steps) else None
+        self.rest = steps[count + 1 :]
+        self.sink = Groups(last) if isinstance(last, Group) else Listing(last if isinstance(last, Arrange) else None)
+
+    def take(self, rows: Iterable[Row], effort: Effort, *, is_computed: bool = False) -> Sliced[None]:
+        sink, computed = self.sink, [] if is_computed else self._computed
+        listing = sink if isinstance(sink, Listing) else None
+        for row in rows:
+            for step in computed:
+                value, cost = step.expression.evaluate(row)
+                if effort.spend(cost + 300 * len(row)):
+                    yield
+                if step.name is not None:
+                    row[step.name] = value
+                elif not is_true(value):
+                    break
+            else:
+                if effort.spend(sink.add(row) + 300 * len(row)):
+                    yield
+                if listing and listing.needs_cut:
+                    yield from listing.cut(effort)
+
+    def share(self, effort: Effort) -> Sliced[Partial]:
+        if isinstance(self.sink, Groups):
+            return Partial(0, [], self.sink.export())
+        return Partial(self.sink.total, (yield from self.sink.cut(effort)), [])
+
+    def finish(self, effort: Effort) -> Sliced[Outcome]:
+        if isinstance(self.sink, Groups):
+            rows = yield from self.sink.finish(effort)
+            return len(rows), rows
+        rows = yield from self.sink.cut(effort)
+        if isinstance(self._last, Arrange):
+            rows = rows[self._last.offset :]
+        for place, row in enumerate(rows):
+            row[TIE] = float(place)
+        return self.sink.total, rows
+
+
+def reduce(request: Aggregation, views: list[View]) -> Sliced[Partial]:
+    """Return the share of one node."""
+    search, effort = request.search, Effort()
+    if search.query.nearest is not None:
+        best = yield from best_rows(search, views, search.query.nearest, effort)
+        stage = _Stage([])
+        for view, places, rows in best.by_view():
+            started = yield from _start_rows(
+                request, best.scorer, view, rows, effort=effort, nearness=best.nearness(places)
+            )
+            yield from stage.take(started, effort)
+        return (yield from stage.share(effort))
+    scorer = (yield from prepare_scorer(search, views, effort)) if search.has_scores else None
+    stage = _Stage(request.pipeline.steps)
+    for view in views:
+        if view.is_wanted:
+            rows = yield from select(view, search.query, effort)
+            if len(rows):
+                started = yield from _start_rows(request, scorer, view, rows, effort=effort, nearness=None)
+                yield from stage.take(started, effort)
+    return (yield from stage.share(effort))
+
+
+def join_partials(request: Aggregation, partials: Sequence[Partial]) -> Sliced[Outcome]:
+    """Join the shares of all nodes, and run the remaining steps."""
+    effort, steps = Effort(), request.pipeline.steps
+    nearest = request.search.query.nearest
+    if nearest is not None:
+        stage = _Stage([Arrange([(request.search.query.distances[0].name, False)], 0, nearest)])
+    else:
+        stage = _Stage(steps)
+        steps = list(stage.rest)
+    for partial in partials:
+        yield from stage.take(partial.rows, effort, is_computed=True)
+        for group in partial.groups:
+            assert isinstance(stage.sink, Groups)
+            if effort.spend(stage.sink.add_exported(group)):
+                yield
+    total, rows = yield from stage.finish(effort)
+    if isinstance(stage.sink, Listing):
+        total = len(rows) if nearest is not None else sum(partial.total for partial in partials)
+    return (yield from _run(steps, total, rows, effort))
+
+
+def join_documents(request: Aggregation, documents: Sequence[tuple[Hit, bytes, Source | None]]) -> Sliced[Outcome]:
+    """Run all steps on the hits of `request.search`, each with its key as clients know it, and its document."""
+    if len(documents) > HITS_MAX:
+        raise too_many_rows()
+    definition, pipeline, effort = request.search.definition, request.pipeline, Effort()
+
+    def row_of(place: int, hit: Hit, key: bytes, source: Source) -> Row:
+        row = _measured_row(request, hit.score, hit.distances)
+        for item in pipeline.loaded.values():
+            if not _load_own(row, item, key):
+                for value in load(definition, item, source):
+                    is_number = type(value) is int or (item.field and item.field.kind == NUMERIC)
+                    number = float(value) if type(value) is int else number_or_none(value) if is_number else None
+                    row[item.name] = value if number is None else number
+        if pipeline.loads_all:
+            for name, value in load_all(definition, source).items():
+                row.setdefault(name, value)
+        row[TIE] = key if request.search.query.nearest is None else float(place)
+        return row
+
+    stage = _Stage(pipeline.steps)
+    for place, (hit, key, source) in enumerate(documents):
+        row = row_of(place, hit, key, source)
+        if effort.spend(sum(2000 + (2 * len(value) if isinstance(value, bytes) else 0) for value in row.values())):
+            yield
+        yield from stage.take([row], effort)
+    total, rows = yield from stage.finish(effort)
+    return (yield from _run(stage.rest, total, rows, effort))
+
+
+def _run(steps: Sequence[Step], total: int, rows: list[Row], effort: Effort) -> Sliced[Outcome]:
+    while steps:
+        stage = _Stage(steps)
+        yield from stage.take(rows, effort)
+        is_only_applied = all(isinstance(step, Compute) and step.name is not None for step in steps)
+        count, rows = yield from stage.finish(effort)
+        total, steps = total if is_only_applied else count, stage.rest
+    return total, rows
+
+
+def _start_rows(
+    request: Aggregation, scorer: Scorer | None, view: View, rows: Rows, *, effort: Effort, nearness: list[float] | None
+) -> Sliced[Iterable[Row]]:
+    """Return the rows of an aggregation for those of a segment. Each is made when it is needed."""
+    scores, distances = yield from measure(request.search, scorer, view, rows, effort=effort, nearness=nearness)
+    keys, values = view.segment.keys, view.segment.values
+    loaded = request.pipeline.loaded.values()
+    fields = [(item.name, item.field.position) for item in loaded if item.field]
+    others = [item for item in loaded if not item.field]
+    is_measured = request.pipeline.has_scores or bool(request.search.query.distances)
+
+    def row_of(number: int, score: float, own: tuple[float | None, ...]) -> Row:
+        row = _measured_row(request, score, own) if is_measured else {}
+        for name, position in fields:
+            value: Any = shown_value(values[number][position])
+            if value is not None:
+                row[name] = value
+        row[TIE] = key = shown(keys[number])
+        for item in others:
+            _load_own(row, item, key)
+        return row
+
+    return map(row_of, rows.tolist(), scores, distances)
+
+
+def _measured_row(request: Aggregation, score: float, distances: tuple[float | None, ...]) -> Row:
+    named = zip(request.search.query.distances, distances, strict=True)
+    row: Row = {near.name: distance for near, distance in named if distance is not None}
+    if request.pipeline.has_scores:
+        row[SCORE] = score
+    return row
+
+
+def _load_own(row: Row, item: Loaded, key: bytes) -> bool:
+    """Load the key, a distance or the score, and return whether the item is one of these."""
+    if item.field or not (item.identifier == KEY or item.identifier in row):
+        return False
+    row[item.name] = key if item.identifier == KEY else row[item.identifier]
+    return True

@@ -1,0 +1,109 @@
+"""The searchable form of one field in one segment: tags, numbers or words.
+
+`add` returns the bytes that it has taken.
+"""
+
+from __future__ import annotations
+
+import math
+from array import array
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from respkv.search.definitions import Field
+from respkv.search.postings import Postings
+from respkv.search.vectors import Floats, Rows
+from respkv.search.words import stem_of, tags_of
+
+Mask = NDArray[np.bool_]
+
+POSITION_BITS: Final = 32
+"""An entry of a word is its row, and in these low bits its position in the text."""
+_STEM_BYTES: Final = 130
+
+
+class TagColumn:
+    """The rows of each tag."""
+
+    __slots__ = ("_field", "postings")
+
+    def __init__(self, field: Field) -> None:
+        self._field = field
+        self.postings = Postings()
+
+    def add(self, row: int, value: bytes | tuple[bytes, ...]) -> int:
+        field = self._field
+        if isinstance(value, bytes):
+            tags = tags_of(field, value)
+        else:
+            tags = [tag for part in value for tag in tags_of(field, part)]
+        if b"" in tags and b"INDEXEMPTY" not in field.flags:
+            tags = [tag for tag in tags if tag]
+        return self.postings.add(tags, row, 0, [])
+
+
+class TextColumn:
+    """The rows and positions of each word. The empty word stands for an empty text."""
+
+    __slots__ = ("_forms", "_has_stems", "postings")
+
+    def __init__(self, field: Field) -> None:
+        self._has_stems = b"NOSTEM" not in field.flags
+        self._forms: dict[bytes, tuple[bytes, ...]] = {}
+        """The words of each stem, other than the stem itself."""
+        self.postings = Postings()
+
+    def add(self, row: int, words: list[bytes], position: int) -> int:
+        new_words: list[bytes] = []
+        size = self.postings.add(words, row << POSITION_BITS | position, 1, new_words)
+        if self._has_stems:
+            for word in new_words:
+                stem = stem_of(word)
+                if stem != word:
+                    self._forms[stem] = (*self._forms.get(stem, ()), word)
+                    size += _STEM_BYTES
+        return size
+
+    def forms_of(self, word: bytes, stem: bytes) -> tuple[bytes, ...]:
+        """Return the word and the others with its stem, each once."""
+        if not self._has_stems:
+            return (word,)
+        return tuple(dict.fromkeys((word, stem, *self._forms.get(stem, ()))))
+
+
+class NumberColumn:
+    """The first number of each row, or NaN. The further numbers of JSON arrays are listed apart."""
+
+    __slots__ = ("_first", "_further", "_further_rows")
+
+    def __init__(self) -> None:
+        self._first = array("d")
+        self._further = array("d")
+        self._further_rows = array("q")
+
+    def add(self, row: int, value: float | tuple[float, ...] | None) -> int:
+        if not isinstance(value, tuple):
+            self._first.append(math.nan if value is None else value)
+            return 8
+        self._first.append(value[0] if value else math.nan)
+        self._further.extend(value[1:])
+        self._further_rows.extend([row] * (len(value) - 1))
+        return 8 + 16 * len(value)
+
+    def between(self, least: float, most: float) -> Mask:
+        """Return which rows have a number in a range that includes its ends."""
+        first = np.frombuffer(self._first)
+        mask = (first >= least) & (first <= most)
+        if self._further:
+            further = np.frombuffer(self._further)
+            mask[np.frombuffer(self._further_rows, np.int64)[(further >= least) & (further <= most)]] = True
+        return mask
+
+    def __len__(self) -> int:
+        """Return the count of all numbers."""
+        return len(self._first) + len(self._further)
+
+    def take(self, rows: Rows) -> Floats:
+        return np.frombuffer(self._first)[rows]

@@ -1,0 +1,219 @@
+"""Parses FT.CREATE.
+
+Rule: This file imports neither numpy nor the stemmer. Every node parses definitions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from respkv.datatypes.json.paths import Path, parse_path
+from respkv.errors import ClientError, as_text
+from respkv.search.arguments import Arguments, quoted, unsupported
+
+TAG: Final = "TAG"
+NUMERIC: Final = "NUMERIC"
+TEXT: Final = "TEXT"
+VECTOR: Final = "VECTOR"
+
+FIELDS_MAX: Final = 256
+DIMENSIONS_MAX: Final = 32_768
+DEFINITION_BYTES_MAX: Final = 16 * 1024
+NAME_BYTES_MAX: Final = 256
+NUMBER_BYTES: Final = {"FLOAT32": 4, "FLOAT64": 8, "FLOAT16": 2, "BFLOAT16": 2, "INT8": 1, "UINT8": 1}
+"""The types of the numbers in a vector."""
+STOP_WORDS: Final = frozenset(
+    b"a an and are as at be but by for if in into is it no not of on or such that the their then there these they "
+    b"this to was will with".split()
+)
+
+_INDEX_OPTIONS_LEFT_OUT: Final = frozenset(
+    b"FILTER LANGUAGE_FIELD SCORE_FIELD PAYLOAD_FIELD TEMPORARY NOOFFSETS NOFIELDS NOFREQS SKIPINITIALSCAN "
+    b"INDEXALL".split()
+)
+_FLAGS: Final = {
+    TAG: frozenset(b"CASESENSITIVE WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING SORTABLE UNF NOINDEX".split()),
+    TEXT: frozenset(b"NOSTEM WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING SORTABLE UNF NOINDEX".split()),
+    NUMERIC: frozenset(b"INDEXMISSING SORTABLE UNF NOINDEX".split()),
+    VECTOR: frozenset([b"INDEXMISSING"]),
+}
+_TUNING: Final = {
+    b"FLAT": (b"INITIAL_CAP", b"BLOCK_SIZE"),
+    b"HNSW": (b"INITIAL_CAP", b"BLOCK_SIZE", b"M", b"EF_CONSTRUCTION", b"EF_RUNTIME", b"EPSILON"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Space:
+    """What the vectors of a field are like."""
+
+    algorithm: str
+    number_type: str
+    dimensions: int
+    metric: str
+    tuning: dict[bytes, float]
+    """Has no effect, because each search is exact. FT.INFO shows it."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Field:
+    """One attribute of the schema."""
+
+    position: int
+    name: bytes
+    identifier: bytes
+    """The field of a hash, or the text of a path."""
+    path: Path | None
+    kind: str
+    flags: frozenset[bytes]
+    separator: bytes
+    """Of tags. If it is empty, a value is one tag."""
+    weight: float
+    space: Space | None
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Definition:
+    """An index as FT.CREATE has described it."""
+
+    name: bytes
+    words: tuple[bytes, ...]
+    is_json: bool
+    prefixes: tuple[bytes, ...]
+    score: float
+    stop_words: frozenset[bytes]
+    fields: tuple[Field, ...]
+    by_name: dict[bytes, Field]
+
+    def covers(self, key: bytes) -> bool:
+        """Return whether a key, as clients know it, has one of the prefixes."""
+        return key.startswith(self.prefixes)
+
+
+def parse_definition(name: bytes, words: Sequence[bytes]) -> Definition:
+    """Parse the words of FT.CREATE that follow the name."""
+    if len(name) > NAME_BYTES_MAX:
+        raise ClientError(f"the name of an index is limited to {NAME_BYTES_MAX} bytes")
+    if sum(map(len, words)) + len(words) > DEFINITION_BYTES_MAX:
+        raise ClientError(f"the definition of an index is limited to {DEFINITION_BYTES_MAX} bytes")
+    arguments = Arguments(words)
+    is_json, score, stop_words = False, 1.0, STOP_WORDS
+    prefixes: tuple[bytes, ...] = ()
+    while not arguments.skip(b"SCHEMA"):
+        if not arguments:
+            raise ClientError("No schema found")
+        word = arguments.word("FT.CREATE")
+        option = word.upper()
+        if option == b"ON":
+            kind = arguments.word("ON")
+            if kind.upper() not in {b"HASH", b"JSON"}:
+                raise ClientError(f"Invalid index type {quoted(kind)}: ON takes HASH or JSON")
+            is_json = kind.upper() == b"JSON"
+        elif option == b"PREFIX":
+            prefixes += tuple(arguments.counted("PREFIX", most=DEFINITION_BYTES_MAX))
+        elif option == b"SCORE":
+            score = arguments.number("SCORE", most=1)
+        elif option == b"STOPWORDS":
+            stop_words = frozenset(map(lowered, arguments.counted("STOPWORDS", most=1024)))
+        elif option == b"LANGUAGE":
+            check_language(arguments.word("LANGUAGE"))
+        elif option in _INDEX_OPTIONS_LEFT_OUT:
+            raise unsupported(f"{option.decode()} in FT.CREATE")
+        elif option not in {b"MAXTEXTFIELDS", b"NOHL"}:
+            raise ClientError(f"Unknown argument {quoted(word)}")
+    by_name = _parse_schema(arguments, is_json=is_json)
+    fields = tuple(by_name.values())
+    return Definition(name, tuple(words), is_json, prefixes or (b"",), score, stop_words, fields, by_name)
+
+
+def lowered(text: bytes) -> bytes:
+    """Return UTF-8 in lower case. Other bytes stay as they are."""
+    if text.isascii():
+        return text.lower()
+    # The lower case of a sigma depends on its neighbours, which differ between a text and a query.
+    return as_text(text).lower().replace("\u03c2", "\u03c3").encode("utf-8", "surrogateescape")
+
+
+def check_language(language: bytes) -> None:
+    if language.lower() != b"english":
+        raise ClientError(f"LANGUAGE {quoted(language)} is not supported, only english")
+
+
+def _parse_schema(arguments: Arguments, *, is_json: bool) -> dict[bytes, Field]:
+    fields: dict[bytes, Field] = {}
+    while arguments:
+        if len(fields) == FIELDS_MAX:
+            raise ClientError(f"Schema is limited to {FIELDS_MAX} fields")
+        field = _parse_field(arguments, len(fields), is_json=is_json)
+        if fields.setdefault(field.name, field) is not field:
+            raise ClientError(f"Duplicate field in schema - {as_text(field.name)}")
+    if not fields:
+        raise ClientError("Fields arguments are missing")
+    return fields
+
+
+def _parse_field(arguments: Arguments, position: int, *, is_json: bool) -> Field:
+    identifier = arguments.word("SCHEMA")
+    name = arguments.word("AS") if arguments.skip(b"AS") else identifier
+    if not arguments:
+        raise ClientError(f"Field {quoted(name)} does not have a type")
+    kind = as_text(arguments.word("SCHEMA").upper())
+    if kind in {"GEO", "GEOSHAPE"}:
+        raise unsupported(f"the field type {kind}")
+    if kind not in _FLAGS:
+        raise ClientError(f"Invalid field type for field {quoted(name)}")
+    space = _parse_space(arguments) if kind == VECTOR else None
+    flags, separator, weight = set(), b"" if is_json else b",", 1.0
+    while True:
+        if arguments.peek() in _FLAGS[kind]:
+            flags.add(arguments.word("SCHEMA").upper())
+        elif kind == TAG and arguments.skip(b"SEPARATOR"):
+            separator = arguments.word("SEPARATOR")
+            if len(separator) != 1:
+                raise ClientError(f"Tag separator must be a single character. Got {quoted(separator)}")
+        elif kind == TEXT and arguments.skip(b"WEIGHT"):
+            weight = arguments.number("WEIGHT")
+        elif kind == TEXT and arguments.skip(b"PHONETIC"):
+            raise unsupported("PHONETIC")
+        else:
+            break
+    if b"SORTABLE" in flags and (kind == NUMERIC or is_json or b"CASESENSITIVE" in flags):
+        flags.add(b"UNF")
+    path = parse_path(identifier) if is_json else None
+    return Field(position, name, identifier, path, kind, frozenset(flags), separator, weight, space)
+
+
+def _parse_space(arguments: Arguments) -> Space:
+    algorithm = arguments.word("VECTOR").upper()
+    if algorithm == b"SVS-VAMANA":
+        raise unsupported(algorithm)
+    if algorithm not in _TUNING:
+        raise ClientError(f"Bad arguments for vector similarity algorithm: {quoted(algorithm)} is not FLAT or HNSW")
+    options = Arguments(arguments.counted("VECTOR", most=100))
+    number_type, dimensions, metric, tuning = "", 0, "", {}
+    while options:
+        option = options.word("VECTOR").upper()
+        if option == b"TYPE":
+            number_type = _one_of(options, "TYPE", tuple(NUMBER_BYTES))
+        elif option == b"DIM":
+            dimensions = options.integer("DIM", least=1, most=DIMENSIONS_MAX)
+        elif option == b"DISTANCE_METRIC":
+            metric = _one_of(options, "DISTANCE_METRIC", ("COSINE", "IP", "L2"))
+        elif option in _TUNING[algorithm]:
+            tuning[option] = options.number(option.decode())
+        else:
+            raise ClientError(f"Bad arguments for algorithm {algorithm.decode()}: {quoted(option)}")
+    for needed, value in (("TYPE", number_type), ("DIM", dimensions), ("DISTANCE_METRIC", metric)):
+        if not value:
+            raise ClientError(f"Missing mandatory parameter: cannot create a vector field without {needed}")
+    return Space(algorithm.decode(), number_type, dimensions, metric, tuning)
+
+
+def _one_of(arguments: Arguments, option: str, choices: tuple[str, ...]) -> str:
+    word = arguments.word(option)
+    choice = as_text(word.upper())
+    if choice not in choices:
+        raise ClientError(f"Bad arguments for {option}: {quoted(word)} is not one of {', '.join(choices)}")
+    return choice

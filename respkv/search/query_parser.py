@@ -1,0 +1,412 @@
+"""Parses a query of dialect 2.
+
+    query  = union [ "=>" "[" "KNN" k @field $vector { option value } "]" [ attributes ] ]
+    union  = all { "|" all }
+    all    = unary { unary }
+    unary  = ( "-" | "~" ) unary | atom [ attributes ]
+    atom   = "(" union ")" | "*" | word | phrase | $name | "ismissing(" @field ")" | @field comparison number
+           | @field ":" ( "{" tags "}" | "[" range "]" | unary )
+
+A stop word parses as None, and its parent leaves it out. Punctuation without a meaning separates words.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from respkv.errors import ClientError, as_text
+from respkv.resp.numbers import parse_double
+from respkv.search.arguments import Arguments, quoted, unsupported
+from respkv.search.definitions import NUMERIC, TAG, TEXT, VECTOR, Definition, Field
+from respkv.search.query_tree import (
+    AllOf,
+    AnyOf,
+    Everything,
+    Maybe,
+    Missing,
+    Near,
+    Node,
+    Not,
+    Part,
+    PartOfWord,
+    Phrase,
+    Query,
+    Range,
+    Tags,
+    Weighted,
+    Word,
+)
+from respkv.search.vectors import vector_from_bytes
+from respkv.search.words import WORD, folded, stem_of, tag_of, unescaped, words_of
+
+QUERY_BYTES_MAX: Final = 256 * 1024
+"""Including the parameters that stand for words and tags, each time that they are used."""
+DEPTH_MAX: Final = 64
+TERMS_MAX: Final = 1024
+TAGS_MAX: Final = 8192
+DISTANCES_MAX: Final = 8
+_CLAUSE_BYTES_MAX: Final = 32 * 1024
+
+_QUOTED: Final = rb""""(?:[^"\\]++|\\[\s\S])*+"|'(?:[^'\\]++|\\[\s\S])*+'"""
+_blanks: Final = re.compile(rb"(?:[\x00-\x20\x7f!#&+,./;<>?^`]++|=(?!>))*+").match
+_word: Final = re.compile(rb"(\*?)(\$?)(%b)(\*?)" % WORD).match
+_phrase: Final = re.compile(_QUOTED).match
+_fields: Final = re.compile(rb"@(%b(?:\|%b)*+)\s*+(:|[=!<>]=|[<>])\s*+" % (WORD, WORD)).match
+_names: Final = re.compile(WORD).findall
+_missing: Final = re.compile(rb"ismissing\s*+\(\s*+@(%b)\s*+\)" % WORD, re.IGNORECASE).match
+_tag: Final = re.compile(rb"\s*+(?:(%b)\s*+|((?:[^|{}\\]++|\\[\s\S])*+))([|}])" % _QUOTED).match
+_bracket: Final = re.compile(rb"\[([^\]]*+)\]").match
+_operand: Final = re.compile(rb"[^\s()|]++").match
+_bounds: Final = re.compile(rb"\(?\s*+[^\s,(]++|\(").findall
+_attributes: Final = re.compile(rb"\s*+=>\s*+\{([^}]*+)\}").match
+_knn: Final = re.compile(rb"=>\s*+\[([^\]]*+)\]").match
+_PARAMETER: Final = re.compile(rb"\$\w+")
+
+
+def parse_query(
+    definition: Definition,
+    text: bytes,
+    parameters: Mapping[bytes, bytes],
+    *,
+    is_verbatim: bool = False,
+    has_stop_words: bool = True,
+    fields: tuple[Field, ...] | None = None,
+) -> Query:
+    """Parse a query. `fields` are those in which words are looked for, if not in all texts."""
+    parser = _Parser(definition, text, parameters, is_verbatim=is_verbatim, has_stop_words=has_stop_words)
+    return parser.query(fields)
+
+
+def field_named(definition: Definition, name: bytes, kind: str) -> Field:
+    """Return a field that can be searched in this way."""
+    field = definition.by_name.get(name)
+    if field is None:
+        raise ClientError(f"Unknown field {quoted(name)}")
+    if kind and field.kind != kind:
+        raise ClientError(f"Expected a {kind} field, but {quoted(name)} is a {field.kind} field")
+    if b"NOINDEX" in field.flags:
+        raise ClientError(f"Field {quoted(name)} cannot be searched, because it is declared NOINDEX")
+    return field
+
+
+def parse_range(field: Field, bounds: list[bytes], parameters: Mapping[bytes, bytes]) -> Node:
+    """Parse the two ends of a range of numbers."""
+    ends = []
+    for bound, inwards in zip(bounds, (math.inf, -math.inf), strict=True):
+        word = bound.removeprefix(b"(").lstrip()
+        is_open, sign = bound.startswith(b"("), -1 if word.startswith(b"-$") else 1
+        if word.startswith((b"$", b"-$", b"+$")):
+            word = _parameter(parameters, word.partition(b"$")[2])
+            is_open, word = is_open or word.startswith(b"("), word.removeprefix(b"(")
+        number = sign * parse_double(word[:400], f"Syntax error: {quoted(word)} is not a number")
+        if is_open and number == inwards:
+            return AnyOf([])
+        ends.append(math.nextafter(number, inwards) if is_open else number)
+    return Range(field, ends[0], ends[1])
+
+
+def _parameter(parameters: Mapping[bytes, bytes], name: bytes) -> bytes:
+    if name not in parameters:
+        raise ClientError(f"No such parameter {quoted(name)}")
+    return parameters[name]
+
+
+class _Parser:
+    def __init__(
+        self,
+        definition: Definition,
+        text: bytes,
+        parameters: Mapping[bytes, bytes],
+        *,
+        is_verbatim: bool,
+        has_stop_words: bool,
+    ) -> None:
+        self._definition = definition
+        self._text = text
+        self._parameters = parameters
+        self._is_verbatim = is_verbatim
+        self._stop_words = definition.stop_words if has_stop_words else frozenset()
+        self._position = self._terms = self._tags = self._bytes = 0
+        self._ranges: list[Near] = []
+        self._count(size=len(text))
+
+    def query(self, fields: tuple[Field, ...] | None) -> Query:
+        root = self._union(fields, 0) if self._next() else None
+        distances = [near for near in self._ranges if near.name]
+        nearest = None
+        if clause := _knn(self._text, self._position):
+            self._position = clause.end()
+            nearest, near = self._nearest(self._clause(clause[1]).split())
+            distances.insert(0, near)
+        if self._next():
+            raise self._error()
+        names = [near.name for near in distances]
+        if len(names) > DISTANCES_MAX:
+            raise ClientError(f"a query is limited to {DISTANCES_MAX} named distances")
+        for name in names:
+            if name in self._definition.by_name or names.count(name) > 1:
+                raise ClientError(f"Property {quoted(name)} already exists in the schema or in the query")
+        return Query(root or AnyOf([]), distances, nearest)
+
+    def _next(self) -> bytes:
+        """Skip blanks, and return the next byte."""
+        blanks = _blanks(self._text, self._position)
+        assert blanks
+        self._position = position = blanks.end()
+        return self._text[position : position + 1]
+
+    def _error(self, reason: str = "") -> ClientError:
+        near = as_text(self._text[self._position : self._position + 20]) or "the end"
+        return ClientError(f"Syntax error at offset {self._position} near {near}{reason and ': '}{reason}")
+
+    def _count(self, *, terms: int = 0, size: int = 0) -> None:
+        self._terms += terms
+        self._bytes += size
+        if self._terms > TERMS_MAX:
+            raise ClientError(f"a query is limited to {TERMS_MAX} terms")
+        if self._bytes > QUERY_BYTES_MAX:
+            raise ClientError(f"a query is limited to {QUERY_BYTES_MAX} bytes")
+
+    def _clause(self, text: bytes) -> bytes:
+        if len(text) > _CLAUSE_BYTES_MAX:
+            raise ClientError(f"a phrase or a bracket in a query is limited to {_CLAUSE_BYTES_MAX} bytes")
+        return text
+
+    def _value(self, word: bytes) -> bytes:
+        """Return a word, or the parameter that it names."""
+        if not word.startswith(b"$"):
+            return word
+        value = _parameter(self._parameters, word[1:])
+        self._count(size=len(value))
+        return value
+
+    def _union(self, fields: tuple[Field, ...] | None, depth: int) -> Node | None:
+        choices: list[Node] = []
+        while True:
+            children = [self._unary(fields, depth)]
+            while (sign := self._next()) not in b"|)=":
+                children.append(self._unary(fields, depth))
+            kept = [child for child in children if child is not None]
+            if len(kept) > 1:
+                # Distances cost most, so they are measured for the rows that the others have left.
+                choices.append(AllOf(sorted(kept, key=lambda child: isinstance(child, Near))))
+            else:
+                choices += kept
+            if sign != b"|":
+                return AnyOf(choices) if len(choices) > 1 else choices[0] if choices else None
+            self._position += 1
+
+    def _unary(self, fields: tuple[Field, ...] | None, depth: int) -> Node | None:
+        if depth > DEPTH_MAX:
+            raise ClientError(f"a query is limited to {DEPTH_MAX} levels of nesting")
+        sign = self._next()
+        if sign in {b"-", b"~"}:
+            self._position += 1
+            self._count(terms=1)
+            child = self._unary(fields, depth + 1)
+            return child and (Not(child) if sign == b"-" else Maybe(child))
+        if sign == b"(":
+            self._position += 1
+            node = self._union(fields, depth + 1)
+            if self._next() != b")":
+                raise self._error("a bracket is not closed")
+            self._position += 1
+            self._count(size=64)
+        elif sign == b"@":
+            node = self._in_field(depth)
+        else:
+            node = self._text_atom(fields, sign)
+        return self._with_attributes(node)
+
+    def _with_attributes(self, node: Node | None) -> Node | None:
+        found = _attributes(self._text, self._position)
+        if not found:
+            return node
+        self._position = found.end()
+        weight = None
+        for attribute in filter(bytes.strip, self._clause(found[1]).split(b";")):
+            self._count(terms=1)
+            name, _, word = (part.strip() for part in attribute.partition(b":"))
+            name, value = name.upper(), self._value(word)
+            if name == b"$WEIGHT":
+                weight = Arguments([value]).number("$weight")
+            elif name == b"$YIELD_DISTANCE_AS" and isinstance(node, Near) and value:
+                node.name = value
+            elif name in {b"$SLOP", b"$INORDER", b"$PHONETIC"}:
+                raise unsupported(b"the attribute " + name.lower())
+            elif name in {b"$EPSILON", b"$EF_RUNTIME", b"$BATCH_SIZE", b"$SHARD_K_RATIO"} and isinstance(node, Near):
+                Arguments([value]).number(name.decode())
+            elif name != b"$HYBRID_POLICY" or not isinstance(node, Near):
+                raise ClientError(f"Invalid attribute {quoted(attribute.strip())}")
+        return node if node is None or weight is None else Weighted(node, weight)
+
+    def _text_atom(self, fields: tuple[Field, ...] | None, sign: bytes) -> Node | None:
+        self._count(terms=1)
+        text, start = self._text, self._position
+        if sign == b"%":
+            raise unsupported("fuzzy matching (%word%)")
+        if text.startswith(b"w'", start):
+            raise unsupported("wildcard matching (w'pattern')")
+        if found := _missing(text, start):
+            self._position = found.end()
+            field = field_named(self._definition, unescaped(found[1]), "")
+            if b"INDEXMISSING" not in field.flags:
+                raise ClientError(f"ismissing requires field {quoted(field.name)} to be defined with INDEXMISSING")
+            return Missing(field)
+        if sign == b"*" and not _word(text, start):
+            self._position += 1
+            return Everything()
+        if fields is None:
+            fields = tuple(
+                [field for field in self._definition.fields if field.kind == TEXT and b"NOINDEX" not in field.flags]
+            )
+        if found := _phrase(text, start):
+            self._position = found.end()
+            return self._phrase(fields, self._clause(found[0][1:-1]))
+        found = _word(text, start)
+        if not found:
+            raise self._error()
+        # An apostrophe behind a word separates, as in a document.
+        self._position = found.end() + text.startswith(b"'", found.end())
+        word = folded(self._value(b"$" + found[3]) if found[2] else unescaped(found[3]))
+        if word and (found[1] or found[4]):
+            return PartOfWord(fields, Part(word, is_start=not found[1], is_end=not found[4]))
+        if word in self._stop_words:
+            return None
+        return Word(fields, word, None if self._is_verbatim else stem_of(word))
+
+    def _phrase(self, fields: tuple[Field, ...], text: bytes) -> Node | None:
+        if not text:
+            if not any(b"INDEXEMPTY" in field.flags for field in fields):
+                raise ClientError("Use `INDEXEMPTY` in field creation in order to index and query for empty strings")
+            return Word(fields, b"", None)
+        choices: list[Node] = []
+        # Libraries escape the punctuation in a phrase, but not in the text that they store.
+        for reading in dict.fromkeys((text, unescaped(text))):
+            words = words_of(reading, self._stop_words)
+            self._count(terms=max(len(words) - 1, 0))
+            if words:
+                choices.append(Phrase(fields, words) if len(words) > 1 else Word(fields, words[0], None))
+        return AnyOf(choices) if len(choices) > 1 else choices[0] if choices else None
+
+    def _in_field(self, depth: int) -> Node | None:
+        found = _fields(self._text, self._position)
+        if not found:
+            raise self._error("expected @field: here")
+        self._position = found.end()
+        names = [unescaped(name) for name in _names(self._clause(found[1]))]
+        sign = self._text[self._position : self._position + 1]
+        if found[2] == b":" and sign not in {b"{", b"["}:
+            self._count(terms=len(names) - 1, size=64)
+            fields = [field_named(self._definition, name, TEXT) for name in names]
+            return self._unary(tuple(dict.fromkeys(fields)), depth + 1)
+        self._count(terms=1)
+        if len(names) > 1:
+            raise self._error("only words can be looked for in several fields at once")
+        if found[2] != b":":
+            return self._comparison(field_named(self._definition, names[0], NUMERIC), found[2])
+        if sign == b"{":
+            return self._tag_list(field_named(self._definition, names[0], TAG))
+        return self._in_brackets(names[0])
+
+    def _comparison(self, field: Field, sign: bytes) -> Node:
+        found = _operand(self._text, self._position)
+        if not found:
+            raise self._error("expected a number")
+        self._position = found.end()
+        bound = found[0] if sign.endswith(b"=") else b"(" + found[0]
+        bounds = [b"-inf" if sign.startswith(b"<") else bound, b"inf" if sign.startswith(b">") else bound]
+        node = parse_range(field, bounds, self._parameters)
+        return Not(node) if sign == b"!=" else node
+
+    def _tag_list(self, field: Field) -> Node:
+        node = Tags(field, [], [])
+        self._position += 1
+        while True:
+            found = _tag(self._text, self._position)
+            if not found or not (found[1] or found[2]):
+                raise self._error("expected a tag, and then | or }")
+            self._tags += 1
+            if self._tags > TAGS_MAX:
+                raise ClientError(f"a query is limited to {TAGS_MAX} tags")
+            if found[1]:
+                node.tags.append(tag_of(field, unescaped(found[1][1:-1])))
+                if not node.tags[-1] and b"INDEXEMPTY" not in field.flags:
+                    raise ClientError(
+                        "Use `INDEXEMPTY` in field creation in order to index and query for empty strings"
+                    )
+            else:
+                self._add_tag(node, found[2])
+            self._position = found.end()
+            if found[3] == b"}":
+                node.tags = list(dict.fromkeys(node.tags))
+                return node
+
+    def _add_tag(self, node: Tags, text: bytes) -> None:
+        if text.startswith(b"w'"):
+            raise unsupported("wildcard matching (w'pattern')")
+        text = text.rstrip()
+        is_start, is_end = not text.startswith(b"*"), True
+        if text.endswith(b"*"):
+            is_end = (len(text) - len(text[:-1].rstrip(b"\\"))) % 2 == 0
+        text = text[not is_start : len(text) - (not is_end)]
+        is_parameter = text.startswith(b"$") and _PARAMETER.fullmatch(text)
+        tag = tag_of(node.field, self._value(text) if is_parameter else unescaped(text))
+        if is_start and is_end:
+            node.tags.append(tag)
+        elif tag:
+            self._count(terms=1)
+            node.parts.append(Part(tag, is_start, is_end))
+        else:
+            raise self._error("a star needs some characters beside it")
+
+    def _in_brackets(self, name: bytes) -> Node:
+        found = _bracket(self._text, self._position)
+        if not found:
+            raise self._error("a bracket is not closed")
+        words = _bounds(self._clause(found[1]))
+        first = words[0].strip().upper() if words else b""
+        if first in {b"WITHIN", b"CONTAINS", b"INTERSECTS", b"DISJOINT"} or len(words) == 4:
+            raise unsupported("searching for shapes and places")
+        node: Node
+        if first == b"VECTOR_RANGE" and len(words) == 3:
+            radius = Arguments([self._value(words[1].strip())]).number("VECTOR_RANGE", most=math.inf)
+            node = self._near(name, words[2].strip(), radius)
+            self._ranges.append(node)
+        elif len(words) == 2 or (len(words) == 1 and not first.startswith(b"(")):
+            field = field_named(self._definition, name, NUMERIC)
+            node = parse_range(field, [words[0], words[-1]], self._parameters)
+        else:
+            raise self._error("expected [min max] or [VECTOR_RANGE radius $vector]")
+        self._position = found.end()
+        return node
+
+    def _near(self, name: bytes, word: bytes, radius: float | None) -> Near:
+        field = field_named(self._definition, name, VECTOR)
+        assert field.space
+        if not word.startswith(b"$"):
+            raise self._error("a vector must be a parameter, such as $vector")
+        try:
+            return Near(field, vector_from_bytes(field.space, _parameter(self._parameters, word[1:])), radius)
+        except ValueError as error:
+            raise ClientError(f"Error parsing vector similarity query: query {error}") from None
+
+    def _nearest(self, words: list[bytes]) -> tuple[int, Near]:
+        if len(words) < 4 or len(words) % 2 or words[0].upper() != b"KNN" or not words[2].startswith(b"@"):
+            raise self._error("expected =>[KNN k @field $vector]")
+        count = Arguments([self._value(words[1])]).integer("KNN")
+        near = self._near(unescaped(words[2][1:]), words[3], None)
+        near.name = b"__%b_score" % near.field.name
+        for option, word in zip(words[4::2], words[5::2], strict=True):
+            value = self._value(word)
+            if option.upper() in {b"AS", b"YIELD_DISTANCE_AS"} and value:
+                near.name = unescaped(value)
+            elif option.upper() in {b"EF_RUNTIME", b"EPSILON", b"BATCH_SIZE"}:
+                Arguments([value]).number(option.decode())
+            elif option.upper() != b"HYBRID_POLICY":
+                raise ClientError(f"Error parsing vector similarity parameters: Invalid option {quoted(option)}")
+        self._with_attributes(near)
+        return count, near

@@ -1,0 +1,168 @@
+"""A parsed search, and the nodes of its query."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from respkv.search.definitions import Definition, Field
+from respkv.search.documents import Loaded
+from respkv.search.vectors import Vector
+
+
+@dataclass(slots=True)
+class Everything:
+    """`*`."""
+
+
+@dataclass(slots=True)
+class Part:
+    """`pre*`, `*fix` or `*in*`, of a word or a tag."""
+
+    text: bytes
+    is_start: bool
+    is_end: bool
+
+
+@dataclass(slots=True)
+class Tags:
+    """`@field:{a | b | c*}`."""
+
+    field: Field
+    tags: list[bytes]
+    parts: list[Part]
+
+
+@dataclass(slots=True)
+class Range:
+    """`@field:[least most]`. Both ends are included: an open end has become the next float."""
+
+    field: Field
+    least: float
+    most: float
+
+
+@dataclass(slots=True)
+class Word:
+    """A word in any of some fields."""
+
+    fields: tuple[Field, ...]
+    word: bytes
+    stem: bytes | None
+    """None if no other form matches."""
+
+
+@dataclass(slots=True)
+class PartOfWord:
+    """All words with this part, in any of some fields."""
+
+    fields: tuple[Field, ...]
+    part: Part
+
+
+@dataclass(slots=True)
+class Phrase:
+    """Words that follow each other in one field, apart from stop words."""
+
+    fields: tuple[Field, ...]
+    words: list[bytes]
+
+
+@dataclass(slots=True)
+class Missing:
+    """`ismissing(@field)`."""
+
+    field: Field
+
+
+@dataclass(slots=True)
+class Near:
+    """`@field:[VECTOR_RANGE radius $vector]`, and the vector of a KNN clause, which has no radius."""
+
+    field: Field
+    vector: Vector
+    radius: float | None
+    name: bytes = b""
+    """Of the distance in a reply."""
+
+
+@dataclass(slots=True)
+class Not:
+    """`-a`."""
+
+    child: Node
+
+
+@dataclass(slots=True)
+class Maybe:
+    """`~a` matches everything, and adds to the score of what `a` matches."""
+
+    child: Node
+
+
+@dataclass(slots=True)
+class Weighted:
+    """`a=>{$weight: 2}`."""
+
+    child: Node
+    weight: float
+
+
+@dataclass(slots=True)
+class AllOf:
+    """`a b`."""
+
+    children: list[Node]
+
+
+@dataclass(slots=True)
+class AnyOf:
+    """`a | b`. Without children it matches nothing."""
+
+    children: list[Node]
+
+
+TextNode = Word | PartOfWord | Phrase
+Node = Everything | Tags | Range | TextNode | Missing | Near | Not | Maybe | Weighted | AllOf | AnyOf
+
+
+@dataclass(slots=True)
+class Query:
+    """A whole query."""
+
+    root: Node
+    distances: list[Near]
+    """Those that have a name. The one of a KNN clause is the first."""
+    nearest: int | None
+    """The K of a KNN clause."""
+
+
+@dataclass(slots=True)
+class Search:
+    """A query, with the order and the form of its hits."""
+
+    definition: Definition
+    query: Query
+    offset: int
+    limit: int
+    has_scores: bool
+    sort_field: Field | None = None
+    sort_distance: int | None = None
+    """A place in `query.distances`. Without this and a field, the best score comes first."""
+    is_descending: bool = False
+    returned: list[Loaded] | None = None
+    """None stands for the whole document. With an empty list, the reply has only keys."""
+    needs_documents: bool = True
+
+    @property
+    def is_ordered_after_knn(self) -> bool:
+        """Whether the K nearest hits of all nodes have to be known before any hit can be left out."""
+        return self.query.nearest is not None and (self.sort_distance != 0 or self.is_descending)
+
+    @property
+    def nearest(self) -> int | None:
+        return self.query.nearest
+
+    @property
+    def reach(self) -> int:
+        """How many hits the page and those before it have at most."""
+        return self.offset + self.limit

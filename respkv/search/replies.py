@@ -1,0 +1,202 @@
+"""Encodes the replies of FT.SEARCH, FT.AGGREGATE and FT.INFO."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from respkv.databases import shown
+from respkv.errors import RefusalError
+from respkv.resp import writer
+from respkv.resp.numbers import format_double
+from respkv.search.aggregation import Outcome, join_documents, join_partials
+from respkv.search.definitions import STOP_WORDS, TAG, TEXT, Definition, Field
+from respkv.search.documents import Loaded, Source, load, load_all
+from respkv.search.effort import Effort, Sliced
+from respkv.search.functions import Value, as_bytes
+from respkv.search.query_tree import Search
+from respkv.search.requests import Aggregation
+from respkv.search.results import Hit, Partial, Statistics
+from respkv.search.sinks import TIE
+
+Page = Sequence[tuple[Hit, bytes, Source | None]]
+"""Each hit, with its key as clients know it, and its document if the search needs documents."""
+
+REPLY_BYTES_MAX: Final = 128 << 20
+_HEAD_3: Final = b"%%5\r\n+attributes\r\n*0\r\n+total_results\r\n:%d\r\n+format\r\n+STRING\r\n+results\r\n*%d\r\n"
+_TAIL_3: Final = b"+warning\r\n*0\r\n"
+_CONTENT_3: Final = b"+extra_attributes\r\n"
+_VALUES_3: Final = b"+values\r\n*0\r\n"
+_FLAGS: Final = b"CASESENSITIVE SORTABLE UNF NOSTEM NOINDEX WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING".split()
+
+
+def _too_long() -> RefusalError:
+    return RefusalError(f"the reply of a query is limited to {REPLY_BYTES_MAX} bytes. Use LIMIT or RETURN")
+
+
+def search_reply(search: Search, total: int, page: Page, is_resp3: bool) -> Sliced[bytes]:  # noqa: FBT001
+    resp, effort, size = 3 if is_resp3 else 2, Effort(), 0
+    has_content = search.returned is None or bool(search.returned)
+    width = 1 + search.has_scores + has_content
+    parts = [_HEAD_3 % (total, len(page)) if is_resp3 else b"*%d\r\n:%d\r\n" % (1 + width * len(page), total)]
+    for hit, key, source in page:
+        parts.append(b"%%%d\r\n+id\r\n%b" % (width + 1, writer.bulk(key)) if is_resp3 else writer.bulk(key))
+        if search.has_scores:
+            parts.append(b"+score\r\n" * is_resp3 + writer.double(hit.score, resp))
+        cost = 2000
+        if has_content:
+            words = _content(search, hit, source)
+            content = writer.bulks(words, resp)
+            if is_resp3:
+                parts.append(b"%b%%%d" % (_CONTENT_3, len(words) // 2))
+                content = content[content.index(b"\r") :]
+            parts.append(content)
+            size += len(content)
+            cost += 1000 * len(words) + (8 if search.definition.is_json else 1) * len(content)
+            if size > REPLY_BYTES_MAX:
+                raise _too_long()
+        if is_resp3:
+            parts.append(_VALUES_3)
+        if effort.spend(cost):
+            yield
+    if is_resp3:
+        parts.append(_TAIL_3)
+    return b"".join(parts)
+
+
+def _content(search: Search, hit: Hit, source: Source | None) -> list[bytes | None]:
+    """Return names and values in turn. Distances come first."""
+    definition = search.definition
+    distances = {
+        near.name: b"%.12g" % distance
+        for near, distance in zip(search.query.distances, hit.distances, strict=True)
+        if distance is not None
+    }
+    words: list[bytes | None] = []
+    if search.returned is None:
+        for pair in distances.items():
+            words += pair
+        field = search.sort_field
+        if field and definition.is_json:
+            for value in load(definition, Loaded(field.name, field.name, field, field.path), source):
+                words += field.name, _text_of(value)
+        for pair in load_all(definition, source).items():
+            if pair[0] not in distances:
+                words += pair
+        return words
+    size = 0
+    for item in search.returned:
+        if item.identifier in distances:
+            words[:0] = item.name, distances[item.identifier]
+        elif search.needs_documents:
+            for value in load(definition, item, source):
+                text = _text_of(value)
+                words += item.name, text
+                size += len(text or b"")
+                if size > REPLY_BYTES_MAX:
+                    raise _too_long()
+    return words
+
+
+def _text_of(value: bytes | float | None) -> bytes | None:
+    if isinstance(value, float):
+        return format_double(value)
+    return b"%d" % value if isinstance(value, int) else value
+
+
+def aggregate_reply(request: Aggregation, partials: Sequence[Partial], is_resp3: bool) -> Sliced[bytes]:  # noqa: FBT001
+    """Finish an aggregation from the shares of the nodes."""
+    return (yield from _rows_reply((yield from join_partials(request, partials)), is_resp3=is_resp3))
+
+
+def aggregate_documents_reply(request: Aggregation, page: Page, is_resp3: bool) -> Sliced[bytes]:  # noqa: FBT001
+    """Run an aggregation that needs documents. The page has all hits of `request.search`."""
+    return (yield from _rows_reply((yield from join_documents(request, page)), is_resp3=is_resp3))
+
+
+def _rows_reply(outcome: Outcome, *, is_resp3: bool) -> Sliced[bytes]:
+    (total, rows), resp, effort, size = outcome, 3 if is_resp3 else 2, Effort(), 0
+    parts = [_HEAD_3 % (total, len(rows)) if is_resp3 else b"*%d\r\n:%d\r\n" % (1 + len(rows), total)]
+    for row in rows:
+        pairs = [(writer.bulk(name), _encoded(value, resp)) for name, value in row.items() if name != TIE]
+        content = writer.mapping(pairs, resp)
+        parts.append(b"%%2\r\n%b%b%b" % (_CONTENT_3, content, _VALUES_3) if is_resp3 else content)
+        size += len(content)
+        if size > REPLY_BYTES_MAX:
+            raise _too_long()
+        if effort.spend(2000 + 1500 * len(pairs) + 5 * len(content)):
+            yield
+    return b"".join([*parts, _TAIL_3 * is_resp3])
+
+
+def _encoded(value: Value, resp: int) -> bytes:
+    if isinstance(value, list):
+        return writer.array([_encoded(each, resp) for each in value])
+    return writer.bulk(None if value is None else as_bytes(value), resp)
+
+
+def info_reply(definition: Definition, statistics: Statistics, progress: float, is_resp3: bool) -> bytes:  # noqa: FBT001
+    """`progress` is the share of the keys that the index has read, from 0 to 1."""
+    megabytes = statistics.memory_bytes / 2**20
+    info: dict[str, Any] = {
+        "index_name": _status(definition.name),
+        "index_options": [],
+        "index_definition": {
+            "key_type": "JSON" if definition.is_json else "HASH",
+            "prefixes": list(map(_status, definition.prefixes)),
+            "default_score": definition.score,
+        },
+        "attributes": [_attribute(field, is_resp3=is_resp3) for field in definition.fields],
+        "num_docs": statistics.documents,
+        "max_doc_id": statistics.documents,
+        "num_terms": statistics.terms,
+        "num_records": statistics.words,
+        "total_index_memory_sz_mb": megabytes,
+        "hash_indexing_failures": statistics.failures,
+        "indexing": int(progress < 1),
+        "percent_indexed": float(progress),
+    }
+    if definition.stop_words is not STOP_WORDS:
+        info["stopwords_list"] = sorted(definition.stop_words)
+    info["Index Errors"] = {
+        "indexing failures": statistics.failures,
+        "last indexing error": _status(statistics.last_error or b"N/A"),
+        "last indexing error key": shown(statistics.last_error_key) or b"N/A",
+    }
+    return _with_statuses(info, 3 if is_resp3 else 2)
+
+
+def _attribute(field: Field, *, is_resp3: bool) -> object:
+    facts: dict[str, Any] = {
+        "identifier": _status(field.identifier),
+        "attribute": _status(field.name),
+        "type": field.kind,
+    }
+    if field.kind == TEXT:
+        facts["WEIGHT"] = field.weight
+    elif field.kind == TAG:
+        facts["SEPARATOR"] = _status(field.separator)
+    elif space := field.space:
+        facts |= {"algorithm": space.algorithm, "data_type": space.number_type, "dim": space.dimensions}
+        facts["distance_metric"] = space.metric
+        if space.algorithm == "HNSW":
+            for name, usual in (("M", 16), ("ef_construction", 200), ("ef_runtime", 10)):
+                facts[name] = int(space.tuning.get(name.upper().encode(), usual))
+    flags = [flag.decode() for flag in _FLAGS if flag in field.flags]
+    return {**facts, "flags": flags} if is_resp3 else [*(part for pair in facts.items() for part in pair), *flags]
+
+
+def _status(word: bytes) -> object:
+    """Return a client's word as a status, as Redis does, if a status can hold it."""
+    return word if b"\r" in word or b"\n" in word else writer.Encoded(b"+%b\r\n" % word)
+
+
+def _with_statuses(value: object, resp: int) -> bytes:
+    """Encode a nested value, in which each `str` is a status."""
+    if isinstance(value, str):
+        return writer.simple(value)
+    if isinstance(value, dict):
+        return writer.mapping([(writer.simple(name), _with_statuses(each, resp)) for name, each in value.items()], resp)
+    if isinstance(value, list):
+        return writer.array([_with_statuses(each, resp) for each in value])
+    return writer.encode(value, resp)

@@ -1,0 +1,188 @@
+"""Parses FT.SEARCH and FT.AGGREGATE. Both get the words that follow the name of the index."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from respkv.errors import ClientError
+from respkv.search.arguments import Arguments, quoted, unsupported
+from respkv.search.definitions import NUMERIC, TEXT, VECTOR, Definition, Field, check_language
+from respkv.search.documents import Loaded, parse_loaded
+from respkv.search.query_parser import TERMS_MAX, field_named, parse_query, parse_range
+from respkv.search.query_tree import AllOf, Query, Search
+from respkv.search.results import HITS_MAX, too_many_hits
+from respkv.search.steps import Pipeline, parse_step, plan
+
+__all__ = ["Aggregation", "Search", "parse_aggregate", "parse_search"]
+
+LIMIT_MAX: Final = 1_000_000
+PARAMETERS_MAX: Final = 4096
+OPTIONS_MAX: Final = 128
+_SCORERS: Final = frozenset(b"BM25STD BM25 TFIDF".split())
+"""All three mean BM25STD. redis-py sends TFIDF unasked."""
+_LEFT_OUT: Final = frozenset(
+    b"HIGHLIGHT SUMMARIZE GEOFILTER INKEYS SLOP INORDER EXPANDER EXPLAINSCORE PAYLOAD WITHPAYLOADS WITHSORTKEYS "
+    b"WITHCURSOR WITHSCHEMA FORMAT".split()
+)
+
+
+@dataclass(slots=True)
+class Aggregation:
+    """A parsed FT.AGGREGATE."""
+
+    search: Search
+    pipeline: Pipeline
+
+    @property
+    def needs_documents(self) -> bool:
+        """Whether it loads what an index does not hold. Then it starts from the hits of `search`."""
+        return self.pipeline.needs_documents
+
+
+@dataclass(slots=True)
+class _QueryOptions:
+    """The options of both commands that concern the query."""
+
+    parameters: dict[bytes, bytes] = dataclasses.field(default_factory=dict)
+    is_verbatim: bool = False
+    has_stop_words: bool = True
+    fields: tuple[Field, ...] | None = None
+    count: int = 0
+
+    def next_option(self, arguments: Arguments) -> bytes:
+        self.count += 1
+        if self.count > OPTIONS_MAX:
+            raise ClientError(f"a query is limited to {OPTIONS_MAX} options and steps")
+        option = arguments.peek()
+        arguments.position += 1
+        return option
+
+    def take(self, option: bytes, arguments: Arguments) -> None:
+        if option == b"DIALECT":
+            dialect = arguments.integer("DIALECT", least=1, most=4)
+            if dialect > 2:
+                raise unsupported(f"DIALECT {dialect}")
+        elif option == b"PARAMS":
+            self._take_parameters(arguments.counted("PARAMS", most=2 * PARAMETERS_MAX))
+        elif option == b"SCORER":
+            scorer = arguments.word("SCORER")
+            if scorer.upper() not in _SCORERS:
+                raise ClientError(f"SCORER {quoted(scorer)} is not supported, only BM25STD")
+        elif option == b"VERBATIM":
+            self.is_verbatim = True
+        elif option == b"NOSTOPWORDS":
+            self.has_stop_words = False
+        elif option == b"LANGUAGE":
+            check_language(arguments.word("LANGUAGE"))
+        elif option == b"TIMEOUT":
+            arguments.integer("TIMEOUT")
+        elif option in _LEFT_OUT:
+            raise unsupported(option)
+        elif option not in {b"WITHCOUNT", b"WITHOUTCOUNT"}:
+            raise ClientError(f"Unknown argument {quoted(option)} at position {arguments.position}")
+
+    def _take_parameters(self, words: Sequence[bytes]) -> None:
+        if self.parameters:
+            raise ClientError("Multiple PARAMS are not allowed. Parameters can be defined only once")
+        if len(words) % 2 or not words:
+            raise ClientError("Parameters must be specified in PARAM VALUE pairs")
+        self.parameters = dict(zip(words[::2], words[1::2], strict=True))
+        if 2 * len(self.parameters) != len(words):
+            raise ClientError("Duplicate parameter in PARAMS")
+
+    def parse(self, definition: Definition, text: bytes) -> Query:
+        return parse_query(
+            definition,
+            text,
+            self.parameters,
+            is_verbatim=self.is_verbatim,
+            has_stop_words=self.has_stop_words,
+            fields=self.fields,
+        )
+
+
+def parse_search(definition: Definition, words: Sequence[bytes]) -> Search:
+    arguments, options = Arguments(words), _QueryOptions()
+    text = arguments.word("FT.SEARCH")
+    offset, limit, sort_name = 0, 10, None
+    has_content, has_scores, is_descending = True, False, False
+    returned: Sequence[bytes] | None = None
+    filters = []
+    while arguments:
+        option = options.next_option(arguments)
+        if option == b"LIMIT":
+            offset, limit = arguments.integer("LIMIT"), arguments.integer("LIMIT")
+            if limit > LIMIT_MAX:
+                raise ClientError(f"LIMIT exceeds maximum of {LIMIT_MAX}")
+        elif option == b"RETURN":
+            returned = arguments.counted("RETURN", most=TERMS_MAX)
+        elif option == b"SORTBY":
+            sort_name = arguments.word("SORTBY")
+            is_descending = not arguments.skip(b"ASC") and arguments.skip(b"DESC")
+        elif option == b"NOCONTENT":
+            has_content = False
+        elif option == b"WITHSCORES":
+            has_scores = True
+        elif option == b"INFIELDS":
+            names = dict.fromkeys(arguments.counted("INFIELDS", most=TERMS_MAX))
+            options.fields = tuple([field_named(definition, name, TEXT) for name in names]) or None
+        elif option == b"FILTER":
+            field = field_named(definition, arguments.word("FILTER"), NUMERIC)
+            filters.append(parse_range(field, [arguments.word("FILTER"), arguments.word("FILTER")], {}))
+        else:
+            options.take(option, arguments)
+    query = options.parse(definition, text)
+    if filters:
+        query.root = AllOf([*filters, query.root])
+    search = Search(definition, query, offset if limit else 0, limit, has_scores=has_scores)
+    _set_order(search, sort_name, is_descending=is_descending)
+    _set_returned(search, returned if has_content else ())
+    return search
+
+
+def _set_order(search: Search, name: bytes | None, *, is_descending: bool) -> None:
+    query = search.query
+    search.is_descending = is_descending
+    if name is None:
+        search.sort_distance = None if query.nearest is None else 0
+    else:
+        distances = [near.name for near in query.distances]
+        if name not in distances and name not in search.definition.by_name:
+            name = name.removeprefix(b"@")
+        if name in distances:
+            search.sort_distance = distances.index(name)
+        else:
+            search.sort_field = search.definition.by_name.get(name)
+            if search.sort_field is None:
+                raise ClientError(f"Property {quoted(name)} not loaded nor in schema")
+            if search.sort_field.kind == VECTOR:
+                raise ClientError(f"cannot sort by the vector field {quoted(name)}. Sort by a distance")
+    if query.nearest is not None and query.nearest > HITS_MAX:
+        raise too_many_hits()
+
+
+def _set_returned(search: Search, words: Sequence[bytes] | None) -> None:
+    if words is None:
+        return
+    distances = [near.name for near in search.query.distances]
+    returned: list[Loaded] = parse_loaded(search.definition, words, "RETURN")
+    search.returned = returned
+    search.needs_documents = any(each.identifier not in distances for each in returned)
+
+
+def parse_aggregate(definition: Definition, words: Sequence[bytes]) -> Aggregation:
+    arguments, options = Arguments(words), _QueryOptions()
+    text = arguments.word("FT.AGGREGATE")
+    pipeline = Pipeline()
+    while arguments:
+        option = options.next_option(arguments)
+        if not parse_step(pipeline, definition, option, arguments):
+            options.take(option, arguments)
+    query = options.parse(definition, text)
+    plan(pipeline, definition, query, options.parameters)
+    search = Search(definition, query, 0, HITS_MAX + 1, has_scores=pipeline.has_scores)
+    _set_order(search, None, is_descending=False)
+    return Aggregation(search, pipeline)

@@ -1,0 +1,161 @@
+"""Parses the steps of FT.AGGREGATE, and finds which properties each row starts with."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from respkv.errors import ClientError
+from respkv.search.arguments import Arguments, quoted
+from respkv.search.definitions import VECTOR, Definition
+from respkv.search.documents import Loaded, parse_loaded
+from respkv.search.expressions import EXPRESSION_BYTES_MAX, TOKENS_MAX, Expression
+from respkv.search.query_tree import Query
+from respkv.search.reducers import Reducer, parse_reducer
+
+KEY: Final = b"__key"
+SCORE: Final = b"__score"
+PROPERTIES_MAX: Final = 256
+"""Of LOAD, and the reducers of one GROUPBY."""
+KEYS_MAX: Final = 16
+"""Of one GROUPBY or SORTBY."""
+
+
+@dataclass(slots=True)
+class Compute:
+    """APPLY, or FILTER if it has no name."""
+
+    text: bytes
+    name: bytes | None
+    expression: Expression = dataclasses.field(init=False)
+    """Set by `plan`, because PARAMS may come last."""
+
+
+@dataclass(slots=True)
+class Group:
+    """GROUPBY."""
+
+    names: list[bytes]
+    reducers: list[Reducer]
+
+
+@dataclass(slots=True)
+class Arrange:
+    """SORTBY, LIMIT or both."""
+
+    keys: list[tuple[bytes, bool]]
+    """Each property, and whether it descends."""
+    offset: int
+    limit: int | None
+    has_limit: bool = False
+
+
+Step = Compute | Group | Arrange
+
+
+@dataclass(slots=True)
+class Pipeline:
+    """The steps of an aggregation."""
+
+    steps: list[Step] = dataclasses.field(default_factory=list)
+    loaded: dict[bytes, Loaded] = dataclasses.field(default_factory=dict)
+    """By name. After `plan`, also the fields that a step reads without LOAD."""
+    loads_all: bool = False
+    has_scores: bool = False
+    needs_documents: bool = False
+
+
+def parse_step(pipeline: Pipeline, definition: Definition, option: bytes, arguments: Arguments) -> bool:
+    """Parse an option if it is a step, and return whether it is."""
+    steps = pipeline.steps
+    if option == b"LOAD":
+        if any(isinstance(step, Group) for step in steps):
+            raise ClientError("LOAD cannot be applied after GROUPBY")
+        if arguments.skip(b"*"):
+            pipeline.loads_all = True
+        else:
+            for item in parse_loaded(definition, arguments.counted("LOAD", most=3 * PROPERTIES_MAX), "LOAD"):
+                pipeline.loaded.setdefault(item.name, item)
+        if len(pipeline.loaded) > PROPERTIES_MAX:
+            raise ClientError(f"LOAD is limited to {PROPERTIES_MAX} properties")
+    elif option == b"ADDSCORES":
+        pipeline.has_scores = True
+    elif option == b"APPLY":
+        text = arguments.word("APPLY")
+        steps.append(Compute(text, arguments.word("AS") if arguments.skip(b"AS") else text))
+    elif option == b"FILTER":
+        steps.append(Compute(arguments.word("FILTER"), None))
+    elif option == b"GROUPBY":
+        steps.append(_parse_group(arguments))
+    elif option == b"SORTBY":
+        steps.append(_parse_sort(arguments))
+    elif option == b"LIMIT":
+        last = steps[-1] if steps else None
+        if not isinstance(last, Arrange) or last.has_limit:
+            steps.append(last := Arrange([], 0, None))
+        last.offset, last.limit, last.has_limit = arguments.integer("LIMIT"), arguments.integer("LIMIT"), True
+    else:
+        return False
+    return True
+
+
+def _parse_group(arguments: Arguments) -> Group:
+    group = Group([name.removeprefix(b"@") for name in arguments.counted("GROUPBY", most=KEYS_MAX)], [])
+    while arguments.skip(b"REDUCE"):
+        if len(group.reducers) == PROPERTIES_MAX:
+            raise ClientError(f"GROUPBY is limited to {PROPERTIES_MAX} reducers")
+        group.reducers.append(parse_reducer(arguments))
+    names = [*group.names, *(reducer.name for reducer in group.reducers)]
+    for name in names:
+        if names.count(name) > 1:
+            raise ClientError(f"Property {quoted(name)} specified more than once")
+    return group
+
+
+def _parse_sort(arguments: Arguments) -> Arrange:
+    words = Arguments(arguments.counted("SORTBY", most=2 * KEYS_MAX))
+    keys = []
+    while words:
+        name = words.word("SORTBY").removeprefix(b"@")
+        keys.append((name, not words.skip(b"ASC") and words.skip(b"DESC")))
+    # Redis returns ten rows if neither MAX nor LIMIT says otherwise.
+    return Arrange(keys, 0, (arguments.integer("MAX") if arguments.skip(b"MAX") else 0) or 10)
+
+
+def plan(pipeline: Pipeline, definition: Definition, query: Query, parameters: Mapping[bytes, bytes]) -> None:
+    """Parse the expressions, and check that each property exists where it is read."""
+    computed = [step for step in pipeline.steps if isinstance(step, Compute)]
+    if sum(len(step.text) for step in computed) > EXPRESSION_BYTES_MAX:
+        raise ClientError(f"the expressions of a query are limited to {EXPRESSION_BYTES_MAX} bytes")
+    measured = {near.name for near in query.distances} | ({SCORE} if pipeline.has_scores else set())
+    known, is_grouped, tokens = measured | pipeline.loaded.keys(), False, 0
+
+    def need(names: Iterable[bytes]) -> None:
+        for name in names:
+            if name in known:
+                continue
+            field = definition.by_name.get(name)
+            if is_grouped or not (field or name == KEY or pipeline.loads_all):
+                raise ClientError(f"Property {quoted(name)} not loaded nor in {'pipeline' if is_grouped else 'schema'}")
+            pipeline.loaded[name] = Loaded(name, name, field, field.path if field else None)
+            known.add(name)
+
+    for step in pipeline.steps:
+        if isinstance(step, Compute):
+            step.expression = Expression(step.text, parameters)
+            tokens += step.expression.token_count
+            if tokens > TOKENS_MAX:
+                raise ClientError(f"the expressions of a query are limited to {TOKENS_MAX} tokens")
+            need(step.expression.names)
+            known |= set() if step.name is None else {step.name}
+        elif isinstance(step, Arrange):
+            need(name for name, _ in step.keys)
+        else:
+            need([*step.names, *(name for reducer in step.reducers for name in reducer.reads)])
+            known, is_grouped = {*step.names, *(reducer.name for reducer in step.reducers)}, True
+    pipeline.needs_documents = pipeline.loads_all or any(
+        item.field.kind == VECTOR if item.field else item.identifier != KEY and item.identifier not in measured
+        for item in pipeline.loaded.values()
+    )

@@ -1,0 +1,142 @@
+"""Holds the vectors of one field in one segment, and measures distances exactly.
+
+Rule: A distance depends on the two vectors alone, so that replicas agree. `numpy.vecdot` keeps this rule. A product of
+matrices does not: its rounding depends on the position of the row.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from respkv.search.definitions import NUMBER_BYTES, Space
+from respkv.search.effort import Effort, Sliced
+
+Vector = NDArray[np.floating[Any]]
+Floats = NDArray[np.float64]
+Rows = NDArray[np.intp]
+
+BLOCK_ROWS = 4096
+_BLOCK_BYTES_MAX: Final = 8 << 20
+_CACHED_BYTES: Final = 256 << 10
+_SENT_AS: Final = {"FLOAT32": "<f4", "FLOAT64": "<f8", "FLOAT16": "<f2", "INT8": "i1", "UINT8": "u1"}
+
+
+def held_as(space: Space) -> type[np.floating[Any]]:
+    """Return the type in memory. numpy has no fast products for the types below 32 bits."""
+    return np.float64 if space.number_type == "FLOAT64" else np.float32
+
+
+def vector_from_bytes(space: Space, blob: bytes) -> Vector:
+    """Raises ValueError if the size is wrong."""
+    size = space.dimensions * NUMBER_BYTES[space.number_type]
+    if len(blob) != size:
+        raise ValueError(f"vector blob size ({len(blob)}) does not match index's expected size ({size})")
+    if space.number_type == "BFLOAT16":
+        return (np.frombuffer(blob, "<u2").astype(np.uint32) << 16).view(np.float32)
+    sent = np.frombuffer(blob, _SENT_AS[space.number_type])
+    if space.number_type in {"FLOAT32", "FLOAT64"}:
+        return sent
+    with np.errstate(all="ignore"):
+        return sent.astype(np.float32)
+
+
+def vector_from_numbers(space: Space, numbers: list[Any]) -> Vector:
+    """Raises ValueError unless the list has the right count of numbers."""
+    if len(numbers) != space.dimensions or not set(map(type, numbers)) <= {float, int}:
+        raise ValueError(f"expected an array of {space.dimensions} numbers")
+    with np.errstate(all="ignore"):
+        return np.array(numbers, held_as(space))
+
+
+class VectorColumn:
+    """Vectors in blocks, by row. Only the first block grows by copying, so that a small index stays small."""
+
+    __slots__ = ("_block_rows", "_blocks", "_metric", "_row_bytes", "_squares", "_squares_known", "present")
+
+    def __init__(self, space: Space) -> None:
+        self._metric = space.metric
+        self._blocks: list[Vector] = [np.zeros((0, space.dimensions), held_as(space))]
+        self._row_bytes = space.dimensions * self._blocks[0].itemsize
+        self._block_rows = min(BLOCK_ROWS, _BLOCK_BYTES_MAX // self._row_bytes)
+        self._squares: Vector = np.zeros(0, held_as(space))
+        """The squared length of each vector. A query computes those that are missing, many at a time."""
+        self._squares_known = 0
+        self.present = bytearray()
+
+    def add(self, vector: Vector | None) -> int:
+        """Append a row, and return the bytes that it takes."""
+        number, place = divmod(len(self.present), self._block_rows)
+        blocks = self._blocks
+        if number == len(blocks):
+            blocks.append(np.zeros((self._block_rows, blocks[0].shape[1]), blocks[0].dtype))
+        elif place == len(blocks[number]):
+            grown = np.zeros((min(2 * place + 1, self._block_rows), blocks[0].shape[1]), blocks[0].dtype)
+            grown[:place] = blocks[0]
+            blocks[0] = grown
+        if vector is not None:
+            blocks[number][place] = vector
+        self.present.append(vector is not None)
+        return self._row_bytes + 5
+
+    def get(self, row: int) -> Vector | None:
+        number, place = divmod(row, self._block_rows)
+        return self._blocks[number][place] if self.present[row] else None
+
+    def release(self) -> bool:
+        """Free one block. Returns whether there was one."""
+        return bool(self._blocks) and self._blocks.pop() is not None
+
+    def distances(self, target: Vector, rows: Rows, effort: Effort) -> Sliced[Floats]:
+        """Return the distances of some rows, which are in ascending order and have vectors."""
+        sums = np.empty(len(rows), self._squares.dtype)
+        size = self._block_rows
+        ends = rows.searchsorted(np.arange(size, size * len(self._blocks) + 1, size)).tolist()
+        start = 0
+        for number, end in enumerate(ends):
+            if end == start:
+                continue
+            block, first = self._blocks[number], number * size
+            span = int(rows[end - 1]) - first + 1
+            if end - start == span:
+                sums[start:end] = self._sums(block[:span], target)
+            elif 3 * (end - start) > span:
+                sums[start:end] = self._sums(block[:span], target)[rows[start:end] - first]
+            else:
+                sums[start:end] = self._sums(block[rows[start:end] - first], target)
+            cost = min(span, 3 * (end - start)) * (self._row_bytes // (4 if self._metric == "L2" else 8) + 20)
+            start = end
+            if effort.spend(10_000 + cost):
+                yield
+        if self._metric == "COSINE" and len(rows):
+            yield from self._learn_squares(int(rows[-1]) + 1, effort)
+        with np.errstate(all="ignore"):
+            if self._metric == "COSINE":
+                sums /= np.sqrt(self._squares[rows]) * np.sqrt(np.vecdot(target, target))
+            return (sums if self._metric == "L2" else 1 - sums).astype(np.float64)
+
+    def _sums(self, vectors: Vector, target: Vector) -> Vector:
+        """Return the inner products, or for L2 the squared distances."""
+        with np.errstate(all="ignore"):
+            if self._metric != "L2":
+                products: Vector = np.vecdot(vectors, target)
+                return products
+            # Lengths and one product would be faster, but would lose the small distances to rounding.
+            sums = np.empty(len(vectors), vectors.dtype)
+            step = max(1, _CACHED_BYTES // self._row_bytes)
+            for start in range(0, len(vectors), step):
+                differences = vectors[start : start + step] - target
+                np.vecdot(differences, differences, out=sums[start : start + step])
+            return sums
+
+    def _learn_squares(self, count: int, effort: Effort) -> Sliced[None]:
+        while self._squares_known < count:
+            number, place = divmod(self._squares_known, self._block_rows)
+            vectors = self._blocks[number][place : len(self.present) - number * self._block_rows]
+            with np.errstate(all="ignore"):
+                self._squares = np.concatenate((self._squares, np.vecdot(vectors, vectors)))
+            self._squares_known = len(self._squares)
+            if effort.spend(10_000 + vectors.nbytes // 8):
+                yield
