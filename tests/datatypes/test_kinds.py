@@ -277,6 +277,7 @@ SAMPLES = {
     "stream": Sample("XADD {k} {n}-1 f v", "XRANGE {k} - +", "stream", wrong=(b"e", b"")),
     "string": Sample("SETBIT {k} {n} 1", "GET {k}", "raw", "INCRBY {k} {n}", (b"e", b"")),
     "MBbloom--": Sample("BF.ADD {k} e{n}", "DUMP {k}", "raw", wrong=(b"e", b""), counts=True),
+    "ReJSON-RL": Sample('JSON.MERGE {k} $ {{"e{n}":{n}}}', "JSON.GET {k}", "raw", wrong=(b"", b"no link")),
     "Votes": Sample("VOTE.ADD {k} e{n} {n}", "VOTE.SCAN {k} 0", "raw", "VOTE.ADD {k} x {n}", (b"e", b"text")),
     "note": Sample("NOTE.ADD {k} e{n}", "NOTE.GET {k}", "raw", wrong=(b"e", b"")),
 }
@@ -338,8 +339,8 @@ def test_a_deletion_between_deltas_that_have_overtaken_each_other(name: str) -> 
     deleter.receive(writer.sent[1])
     deleter.do("DEL k")
     exchange(writer, deleter)
-    # The deletion has seen the third element. But a line of a note is early without its note.
-    kept = (2, 3) if name == "note" else (2,)
+    # The deletion has seen the third element. But a line or a member is early without its note or document.
+    kept = (2, 3) if name in {"note", "ReJSON-RL"} else (2,)
     # The second write of a bitmap or a small filter has replaced its first one.
     expected = after(name, [] if name in {"string", "MBbloom--"} else lines(SAMPLES[name].add, *kept))
     assert shown(writer, name) == shown(deleter, name) == expected
