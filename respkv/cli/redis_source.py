@@ -21,7 +21,8 @@ from respkv.cli.connection import UnreachableError
 from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode, batched, is_unknown
 from respkv.cli.tally import ONLY_NEWEST, Tally
 from respkv.config.quoting import printable
-from respkv.datatypes.kinds.base import Kind, Pieces
+from respkv.datatypes.dumps import rereading_for
+from respkv.datatypes.kinds.base import Kind, Pieces, Rereading
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb.encoding import sealed
 from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
@@ -97,10 +98,8 @@ class KeyReader:
         for batch in batched(sizes, sizes.__getitem__, BATCH_BYTES_MAX):
             small = [key for key in batch if sizes[key] <= PIECE_BYTES]
             items = self._dump_in_scripts(small) if self._runs_scripts else {}
-            yield [
-                *filter(None, items.values()),
-                *self._dump_between_expiries([key for key in batch if key not in items]),
-            ]
+            others = self._between_expiries([key for key in batch if key not in items], b"DUMP")
+            yield self._readable([*filter(None, items.values()), *others])
             if self._keeps_siblings:
                 self._note_siblings(batch)
 
@@ -132,9 +131,23 @@ class KeyReader:
                 )
         return items
 
-    def _dump_between_expiries(self, keys: list[bytes]) -> Iterator[Item]:
+    def _readable(self, items: list[Item]) -> list[Item | Large]:
+        """Read the values again whose payloads have a version that respkv does not know, if their type has a way."""
+        found: list[Item | Large] = []
+        again: dict[Rereading, list[bytes]] = {}
+        for item in items:
+            if (way := rereading_for(item.payload)) is None:
+                found.append(item)
+            else:
+                again.setdefault(way, []).append(item.key)
+        for way, keys in again.items():
+            read = self._between_expiries(keys, way.verb)
+            found += [item._replace(payload=sealed(way.dump(item.payload))) for item in read]
+        return found
+
+    def _between_expiries(self, keys: list[bytes], reading: bytes) -> Iterator[Item]:
         """Read the expiry before and after each value, and again if the key has gained or lost it meanwhile."""
-        verbs = (self._expiry_verb, b"DUMP", self._expiry_verb)
+        verbs = (self._expiry_verb, reading, self._expiry_verb)
         for _ in range(READS_MAX):
             if not keys:
                 return

@@ -10,7 +10,7 @@ import struct
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from respkv.datatypes.kinds.base import Kind
+from respkv.datatypes.kinds.base import Kind, Rereading
 from respkv.datatypes.kinds.strings import dump_string
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb.encoding import Reader, opened, sealed
@@ -60,9 +60,17 @@ def _type_in(payload: bytes) -> int | str:
     return payload[0]
 
 
+def rereading_for(payload: bytes) -> Rereading | None:
+    """Return how to ask a server for a value again, if respkv has its type but cannot read this version of it."""
+    kind = KINDS.by_reader.get(_type_in(payload))
+    return None if kind is None else kind.rereading_for(payload)
+
+
 def why_refused(payload: bytes) -> str:
     """Explain why `restored` has refused a payload. RESTORE itself only says what Redis says."""
     number = _type_in(payload)
+    if rereading_for(payload) is not None:
+        return f"respkv cannot read this version of module {number}. `respkv import` copies it from a running server"
     if number in KINDS.by_reader:
         return "the value is damaged or too large, or a node is too old to read it"
     what = f"module {number}" if isinstance(number, str) else f"type {number} of the RDB format"

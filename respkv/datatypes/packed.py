@@ -32,9 +32,9 @@ from respkv.datatypes.elements.numbers import DECIMALS
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.elements.receipts import RECEIPTS, remainder
 from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.kinds.table import COLLECTION_FORMS, first_kind
+from respkv.datatypes.kinds.table import COLLECTION_FORMS, KINDS, first_kind
 from respkv.datatypes.packed_totals import after_increment, last_interval
-from respkv.datatypes.types.unions import BASE, PACKED_BYTES_MAX, string_of
+from respkv.datatypes.types.unions import BASE, string_of
 from respkv.resp.numbers import digits, end_of_number, read_integer
 from respkv.versions.records import (
     ACTOR_AT,
@@ -329,7 +329,7 @@ def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FL
         or has_timer(record)
     ):
         return None
-    if len(elements) + len(delta) > (PACKED_BYTES_MAX if delta[TYPE_AT] == STRING else sections.BYTES_MAX):
+    if len(elements) + len(delta) > packed_bytes_max(delta[TYPE_AT] or (record[TYPE_AT] if record else 0)):
         return None
     if _begins_with_many_cells(elements):
         return None
@@ -368,6 +368,11 @@ def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FL
         delta[INTERVAL_LAST_AT:FIRST_INTERVAL_END],
         _encode((parts, [])),
     )
+
+
+def packed_bytes_max(kind: int) -> int:
+    """Return how long a packed collection of a type may be after a change. 0 stands for one without elements."""
+    return KINDS.all[kind].packed_bytes_max() if kind else sections.BYTES_MAX
 
 
 def _merged_among_others(record: bytes, elements: bytes, delta: bytes) -> bytes | None:

@@ -17,7 +17,10 @@ from respkv.cli.redis_node import Command, RedisNode
 from respkv.cli.redis_source import Item, KeyReader, Large, LeftOutError
 from respkv.cli.redis_target import Writer
 from respkv.cli.tally import Tally
+from respkv.datatypes.dumps import restored, why_refused
+from respkv.datatypes.kinds.documents import MODULE_ID
 from respkv.datatypes.kinds.lists import LIST_KIND
+from respkv.datatypes.rdb.encoding import length, sealed
 
 
 class RecordingNode(RedisNode):
@@ -129,3 +132,13 @@ def test_failures_are_named_as_text_and_up_to_a_limit(
         r"  \x1b[2J\n4",
         "7 were not copied, too many to name them all",
     ]
+
+
+def test_a_document_in_a_version_that_respkv_cannot_read_is_fetched_as_json() -> None:
+    """Redis 8.8 dumps version 4. The key gains an expiry while it is read again."""
+    binary = sealed(b"\x07" + length(MODULE_ID + 1) + b"\x05\x03abc\x00")
+    node = ScriptedNode([-1, binary, -1, -1, b"[1]", 500, 499, b'{"a": 2}', 498])
+    ((item,),) = KeyReader(node, Tally("copied"), expiry=b"PTTL").read(None, None)
+    assert isinstance(item, Item)
+    assert (item.expiry, restored(item.payload).elements) == (498, b'{"a":2}')
+    assert "`respkv import` copies it from a running server" in why_refused(binary)

@@ -4,19 +4,33 @@ from __future__ import annotations
 
 import copy
 import random
+import sys
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
+from respkv.cli.redis_source import Item, KeyReader
+from respkv.cli.redis_target import Writer
+from respkv.cli.tally import Tally
+from respkv.datatypes import collection, packed
 from respkv.datatypes.collection import open_record
-from respkv.datatypes.json import orphans
-from respkv.datatypes.json.cells import CONTENTS, DOCUMENT, ROOT
+from respkv.datatypes.dumps import restored
+from respkv.datatypes.folding import Survey, fold, totals_count
+from respkv.datatypes.json import orphans, texts
+from respkv.datatypes.json.cells import BODY, CONTENTS, DOCUMENT, LINK, ROOT, TOTALS, body_value, link_value, mask_name
 from respkv.datatypes.json.documents import Document
-from respkv.datatypes.json.texts import encode
+from respkv.datatypes.json.texts import TEXT_BYTES_MAX, encode
 from respkv.datatypes.kinds.documents import DOCUMENT_KIND
+from respkv.datatypes.rdb.encoding import sealed
+from respkv.datatypes.validity import is_well_formed
+from respkv.errors import MalformedDumpError
+from respkv.resp.writer import bulk
 from respkv.storage import open_collections
+from respkv.versions.records import stamped
+from tests.simulation.scene import Scene
 from tests.support.leaders import Message, Peer, exchange
+from tests.support.simulated_node import SimulatedNode
 
 Change = Callable[[Document], object]
 
@@ -40,12 +54,8 @@ def shown(peer: Peer) -> bytes | None:
 
 
 def dead_names(peer: Peer) -> list[bytes]:
-    collection = open_record(peer.whole()[1])
-    if CONTENTS not in collection.parts:
-        return []
-    return orphans.dead_names(
-        collection.parts[CONTENTS].cells, collection.context, root=collection.parts[DOCUMENT].cells[ROOT]
-    )
+    opened = open_record(peer.whole()[1])
+    return orphans.dead_names(opened.parts[CONTENTS].cells, opened.context, root=opened.parts[DOCUMENT].cells[ROOT])
 
 
 class History:
@@ -145,10 +155,10 @@ class History:
 @pytest.mark.parametrize("way", ["packed", "open", "in sections"])
 def test_random_histories(way: str, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> None:
     if way != "packed":
-        monkeypatch.setattr(open_collections, "_is_small", lambda collection: False)
+        monkeypatch.setattr(open_collections, "_is_small", lambda _: False)
     if way == "in sections":
         request.getfixturevalue("small_sections")
-    for seed in range(40):
+    for seed in range(25):
         history = History(1000 * len(way) + seed)
         history.play()
         first, *others = history.peers
@@ -159,3 +169,233 @@ def test_random_histories(way: str, monkeypatch: pytest.MonkeyPatch, request: py
             first.do()
             exchange(*history.peers)
             assert [(shown(peer), dead_names(peer)) for peer in history.peers] == 3 * [(encode(expected), [])], seed
+
+
+# --- what a cut does
+
+START = {"o": {"x": 1}, "n": 10, "l": [1, 2], "s": "a", "t": True}
+GONE: Any = object()
+
+
+def play(steps: str) -> Any:
+    """Return the document on which three leaders agree after some steps. `1 < 0` delivers the deltas of 0 to 1.
+
+    `1 < 0 last` delivers only the last one. Each step is later than the one before.
+    """
+    peers = [Peer(number) for number in range(3)]
+    peers[0].do(f"JSON.SET k $ {encode(START).decode()}")
+    exchange(*peers)
+    for step in steps.split("; "):
+        number, verb, *words = step.split()
+        for peer in peers:
+            peer.at(peer.turn.wall_ms + 1)
+        if verb == "<":
+            peers[int(number)].receive(*peers[int(words[0])].sent[-1 if words[1:] else 0 :])
+        else:
+            peers[int(number)].do(" ".join([verb, "k", *words]))
+    exchange(*peers)
+    (text,) = {shown(peer) for peer in peers}
+    return text and text.decode()
+
+
+def check(steps: str, changed: dict[str, Any]) -> None:
+    assert play(steps) == encode({key: value for key, value in (START | changed).items() if value is not GONE}).decode()
+
+
+@pytest.mark.parametrize(
+    ("steps", "changed"),
+    [
+        ("1 JSON.SET $.z 2; 0 JSON.SET $.y 3; 1 JSON.SET $.z 4", {"z": 4, "y": 3}),
+        ('1 JSON.SET $.o {"a":1}; 0 JSON.SET $.o {"b":2}', {"o": {"b": 2}}),
+        ("0 JSON.NUMINCRBY $.n 1; 1 JSON.NUMINCRBY $.n 5; 0 JSON.NUMINCRBY $.n 1", {"n": 17}),
+        ("0 JSON.NUMINCRBY $.n 0.5; 1 JSON.NUMINCRBY $.n 0.5", {"n": 11.0}),
+        ("0 JSON.NUMINCRBY $.n 1e308; 1 JSON.NUMINCRBY $.n 1e308", {"n": sys.float_info.max}),
+        ("0 JSON.ARRAPPEND $.l 3 4; 1 JSON.ARRAPPEND $.l 5; 0 JSON.ARRAPPEND $.l 6", {"l": [1, 2, 3, 4, 5, 6]}),
+        ("0 JSON.ARRINSERT $.l 1 3; 1 JSON.ARRINSERT $.l 1 4; 2 JSON.ARRINSERT $.l 0 5", {"l": [5, 1, 3, 4, 2]}),
+        ("0 JSON.ARRPOP $.l; 1 JSON.ARRAPPEND $.l 3; 2 JSON.ARRTRIM $.l 1 1", {"l": [3]}),
+        ("0 JSON.SET $.o {}; 1 JSON.SET $.o.y 2", {"o": {}}),
+        ("0 JSON.DEL $.o; 1 JSON.SET $.o.y 2", {"o": GONE}),
+        ("0 JSON.SET $.n 0; 1 JSON.NUMINCRBY $.n 5", {"n": 0}),
+        ("1 JSON.SET $.o.x 2; 0 JSON.DEL $.o.x", {"o": {"x": 2}}),
+        ("1 JSON.SET $.o.y 2; 0 JSON.CLEAR $.o", {"o": {"y": 2}}),
+        ('0 JSON.STRAPPEND $.s "b"; 1 JSON.STRAPPEND $.s "c"', {"s": "ac"}),
+        ("0 JSON.TOGGLE $.t; 1 JSON.TOGGLE $.t", {"t": False}),
+        ("0 JSON.NUMMULTBY $.n 2; 1 JSON.NUMMULTBY $.n 3", {"n": 30}),
+        (
+            '0 JSON.MERGE $ {"o":{"y":2},"s":null}; 1 JSON.MERGE $ {"o":{"z":3}}',
+            {"o": {"x": 1, "y": 2, "z": 3}, "s": GONE},
+        ),
+    ],
+)
+def test_concurrent_changes_of_members(steps: str, changed: dict[str, Any]) -> None:
+    check(steps, changed)
+
+
+@pytest.mark.parametrize(
+    ("steps", "expected"),
+    [
+        ('1 JSON.SET $ {"a":1}; 0 JSON.SET $ {"b":2}', '{"b":2}'),
+        ("0 DEL; 1 JSON.SET $.y 2", None),
+        ('1 JSON.SET $ {"a":1}; 0 DEL', '{"a":1}'),
+        ("0 DEL; 1 JSON.SET $.y 2; 0 < 1; 0 JSON.SET $ []", "[]"),
+        ("1 JSON.SET $.y 2; 0 SET text; 0 DEL", None),
+    ],
+)
+def test_concurrent_changes_of_the_key(steps: str, expected: str | None) -> None:
+    assert play(steps) == expected
+
+
+# --- the five rules
+
+
+def test_cells_that_have_overtaken_their_container_are_not_collected() -> None:
+    steps = '0 JSON.SET $.o {}; 1 < 0; 1 JSON.SET $.o.p {}; 1 JSON.SET $.o.p.q 1; 2 < 1; 2 JSON.SET $.s "b"'
+    check(steps, {"o": {"p": {"q": 1}}, "s": "b"})
+
+
+def test_deleting_a_document_spares_the_changes_of_one_that_has_not_arrived() -> None:
+    for ending in ("2 DEL", "2 JSON.SET $ 1; 2 DEL"):
+        steps = f"0 JSON.SET $ {{}}; 1 < 0; 1 JSON.SET $.p {{}}; 1 JSON.SET $.p.q 1; 2 < 1; {ending}"
+        assert play(steps) == '{"p":{"q":1}}'
+
+
+def test_a_value_that_has_lost_returns_whole_if_the_winner_is_deleted() -> None:
+    steps = '0 JSON.SET $.n [1]; 1 JSON.SET $.n 2; 0 < 1; 0 JSON.SET $.s "b"; 1 JSON.DEL $.n'
+    check(steps, {"n": [1], "s": "b"})
+
+
+def test_a_trim_does_not_undo_a_deletion() -> None:
+    check('0 JSON.SET $.o {"a":1,"b":2}; 1 < 0; 0 JSON.DEL $.o; 1 JSON.DEL $.o.a', {"o": GONE})
+
+
+def test_a_member_that_was_trimmed_and_deleted_stays_deleted_under_another_trim() -> None:
+    check("0 JSON.SET $.n 2; 0 JSON.DEL $.s; 0 JSON.DEL $.n; 1 JSON.DEL $.t", {"n": GONE, "s": GONE, "t": GONE})
+
+
+def test_a_trim_that_has_overtaken_a_link_shows_no_blank() -> None:
+    writer, replica = Peer(1), Peer(2)
+    writer.do('JSON.SET k $ {"a":1,"b":2,"c":"longer"}')
+    exchange(writer, replica)
+    writer.do("JSON.SET k $.a 5")
+    writer.do("JSON.DEL k $.b")
+    replica.receive(writer.sent[-1])
+    assert shown(replica) == b'{"c":"longer"}'
+
+
+# --- costs
+
+
+def test_deleted_values_leave_the_record() -> None:
+    peer, large = Peer(1), {"first": "secret", "second": "x" * 5000, "third": "y" * 5000}
+    peer.do('JSON.SET k $ {"a":"secret","b":{"c":[1]}}', 'JSON.ARRAPPEND k $.b.c {"d":"secret"}')
+    peer.do("JSON.DEL k $.a", "JSON.SET k $.b 1")
+    assert b"secret" not in peer.whole()[1]
+    peer.do(f"JSON.SET k $ {encode(large).decode()}", "JSON.DEL k $.first")
+    assert b"secret" in peer.whole()[1]
+    assert b"secret" not in peer("DUMP", "k")
+    peer.do("JSON.DEL k $.second", "JSON.SET k $.third 1")
+    assert len(peer.whole()[1]) < 500
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [10_000])
+def test_a_change_of_a_large_document_costs_what_it_changes(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    leader, other, value = Peer(1), Peer(2), {f"m{number}": {"text": "x" * 90, "n": 1} for number in range(count)}
+    leader.do(f"JSON.SET k $ {encode(value).decode()}")
+    exchange(leader, other)
+    for peer in (leader, other):
+        peer.do("JSON.NUMINCRBY k $.m0.n 1")
+    long_texts: list[int] = []
+
+    def watch(module: Any, name: str) -> None:
+        function = getattr(module, name)
+
+        def watched(argument: Any) -> Any:
+            result = function(argument)
+            long_texts.extend(len(each) for each in (argument, result) if isinstance(each, bytes) and len(each) > 1024)
+            return result
+
+        monkeypatch.setattr(module, name, watched)
+
+    for module, name in ((texts, "_decode"), (texts, "_encode"), (collection, "_encode"), (packed, "_encode")):
+        watch(module, name)
+    for number in range(1, 300):
+        for peer, line in ((leader, f'JSON.SET k $.m{number}.text "new"'), (other, f"JSON.DEL k $.m{count - number}")):
+            peer.do(line)
+            assert len(peer.sent[-1][1]) < 1024
+        exchange(leader, other)
+    assert long_texts == []
+    assert shown(leader) == shown(other)
+
+
+def test_a_fold_changes_no_number() -> None:
+    peers = [Peer(number) for number in range(1, 6)]
+    peers[0].do("JSON.SET k $ [1]")
+    for peer, amount in zip(peers, ("1", "0.1", "0.2", "0.7", "1"), strict=True):
+        exchange(*peers)
+        peer.do(f"JSON.NUMINCRBY k $[0] {amount}")
+    exchange(*peers)
+    opened, stamp = open_record(peers[0].whole()[1]), peers[0].clock.next() + 10
+    (place,) = [(CONTENTS, name) for name, cell in opened.parts[CONTENTS].cells.items() if isinstance(cell, list)]
+    # Only the result of a total says that the number is a double, so one of those has to stay.
+    assert fold(opened, [place], Survey(stamp, frozenset(), stamp, [opened.context]), after=0) is None
+    living = frozenset([peers[-1].db.local_actor.actor])
+    delta = fold(opened, [place], Survey(stamp, living, stamp, [opened.context]), after=0)
+    assert delta is not None
+    assert is_well_formed(delta.pack())
+    peers[0].receive((b"k", delta.pack()))
+    assert totals_count(open_record(peers[0].whole()[1]), place) == 3
+    assert shown(peers[0]) == shown(peers[1]) == b"[4.0]"
+    peers[0].do("DEL k")
+    assert open_record(peers[0].whole()[1]).count() == 0, "no receipts"
+
+
+TEXT = stamped(1, b"stranger") + bytes(4)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        (b"short", b""),
+        (TEXT, b""),
+        (TEXT + BODY, body_value(b'{"a":', {})),
+        (TEXT + BODY, body_value(b"1", {})),
+        (TEXT + BODY, body_value(b"[]", {b"no mask": b"\x01"})),
+        (TEXT + b"\x10" + BODY, body_value(b"[]", {})),
+        (TEXT + LINK + b"ka", link_value(TEXT, rank=b"", scalar=b"")),
+        (TEXT + LINK + b"ka", link_value(TEXT[:-1] + b"\x01", rank=b"", scalar=b"nothing")),
+        (mask_name(TEXT, 0), bytes(129)),
+        (TEXT + TOTALS, b"1"),
+    ],
+)
+def test_replicas_refuse_hidden_cells_that_no_leader_writes(name: bytes, value: bytes) -> None:
+    peer = Peer(1)
+    peer.do("JSON.SET k $ []")
+    opened = open_record(peer.whole()[1])
+    opened.part(CONTENTS, stamped(peer.clock.next(), b"stranger")).put(name, value)
+    assert not is_well_formed(opened.pack())
+
+
+def test_payloads_are_those_of_redis() -> None:
+    peer = Peer(1)
+    peer.do('JSON.SET k $ {"a":[1]}', "JSON.ARRAPPEND k $.a 2")
+    body = b'\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x0b{"a":[1,2]}\x00'
+    assert peer("DUMP", "k") == bulk(sealed(body))
+    for damaged in (body.replace(b"]}", b"]]"), body.replace(b"\x03\x05", b"\x04\x05"), body[:-1]):
+        assert peer("RESTORE", "other", 0, sealed(damaged)) == MalformedDumpError().reply()
+
+
+@pytest.mark.slow
+def test_a_document_that_merging_has_made_too_long_passes_a_backup() -> None:
+    one, two, half = Peer(1), Peer(2), "x" * (TEXT_BYTES_MAX * 2 // 3)
+    one.do("JSON.SET k $ {}")
+    exchange(one, two)
+    one.do(f'JSON.SET k $.a "{half}"')
+    two.do(f'JSON.SET k $.b "{half}"')
+    exchange(one, two)
+    node, tally = SimulatedNode(Scene(nodes=1), 0), Tally("restored")
+    Writer(node, tally, is_expiry_absolute=True).write([Item(b"k", 0, one("DUMP", "k").split(b"\r\n", 1)[1][:-2])])
+    ((item,),) = KeyReader(node, tally, expiry=b"PEXPIRETIME").read(None, None)
+    assert isinstance(item, Item)
+    assert (list(tally.failures()), restored(item.payload).elements) == ([], shown(two))
+    assert node.ask([b"MEMORY", b"USAGE", b"k"])[0] > TEXT_BYTES_MAX

@@ -41,7 +41,7 @@ def json_set(db: Keyspace, words: list[bytes]) -> bytes:
             raise too_large()
         if mode and (db.read(key, DOCUMENT_KIND) is None) == (mode == b"XX"):
             return db.nil
-        db.write(key, DOCUMENT_KIND).replace(text, value)
+        db.write(key, DOCUMENT_KIND).replace(text)
         return OK
     draft = Draft(db, key, db.read(key, DOCUMENT_KIND))
     if not note_set(draft, path, value, search=Search(), mode=mode):

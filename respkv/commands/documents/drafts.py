@@ -109,7 +109,7 @@ class Draft:
             self.exists, self._document = True, None
             self._growth_bytes = self._written_bytes = len(text)
             self._unseen, self._changes = [(location, value)], []
-            self._changes.append(lambda document: document.replace(text, value))
+            self._changes.append(lambda document: document.replace(text))
 
     def add_member(self, location: Location, value: Json) -> None:
         """Add a member to an object."""

@@ -120,9 +120,9 @@ class Document:
 
     # --- changes
 
-    def replace(self, text: bytes, value: Json) -> None:
-        """Replace the document, or create it. `text` is `encode(value)`."""
-        root, is_container = self._root(), isinstance(value, (dict, list))
+    def replace(self, text: bytes) -> None:
+        """Replace the document, or create it. The text is what `encode` has returned."""
+        root, is_container = self._root(), text.startswith((b"[", b"{"))
         text_id = root.new_text_id()
         root.put(ROOT, link_value(text_id, rank=b"", scalar=b"" if is_container else text))
         if is_container or CONTENTS in self._parts.parts:
@@ -135,7 +135,7 @@ class Document:
     def set(self, location: Location, value: Json) -> None:
         """Replace a value, or add a member to an object."""
         if not location:
-            self.replace(encode(value), value)
+            self.replace(encode(value))
             return
         contents = self._begin()
         container, slot = self._find(location)

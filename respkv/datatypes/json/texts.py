@@ -40,9 +40,9 @@ def too_deep() -> ClientError:
     return ClientError(f"recursion limit exceeded: a JSON document can have at most {DEPTH_MAX} levels")
 
 
-def decode(text: bytes) -> Json:
+def decode(text: bytes, *, bytes_max: int = TEXT_BYTES_MAX) -> Json:
     """Return the value of a client's text. Raises ClientError if it is malformed, too long or too deep."""
-    if len(text) > TEXT_BYTES_MAX:
+    if len(text) > bytes_max:
         raise too_large()
     try:
         value = _decode(text)

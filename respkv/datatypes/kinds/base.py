@@ -12,8 +12,9 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sized
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
 
+from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import NO_VERSION, Cell
 from respkv.datatypes.elements.numbers import Numbers
@@ -43,6 +44,10 @@ class PartKind(ABC):
         """Whether its cells are in the order of their names. If not, they are in the order of hashes."""
         self.numbers = numbers
         """How its totals are written, or None if it is never incremented. Replicas refuse totals then."""
+
+    def packed_bytes_max(self) -> int:
+        """Return the length above which a key of this type stays open between changes, although it has few cells."""
+        return sections.BYTES_MAX
 
     @abstractmethod
     def new_part(self, cells: Cells) -> Part:
@@ -102,6 +107,15 @@ class Pieces(ABC, Generic[V]):
         return words
 
 
+class Rereading(NamedTuple):
+    """How an import gets a value whose payload has a version that respkv cannot read."""
+
+    verb: bytes
+    """A command that takes the key and returns one string."""
+    dump: Callable[[bytes], bytes]
+    """Returns what `Kind.dump` would, given that string."""
+
+
 class Kind(PartKind, Generic[P, V]):
     """A type that clients see."""
 
@@ -159,6 +173,10 @@ class Kind(PartKind, Generic[P, V]):
 
         None means that it has to be read with DUMP. Only a type without `pieces` is asked.
         """
+        return None
+
+    def rereading_for(self, payload: bytes) -> Rereading | None:
+        """Return another way to get a value from its server, if the `readers` do not know the version of a payload."""
         return None
 
     def part_in(self, parts: Parts) -> P:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
 
 from respkv import formats
 from respkv.datatypes.elements.causal_context import CausalContext
@@ -13,9 +13,9 @@ from respkv.datatypes.json import orphans
 from respkv.datatypes.json.cells import CONTENTS, DOCUMENT, ROOT, is_content, is_link, links_in
 from respkv.datatypes.json.documents import Document
 from respkv.datatypes.json.parts import Contents, Root
-from respkv.datatypes.json.texts import Json, decode, encode
+from respkv.datatypes.json.texts import TEXT_BYTES_MAX, decode, encode
 from respkv.datatypes.json.totals import NUMBERS
-from respkv.datatypes.kinds.base import HiddenKind, Kind, PartKind
+from respkv.datatypes.kinds.base import HiddenKind, Kind, PartKind, Rereading
 from respkv.datatypes.rdb.encoding import Reader, length, string
 from respkv.datatypes.rdb.layouts import MODULE_VALUE
 from respkv.errors import ClientError, MalformedDumpError
@@ -23,17 +23,14 @@ from respkv.errors import ClientError, MalformedDumpError
 MODULE_NAME: Final = "ReJSON-RL"
 MODULE_ID: Final = 0x45E25238DF912C03
 """The name, and version 3: one string with the JSON. Redis 8.8 writes a binary version 4, and still reads this one."""
+RESTORED_BYTES_MAX: Final = 8 * TEXT_BYTES_MAX
+"""Merging can make a document longer than commands would, and a backup has to bring it back."""
+PACKED_BYTES_MAX: Final = 16 << 10
+"""A longer document stays open, so that a change neither copies nor decodes it again."""
 _STRING_FIELD: Final = 5
 _END: Final = 0
 _BYTES_PER_MEMBER: Final = 100
 """RESTORE takes about as long for so much JSON as for a member of a set."""
-
-
-class Whole(NamedTuple):
-    """The document in a payload."""
-
-    text: bytes
-    value: Json
 
 
 def dump_text(text: bytes) -> bytes:
@@ -41,21 +38,21 @@ def dump_text(text: bytes) -> bytes:
     return b"%c%b%c%b%c" % (MODULE_VALUE, length(MODULE_ID), _STRING_FIELD, string(text), _END)
 
 
-def _read(reader: Reader) -> Whole:
+def _read(reader: Reader) -> bytes:
     if reader.length() != MODULE_ID or reader.length() != _STRING_FIELD:
         raise MalformedDumpError
     source = reader.string()
     if reader.length() != _END:
         raise MalformedDumpError
     try:
-        value = decode(source)
+        value = decode(source, bytes_max=RESTORED_BYTES_MAX)
     except ClientError:
         raise MalformedDumpError from None
-    return Whole(encode(value), value)
+    return encode(value)
 
 
-class DocumentKind(Kind[Document, Whole]):
-    """DUMP, RESTORE and copies take the document as it is shown, and write it as one text."""
+class DocumentKind(Kind[Document, bytes]):
+    """The value in a payload is compact JSON. DUMP and copies take the document as it is shown, as one text."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -75,6 +72,9 @@ class DocumentKind(Kind[Document, Whole]):
     def are_valid(self, cells: dict[bytes, Cell]) -> bool:
         return len(cells) == 1 and ROOT in cells and all(is_link(link, above=b"") for link in links_in(cells[ROOT]))
 
+    def packed_bytes_max(self) -> int:
+        return PACKED_BYTES_MAX
+
     def for_reading(self, parts: Parts, now_ms: int) -> Document | None:
         document = Document(parts)
         return document if document.exists() else None
@@ -88,16 +88,19 @@ class DocumentKind(Kind[Document, Whole]):
     def dump(self, part: Document, seen: CausalContext) -> bytes:
         return dump_text(part.text())
 
-    def restore(self, value: Whole, part: Document) -> None:
-        part.replace(value.text, value.value)
+    def restore(self, value: bytes, part: Document) -> None:
+        part.replace(value)
 
-    def restore_cost(self, value: Whole) -> int:
-        return 1 + len(value.text) // _BYTES_PER_MEMBER
+    def restore_cost(self, value: bytes) -> int:
+        return 1 + len(value) // _BYTES_PER_MEMBER
+
+    def rereading_for(self, payload: bytes) -> Rereading | None:
+        return None if Reader(payload, 1).length() == MODULE_ID else Rereading(b"JSON.GET", dump_text)
 
     def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
         document = self.for_reading(source, now_ms)
         if document is not None:
-            Document(target).replace(document.text(), document.value())
+            Document(target).replace(document.text())
 
 
 class ContentKind(HiddenKind):

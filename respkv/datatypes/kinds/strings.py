@@ -15,7 +15,15 @@ from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import Kind
 from respkv.datatypes.rdb.encoding import Reader, string
-from respkv.datatypes.types.unions import BASE, StringView, are_of_string, copy_union, string_of, view_of
+from respkv.datatypes.types.unions import (
+    BASE,
+    PACKED_BYTES_MAX,
+    StringView,
+    are_of_string,
+    copy_union,
+    string_of,
+    view_of,
+)
 from respkv.errors import NotAnIntegerError
 from respkv.resp.numbers import parse_integer
 from respkv.versions.records import STRING
@@ -46,6 +54,9 @@ class StringKind(Kind[Part, list[bytes]]):
     def cells_of(self, value: list[bytes]) -> Iterable[tuple[bytes, bytes]]:
         """Return the pieces of a bitmap."""
         return StringView(value[0]).pieces().items()
+
+    def packed_bytes_max(self) -> int:
+        return PACKED_BYTES_MAX
 
     def new_part(self, cells: Cells) -> Part:
         return Part(cells)
