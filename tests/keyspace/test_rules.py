@@ -40,6 +40,12 @@ XADD e 1-1 f v; XADD e 2-1 f v; XADD e 3-1 f v; XADD e 4-1 f v; XADD e 5-1 f v; 
 XGROUP CREATECONSUMER e g one; XREADGROUP GROUP g one STREAMS e >; XACK e g 1-1; XCLAIM e g two 0 2-1; XDEL e 3-1
 XAUTOCLAIM e g two 0 0; XACKDEL e g IDS 1 4-1; XDELEX e IDS 1 5-1; XTRIM e MAXLEN 2; XSETID e 9-1
 XGROUP SETID e g 0; XGROUP DELCONSUMER e g two; XGROUP DESTROY e g
+JSON.SET j $ {{"a":[1],"n":1,"s":"","t":true}}; JSON.SET j $.o {{"x":1}}; JSON.MERGE j $.o {{"x":null,"y":[2]}}
+JSON.MSET j $.m 1 k $ [1,2]; JSON.NUMINCRBY j $.n 2; JSON.NUMMULTBY j $.n 1.5; JSON.NUMPOWBY j $.n 2; JSON.TOGGLE j $.t
+JSON.STRAPPEND j $.s "x"; JSON.ARRAPPEND j $.a 2 3 4; JSON.ARRINSERT j $.a 1 {{}}; JSON.ARRPOP j $.a
+JSON.ARRTRIM j $.a 1 2; JSON.CLEAR j $.o.y; JSON.DEL j $.m; JSON.FORGET k $[0]; COPY j document; JSON.DEL k
+BF.RESERVE f 0.01 2; BF.ADD f a; BF.MADD f a b c; BF.INSERT filter CAPACITY 10 ITEMS a d; COPY f copied
+BF.LOADCHUNK loaded CHUNK 0; BF.LOADCHUNK loaded CHUNK 1
 INCR old; HSET fields f 1 g 2; SADD members a; PEXPIRE old 4000; HPEXPIRE fields 4000 FIELDS 1 f; PEXPIRE members 4000
 RUN; INCR old; HINCRBY fields f 5; SADD members b
 RESTORE restored 0 PAYLOAD; RESPKV PIECE e stream 0123456789abcdef FIELDS_OF_ENTRY
@@ -58,6 +64,8 @@ READS = {
     b"set": ["SORT_RO %s ALPHA"],
     b"zset": ["ZRANGE %s 0 -1 WITHSCORES"],
     b"stream": ["XRANGE %s - +", "XPENDING %s g", "XINFO GROUPS %s"],
+    b"ReJSON-RL": ["JSON.GET %s"],
+    b"MBbloom--": ["BF.MEXISTS %s a b c d", "BF.CARD %s", "BF.INFO %s FILTERS"],
     b"none": [],
 }
 
@@ -93,6 +101,9 @@ def results(rules, way):
             continue
         words = [reader.ask([b"DUMP", b"h"])[0] if word == b"PAYLOAD" else word for word in line]
         words = [bulks([b"f", b"v"]) if word == b"FIELDS_OF_ENTRY" else word for word in words]
+        if words[0] == b"BF.LOADCHUNK":
+            cursor, chunk = reader.ask([b"BF.SCANDUMP", b"filter", words[3]])[0]
+            words[2:] = b"%d" % cursor, chunk
         reply = send(reader, words, way)
         keys = find_with_subcommand(words).keys.of(words)
         found.append((line, repr(reply), [state(reader, key) for key in keys]))
