@@ -23,6 +23,7 @@ from respkv.datatypes.json.cells import (
     bits_in,
     blanks_of,
     body_of,
+    key_in,
     links_in,
     mask_name,
     member_id,
@@ -297,4 +298,4 @@ def _framing_bytes(container: Container, slot: bytes) -> int:
     """Return what a link adds to the JSON beside its value: a comma, and a key with its quotes and colon."""
     if position_in(slot) >= 0 or container.parent is None:
         return 0
-    return len(slot) + 3 if isinstance(container, Members) else 1
+    return len(encode(key_in(slot))) + 2 if isinstance(container, Members) else 1
