@@ -22,6 +22,8 @@ COUNTS = {
     "rdb": 200,
     "conf": 150,
     "acl": 100,
+    "path": 500,
+    "json": 60,
     "link": 1500,
     "frames": 25,
     "log": 80,

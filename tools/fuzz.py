@@ -34,6 +34,7 @@ _LIBRARIES_MB = 1024
 _WATCHED = {
     "resp": ["respkv.resp", "respkv.config.quoting"],
     "acl": ["respkv.engine.users", "respkv.engine.acl_file", "respkv.server.config_file"],
+    **dict.fromkeys(("path", "json"), ("respkv.datatypes.json", "respkv.commands.documents")),
     "link": ["respkv.transport"],
     "log": ["respkv.storage"],
     **dict.fromkeys(("dump", "rdb"), ("respkv.datatypes", "respkv.resp")),

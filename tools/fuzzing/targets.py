@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from respkv.errors import ClientError, ConfigurationError, DamageError, PeerProtocolError, ProtocolError
-from tools.fuzzing import cluster, formats, moments, storage
+from tools.fuzzing import cluster, documents, formats, moments, storage
 from tools.fuzzing.mutations import damaged_bytes
 
 
@@ -57,6 +57,8 @@ TARGETS = {
     "rdb": Target(formats.read_rdb_file, (ClientError,), formats.rdb_file_seeds, _with(formats.RDB_WORDS)),
     "conf": Target(formats.read_conf_file, (ConfigurationError,), formats.conf_seeds, _with(formats.CONF_WORDS)),
     "acl": Target(formats.read_acl_file, (ConfigurationError,), formats.acl_seeds, _with(formats.ACL_WORDS)),
+    "path": Target(documents.find_path, (ClientError,), documents.path_seeds, _with(documents.PATH_WORDS)),
+    "json": Target(documents.run_commands, (ClientError,), documents.command_seeds, _with(documents.COMMAND_WORDS)),
     "link": Target(cluster.read_link, (PeerProtocolError,), cluster.link_seeds),
     "frames": Target(cluster.receive_frames, (), cluster.frame_seeds, cluster.damaged_conversation, is_structured=True),
     "log": Target(storage.recover_log, (ConfigurationError,), storage.log_seeds, _with(storage.LOG_WORDS)),
