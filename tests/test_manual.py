@@ -59,7 +59,7 @@ SETTLE_S = 60.0
 REQUEST_TIMEOUT_MS = 5000
 """Other tests keep the machine busy, so commands may take longer than usual."""
 POLL_S = 0.2
-CHANGES_ITS_ANSWER = re.compile(r"\b(?:INCR|H?INCRBY|NX|DELUSER|RPUSH|LMOVE)\b")
+CHANGES_ITS_ANSWER = re.compile(r"\b(?:INCR|(?:H|NUM)?INCRBY|ARRAPPEND|NX|DELUSER|RPUSH|LMOVE)\b")
 
 README_LINES_MAX = 150
 POINTER_LINES_MAX = 10
