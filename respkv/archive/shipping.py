@@ -25,6 +25,7 @@ from respkv.archive.layout import INDEX, LOG, Flush, Index, Piece, Standing, nam
 from respkv.archive.local_log import LocalLog
 from respkv.archive.storage import Storage
 from respkv.config import shared_config
+from respkv.config.index_definitions import NO_INDEXES
 from respkv.errors import DamageError
 from respkv.moments.notes import Clocks, NodeState, clocks_in, state_in
 from respkv.storage.files import make_directory, read_checked, write_atomic
@@ -167,7 +168,8 @@ class Shipper:
         config = shared_config.decode(state.config)
         last, standings = self.index.standings[-1:], []
         if not last or (last[0].position < noted.start and _deciding(last[0].state) != _deciding(state)):
-            short = replace(state, config=shared_config.encode(replace(config, users={}, libraries={})), libraries=[])
+            short_config = replace(config, users={}, libraries={}, indexes=NO_INDEXES)
+            short = replace(state, config=shared_config.encode(short_config), libraries=[])
             standings.append(Standing(noted.clocks, noted.start, short))
         stamps = shared_config.flush_stamps_in(config)
         before = stamps if self._flush_stamps is None else self._flush_stamps

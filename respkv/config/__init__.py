@@ -8,6 +8,7 @@
 `settings` holds their values on a node, `changes` is CONFIG SET, and `checks` finds impossible combinations.
 `quorums` is the arithmetic of N, R and W. `eviction` names the policies of caches.
 `shared_config` is the versioned config that all nodes share. `founders` reads the addresses in `cluster-nodes`.
+`index_definitions` is its part with the search indexes.
 `last_start` remembers the configuration, so that the next start can tell which lines were edited.
 `quoting` splits lines into words. `conf_file` reads redis.conf and the command line, and does CONFIG REWRITE.
 `includes` finds the files that a configuration includes, and reads single directives from them.

@@ -1,8 +1,8 @@
-"""The config that all nodes share: directives, the stamps of the last flushes, users, and changes in progress.
+"""The config that all nodes share: directives, the stamps of the last flushes, users, indexes, and changes in progress.
 
 Rule 1: Configs are totally ordered, and merging takes the greater one. But a directive that the other one has set later
 is carried over, into a config that is greater than both. Releases before 0.6.0 only compare, and so take that one too.
-Rule 2: The flush stamps, the marks for rebuilding, the libraries and the users are merged, whichever config wins.
+Rule 2: The flush stamps, the marks for rebuilding, libraries, users and indexes are merged, whichever config wins.
 Rule 3: Until all nodes have confirmed a new quorum, the stricter of the old and the new one is in force.
 Rule 4: Earlier releases refuse a config with a directive that they lack. So those of databases are left out while they
 are unset, and `write-regions` while it is 1. They get other values only in a format that has them.
@@ -17,10 +17,12 @@ import msgspec
 import xxhash
 
 from respkv import formats
+from respkv.config import index_definitions
 from respkv.config.checks import combination_problems
 from respkv.config.database_directives import OF_DATABASES, Databases
 from respkv.config.directive import InvalidArgumentError, is_decimal
 from respkv.config.directives import BY_NAME, REPLICAS_MAX, SHARED
+from respkv.config.index_definitions import NO_INDEXES, IndexDefinitions
 from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.config.settings import Settings
 from respkv.databases import DATABASES
@@ -68,6 +70,8 @@ class SharedConfig(msgspec.Struct, frozen=True, array_like=True):
     deleted."""
     flush_stamps: tuple[int, ...] = ()
     """The flush stamps of databases 1, 2 and so on. It is left out while it is empty, as in earlier formats."""
+    indexes: IndexDefinitions = NO_INDEXES
+    """It is left out until the first index is defined."""
 
 
 _Versions = dict[str, tuple[int, bytes]]
@@ -118,7 +122,9 @@ def config_before_joining() -> SharedConfig:
 
 def encode(config: SharedConfig) -> bytes:
     """Return the config as bytes. Equal configs give equal bytes."""
-    return _encoder.encode(config if config.flush_stamps else msgspec.structs.astuple(config)[:-1])
+    if config.indexes != NO_INDEXES:
+        return _encoder.encode(config)
+    return _encoder.encode(msgspec.structs.astuple(config)[: -1 if config.flush_stamps else -2])
 
 
 def decode(data: bytes) -> SharedConfig:
@@ -157,6 +163,8 @@ def merge(left: SharedConfig, right: SharedConfig) -> SharedConfig:
     merged = msgspec.structs.replace(
         greater, flush_stamp=flush_stamp, rebuilds=rebuilds, libraries=libraries, users=users, flush_stamps=flush_stamps
     )
+    indexes = index_definitions.merge(left.indexes, right.indexes, flush_stamps=_flush_stamps(merged))
+    merged = msgspec.structs.replace(merged, indexes=indexes)
     return greater if merged == greater else merged
 
 
@@ -200,6 +208,7 @@ def newest_stamp(config: SharedConfig) -> int:
     """Return the stamp that the next change has to exceed."""
     stamps = [stamp for marks in config.rebuilds.values() for stamp in marks]
     stamps += [stamp for versions in (config.libraries, config.users) for stamp, _ in versions.values()]
+    stamps.append(index_definitions.newest_stamp(config.indexes))
     return max(config.stamp, highest_flush_stamp(config) - 1, *stamps, *_stamps_of_directives(config).values())
 
 
@@ -232,6 +241,12 @@ def with_users(config: SharedConfig, changed: Mapping[str, bytes], stamp: int) -
     return _bounded(merge(config, msgspec.structs.replace(config, users=changes)))
 
 
+def with_indexes(config: SharedConfig, indexes: IndexDefinitions) -> SharedConfig:
+    """Merge changed definitions of indexes. Raises `OverloadedError` if they have grown too long."""
+    changed = merge(config, msgspec.structs.replace(config, indexes=indexes))
+    return _bounded(changed) if len(encode(changed)) > len(encode(config)) else changed
+
+
 def with_other_users(config: SharedConfig, users: Mapping[str, bytes]) -> SharedConfig:
     """Replace all users by those of the configuration. Raises `ConfigurationError` if there are too many."""
     stamp = max([stamp for stamp, _ in config.users.values()], default=0) + 1
@@ -243,7 +258,7 @@ def with_other_users(config: SharedConfig, users: Mapping[str, bytes]) -> Shared
 
 def _bounded(config: SharedConfig) -> SharedConfig:
     if len(encode(config)) > ENCODED_BYTES_MAX // 2:
-        raise OverloadedError("there are too many libraries or users, including those that were deleted")
+        raise OverloadedError("there are too many libraries, users or indexes, including those that were deleted")
     return config
 
 
@@ -353,7 +368,7 @@ def effective_sloppy(config: SharedConfig) -> bool:
 
 def _rank(config: SharedConfig) -> tuple[int, bytes, bytes]:
     # Nodes with different configuration files have founding configs of the same stamp. The bytes decide between those.
-    # Flush stamps, marks, libraries and users are left out, because merging changes them.
+    # Flush stamps, marks, libraries, users and indexes are left out, because merging changes them.
     return config.stamp, config.actor, _encoder.encode((config.settings, config.transition))
 
 
@@ -392,6 +407,8 @@ def _problem(config: SharedConfig) -> str:
         return "invalid library"
     if not all(0 <= stamp <= _STAMP_MAX for stamp, _ in config.users.values()):
         return "invalid user"
+    if not index_definitions.are_valid(config.indexes):
+        return "invalid index"
     # A former quorum does not tell for how many replicas it was meant.
     former = [{"replication-factor": str(REPLICAS_MAX), **rule} for rule in config.transition]
     return next(filter(None, map(_settings_problem, (config.settings, *former))), "")
