@@ -8,8 +8,8 @@ Imports go down only. Packages on one line do not import each other.
 `node`                   the synchronous object: turns, clients, peers, membership, upkeep
 `commands`               the handlers of commands
 `engine`                 what a command is, who may run it, and how it reaches its keys
-`regions` | `linearizable`
-                         what other regions need | databases whose commands have one order
+`regions` | `linearizable` | `indexing`
+                         what other regions need | databases whose commands have one order | search in a cluster
 `leader`                 runs the commands of a partition in order
 `repair` | `pubsub` | `moments`
                          making copies equal again | messages to subscribers | the data of one moment, for backups

@@ -130,7 +130,7 @@ class OverloadedError(RefusalError):
 
 
 class OutOfMemoryError(RefusalError):
-    """Large collections, which never leave memory, fill all that `maxmemory` allows."""
+    """Large collections and indexes, which never leave memory, fill all that `maxmemory` allows."""
 
     code = "OOM"
     text = "command not allowed when used memory > 'maxmemory'."

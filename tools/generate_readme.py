@@ -42,6 +42,7 @@ TITLES = {
     "bitmap": "Bitmaps",
     "hyperloglog": "HyperLogLogs",
     "json": "JSON documents",
+    "search": "Search",
     "bf": "Bloom filters",
     "geo": "Places",
     "generic": "Keys",

@@ -5,7 +5,7 @@
 By type: `strings`, `hashes`, `lists`, `sets`, `sorted_sets` and `streams`.
 `hash_fields` has the commands on hashes that take the word FIELDS, and let fields expire.
 `filters` has those on Bloom filters.
-`documents` has the commands on JSON documents.
+`documents` has the commands on JSON documents, and `search` those on indexes.
 `keys` has the commands for keys of any type.
 By subject: `scripting`, `transactions`, `pubsub`, `connection`, `server` and `cluster`.
 `internal` has the commands that only nodes send to the leaders of keys.

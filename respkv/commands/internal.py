@@ -34,6 +34,7 @@ from respkv.errors import (
     TransactionAbortedError,
     WrongTypeError,
 )
+from respkv.indexing import documents
 from respkv.keyspace import copying
 from respkv.keyspace.events import CALLED
 from respkv.keyspace.keyspace import Keyspace
@@ -49,6 +50,7 @@ from respkv.leader.internal_names import (
     BUSY,
     BUSY_FUNCTION,
     COPY,
+    DOCUMENT,
     EXECUTE,
     EXECUTE_BLINDLY,
     EXECUTE_READS,
@@ -114,6 +116,13 @@ def _call(db: Keyspace, command: Command | None, words: list[bytes], keys: list[
 def fetch(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the record of a key."""
     return bulk(db.whole(words[1]))
+
+
+@internal(DOCUMENT, flags="readonly")
+def document(db: Keyspace, words: list[bytes]) -> bytes:
+    """Return a hit of a query."""
+    db.version(words[1])  # This brings the record up to date.
+    return bulks(documents.answer_to(words, db.store, now_ms=db.now_ms))
 
 
 @internal(PUT)
@@ -450,7 +459,7 @@ def patch_keys(db: Keyspace, words: list[bytes]) -> bytes:
     if _has_any_changed(db, watched):
         return NULL_2
     if elements.is_full and any(
-        patch.adds_elements() and not patch.allows_oom and elements.is_divided(patch.key) for patch in patches
+        patch.adds_elements() and not patch.allows_oom and elements.pins(patch.key) for patch in patches
     ):
         raise OutOfMemoryError
     for patch in patches:

@@ -52,6 +52,8 @@ MODULES: Final = (
     "keys.dumps",
     "server.sync",
     "filters",
+    "search.indexes",
+    "search.queries",
     "sets",
     "sorted_sets.algebra",
     "sorted_sets.ranges",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from respkv.config.shared_config import users_in
@@ -41,6 +42,16 @@ def check_in_script(context: Context, caller: bytes, command: Command, words: li
     """Raise a ClientError if a script may not run a command. `caller` is the name and the rights of its user."""
     name, _, rights = caller.partition(b" ")
     _check(context, read_user(name, rights), command, words, client=None)
+
+
+def check_prefixes(
+    context: Context, client: Client, command: Command, prefixes: Iterable[bytes], *, access: str
+) -> None:
+    """Raise a ClientError unless the user of a connection may use all keys that begin with some prefixes."""
+    for prefix in prefixes:
+        if not client.user.covers(command, prefix, access):
+            note_refusal(context, "key", prefix + b"*", user=client.user.name, client=client)
+            raise ClientError("User does not have the required permissions to query the index", code="NOPERM")
 
 
 def is_allowed_in_script(caller: bytes, command: Command, words: list[bytes]) -> bool:

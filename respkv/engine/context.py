@@ -31,6 +31,7 @@ from respkv.engine.syncs import Syncs
 from respkv.engine.users import Users
 from respkv.errors import ClientError
 from respkv.ids import NodeId
+from respkv.indexing.indexing import Indexing
 from respkv.keyspace.limits import Limits
 from respkv.leader.executor import Executor
 from respkv.leader.notifications import Notifications
@@ -156,6 +157,7 @@ class Context:
     repair_figures: Callable[[], Mapping[str, Any]]
     """The fields of INFO repair."""
     linearizable: Linearizable
+    indexing: Indexing
 
     @property
     def limits(self) -> Limits:

@@ -281,6 +281,14 @@ class Selector:
             return True
         return not is_pattern and any(matches(pattern, channel) for pattern in self.channels)
 
+    def covers(self, command: Command, prefix: bytes, access: str) -> bool:
+        if not (self.commands is None or command.name in self.commands):
+            return False
+        return self.keys is None or any(
+            access in allowed and _PREFIX.fullmatch(pattern) and prefix.startswith(pattern[:-1])
+            for pattern, allowed in self.keys.items()
+        )
+
     def reads_all(self, command: Command) -> bool:
         may_run = self.commands is None or command.name in self.commands
         return may_run and (self.keys is None or READ in self.keys.get(_ALL, ""))
@@ -408,6 +416,10 @@ class User:
 
     def may_hear(self, channel: bytes, *, is_pattern: bool) -> bool:
         return any(selector.may_hear(channel, is_pattern=is_pattern) for selector in self.selectors)
+
+    def covers(self, command: Command, prefix: bytes, access: str) -> bool:
+        """Return whether a command may use every key that begins with a prefix, as those of an index do."""
+        return any(selector.covers(command, prefix, access) for selector in self.selectors)
 
     def reads_all(self, command: Command) -> bool:
         """Return whether a command may read every key, as SORT does with BY and GET."""

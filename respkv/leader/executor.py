@@ -318,6 +318,10 @@ class Executor:
         finally:
             keyspace.end()
 
+    def has_unsent_changes(self) -> bool:
+        """Return whether commands have changed collections whose records in the store may not show that yet."""
+        return bool(self.keyspace.collections)
+
     def send_changes(self) -> None:
         """Send what commands have changed and published that ran at once."""
         if self.keyspace.events:
@@ -716,9 +720,9 @@ class Executor:
         return True
 
     def check_room(self, run: Run, keys: list[bytes]) -> None:
-        """Raise an error if a command would add to a large collection while large collections fill the memory."""
+        """Raise an error if a command would add to a large collection or an index while these fill the memory."""
         elements = self._store.elements
-        if elements.is_full and run in self.growing and any(map(elements.is_divided, keys)):
+        if elements.is_full and run in self.growing and any(map(elements.pins, keys)):
             raise OutOfMemoryError
 
     def fail(self, batch: CommandBatch, error: ClientError) -> None:

@@ -73,6 +73,7 @@ class Node(Wiring):
             self.recorder,
             self.shares,
             self.linearizable.leaderships,
+            self.indexing,
         )
         """The background work, in the order in which it runs."""
         self.patient: tuple[Ticking, ...] = (

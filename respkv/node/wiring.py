@@ -37,6 +37,7 @@ from respkv.engine.renames import Renames
 from respkv.engine.snapshots import Snapshots
 from respkv.engine.syncs import Syncs
 from respkv.engine.table import COMMANDS, events_of
+from respkv.indexing.indexing import Indexing
 from respkv.keyspace.resets import Resets
 from respkv.leader.executor import Executor, OtherWays
 from respkv.leader.notifications import Notifications
@@ -132,6 +133,7 @@ class Wiring:
         self._build_rebuilding()
         self._build_joining(start)
         self._build_linearizable()
+        self._build_indexing()
         self._build_context(rng=rng, facts=start.facts)
         self._build_service()
         self._build_upkeep()
@@ -417,6 +419,9 @@ class Wiring:
             detours=self.forwarding.detours,
         )
 
+    def _build_indexing(self) -> None:
+        self.indexing = Indexing(self.local, self.executor, run_in_thread=self._run_in_thread)
+
     def _build_context(self, *, rng: random.Random, facts: dict[str, Any]) -> None:
         snapshots = Snapshots(
             self.operations,
@@ -463,7 +468,7 @@ class Wiring:
             run_transaction=lambda client, queued, on_done: run_transaction(
                 self.dispatcher, client, queued, on_done=on_done
             ),
-            run_in_thread=lambda work, done: self._out.threads.append((work, done)),
+            run_in_thread=self._run_in_thread,
             shut_down=lambda client, is_hurried: self.stopping.on_command(client, is_hurried=is_hurried),
             is_stopping=lambda: self.stopping.code is not None,
             save_file=self._save,
@@ -475,6 +480,7 @@ class Wiring:
             mark_node=self.downtime.mark,
             note_chosen_w=self.lowest_quorums.note_chosen,
             linearizable=self.linearizable,
+            indexing=self.indexing,
             repair_figures=self._repair_figures,
         )
 
@@ -613,6 +619,7 @@ class Wiring:
             *self.replica.rpc_handlers(),
             *self.cleanup.rpc_handlers(),
             *self.linearizable.rpc_handlers(),
+            *self.indexing.rpc_handlers(),
             *self.reaper.rpc_handlers(),
             *self.shortening.rpc_handlers(),
             *self.renewals.rpc_handlers(),
@@ -630,6 +637,9 @@ class Wiring:
 
     def _start(self, steps: Steps, on_done: Callable[[bytes], None]) -> None:
         self.operations.start(steps, on_done=on_done)
+
+    def _run_in_thread(self, work: Callable[[], None], done: Callable[[], object]) -> None:
+        self._out.threads.append((work, done))
 
     def _order_share(self, order: Order, on_result: OnResult) -> None:
         self._out.share_orders.append((order, on_result))
@@ -666,6 +676,7 @@ class Wiring:
         self.regions.follow_routes()
         self.renewals.follow_routes()
         self.linearizable.follow_routes()
+        self.indexing.follow_routes()
 
     def _on_removed(self) -> None:
         self.handoff.release()
@@ -709,6 +720,7 @@ class Wiring:
         follow_users(self.context)
         if risen := self.flush.raise_flush_stamps(flush_stamps_in(cluster.config)):
             self._out.purge_below = (self._out.purge_below or {}) | risen
+        self.indexing.follow_config()
         self.admission.follow_ring()
         self.rebuild.follow_ring()
         self.lowest_quorums.follow_config()

@@ -75,6 +75,8 @@ def run_server(arguments: list[str]) -> int:
         # There is no log file yet, because its name is one of the settings.
         sys.stderr.write(printable_lines(f"respkv: {error}\n"))
         return EXIT_REFUSED
+    # Otherwise numpy starts a thread for each core when search imports it. A node uses one core.
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     # Like redis-server, outlive the terminal.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     supervision = Supervision(settings, logfile.write, parent_pipe=parent_pipe)

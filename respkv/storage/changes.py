@@ -74,6 +74,10 @@ class Feed:
         if not (is_first and is_plain(new) and old != new):
             self._unsure.add(key)
 
+    def has_notes(self) -> bool:
+        """Return whether something has changed that is not published yet."""
+        return bool(self._noted or self._flush_stamps)
+
     def note_flush(self, flush_stamps: dict[range, bytes]) -> None:
         self._flush_stamps.update(flush_stamps)
 

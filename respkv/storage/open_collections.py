@@ -47,8 +47,11 @@ class OpenCollections:
         """About how much memory the collections take."""
         self.large_bytes = 0
         """What large collections take of it."""
+        self.index_bytes = 0
+        """What search indexes take. Like large collections, they cannot leave memory."""
+        self._is_indexed: Callable[[bytes], bool] | None = None
         self.is_full = False
-        """Whether large collections fill the memory, so that they must not grow."""
+        """Whether large collections and indexes fill the memory, so that they must not grow."""
         self.element_bytes: list[int] = [0] * partitions_count
         """For each partition what the elements would take if they were packed, as of the last `count_changed`."""
         self._counted: dict[bytes, tuple[int, int]] = {}
@@ -123,8 +126,19 @@ class OpenCollections:
         return self.size(key)
 
     def limit_large(self, bytes_max: int) -> None:
-        """Note whether large collections may still grow. 0 is no limit."""
-        self.is_full = 0 < bytes_max < self.large_bytes
+        """Note whether large collections and indexes may still grow. 0 is no limit."""
+        self.is_full = 0 < bytes_max < self.pinned_bytes()
+
+    def count_indexes(self, index_bytes: int, *, is_indexed: Callable[[bytes], bool] | None) -> None:
+        self.index_bytes, self._is_indexed = index_bytes, is_indexed
+
+    def pinned_bytes(self) -> int:
+        """Return what cannot leave memory."""
+        return self.large_bytes + self.index_bytes
+
+    def pins(self, key: bytes) -> bool:
+        """Return whether adding to a key adds to `pinned_bytes`."""
+        return self.is_divided(key) or (self._is_indexed is not None and self._is_indexed(key))
 
     def _measure(self, collection: Collection, packed_bytes: int) -> None:
         """Take note of the size of an open collection that is held here."""

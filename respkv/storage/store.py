@@ -185,8 +185,8 @@ class Store:
 
     @property
     def used_bytes(self) -> int:
-        """About how much memory the records take."""
-        return self._record_bytes + self.elements.bytes
+        """About how much memory the records and their indexes take."""
+        return self._record_bytes + self.elements.bytes + self.elements.index_bytes
 
     def measure_peak(self) -> int:
         """Return the highest `used_bytes` that any call of this method has found."""

@@ -230,6 +230,12 @@ def _back_up(world: World) -> None:
         assert Backups(world).back_up(world.processes[index]) is not None
 
 
+def _search(world: World) -> None:
+    ask(world, 0, "FT.CREATE i SCHEMA t TAG n NUMERIC; HSET a t x n 1; HSET b t x o 2; HSET c t y; HSET d n 3")
+    queries = "FT.SEARCH i @t:{x}; FT.AGGREGATE i * GROUPBY 1 @t REDUCE SUM 1 @n; FT.AGGREGATE i * LOAD 1 o; FT.INFO i"
+    _from_both(queries)(world)
+
+
 def _listen(world: World) -> None:
     for index in (0, 1):
         for line in ("SUBSCRIBE c", "PSUBSCRIBE c*", "CLIENT TRACKING ON BCAST"):
@@ -395,6 +401,7 @@ def frame_seeds() -> list[bytes]:
         _back_up,
         _stop(0),
         _stop(1),
+        _search,
         _listen,
         _refuse,
         _miss_writes(1, hints="1mb"),

@@ -196,6 +196,15 @@ def flushdb(request: Request) -> Steps:
 
 def _flush(request: Request, databases: Sequence[int]) -> Steps:
     parse_mode(request.words[1:], (b"SYNC", b"ASYNC"))
+    catalog = request.context.indexing.catalog
+    before = catalog.entries_in(databases)
+    reply = yield from _flush_keys(request, databases)
+    # A flush stamp has removed the indexes of its database already.
+    left = [(entry.database, entry.name) for entry in catalog.entries_in(databases) if entry in before]
+    return (yield from catalog.drop(left)) if reply == OK else reply
+
+
+def _flush_keys(request: Request, databases: Sequence[int]) -> Steps:
     cluster = request.context.cluster
     databases = yield from _empty_linearizable(request, databases)
     pending = dict.fromkeys(spread_in_scope(request), 0)

@@ -244,6 +244,7 @@ class Caches:
 
     def _check_pool(self) -> None:
         limit = self._local.cluster.settings.maxmemory
+        limit -= min(self._local.store.elements.index_bytes, limit)
         self._shrink(self._pooled_far, limit)
         self._shrink(self._pooled, limit + _slack(limit) if self._far_leaders else limit)
 

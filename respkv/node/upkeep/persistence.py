@@ -147,8 +147,7 @@ class Persistence:
             return False
         self._count_at = self._turn.now + COUNT_INTERVAL_S
         store, settings = self._store, self._settings
-        # Large collections stay in memory in any case.
-        limit = max(settings.maxmemory, store.elements.large_bytes) + memtable_bytes(settings)
+        limit = max(settings.maxmemory, store.elements.pinned_bytes()) + memtable_bytes(settings)
         return settings.maxmemory > 0 and store.used_bytes > limit and store.dirty.count() > 0
 
     def _unload(self) -> None:
@@ -203,7 +202,7 @@ class Pressure:
     def check_memory(self) -> None:
         """Once a turn while memory is limited: find out whether the disk keeps up."""
         store, maxmemory = self._store, self._settings.maxmemory
-        limit = maxmemory + max(maxmemory, STALL_BYTES_MIN)
+        limit = max(maxmemory, store.elements.index_bytes) + max(maxmemory, STALL_BYTES_MIN)
         is_stalled = store.frozen is not None and maxmemory > 0 and store.used_bytes > limit
         if is_stalled != self.is_stalled:
             self.is_stalled = is_stalled

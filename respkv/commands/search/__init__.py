@@ -1,0 +1,4 @@
+"""The commands of search. They answer for the whole database on any node (see the package `indexing`).
+
+`indexes` creates, describes and drops indexes. `queries` has FT.SEARCH and FT.AGGREGATE.
+"""

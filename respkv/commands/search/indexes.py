@@ -1,0 +1,84 @@
+"""Commands that create, describe and drop indexes."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any, Final
+
+from respkv import formats
+from respkv.commands.search.queries import begin_query, check_rights, named_index, search_command
+from respkv.databases import database_of
+from respkv.engine.context import Request
+from respkv.engine.plans.cross_partition import lead_or_raise
+from respkv.engine.spec import BOTH, READ
+from respkv.errors import OutOfMemoryError, SyntaxProblemError
+from respkv.resp.writer import bulk, set_of
+from respkv.search.definitions import Definition, parse_definition
+from respkv.transport.steps import Step, Steps
+
+DELETED_PER_ROUND: Final = 250
+
+
+@search_command("FT.CREATE index definition ...", flags="write denyoom", since="1.0.0", needs=formats.SEARCH)
+def create(request: Request) -> Steps:
+    """Creates an index of the hashes or JSON documents whose keys have certain prefixes."""
+    context, name, words = request.context, request.words[1], tuple(request.words[2:])
+    check_rights(request, parse_definition(name, words), READ)
+    place = database_of(request.prefix), name
+    if context.store.elements.is_full and place not in context.indexing.catalog.defined:
+        raise OutOfMemoryError
+    return (yield from context.indexing.catalog.create(place, words))
+
+
+@search_command("FT.INFO index", flags="readonly", since="1.0.0", tips="nondeterministic_output")
+def info(request: Request) -> Steps:
+    """Returns the definition of an index, and how many documents it has."""
+    queries, target = yield from begin_query(request, named_index(request))
+    return (yield from queries.info(target, resp=request.resp))
+
+
+@search_command("FT._LIST", flags="readonly", since="2.0.0", tips="nondeterministic_output_order")
+def list_indexes(request: Request) -> bytes:
+    """Returns the names of the indexes of the database."""
+    entries = request.context.indexing.catalog.entries_in([database_of(request.prefix)])
+    return set_of([bulk(entry.name) for entry in entries], request.resp)
+
+
+@search_command("FT.DROPINDEX index [DD]", flags="write", since="2.0.0", categories="dangerous")
+def drop_index(request: Request) -> Steps:
+    """Deletes an index. With DD, it first deletes the documents in it."""
+    return _drop(request, deletes_keys=_has_option(request, b"DD"))
+
+
+@search_command("FT.DROP index [KEEPDOCS]", flags="write", since="1.0.0", categories="dangerous")
+def drop(request: Request) -> Steps:
+    """Deletes an index, and the documents in it unless KEEPDOCS is given."""
+    return _drop(request, deletes_keys=not _has_option(request, b"KEEPDOCS"))
+
+
+def _has_option(request: Request, option: bytes) -> bool:
+    """Some releases of redis-py send an empty word in its place."""
+    options = [word.upper() for word in request.words[2:] if word]
+    if options not in ([], [option]):
+        raise SyntaxProblemError
+    return bool(options)
+
+
+def _drop(request: Request, *, deletes_keys: bool) -> Steps:
+    """The definition goes last, so that a client can repeat the command after an error."""
+    definition = named_index(request, BOTH if deletes_keys else READ)
+    if deletes_keys:
+        yield from _delete_documents(request, definition)
+    return (yield from request.context.indexing.catalog.drop([(database_of(request.prefix), definition.name)]))
+
+
+def _delete_documents(request: Request, definition: Definition) -> Generator[Step, Any, None]:
+    """It ends even if clients go on writing: after as many rounds as the documents at its beginning need, and one."""
+    queries, target = yield from begin_query(request, definition)
+    total, keys = yield from queries.some_keys(target, DELETED_PER_ROUND)
+    for _ in range(total // DELETED_PER_ROUND + 2):
+        if not keys:
+            return
+        yield from lead_or_raise([[b"DEL", key] for key in keys])
+        queries, target = yield from begin_query(request, definition)
+        _, keys = yield from queries.some_keys(target, DELETED_PER_ROUND)

@@ -1,0 +1,63 @@
+"""FT.SEARCH and FT.AGGREGATE."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from respkv.commands.keys.scan import pass_barrier
+from respkv.databases import database_of
+from respkv.engine.acl import check_prefixes
+from respkv.engine.context import Request
+from respkv.engine.declare import command
+from respkv.engine.spec import READ
+from respkv.engine.table import COMMANDS
+from respkv.indexing.questions import Target, digest_of
+from respkv.search.definitions import Definition
+from respkv.transport.steps import Step, Steps
+
+if TYPE_CHECKING:
+    from respkv.indexing.queries import Queries
+
+search_command = partial(command, group="search", waits=True, covers_cluster=True)
+
+
+def check_rights(request: Request, definition: Definition, access: str) -> None:
+    """Raise a ClientError unless the user's patterns cover all keys that an index can have."""
+    entry = COMMANDS[request.words[0].upper().decode()]
+    check_prefixes(request.context, request.connection, entry, definition.prefixes, access=access)
+
+
+def named_index(request: Request, access: str = READ) -> Definition:
+    """Return the index of a command. Raises ClientError if there is none, or if the user may not use it."""
+    definition = request.context.indexing.catalog.find((database_of(request.prefix), request.words[1]))
+    check_rights(request, definition, access)
+    return definition
+
+
+def begin_query(request: Request, definition: Definition) -> Generator[Step, Any, tuple[Queries, Target]]:
+    context = request.context
+    queries = yield from context.indexing.wait_for_queries()
+    yield from pass_barrier(request.prefix)
+    partitions = context.store.layout.partitions_behind(request.prefix)
+    digest = digest_of(definition.words)
+    return queries, Target(database_of(request.prefix), definition, digest, partitions, context.limits.budget())
+
+
+@search_command(
+    "FT.SEARCH index query [option ...]", flags="readonly", since="1.0.0", tips="nondeterministic_output_order"
+)
+def search(request: Request) -> Steps:
+    """Returns the documents that match a query."""
+    queries, target = yield from begin_query(request, named_index(request))
+    return (yield from queries.search(target, request.words[2:], resp=request.resp))
+
+
+@search_command(
+    "FT.AGGREGATE index query [step ...]", flags="readonly", since="1.1.0", tips="nondeterministic_output_order"
+)
+def aggregate(request: Request) -> Steps:
+    """Groups, computes and sorts the values of the documents that match a query."""
+    queries, target = yield from begin_query(request, named_index(request))
+    return (yield from queries.aggregate(target, request.words[2:], resp=request.resp))

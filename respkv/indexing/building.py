@@ -1,0 +1,89 @@
+"""Walks through a database, and notes the keys that new indexes lack. Pure.
+
+The feed has every change from the moment at which an index is made, so the walk only has to meet the keys that exist
+from its beginning to its end.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Generator
+from typing import Any, Final
+
+from respkv.databases import shown
+from respkv.indexing.local_index import LocalIndex
+from respkv.repair.local_node import LocalNode
+from respkv.repair.rows import Rows
+from respkv.transport.steps import Pause, Step, Steps, Until
+
+NAMES_PER_TURN: Final = 20_000
+ROWS_PER_TURN: Final = 2000
+"""How many names in memory are compared with the prefixes, and how many rows are read or noted."""
+BACKLOG_MAX: Final = 5000
+
+
+class Build:
+    """One walk, for some indexes of one database."""
+
+    def __init__(self, local: LocalNode, indexes: list[LocalIndex], *, is_wanted: Callable[[LocalIndex], bool]) -> None:
+        self._local = local
+        self._indexes = indexes
+        self._is_wanted = is_wanted
+        self._prefixes = tuple({prefix for index in indexes for prefix in index.definition.prefixes})
+        self._turn_share = 0.0
+
+    def run(self) -> Steps:
+        store = self._local.store
+        partitions = [each for ranged in store.layout.ranges_of(self._indexes[0].database) for each in ranged]
+        for count, partition in enumerate(partitions):
+            if not self._wanted():
+                return b""
+            if not store.is_unused(partition):
+                yield from self._walk(partition)
+                for index in self._indexes:
+                    index.built_share = count / len(partitions)
+        for index in self._wanted():
+            yield from self._finish(index, index.noted_total)
+        return b""
+
+    def _finish(self, index: LocalIndex, noted_total: int) -> Generator[Step, Any, None]:
+        if not index.has_read(noted_total):
+            yield Until(lambda: index.has_read(noted_total) or not self._is_wanted(index), math.inf)
+        index.is_built, index.built_share = True, 1.0
+
+    def _wanted(self) -> list[LocalIndex]:
+        self._indexes = [index for index in self._indexes if self._is_wanted(index)]
+        return self._indexes
+
+    def _walk(self, partition: int) -> Generator[Step, Any, None]:
+        store, prefixes = self._local.store, self._prefixes
+        if store.has_all_values:
+            held = store.records(partition)
+            rows = [(key, record) for key, record in held.items() if shown(key).startswith(prefixes)]
+            self._turn_share += len(held) / NAMES_PER_TURN
+            yield from self._note(partition, rows)
+            return
+        first_hash: int | None = 0
+        while first_hash is not None and self._wanted():
+            rows, first_hash = yield from self._local.rows.fetch(partition, first_hash, ROWS_PER_TURN // 4)
+            yield from self._note(partition, rows)
+
+    def _note(self, partition: int, rows: Rows) -> Generator[Step, Any, None]:
+        """The records may be old. An index only looks at their type, and has heard of later changes."""
+        for start in range(0, len(rows) or 1, ROWS_PER_TURN):
+            some = rows[start : start + ROWS_PER_TURN]
+            for index in self._wanted():
+                for key, record in some:
+                    if index.definition.covers(shown(key)):
+                        index.follow(partition, key, record)
+                self._turn_share += len(some) / ROWS_PER_TURN
+                if self._turn_share >= 1:
+                    self._turn_share = 0.0
+                    yield Pause(self._local.turn.now)
+                yield from self._wait_for(index)
+
+    def _wait_for(self, index: LocalIndex) -> Generator[Step, Any, None]:
+        """Clients may write faster than it reads, so this waits for what is noted now, and not for a short backlog."""
+        if index.backlog > BACKLOG_MAX:
+            noted_total = index.noted_total - BACKLOG_MAX // 2
+            yield Until(lambda: index.has_read(noted_total) or not self._is_wanted(index), math.inf)

@@ -1,0 +1,121 @@
+"""Asks one replica of each partition of a database. Pure.
+
+Rule 1: Each partition is in exactly one of the answers that count. A round asks only for those that are in none yet.
+Rule 2: The leader is asked first, because it has run every acknowledged write of a hash or a document. Another replica
+is asked while the leader lacks hinted writes, or if it refuses. A fallback and a replica that still copies never are.
+Rule 3: If a partition gets no answer in time, the query fails. A reply is never partial.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Generator, Sequence
+from typing import Any, Final, TypeVar
+
+from msgspec.structs import replace
+
+from respkv.coordinator.route_table import RouteTable
+from respkv.coordinator.rpc import is_error
+from respkv.errors import ClientError, NoQuorumError, QuorumTimeoutError, error_from
+from respkv.ids import NodeId
+from respkv.indexing.catalog import Catalog, NoIndexError
+from respkv.indexing.questions import BEHIND, LOADING, QUERY_TIMEOUTS, Question, pack_partitions, unpack_partitions
+from respkv.repair.local_node import LocalNode
+from respkv.transport.backoff import Backoff
+from respkv.transport.rpc_methods import RpcMethod
+from respkv.transport.steps import Pause, Step
+
+Answer = TypeVar("Answer")
+Shares = dict[NodeId, bytes]
+"""The partitions for which each node is asked, packed."""
+PATIENCE_TIMEOUTS: Final = 4
+"""How long further rounds begin, in units of `request-timeout`."""
+PLANS_MAX: Final = 64
+
+
+def choose(
+    table: RouteTable, partitions: Collection[int], *, behind: Collection[NodeId], refused: Sequence[NodeId]
+) -> Shares:
+    """Return whom to ask. The nodes that have `refused` come last, and of them the one that was asked longest ago.
+
+    Raises NoQuorumError if a partition has no live replica.
+    """
+    chosen: dict[NodeId, list[int]] = {}
+    best: dict[tuple[NodeId, Sequence[NodeId]], NodeId | None] = {}
+    for partition in partitions:
+        key = leader, replicas = table.first_live[partition], table.primaries(partition)
+        if key not in best:
+            ranked = [
+                (refused.index(node) if node in refused else -1, node in behind, node != leader, place, node)
+                for place, node in enumerate(replicas)
+                if node in table.usable
+            ]
+            best[key] = min(ranked)[-1] if ranked else None
+        if (node := best[key]) is None:
+            raise NoQuorumError("no replica of some partitions is up; the answer would be incomplete")
+        chosen.setdefault(node, []).append(partition)
+    return {node: pack_partitions(share) for node, share in chosen.items()}
+
+
+class Coverage:
+    """Asks for this node's clients."""
+
+    def __init__(self, local: LocalNode, catalog: Catalog) -> None:
+        self._local = local
+        self._catalog = catalog
+        self._table: RouteTable | None = None
+        self._plans: dict[tuple[range, frozenset[NodeId]], Shares] = {}
+        """The first rounds under that table."""
+
+    def ask(
+        self, method: RpcMethod[Question, Answer], question: Question, partitions: range
+    ) -> Generator[Step, Any, list[Answer]]:
+        """Return answers that cover the partitions. Raises ClientError."""
+        local, timeout_s = self._local, self._local.coordinator.request_timeout_s
+        give_up_at, backoff = local.turn.now + PATIENCE_TIMEOUTS * timeout_s, Backoff(first_s=0.005, longest_s=0.1)
+        answers: list[Answer] = []
+        refused: dict[NodeId, ClientError] = {}
+        shares = self._first_round(partitions)
+        while True:
+            epoch = local.table.whole.epoch
+            questions = {
+                node: replace(question, epoch=epoch, partitions=share, takes_stale=node in refused)
+                for node, share in shares.items()
+            }
+            missing: set[int] = set()
+            for node, answer in (yield method.to_each(questions, timeout_s=(QUERY_TIMEOUTS + 1) * timeout_s)).items():
+                if answer is not None and not is_error(answer):
+                    answers.append(answer)
+                    continue
+                missing |= unpack_partitions(shares[node])
+                refused.pop(node, None)
+                refused[node] = _why(node, answer)
+            if not missing:
+                return answers
+            shares = choose(local.table, sorted(missing), behind=local.live.behind(), refused=list(refused))
+            if again := [refused[node] for node in shares if node in refused and refused[node].code != BEHIND]:
+                if local.turn.now >= give_up_at or _is_final(again[0]):
+                    raise again[0]
+                yield Pause(local.turn.now + backoff.failed())
+                shares = choose(local.table, sorted(missing), behind=local.live.behind(), refused=list(refused))
+            if (question.database, question.name) not in self._catalog.defined:
+                raise NoIndexError(question.name)
+
+    def _first_round(self, partitions: range) -> Shares:
+        table, behind = self._local.table, self._local.live.behind()
+        if table is not self._table or len(self._plans) >= PLANS_MAX:
+            self._table, self._plans = table, {}
+        shares = self._plans.get((partitions, behind))
+        if shares is None:
+            shares = self._plans[partitions, behind] = choose(table, partitions, behind=behind, refused=())
+        return shares
+
+
+def _why(node: NodeId, answer: bytes | None) -> ClientError:
+    if answer is None:
+        return QuorumTimeoutError(f"node {node[:8]} did not answer in time")
+    return error_from(answer)
+
+
+def _is_final(error: ClientError) -> bool:
+    """Return whether waiting does not help: the query is wrong or too large, or the index does not fit."""
+    return error.code not in {LOADING, NoQuorumError.code, QuorumTimeoutError.code}

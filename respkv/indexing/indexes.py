@@ -1,0 +1,207 @@
+"""The indexes of this node: they follow their definitions and the store's feed, within `maxmemory`. Pure.
+
+Rule 1: An index has all documents that the node holds, so that it can answer at once when it takes over a partition.
+Rule 2: Indexes cannot leave memory. Once they fill `maxmemory`, leaders refuse to add to their keys (see
+`OpenCollections.pins`). Existing keys and the writes of other leaders cannot be refused, so far beyond the limit the
+node gives up its largest index, and other replicas have to answer.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from respkv.config.index_definitions import Words
+from respkv.databases import database_of, shown
+from respkv.errors import ClientError, OutOfMemoryError, as_text
+from respkv.indexing.building import Build
+from respkv.indexing.catalog import Place
+from respkv.indexing.local_index import LocalIndex
+from respkv.repair.local_node import LocalNode
+from respkv.storage.changes import Change
+
+KEPT_S: Final = 60.0
+KEPT_MAX: Final = 8
+"""A dropped index is kept for a while, because some libraries drop and create theirs whenever a program starts."""
+EXCESS_BYTES_MIN: Final = 16 << 20
+"""Indexes may take twice `maxmemory`, and at least so much more, before one is given up."""
+RETRY_S: Final = 60.0
+"""An index that was given up is built again when `maxmemory` changes, or for a query after this time."""
+SLICES_PER_TURN_MAX: Final = 4
+BACKLOG_PER_SLICE: Final = 5000
+"""A turn gives indexes more time while writes are ahead of them."""
+
+
+class Indexes:
+    """It is a listener of the store while there is an index, and a machine of the node."""
+
+    def __init__(self, local: LocalNode) -> None:
+        self._local = local
+        self._store, self._turn = local.store, local.turn
+        self._on_bug = local.operations.internal_error
+        self._defined: Mapping[Place, Words] = {}
+        self._current: dict[Place, LocalIndex] = {}
+        self._kept: dict[LocalIndex, float] = {}
+        """Dropped indexes, and until when they are kept."""
+        self._failures: dict[Place, tuple[ClientError, float]] = {}
+        """Why this node lacks a defined index, and when it may try again."""
+        self._listened: list[LocalIndex] = []
+        """The current and the kept ones."""
+        self._by_database: dict[int, tuple[tuple[bytes, ...], list[LocalIndex]]] = {}
+        """Those, behind all their prefixes."""
+        self._freeing: deque[Iterator[None]] = deque()
+        """The rest of the work of freeing closed indexes."""
+        self._next = 0
+        self._is_building = False
+        self._maxmemory = local.cluster.settings.maxmemory
+        self._led: frozenset[int] = frozenset()
+
+    def find(self, place: Place) -> LocalIndex | None:
+        """Return an index, which may not be built yet. Raises ClientError if this node cannot have it."""
+        if place in self._failures:
+            error, retry_at = self._failures[place]
+            if self._turn.now < retry_at:
+                raise ClientError(str(error), code=error.code)
+            del self._failures[place]
+            self.follow_definitions(self._defined)
+        return self._current.get(place)
+
+    def is_wanted(self, index: LocalIndex) -> bool:
+        return index in self._kept or self._current.get((index.database, index.definition.name)) is index
+
+    def covers(self, key: bytes) -> bool:
+        """Return whether a key has the prefix of an index."""
+        found = self._by_database.get(database_of(key))
+        return found is not None and shown(key).startswith(found[0])
+
+    # --- Which indexes there are.
+
+    def follow_definitions(self, defined: Mapping[Place, Words]) -> None:
+        self._failures = {
+            place: why for place, why in self._failures.items() if defined.get(place) == self._defined[place]
+        }
+        for place in list(self._current):
+            if defined.get(place) != self._defined[place]:
+                self._kept[self._current.pop(place)] = self._turn.now + KEPT_S
+        self._defined = defined
+        for place, words in defined.items():
+            if place not in self._current and place not in self._failures:
+                self._add(place, words)
+        for index in list(self._kept)[:-KEPT_MAX]:
+            del self._kept[index]
+        self._on_change()
+
+    def _add(self, place: Place, words: Words) -> None:
+        try:
+            index = LocalIndex(*place, words, store=self._store, turn=self._turn, on_bug=self._on_bug)
+        except ClientError as error:
+            self._fail(place, ClientError(f"this release cannot read its definition: {error}"), retry_at=math.inf)
+            return
+        for kept in self._kept:
+            if (kept.database, kept.definition.name, kept.digest) == (*place, index.digest):
+                index = kept
+        self._kept.pop(index, None)
+        index.lead(self._led)
+        self._current[place] = index
+
+    def _fail(self, place: Place, reason: ClientError, *, retry_at: float) -> None:
+        text = f"node {self._local.me[:8]} lacks the index '{as_text(place[1])}': {reason}"
+        self._failures[place] = ClientError(text, code=reason.code), retry_at
+        self._turn.events.append(("warning", text))
+
+    def _on_change(self) -> None:
+        had_any, grouped = bool(self._listened), dict[int, list[LocalIndex]]()
+        self._freeing.extend([index.close() for index in self._listened if not self.is_wanted(index)])
+        self._listened = [*self._current.values(), *self._kept]
+        for index in self._listened:
+            grouped.setdefault(index.database, []).append(index)
+        self._by_database = {
+            database: (tuple({prefix for index in indexes for prefix in index.definition.prefixes}), indexes)
+            for database, indexes in grouped.items()
+        }
+        if bool(grouped) != had_any:
+            (self._store.feed.add if grouped else self._store.feed.remove)(self)
+        self._count_memory()
+
+    def _begin_build(self) -> None:
+        """One walk runs at a time, for all indexes of a database that need it."""
+        unbuilt = [index for index in self._listened if not index.is_built]
+        if unbuilt and not self._is_building:
+            self._is_building = True
+            together = [index for index in unbuilt if index.database == unbuilt[0].database]
+            build = Build(self._local, together, is_wanted=self.is_wanted)
+            self._local.operations.start(build.run(), on_done=self._on_built)
+
+    def _on_built(self, _: bytes) -> None:
+        self._is_building = False
+
+    def follow_routes(self, led: frozenset[int]) -> None:
+        self._led = led
+        for index in self._current.values():
+            index.lead(led)
+
+    def follow_settings(self) -> None:
+        maxmemory = self._local.cluster.settings.maxmemory
+        if maxmemory != self._maxmemory:
+            self._maxmemory, self._failures = maxmemory, {}
+            self.follow_definitions(self._defined)
+            self._limit_memory()
+
+    # --- The feed.
+
+    def on_changes(self, changes: list[Change]) -> None:
+        by_database, layout = self._by_database, self._store.layout
+        for partition, key, record in changes:
+            found = by_database.get(layout.database(partition))
+            if found is not None and (name := shown(key)).startswith(found[0]) and not layout.is_hidden(partition):
+                for index in found[1]:
+                    if index.definition.covers(name):
+                        index.follow(partition, key, record)
+
+    def on_flush(self, flush_stamps: dict[range, bytes]) -> None:
+        """Begin again. A flush removes the definitions, too, except for those that were made after it."""
+        flushed = {self._store.layout.database(partitions.start) for partitions in flush_stamps}
+        self._current = {place: index for place, index in self._current.items() if index.database not in flushed}
+        self._kept = {index: until for index, until in self._kept.items() if index.database not in flushed}
+        self.follow_definitions(self._defined)
+
+    # --- The work.
+
+    def next_due(self) -> float:
+        for index in self._listened:
+            if index.has_work() or not (index.is_built or self._is_building):
+                return self._turn.now
+        return self._turn.now if self._freeing else next(iter(self._kept.values()), math.inf)
+
+    def tick(self) -> None:
+        self._begin_build()
+        busy = [index for index in self._listened if index.has_work()]
+        backlog = sum([index.backlog for index in busy])
+        for _ in range(min(1 + backlog // BACKLOG_PER_SLICE, SLICES_PER_TURN_MAX) if busy else 0):
+            self._next += 1
+            busy[self._next % len(busy)].work(self._local.load_queue)
+        if self._freeing and next(self._freeing[0], True) is True:
+            self._freeing.popleft()
+        if expired := [index for index, until in self._kept.items() if until <= self._turn.now]:
+            del self._kept[expired[0]]
+            self._on_change()
+        self._limit_memory()
+
+    def _count_memory(self) -> int:
+        used = sum([index.memory_bytes for index in self._listened])
+        self._store.elements.count_indexes(used, is_indexed=self.covers if self._listened else None)
+        return used
+
+    def _limit_memory(self) -> None:
+        used, limit = self._count_memory(), self._maxmemory
+        if 0 < limit < used and self._kept:
+            self._kept = {}
+            self._on_change()
+        elif limit and used > limit + max(limit, EXCESS_BYTES_MIN):
+            place = max(self._current, key=lambda each: self._current[each].memory_bytes)
+            del self._current[place]
+            reason = OutOfMemoryError("it does not fit into maxmemory. Raise that, or drop an index")
+            self._fail(place, reason, retry_at=self._turn.now + RETRY_S)
+            self._on_change()

@@ -1,0 +1,125 @@
+"""Builds the parts of this package, and connects them with the rest of a node. Pure.
+
+Rule: A node without an index imports neither numpy nor the stemmer. So only `_build` imports the modules that need
+them, and a thread does that first, because it takes longer than a turn may.
+"""
+
+from __future__ import annotations
+
+import importlib
+import math
+from collections.abc import Callable, Generator
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from respkv.errors import ClientError
+from respkv.indexing.catalog import Catalog
+from respkv.indexing.questions import FIND, GATHER, LOADING, REDUCE, STATUS, Question
+from respkv.indexing.slices import Slices
+from respkv.leader.executor import Executor
+from respkv.repair.local_node import LocalNode
+from respkv.transport.rpc_methods import RpcHandler
+from respkv.transport.steps import RpcRequest, Step, Until
+
+if TYPE_CHECKING:
+    from respkv.indexing.indexes import Indexes
+    from respkv.indexing.queries import Queries
+    from respkv.indexing.server import IndexServer
+
+IMPORT_S: Final = 10.0
+"""How long a query waits for the import."""
+
+
+class Parts(NamedTuple):
+    """What a node has from its first index on."""
+
+    indexes: Indexes
+    server: IndexServer
+    queries: Queries
+
+
+class Indexing:
+    """What a node has for search. It is a machine of the node."""
+
+    def __init__(
+        self,
+        local: LocalNode,
+        executor: Executor,
+        *,
+        run_in_thread: Callable[[Callable[[], None], Callable[[], object]], None],
+    ) -> None:
+        self._local = local
+        self._executor = executor
+        self._run_in_thread = run_in_thread
+        self.catalog = Catalog(local)
+        self._slices = Slices(local.turn)
+        self.parts: Parts | None = None
+        self._has_begun_import = False
+        self._import_problem = ""
+
+    def follow_config(self) -> None:
+        has_changed = self.catalog.follow_config()
+        if self.parts is not None:
+            if has_changed:
+                self.parts.indexes.follow_definitions(self.catalog.defined)
+            self.parts.indexes.follow_settings()
+        elif has_changed and not self._has_begun_import:
+            self._has_begun_import = True
+            self._run_in_thread(self._import, self._build)
+
+    def _import(self) -> None:
+        try:
+            for name in ("server", "queries"):
+                importlib.import_module(f"respkv.indexing.{name}")
+        except ImportError as error:
+            self._import_problem = f"node {self._local.me[:8]} cannot search: {error}. Install respkv again"
+
+    def _build(self) -> None:
+        local = self._local
+        if self._import_problem:
+            local.turn.events.append(("warning", self._import_problem))
+            return
+        from respkv.indexing.indexes import Indexes  # noqa: PLC0415
+        from respkv.indexing.queries import Queries  # noqa: PLC0415
+        from respkv.indexing.server import IndexServer  # noqa: PLC0415
+
+        indexes = Indexes(local)
+        server = IndexServer(local, indexes, self._slices, has_unsent_changes=self._executor.has_unsent_changes)
+        self.parts = Parts(indexes, server, Queries(local, self.catalog, self._slices))
+        self.follow_routes()
+        indexes.follow_definitions(self.catalog.defined)
+
+    def follow_routes(self) -> None:
+        if self.parts is not None:
+            local = self._local
+            led = [partition for partition, leader in enumerate(local.table.first_live) if leader == local.me]
+            self.parts.indexes.follow_routes(frozenset(led))
+            self.parts.server.follow_routes()
+
+    def wait_for_queries(self) -> Generator[Step, Any, Queries]:
+        """Return what runs queries. Call it only while an index is defined. Raises ClientError."""
+        if self.parts is None:
+            yield Until(lambda: self.parts is not None or bool(self._import_problem), self._local.turn.now + IMPORT_S)
+        return self._built().queries
+
+    def _built(self) -> Parts:
+        if self._import_problem:
+            raise ClientError(self._import_problem)
+        if self.parts is None:
+            raise ClientError(f"node {self._local.me[:8]} has yet to build its indexes. Try again later", code=LOADING)
+        return self.parts
+
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [method.served_by(partial(self._serve, method.name)) for method in (FIND, GATHER, REDUCE, STATUS)]
+
+    def _serve(self, name: str, request: RpcRequest, question: Question) -> None:
+        self._local.operations.start(self._built().server.answer(name, question), on_done=request.answer)
+
+    def next_due(self) -> float:
+        return math.inf if self.parts is None else min(self._slices.next_due(), self.parts.indexes.next_due())
+
+    def tick(self) -> None:
+        assert self.parts is not None
+        if self.parts.indexes.next_due() <= self._local.turn.now:
+            self.parts.indexes.tick()
+        self._slices.tick()

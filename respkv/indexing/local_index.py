@@ -1,0 +1,183 @@
+"""One index of this node, and the keys whose changes it has yet to read. Pure.
+
+Rule 1: A write only notes its key. The key is read later as it is then, so no write waits for an index.
+Rule 2: Keys are read in the order in which they were noted. A query waits for those that were noted before it came.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import deque
+from collections.abc import Callable, Generator, Iterator
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from respkv.config.index_definitions import Words
+from respkv.indexing import documents
+from respkv.indexing.questions import digest_of
+from respkv.search.definitions import TEXT, parse_definition
+from respkv.search.index import Index
+from respkv.storage.load_queue import LoadQueue
+from respkv.storage.store import Store
+from respkv.transport.turn import Turn
+from respkv.versions.records import FOREVER, hidden_from_ms, is_collection_of, is_visible
+
+SLICE_US: Final = 4000
+KEY_US: Final = 40
+FIELD_US: Final = 10
+BYTES_PER_US: Final = 50
+TEXT_BYTES_PER_US: Final = 4
+"""Estimates of the time that a document takes. Pure code has no clock."""
+LOADED_MAX: Final = 100
+"""How many keys are loaded from the tables at once."""
+TIMERS_PER_SLICE: Final = 2000
+NOTE_BYTES: Final = 120
+"""About the memory of a noted key or a timer."""
+
+
+class LocalIndex:
+    """Follows the keys of one definition."""
+
+    def __init__(
+        self,
+        database: int,
+        name: bytes,
+        words: Words,
+        *,
+        store: Store,
+        turn: Turn,
+        on_bug: Callable[[Exception], object],
+    ) -> None:
+        """Raises ClientError if the words are no definition."""
+        self.database = database
+        self.definition = definition = parse_definition(name, list(words))
+        self.digest = digest_of(words)
+        self.rows = Index(definition)
+        self._store = store
+        self._turn = turn
+        self._on_bug = on_bug
+        self._kind = documents.kind_for(is_json=definition.is_json)
+        self._names = list(dict.fromkeys([field.identifier for field in definition.fields]))
+        has_text = any(field.kind == TEXT for field in definition.fields)
+        self._bytes_per_us = TEXT_BYTES_PER_US if has_text else BYTES_PER_US
+        self._noted: deque[bytes] = deque()
+        self._partitions: dict[bytes, int] = {}
+        """Those of the noted keys."""
+        self.noted_total = 0
+        self._timers: list[tuple[int, bytes]] = []
+        """A heap: when an indexed field of a hash expires. The feed does not tell."""
+        self._timer_of: dict[bytes, int] = {}
+        self._is_loading = False
+        self.is_untidy = False
+        self.built_share = 0.0
+        """How much of the database has been walked through."""
+        self.is_built = False
+        self.is_closed = False
+
+    @property
+    def backlog(self) -> int:
+        return len(self._noted)
+
+    @property
+    def memory_bytes(self) -> int:
+        return self.rows.memory_bytes + NOTE_BYTES * (len(self._noted) + len(self._timers))
+
+    def follow(self, partition: int, key: bytes, record: bytes) -> None:
+        """Note a key that has one of the prefixes, unless it neither is nor was a document."""
+        if is_collection_of(record, self._kind) or key in self.rows:
+            self._note(partition, key)
+
+    def _note(self, partition: int, key: bytes) -> None:
+        if key not in self._partitions:
+            self._partitions[key] = partition
+            self._noted.append(key)
+            self.noted_total += 1
+
+    def has_read(self, noted_total: int) -> bool:
+        return self.noted_total - len(self._noted) >= noted_total
+
+    def lead(self, partitions: frozenset[int]) -> None:
+        self.rows.lead(partitions)
+        self.is_untidy = True
+
+    def close(self) -> Iterator[None]:
+        """Stop for good. Returns the slices that free the memory."""
+        self.is_closed = True
+        return self.rows.clear()
+
+    def has_work(self) -> bool:
+        return self.is_untidy or (bool(self._noted) and not self._is_loading)
+
+    def work(self, load_queue: LoadQueue) -> None:
+        """Do one slice: read noted keys, and remove dead rows."""
+        self.read_noted(load_queue)
+        if self.is_untidy:
+            self.is_untidy = self.rows.tidy()
+
+    def read_noted(self, load_queue: LoadQueue) -> None:
+        """Read the first keys, or have them loaded. Those that are loaded are read before they can leave again."""
+        if self._noted and not self._is_loading:
+            self._is_loading = True
+            keys = () if self._store.resident else list(islice(self._noted, LOADED_MAX))
+            load_queue.when_loaded(keys, partial(self._read_slice, len(keys) or len(self._noted)))
+
+    def _read_slice(self, count: int) -> None:
+        self._is_loading, self.is_untidy, left_us = False, True, SLICE_US
+        while count and left_us > 0 and not self.is_closed:
+            key = self._noted.popleft()
+            try:
+                size = self._read(self._partitions.pop(key), key)
+            except Exception as error:
+                # Otherwise one document would stop all its replicas, and again after each start.
+                self._on_bug(error)
+                size = 0
+            left_us -= KEY_US + FIELD_US * len(self._names) + size // self._bytes_per_us
+            count -= 1
+
+    def _read(self, partition: int, key: bytes) -> int:
+        """Bring the row of a key up to date. Returns about how many bytes were read."""
+        store, now_ms, held = self._store, self._turn.wall_ms, None
+        record = store.held(partition, key)
+        if is_collection_of(record, self._kind) and is_visible(record, now_ms):
+            if self.definition.is_json:
+                held = documents.read_json(store, partition, key, now_ms=now_ms)
+            else:
+                held = documents.read_hash(store, partition, key, names=self._names, now_ms=now_ms)
+        if held is None:
+            self.rows.remove(key)
+            self._timer_of.pop(key, None)
+            return 0
+        expires_ms = hidden_from_ms(record)
+        self.rows.put(
+            key,
+            held.source,
+            partition=partition,
+            identity=documents.identity_of(record),
+            expires_ms=0 if expires_ms == FOREVER else expires_ms,
+        )
+        if held.changes_at_ms < self._timer_of.get(key, FOREVER):
+            self._set_timer(key, held.changes_at_ms)
+        return held.size
+
+    def _set_timer(self, key: bytes, at_ms: int) -> None:
+        self._timer_of[key] = at_ms
+        heapq.heappush(self._timers, (at_ms, key))
+        if len(self._timers) > 2 * len(self._timer_of) + TIMERS_PER_SLICE:
+            self._timers = [(at_ms, key) for key, at_ms in self._timer_of.items()]
+            heapq.heapify(self._timers)
+
+    def has_expired_fields(self, now_ms: int) -> bool:
+        return bool(self._timers) and self._timers[0][0] <= now_ms
+
+    def note_expired_fields(self, now_ms: int) -> Generator[None, None, None]:
+        """Note the hashes that have lost an indexed field by some time, in slices."""
+        count = 0
+        while self.has_expired_fields(now_ms):
+            at_ms, key = heapq.heappop(self._timers)
+            if self._timer_of.get(key) == at_ms:
+                del self._timer_of[key]
+                self._note(self._store.partition(key), key)
+            count += 1
+            if not count % TIMERS_PER_SLICE:
+                yield

@@ -1,0 +1,174 @@
+"""Runs the queries of this node's clients: it asks, merges, and checks the page with the usual quorum. Pure.
+
+Rule 1: A hit is in a reply only if its leader has confirmed its identity, or if the newer document still matches.
+Rule 2: Each node is asked for a few spare hits. If more of its hits have changed, one that it has left out may belong
+into the page, so all are asked again for more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from typing import Any, Final
+
+from respkv.databases import shown
+from respkv.datatypes.json.texts import decode
+from respkv.errors import OverloadedError, error_from
+from respkv.indexing import documents
+from respkv.indexing.catalog import Catalog
+from respkv.indexing.coverage import Coverage
+from respkv.indexing.questions import FIND, GATHER, REDUCE, SPARE_MAX, STATUS, Question, Target
+from respkv.indexing.slices import Sliced, Slices
+from respkv.leader.internal_names import DOCUMENT
+from respkv.repair.local_node import LocalNode
+from respkv.resp.replies import blobs_in
+from respkv.search import replies
+from respkv.search.matching import recheck_in_slices
+from respkv.search.query_tree import Search
+from respkv.search.requests import parse_aggregate, parse_search
+from respkv.search.results import Found, Hit, add_statistics, merge
+from respkv.transport.rpc_methods import RpcMethod
+from respkv.transport.steps import Lead, Step, Steps
+
+SPARES: Final = (2, 64, SPARE_MAX, SPARE_MAX)
+"""How many spare hits each attempt asks for."""
+CHECKED_AT_ONCE: Final = 200
+CHECKED_FIRST: Final = 16
+CHECKED_BYTES: Final = 2 << 20
+"""Documents are read in rounds of about this size, as far as those before them tell."""
+HITS_PER_SLICE: Final = 5000
+Page = list[tuple[Hit, bytes, Any]]
+"""Each hit, with its key as clients know it, and its document."""
+
+
+class Queries:
+    """The side of the node that a client asks."""
+
+    def __init__(self, local: LocalNode, catalog: Catalog, slices: Slices) -> None:
+        self._coverage = Coverage(local, catalog)
+        self._slices = slices
+
+    def search(self, target: Target, words: list[bytes], *, resp: int) -> Steps:
+        search = parse_search(target.definition, words)
+        total, page = yield from self._page(FIND, target, search, words)
+        return (yield from self._slices.run(replies.search_reply(search, total, page, is_resp3=resp == 3)))
+
+    def aggregate(self, target: Target, words: list[bytes], *, resp: int) -> Steps:
+        request = parse_aggregate(target.definition, words)
+        if request.needs_documents:
+            _, page = yield from self._page(GATHER, target, request.search, words)
+            return (yield from self._slices.run(replies.aggregate_documents_reply(request, page, is_resp3=resp == 3)))
+        partials = yield from self._coverage.ask(REDUCE, target.question(words), target.partitions)
+        return (yield from self._slices.run(replies.aggregate_reply(request, partials, is_resp3=resp == 3)))
+
+    def info(self, target: Target, *, resp: int) -> Steps:
+        answers = yield from self._coverage.ask(STATUS, target.question([]), target.partitions)
+        statistics = add_statistics([answer.statistics for answer in answers])
+        progress = min([answer.built_share for answer in answers])
+        return replies.info_reply(target.definition, statistics, progress, is_resp3=resp == 3)
+
+    def some_keys(self, target: Target, count: int) -> Generator[Step, Any, tuple[int, list[bytes]]]:
+        """Return how many documents an index has, and the stored names of some."""
+        words = [b"*", b"NOCONTENT", b"LIMIT", b"0", b"%d" % count]
+        total, page = yield from self._page(FIND, target, parse_search(target.definition, words), words)
+        return total, [hit.key for hit, _, _ in page]
+
+    def _page(
+        self, method: RpcMethod[Question, Found], target: Target, search: Search, words: list[bytes]
+    ) -> Generator[Step, Any, tuple[int, Page]]:
+        """Return the count of all matches, and the page."""
+        checks = _Checks(target, search, self._slices)
+        for spare in SPARES if search.limit else (0,):
+            question = target.question(words, count=min(search.reach, 2**31) + spare, spare=spare)
+            founds = yield from self._coverage.ask(method, question, target.partitions)
+            total, hits = yield from checks.settle(founds)
+            if not any(checks.has_run_short(found, spare) for found in founds):
+                return total, [(hit, shown(hit.key), checks.sources[hit.key]) for hit in hits]
+        raise OverloadedError("the documents change faster than the query can read them. Try again")
+
+
+class _Checks:
+    """What the leaders have said about the hits of one query."""
+
+    def __init__(self, target: Target, search: Search, slices: Slices) -> None:
+        self._search = search
+        self._slices = slices
+        self._budget = target.budget
+        self._tail = _tail_for(search)
+        self.sources: dict[bytes, Any] = {}
+        """The documents of all hits that were checked. None if the reply needs none."""
+        self._hits: dict[bytes, Hit | None] = {}
+        """Those hits as they are now. None if they no longer match."""
+        self._count = CHECKED_FIRST
+
+    def settle(self, founds: list[Found]) -> Generator[Step, Any, tuple[int, list[Hit]]]:
+        """Check hits until all of the page are checked. Each further round looks further beyond the page."""
+        offset, reach, ahead = self._search.offset, self._search.reach, 0
+        while True:
+            merged = yield from self._slices.run(self._merge(founds, reach + ahead))
+            page = merged.hits[offset:reach]
+            if all(hit.key in self._hits for hit in page):
+                return merged.total, page
+            unchecked = [hit for hit in merged.hits[offset : reach + ahead] if hit.key not in self._hits]
+            if (yield from self._check(unchecked)):
+                return merged.total, page
+            ahead = 2 * ahead + 1
+
+    def has_run_short(self, found: Found, spare: int) -> bool:
+        """Rule 2."""
+        search, hits = self._search, self._hits
+        if len(found.hits) < min(search.reach, search.nearest or search.reach) + spare:
+            return False
+        return sum([1 for hit in found.hits if hits.get(hit.key, hit) != hit]) > spare
+
+    def _merge(self, founds: list[Found], count: int) -> Sliced[Found]:
+        """One answer at a time, because a large cluster can send many times as many hits as the page has."""
+        search, known, merged, work = self._search, self._hits, Found(0, []), 0
+        for found in founds:
+            hits = [now for hit in found.hits if (now := known.get(hit.key, hit))] if known else found.hits
+            merged = merge(search, [merged, Found(found.total - len(found.hits) + len(hits), hits)])
+            work += len(merged.hits)
+            if not search.is_ordered_after_knn:
+                del merged.hits[count:]
+            if work > HITS_PER_SLICE:
+                work = 0
+                yield
+        return merged
+
+    def _check(self, hits: list[Hit]) -> Generator[Step, Any, bool]:
+        """Rule 1. Returns whether all are as their indexes said."""
+        start = 0
+        while some := hits[start : start + self._count]:
+            start += len(some)
+            commands = [[DOCUMENT, hit.key, hit.identity, *self._tail] for hit in some]
+            answers: list[bytes] = yield Lead(commands, keep=self._budget.keep)
+            self._count = min(1 + CHECKED_BYTES * len(some) // sum(map(len, answers)), CHECKED_AT_ONCE)
+            yield from self._slices.run(self._take(some, answers))
+        return all(self._hits[hit.key] == hit for hit in hits)
+
+    def _take(self, hits: list[Hit], answers: Sequence[bytes]) -> Sliced[None]:
+        is_json = self._search.definition.is_json
+        for hit, answer in zip(hits, answers, strict=True):
+            if answer.startswith(b"-"):
+                raise error_from(answer)
+            words = blobs_in(answer)
+            if not words:
+                self._hits[hit.key] = None
+                continue
+            self._hits[hit.key] = hit
+            self.sources[hit.key] = source = documents.source_in(words, is_json=is_json)
+            if words[0] != hit.identity or words[0] == documents.UNKNOWN:
+                self._hits[hit.key] = yield from recheck_in_slices(
+                    self._search, hit, decode(source) if is_json else source
+                )
+                yield
+
+
+def _tail_for(search: Search) -> list[bytes]:
+    """Return the words of DOCUMENT that say what the reply needs, and what a second look at the query needs."""
+    wanted: list[bytes] | None = None
+    if not search.needs_documents:
+        wanted = []
+    elif search.returned is not None:
+        wanted = [item.field.identifier if item.field else item.identifier for item in search.returned]
+    indexed = [field.identifier for field in search.definition.fields]
+    return documents.asking_for(wanted, indexed, is_json=search.definition.is_json)

@@ -1,0 +1,176 @@
+"""Answers questions from the indexes of this node. Pure.
+
+Rule 1: A node answers only for partitions of which it is a complete replica, in the ring of the asker, both when it
+begins and when it is done.
+Rule 2: Before it answers, the index has read every change that the store had when the question came.
+Rule 3: A node that has not led all these partitions for a while may lack writes that are acknowledged, but still on
+their way. So it first asks the other nodes for their hints. Each answer comes behind all that its node has sent before.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Generator
+from functools import partial
+from typing import Any, Final
+
+from respkv.coordinator.route_table import RouteTable
+from respkv.coordinator.rpc import is_error
+from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, as_text
+from respkv.indexing.indexes import Indexes
+from respkv.indexing.local_index import LocalIndex
+from respkv.indexing.questions import (
+    BEHIND,
+    FIND,
+    GATHER,
+    LOADING,
+    QUERY_TIMEOUTS,
+    REDUCE,
+    STATUS,
+    Question,
+    Status,
+    unpack_partitions,
+)
+from respkv.indexing.slices import Sliced, Slices
+from respkv.repair.hint_survey import HINTS_HELD
+from respkv.repair.local_node import LocalNode
+from respkv.search.requests import parse_aggregate, parse_search
+from respkv.transport.steps import Pause, Result, Step, Steps, Until
+
+STEADY_TIMEOUTS: Final = 5
+"""How long rule 3 holds after the routes have changed, in units of `request-timeout`."""
+SHARES_MAX: Final = 64
+Share = tuple[frozenset[int], bool]
+"""Partitions, and whether this node leads all of them."""
+
+
+class IndexServer:
+    """The side of a replica."""
+
+    def __init__(
+        self, local: LocalNode, indexes: Indexes, slices: Slices, *, has_unsent_changes: Callable[[], bool]
+    ) -> None:
+        """`has_unsent_changes` tells whether commands of this turn have changed more than the store shows."""
+        self._local = local
+        self._turn = local.turn
+        self._indexes = indexes
+        self._slices = slices
+        self._has_unsent_changes = has_unsent_changes
+        self._table: RouteTable | None = None
+        self._shares: dict[bytes, Share] = {}
+        """Those that this node may answer for under that table."""
+        self._changed_at = -math.inf
+
+    def follow_routes(self) -> None:
+        self._changed_at = self._turn.now
+
+    def answer(self, name: str, question: Question) -> Steps:
+        """Return the answer to one of the RPCs in `questions`."""
+        give_up_at = self._turn.now + QUERY_TIMEOUTS * self._local.coordinator.request_timeout_s
+        partitions, is_led = self._check_share(question)
+        index = self._index_for(question)
+        work = _work_for(name, question, index, partitions=partitions, now_ms=lambda: self._turn.wall_ms)
+        if not index.is_built:
+            yield from self._wait_for_build(index, is_status=name == STATUS.name, takes_stale=question.takes_stale)
+        if index.is_built:
+            steady_at = self._changed_at + STEADY_TIMEOUTS * self._local.coordinator.request_timeout_s
+            if not is_led or self._turn.now < steady_at:
+                yield from self._wait_for_peers(takes_stale=question.takes_stale)
+            yield from self._wait_for_index(index, give_up_at=give_up_at)
+        first_turn = self._turn.number
+        try:
+            answer = yield from self._slices.run(work, give_up_at=give_up_at)
+        finally:
+            work.close()
+            # The query may have kept dead rows from being freed.
+            index.is_untidy |= self._turn.number != first_turn
+        self._check_share(question)
+        if self._index_for(question) is not index:
+            raise self._refusal("has begun to build the index again")
+        return answer
+
+    def _refusal(self, text: str, code: str = NoQuorumError.code) -> ClientError:
+        return ClientError(f"node {self._local.me[:8]} {text}", code=code)
+
+    def _check_share(self, question: Question) -> Share:
+        local, table = self._local, self._local.table
+        if not question.epoch == table.whole.epoch == local.cluster.ring.epoch:
+            raise self._refusal("has another ring")
+        if local.replica.rebuilding or local.cluster.has_old_copies:
+            raise self._refusal("is being rebuilt")
+        if table is not self._table or len(self._shares) >= SHARES_MAX:
+            self._table, self._shares = table, {}
+        share = self._shares.get(question.partitions)
+        if share is None:
+            count = local.store.layout.count
+            if 8 * len(question.partitions) > count + 7:
+                raise PeerProtocolError("asks for partitions that do not exist")
+            partitions = unpack_partitions(question.partitions)
+            if not all(each < count and local.me in table.primaries(each) for each in partitions):
+                raise self._refusal("does not hold all of these partitions")
+            is_led = all(table.first_live[each] == local.me for each in partitions)
+            share = self._shares[question.partitions] = partitions, is_led
+        return share
+
+    def _index_for(self, question: Question) -> LocalIndex:
+        index = self._indexes.find((question.database, question.name))
+        if index is None or index.digest != question.digest:
+            raise self._refusal(f"has another definition of the index '{as_text(question.name)}'")
+        return index
+
+    def _wait_for_build(self, index: LocalIndex, *, is_status: bool, takes_stale: bool) -> Generator[Step, Any, None]:
+        """Give a small index one turn. For a large one, the asker turns to another replica."""
+        yield Pause(self._turn.now)
+        if not (index.is_built or (is_status and takes_stale)):
+            name, percent = as_text(index.definition.name), int(100 * index.built_share)
+            text = f"builds the index '{name}' ({percent} %). Try again later"
+            raise self._refusal(text, BEHIND if is_status else LOADING)
+
+    def _wait_for_peers(self, *, takes_stale: bool) -> Generator[Step, Any, None]:
+        """Rule 3. A node that does not answer is a fault, under which documents may be missing."""
+        local = self._local
+        peers = sorted(local.live.near() & local.membership.prompt() - {local.me})
+        answers = yield HINTS_HELD.to(peers, None, timeout_s=local.coordinator.request_timeout_s / 2)
+        if any(held is not None and not is_error(held) and local.me in held.owners for held in answers.values()):
+            self._changed_at = self._turn.now
+            if not takes_stale:
+                raise self._refusal("lacks hinted writes", BEHIND)
+        merged: Result[None] = Result()
+        local.load_queue.behind_all(partial(merged.set, None))
+        yield merged
+
+    def _wait_for_index(self, index: LocalIndex, *, give_up_at: float) -> Generator[Step, Any, None]:
+        """Rule 2."""
+        if self._has_unsent_changes() or self._local.store.feed.has_notes():
+            yield Pause(self._turn.now)
+        if index.has_expired_fields(self._turn.wall_ms):
+            yield from self._slices.run(index.note_expired_fields(self._turn.wall_ms), give_up_at=give_up_at)
+        noted_total = index.noted_total
+        if index.has_read(noted_total):
+            return
+        if not (yield Until(lambda: index.has_read(noted_total) or not self._indexes.is_wanted(index), give_up_at)):
+            name = as_text(index.definition.name)
+            raise self._refusal(f"has yet to add {index.backlog} keys to the index '{name}'. Try again later", LOADING)
+
+
+def _work_for(
+    name: str, question: Question, index: LocalIndex, *, partitions: frozenset[int], now_ms: Callable[[], int]
+) -> Sliced[bytes]:
+    """Nothing of it runs before its first slice."""
+    rows, definition = index.rows, index.definition
+    if index.is_closed:
+        raise NoQuorumError(f"the index '{as_text(definition.name)}' was dropped on a node")
+    if name == STATUS.name:
+        return STATUS.encode_answer(Status(rows.statistics(partitions, now_ms()), index.built_share))
+    if name == REDUCE.name:
+        aggregation = parse_aggregate(definition, question.words)
+        return REDUCE.encode_answer((yield from rows.reduce(aggregation, partitions=partitions, now_ms=now_ms())))
+    search = (
+        parse_aggregate(definition, question.words).search
+        if name == GATHER.name
+        else parse_search(definition, question.words)
+    )
+    if search.query.nearest is not None:
+        search.query.nearest += question.spare
+    found = yield from rows.find(search, partitions=partitions, now_ms=now_ms(), count=question.count)
+    return FIND.encode_answer(found)
