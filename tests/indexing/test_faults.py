@@ -1,0 +1,111 @@
+"""What a query sees while nodes fail, lag, join and restart."""
+
+import pytest
+
+from respkv.simulation.clients import Reader
+from tests.simulation.scene import Scene
+
+pytestmark = pytest.mark.slow
+
+COUNT = 60
+ALL = "FT.SEARCH i * NOCONTENT SORTBY n LIMIT 0 1000"
+EVERY_KEY = [COUNT, *[b"k%d" % number for number in range(COUNT)]]
+
+
+def filled(**scenario):
+    scene = Scene(**scenario)
+    assert scene.ask(0, "FT.CREATE i SCHEMA t TAG n NUMERIC") == [b"OK"]
+    assert scene.ask(0, *[f"HSET k{number} t old n {number}" for number in range(COUNT)]) == [2] * COUNT
+    scene.wait_for_rest()
+    return scene
+
+
+def test_other_replicas_answer_for_dead_nodes_and_a_reply_is_never_partial():
+    scene = filled(nodes=5)
+    replicas = scene.replicas("k0", scene.process(0).region)
+    asked = min(set(range(5)) - set(replicas))
+    for index in replicas[:2]:
+        scene.process(index).kill()
+    scene.run(4.0)
+    assert scene.ask(asked, "FT.SEARCH i * LIMIT 0 0") == [[COUNT]]
+    scene.process(replicas[2]).kill()
+    for _ in range(2):
+        for line in ("FT.SEARCH i * LIMIT 0 0", "FT.AGGREGATE i * GROUPBY 0 REDUCE COUNT 0"):
+            (reply,) = scene.ask(asked, line)
+            assert str(reply).startswith(("NOQUORUM", "TIMEOUT"))
+        scene.run(4.0)
+
+
+@pytest.mark.parametrize("maxmemory", ["0", "20kb"])
+def test_a_restarted_node_builds_its_index_from_its_tables(maxmemory):
+    scene = filled(nodes=1, memtable_bytes=2000, directives={"replication-factor": "1", "maxmemory": maxmemory})
+    scene.process(0).kill()
+    scene.process(0).start()
+    scene.run(0.5)
+    assert scene.ask(0, ALL) == [EVERY_KEY]
+
+
+def test_a_node_that_was_away_does_not_answer_with_what_it_has_missed():
+    scene = filled()
+    scene.process(2).kill()
+    scene.run(4.0)
+    assert scene.ask(0, *[f"HSET k{number} t new" for number in range(COUNT)]) == [0] * COUNT
+    scene.process(2).start()
+    for _ in range(40):
+        assert scene.ask(0, "FT.SEARCH i @t:{new} LIMIT 0 0") == [[COUNT]]
+        scene.run(0.02)
+    scene.wait_for_rest()
+
+
+def test_stale_hits_are_dropped_or_moved_and_later_ones_take_their_places():
+    scene = Scene()
+    scene.ask(
+        0, "FT.CREATE i ON JSON SCHEMA $.n AS n NUMERIC $.v AS v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2"
+    )
+    scene.ask(0, *[f'JSON.SET k{number} $ {{"n":{number},"v":[{33 + number}]}}' for number in range(COUNT)])
+    assert scene.ask(0, ALL) == [EVERY_KEY]
+    for _, node in scene.world.nodes():
+        # From now on each index is that of a replica which misses all writes, and has no hints.
+        node.store.feed.remove(node.indexing.parts.indexes)
+    scene.ask(0, *[f"DEL k{number}" for number in range(40)], "SET k40 text", 'JSON.SET k41 $ {"n":43.5,"v":[200]}')
+    (page,) = scene.ask(1, "FT.SEARCH i * SORTBY n LIMIT 0 3 RETURN 1 n")
+    (nearest,) = Reader(scene.world, scene.process(1)).ask(
+        [b"FT.SEARCH", b"i", b"*=>[KNN 3 @v $p]", b"PARAMS", b"2", b"p", b"\0", b"NOCONTENT"]
+    )
+    assert page == [COUNT - 41, b"k42", [b"n", b"42"], b"k43", [b"n", b"43"], b"k41", [b"n", b"43.5"]]
+    assert nearest == [3, b"k42", b"k43", b"k44"]
+
+
+def test_queries_see_all_keys_while_a_node_joins_and_another_leaves():
+    scene = filled(nodes=5, newcomers=1)
+    scene.process(4).start()
+    for step in range(2):
+        scene.run(0.2)
+        while scene.world.unrest():
+            assert scene.ask(1, ALL) == [EVERY_KEY]
+            scene.run(0.1)
+        assert step or scene.ask(1, f"RESPKV LEAVE {scene.process(0).me}") == [b"OK"]
+    assert [scene.ask(index, ALL) for index in (0, 4)] == [[EVERY_KEY]] * 2
+
+
+def test_each_region_answers_from_its_own_copies_and_definitions_meet_after_a_cut():
+    scene = filled(regions="eu eu eu us us us")
+    scene.cut(*scene.around("us"), breaks=True)
+    scene.run(6.0)
+    assert scene.ask(0, "HSET k0 t eu", "FT.CREATE both SCHEMA t TAG") == [0, b"OK"]
+    assert scene.ask(3, "HSET k1 t us", "FT.CREATE both SCHEMA n NUMERIC") == [0, b"OK"]
+    query = "FT.SEARCH i -@t:{old} NOCONTENT SORTBY n"
+    assert [scene.ask(index, query) for index in (1, 4)] == [[[1, b"k0"]], [[1, b"k1"]]]
+    scene.mend(*scene.around("us"), breaks=True)
+    scene.wait_for_rest()
+    scene.wait_for_one_config()
+    for index in (1, 4):
+        assert scene.ask(index, query, "FT.SEARCH both @n:[7] NOCONTENT") == [[2, b"k0", b"k1"], [1, b"k7"]]
+
+
+def test_the_first_index_switches_the_format():
+    scene = Scene(first_format=6)
+    assert scene.ask(0, "HSET k t a", "FT._LIST") == [1, []]
+    assert scene.node(0).cluster.ring.format == 6
+    assert scene.ask(1, "FT.CREATE i SCHEMA t TAG", "FT.SEARCH i @t:{a} NOCONTENT") == [b"OK", [1, b"k"]]
+    assert scene.node(1).cluster.ring.format == 7
