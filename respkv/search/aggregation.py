@@ -12,7 +12,7 @@ from typing import Any
 
 from respkv.databases import shown
 from respkv.search.definitions import NUMERIC
-from respkv.search.documents import Loaded, Source, load, load_all, shown_value
+from respkv.search.documents import Loaded, Reader, Source, shown_value
 from respkv.search.effort import Effort, Sliced
 from respkv.search.expressions import Row
 from respkv.search.functions import is_true, number_or_none
@@ -123,30 +123,30 @@ def join_documents(request: Aggregation, documents: Sequence[tuple[Hit, bytes, S
     """Run all steps on the hits of `request.search`, each with its key as clients know it, and its document."""
     if len(documents) > HITS_MAX:
         raise too_many_rows()
-    definition, pipeline, effort = request.search.definition, request.pipeline, Effort()
-
-    def row_of(place: int, hit: Hit, key: bytes, source: Source) -> Row:
-        row = _measured_row(request, hit.score, hit.distances)
-        for item in pipeline.loaded.values():
-            if not _load_own(row, item, key):
-                for value in load(definition, item, source):
-                    is_number = type(value) is int or (item.field and item.field.kind == NUMERIC)
-                    number = float(value) if type(value) is int else number_or_none(value) if is_number else None
-                    row[item.name] = value if number is None else number
-        if pipeline.loads_all:
-            for name, value in load_all(definition, source).items():
-                row.setdefault(name, value)
-        row[TIE] = key if request.search.query.nearest is None else float(place)
-        return row
-
-    stage = _Stage(pipeline.steps)
+    effort, stage = Effort(), _Stage(request.pipeline.steps)
     for place, (hit, key, source) in enumerate(documents):
-        row = row_of(place, hit, key, source)
-        if effort.spend(sum(2000 + (2 * len(value) if isinstance(value, bytes) else 0) for value in row.values())):
-            yield
+        row = yield from _loaded_row(request, hit, Reader(request.search.definition, source), effort, key=key)
+        row[TIE] = key if request.search.query.nearest is None else float(place)
         yield from stage.take([row], effort)
     total, rows = yield from stage.finish(effort)
     return (yield from _run(stage.rest, total, rows, effort))
+
+
+def _loaded_row(request: Aggregation, hit: Hit, reader: Reader, effort: Effort, *, key: bytes) -> Sliced[Row]:
+    row = _measured_row(request, hit.score, hit.distances)
+    for item in request.pipeline.loaded.values():
+        if not _load_own(row, item, key):
+            for value in reader.load(item):
+                is_number = item.field and item.field.kind == NUMERIC
+                number = float(value) if type(value) is int else number_or_none(value) if is_number else None
+                row[item.name] = value if number is None else number
+            if effort.spend(reader.cost_ns):
+                yield
+    if request.pipeline.loads_all:
+        row = {**row, **reader.everything(), **row}
+        if effort.spend(reader.cost_ns):
+            yield
+    return row
 
 
 def _run(steps: Sequence[Step], total: int, rows: list[Row], effort: Effort) -> Sliced[Outcome]:

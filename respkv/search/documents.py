@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from respkv.datatypes.json.paths import Path, parse_path
-from respkv.datatypes.json.texts import Json, encode
+from respkv.datatypes.json.selectors import Search as Walk
+from respkv.datatypes.json.texts import Json, decode_stored, encode
 from respkv.errors import ClientError, as_text
 from respkv.resp.numbers import parse_double
 from respkv.search.arguments import Arguments
 from respkv.search.definitions import NUMERIC, TAG, Definition, Field
 from respkv.search.vectors import Vector, vector_from_bytes, vector_from_numbers
 
-Source = dict[bytes, bytes] | Json
+Source: TypeAlias = dict[bytes, bytes] | bytes | Json
+"""A hash, or a JSON document: its compact text, or its value."""
 Values = tuple[Any, ...]
 """One for each field: None if it is missing, bytes for a tag or a text, a float for a number, and a tuple of these for
 several values in JSON. A vector is True here, and travels apart."""
@@ -27,6 +29,7 @@ VALUES_MAX: Final = 4096
 TRUE: Final = bytes(bytearray(b"true"))
 FALSE: Final = bytes(bytearray(b"false"))
 """The tags of JSON's booleans. A reply shows them as 1 and 0, and tells them from strings by their identity."""
+_JSON_BYTE_NS: Final = 15
 
 
 class UnfitDocumentError(Exception):
@@ -38,10 +41,12 @@ def extract(definition: Definition, source: Source) -> tuple[Values, Vectors]:
     values: list[Any] = []
     vectors: Vectors = []
     size = count = 0
-    take = _from_json if definition.is_json else _from_hash
+    walk = Walk() if definition.is_json else None
+    if isinstance(source, bytes):
+        source = decode_stored(source)
     for field in definition.fields:
         try:
-            value = take(field, source)
+            value = _from_hash(field, source) if walk is None else _from_json(field, source, walk)
         except (ValueError, ClientError) as error:
             raise UnfitDocumentError(f"field {as_text(field.name)}: {error}") from None
         if field.space:
@@ -72,9 +77,9 @@ def _from_hash(field: Field, source: Any) -> Any:
     return vector_from_bytes(field.space, value) if field.space else value
 
 
-def _from_json(field: Field, source: Any) -> Any:
+def _from_json(field: Field, source: Any, walk: Walk) -> Any:
     assert field.path is not None
-    found = field.path.values(source)
+    found = field.path.values(source, walk)
     if len(found) == 1:
         only = found[0]
         if only is None:
@@ -148,21 +153,55 @@ def parse_loaded(definition: Definition, words: Sequence[bytes], option: str) ->
     return list(items.values())
 
 
-def load(definition: Definition, item: Loaded, source: Any) -> list[Any]:
-    """Return a list of the value, or an empty one. The value is bytes, a number of JSON, or None for its null."""
-    if not definition.is_json:
-        value = source.get(item.field.identifier if item.field else item.identifier)
-        return [] if value is None else [value]
-    found = item.path.values(source) if item.path else []
-    if not found:
-        return found
-    value = found[0]
-    if isinstance(value, str):
-        return [value.encode()]
-    if isinstance(value, bool):
-        return [b"1" if value else b"0"]
-    return [encode(value) if isinstance(value, list | dict) else value]
+class Reader:
+    """Takes values from one document for a reply. The text of JSON is decoded only if a member is needed."""
 
+    __slots__ = ("_is_json", "_source", "_text", "_walk", "cost_ns")
 
-def load_all(definition: Definition, source: Any) -> dict[bytes, bytes]:
-    return {b"$": encode(source)} if definition.is_json else source
+    def __init__(self, definition: Definition, source: Source) -> None:
+        self._is_json = definition.is_json
+        self._source: Any = source
+        self._text = source if isinstance(source, bytes) else None
+        self._walk: Walk | None = None
+        """The paths of one document share the limit on their work."""
+        self.cost_ns = 0
+        """An estimate of the time that the last call has taken."""
+
+    def everything(self) -> dict[bytes, bytes]:
+        if not self._is_json:
+            self.cost_ns = 1000 * len(self._source)
+            fields: dict[bytes, bytes] = self._source
+            return fields
+        text = self._text or encode(self._source)
+        self.cost_ns = 1000 + (0 if self._text else _JSON_BYTE_NS * len(text))
+        return {b"$": text}
+
+    def load(self, item: Loaded) -> list[Any]:
+        """Return a list of the value, or an empty one. The value is bytes, a number of JSON, or None for its null."""
+        self.cost_ns = 1500
+        if not self._is_json:
+            value = self._source.get(item.field.identifier if item.field else item.identifier)
+            return [] if value is None else [value]
+        if item.path and item.path.is_root and self._text and self._text.startswith((b"{", b"[")):
+            return [self._text]
+        found = self._values(item.path) if item.path else []
+        if not found:
+            return found
+        value = found[0]
+        if isinstance(value, bool):
+            return [b"1" if value else b"0"]
+        if not isinstance(value, (str, list, dict)):
+            return [value]
+        text = value.encode() if isinstance(value, str) else encode(value)
+        self.cost_ns += _JSON_BYTE_NS * len(text)
+        return [text]
+
+    def _values(self, path: Path) -> list[Json]:
+        if isinstance(self._source, bytes):
+            self.cost_ns += _JSON_BYTE_NS * len(self._source)
+            self._source = decode_stored(self._source)
+        if path.is_static:
+            return path.values(self._source)
+        self._walk = self._walk or Walk()
+        self.cost_ns += 10_000 + 100 * len(self._text or b"")
+        return path.values(self._source, self._walk)

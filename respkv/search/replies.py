@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from respkv.databases import shown
@@ -11,7 +11,7 @@ from respkv.resp import writer
 from respkv.resp.numbers import format_double
 from respkv.search.aggregation import Outcome, join_documents, join_partials
 from respkv.search.definitions import STOP_WORDS, TAG, TEXT, Definition, Field
-from respkv.search.documents import Loaded, Source, load, load_all
+from respkv.search.documents import Loaded, Reader, Source
 from respkv.search.effort import Effort, Sliced
 from respkv.search.functions import Value, as_bytes
 from respkv.search.query_tree import Search
@@ -43,62 +43,55 @@ def search_reply(search: Search, total: int, page: Page, is_resp3: bool) -> Slic
         parts.append(b"%%%d\r\n+id\r\n%b" % (width + 1, writer.bulk(key)) if is_resp3 else writer.bulk(key))
         if search.has_scores:
             parts.append(b"+score\r\n" * is_resp3 + writer.double(hit.score, resp))
-        cost = 2000
         if has_content:
-            words = _content(search, hit, source)
-            content = writer.bulks(words, resp)
-            if is_resp3:
-                parts.append(b"%b%%%d" % (_CONTENT_3, len(words) // 2))
-                content = content[content.index(b"\r") :]
-            parts.append(content)
-            size += len(content)
-            cost += 1000 * len(words) + (8 if search.definition.is_json else 1) * len(content)
-            if size > REPLY_BYTES_MAX:
-                raise _too_long()
+            pairs: list[bytes] = []
+            for name, value, cost in _content(search, hit, source):
+                if name is not None:
+                    pairs.append(writer.bulk(name) + writer.bulk(value, resp))
+                    size += len(pairs[-1])
+                    if size > REPLY_BYTES_MAX:
+                        raise _too_long()
+                if effort.spend(cost + len(value or b"")):
+                    yield
+            parts.append(b"%b%%%d\r\n" % (_CONTENT_3, len(pairs)) if is_resp3 else b"*%d\r\n" % (2 * len(pairs)))
+            parts += pairs
         if is_resp3:
             parts.append(_VALUES_3)
-        if effort.spend(cost):
+        if effort.spend(3000):
             yield
     if is_resp3:
         parts.append(_TAIL_3)
     return b"".join(parts)
 
 
-def _content(search: Search, hit: Hit, source: Source | None) -> list[bytes | None]:
-    """Return names and values in turn. Distances come first."""
-    definition = search.definition
+def _content(search: Search, hit: Hit, source: Source | None) -> Iterator[tuple[bytes | None, bytes | None, int]]:
+    """Yield each name and value with its cost in nanoseconds. Distances come first. What is missing has no name."""
     distances = {
         near.name: b"%.12g" % distance
         for near, distance in zip(search.query.distances, hit.distances, strict=True)
         if distance is not None
     }
-    words: list[bytes | None] = []
-    if search.returned is None:
-        for pair in distances.items():
-            words += pair
-        field = search.sort_field
-        if field and definition.is_json:
-            for value in load(definition, Loaded(field.name, field.name, field, field.path), source):
-                words += field.name, _text_of(value)
-        for pair in load_all(definition, source).items():
-            if pair[0] not in distances:
-                words += pair
-        return words
-    size = 0
-    for item in search.returned:
+    reader, items, field = Reader(search.definition, source), search.returned, search.sort_field
+    if items is None:
+        for name, text in distances.items():
+            yield name, text, 2000
+        items = [Loaded(field.name, field.name, field, field.path)] if field and search.definition.is_json else []
+    for item in items if distances else ():
         if item.identifier in distances:
-            words[:0] = item.name, distances[item.identifier]
-        elif search.needs_documents:
-            for value in load(definition, item, source):
-                text = _text_of(value)
-                words += item.name, text
-                size += len(text or b"")
-                if size > REPLY_BYTES_MAX:
-                    raise _too_long()
-    return words
+            yield item.name, distances[item.identifier], 2000
+    for item in items if search.needs_documents else ():
+        if item.identifier not in distances:
+            found = reader.load(item)
+            yield (item.name, _text_of(found[0]), reader.cost_ns) if found else (None, None, reader.cost_ns)
+    if search.returned is None:
+        fields = reader.everything()
+        cost = reader.cost_ns // max(len(fields), 1)
+        for name, text in fields.items():
+            if name not in distances:
+                yield name, text, cost
 
 
-def _text_of(value: bytes | float | None) -> bytes | None:
+def _text_of(value: Any) -> bytes | None:
     if isinstance(value, float):
         return format_double(value)
     return b"%d" % value if isinstance(value, int) else value

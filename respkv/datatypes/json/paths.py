@@ -61,6 +61,7 @@ class Path:
         self.is_static = all(isinstance(selector, (Name, Index)) for selector in selectors)
         """Whether it has only single names and indexes."""
         self.selectors = selectors
+        self._names = [selector.name for selector in selectors if isinstance(selector, Name)]
 
     def find(self, root: Json, search: Search | None = None) -> list[Match]:
         """Return the matches, in the order of the path. A union can name a value twice.
@@ -71,8 +72,14 @@ class Path:
         search.root = root
         return search.run(self.selectors, root)
 
-    def values(self, root: Json) -> list[Json]:
-        return [value for _, value in self.find(root)]
+    def values(self, root: Json, search: Search | None = None) -> list[Json]:
+        if len(self._names) < len(self.selectors):
+            return [value for _, value in self.find(root, search)]
+        for name in self._names:
+            if not isinstance(root, dict) or name not in root:
+                return []
+            root = root[name]
+        return [root]
 
 
 _cache: Final[dict[bytes, Path]] = {}
