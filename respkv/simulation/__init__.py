@@ -38,6 +38,7 @@ Mixed seeds:
 `ledgers`         scripts and transactions with several writes, and the check that none runs halfway
 `unique_keys`     commands of several steps and changes of kind, and the check that "nothing was done" is true
 `filters`         clients of Bloom filters, and the check that no item is lost
+`naive_search`    random schemas, documents and queries, and their answers from a look at every document
 `long_scripts`    sends commands inside short and long scripts
 `subscribers`     clients that get keyspace events
 `absences`        a node or a region is away for long, while keys die
