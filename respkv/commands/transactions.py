@@ -30,7 +30,7 @@ from respkv.transport.steps import Read, Steps
 _FLAGS = "noscript loading stale fast allow_busy"
 _NOT_ONE_STEP = (
     ": a transaction in a linearizable database runs as one step on its leader, "
-    "so it cannot use other databases, FLUSHDB, or commands about the node or the connection"
+    "so it cannot use other databases, FLUSHDB, indexes, or commands about the node or the connection"
 )
 
 

@@ -76,6 +76,15 @@ class Indexes:
         found = self._by_database.get(database_of(key))
         return found is not None and shown(key).startswith(found[0])
 
+    def building(self) -> set[Place]:
+        return {place for place, index in self._current.items() if not index.is_built}
+
+    def lacking_count(self) -> int:
+        return len(self._failures)
+
+    def backlog(self) -> int:
+        return sum([index.backlog for index in self._listened])
+
     # --- Which indexes there are.
 
     def follow_definitions(self, defined: Mapping[Place, Words]) -> None:
@@ -178,8 +187,7 @@ class Indexes:
     def tick(self) -> None:
         self._begin_build()
         busy = [index for index in self._listened if index.has_work()]
-        backlog = sum([index.backlog for index in busy])
-        for _ in range(min(1 + backlog // BACKLOG_PER_SLICE, SLICES_PER_TURN_MAX) if busy else 0):
+        for _ in range(min(1 + self.backlog() // BACKLOG_PER_SLICE, SLICES_PER_TURN_MAX) if busy else 0):
             self._next += 1
             busy[self._next % len(busy)].work(self._local.load_queue)
         if self._freeing and next(self._freeing[0], True) is True:

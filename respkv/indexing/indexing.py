@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from respkv.errors import ClientError
-from respkv.indexing.catalog import Catalog
+from respkv.indexing.catalog import Catalog, Place
 from respkv.indexing.questions import FIND, GATHER, LOADING, REDUCE, STATUS, Question
 from respkv.indexing.slices import Slices
 from respkv.leader.executor import Executor
@@ -56,9 +56,13 @@ class Indexing:
         self.parts: Parts | None = None
         self._has_begun_import = False
         self._import_problem = ""
+        self._from_start: set[Place] | None = None
+        """The indexes that were defined when this node started, and that it may not have built yet."""
 
     def follow_config(self) -> None:
         has_changed = self.catalog.follow_config()
+        if self._from_start is None:
+            self._from_start = set(self.catalog.defined)
         if self.parts is not None:
             if has_changed:
                 self.parts.indexes.follow_definitions(self.catalog.defined)
@@ -108,6 +112,21 @@ class Indexing:
         if self.parts is None:
             raise ClientError(f"node {self._local.me[:8]} has yet to build its indexes. Try again later", code=LOADING)
         return self.parts
+
+    def info(self) -> dict[str, int]:
+        """Return the fields of INFO."""
+        defined, indexes = self.catalog.defined, self.parts and self.parts.indexes
+        building = indexes.building() if indexes else set(() if self._import_problem else defined)
+        if self._from_start:
+            self._from_start &= building
+        return {
+            "indexes": len(defined),
+            "indexes_building": len(building),
+            "indexes_building_since_start": len(self._from_start or ()),
+            "indexes_lacking": indexes.lacking_count() if indexes else len(defined) - len(building),
+            "index_bytes": self._local.store.elements.index_bytes,
+            "index_backlog": indexes.backlog() if indexes else 0,
+        }
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [method.served_by(partial(self._serve, method.name)) for method in (FIND, GATHER, REDUCE, STATUS)]

@@ -422,13 +422,16 @@ class Wiring:
     def _build_indexing(self) -> None:
         self.indexing = Indexing(self.local, self.executor, run_in_thread=self._run_in_thread)
 
-    def _build_context(self, *, rng: random.Random, facts: dict[str, Any]) -> None:
-        snapshots = Snapshots(
+    def _new_snapshots(self) -> Snapshots:
+        return Snapshots(
             self.operations,
             self.settings,
             order=lambda order: self._out.snapshot_orders.append(order),  # noqa: PLW0108 - `_out` changes
             is_stopping=lambda: self.stopping.code is not None,
         )
+
+    def _build_context(self, *, rng: random.Random, facts: dict[str, Any]) -> None:
+        snapshots = self._new_snapshots()
         self.context = Context(
             modes=PortModes(self.settings),
             me=self.me,

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from respkv.cli.replies import pairs_of, why_not_ready
 from tests.support.harness import World
 from tests.support.script import ask, play
 
@@ -167,6 +168,13 @@ def test_a_node_that_indexes_fill_refuses_more_and_recovers():
         0 HSET v:new a 1 -> 1
         """,
     )
+
+
+def test_only_the_indexes_of_its_start_keep_a_node_from_being_ready():
+    replies = ask(World(1).connect(), "FT.CREATE i SCHEMA t TAG", "INFO respkv", "CLUSTER INFO")
+    fields = pairs_of(replies[1]) | pairs_of(replies[2])
+    assert (fields["respkv_indexes_building"], why_not_ready(fields)) == ("1", "")
+    assert "builds its indexes" in why_not_ready(fields | {"respkv_indexes_building_since_start": "1"})
 
 
 def test_a_node_without_an_index_imports_neither_numpy_nor_the_stemmer():

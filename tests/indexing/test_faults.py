@@ -41,8 +41,11 @@ def test_a_restarted_node_builds_its_index_from_its_tables(maxmemory):
     scene = filled(nodes=1, memtable_bytes=2000, directives={"replication-factor": "1", "maxmemory": maxmemory})
     scene.process(0).kill()
     scene.process(0).start()
+    scene.wait_until(lambda: scene.process(0).node, step_s=0.0001)
+    assert scene.node(0).indexing.info()["indexes_building_since_start"] == 1
     scene.run(0.5)
     assert scene.ask(0, ALL) == [EVERY_KEY]
+    assert scene.node(0).indexing.info()["indexes_building_since_start"] == 0
 
 
 def test_a_node_that_was_away_does_not_answer_with_what_it_has_missed():

@@ -69,6 +69,7 @@ def _respkv(context: Context) -> Fields:
         "late_commands_refused": statistics.late_calls_total,
         "damages": len(facts.get("damages", ())),
         **context.archiving.info(),
+        **context.indexing.info(),
         **dict(flatten("disk", facts.get("disk", {}))),
         **_regions(context),
     }
