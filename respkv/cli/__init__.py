@@ -40,6 +40,8 @@
 `redis_databases` finds the databases of a source, and checks those of the cluster
 `redis_source`   reads the keys of one server, each with its expiry
 `redis_libraries` reads the functions of a source, and keeps those of the cluster equal
+`redis_indexes`  does the same for the definitions of search indexes
+`index_words`    rebuilds such a definition from FT.INFO
 `redis_target`   writes keys and functions into the cluster
 `large_keys`     writes a key in pieces
 `interruptions`  lets work clean up before a signal ends the process

@@ -13,6 +13,7 @@ from respkv.cli.cut_file import write_cut
 from respkv.cli.moments import NoMomentError, ShareLostError, shares_of_now, show_reasons
 from respkv.cli.output import RefusedError, progress_bar
 from respkv.cli.redis_databases import find_databases, find_linearizable
+from respkv.cli.redis_indexes import find_indexes, read_indexes
 from respkv.cli.redis_masters import Masters
 from respkv.cli.redis_node import RedisNode
 from respkv.cli.redis_source import Item, Large, LeftOutError
@@ -32,7 +33,7 @@ def run_backup(
     address: Address,
     path: Annotated[Path, typer.Argument(metavar="FILE", help="It is replaced once the new one is complete.")],
 ) -> int:
-    """Write the keys of all databases of the running cluster, with their expiry, and its functions into a file.
+    """Write the keys of all databases of the cluster, with their expiry, and its functions and indexes into a file.
 
     Redis and its tools can read it, too. The file has the data of one moment, with all writes that were acknowledged
     before. If the cluster or the user does not allow that, the keys are read one by one, and a warning says why.
@@ -105,6 +106,7 @@ def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, *, saved_by: st
                 yield files.packed_author(saved_by)
             yield from map(files.packed_linearizable, sorted(find_linearizable(node) or ()))
             yield files.packed_libraries(node.demand(b"FUNCTION", b"DUMP"))
+            yield from map(files.packed_index, read_indexes(node, find_indexes(node, tally), tally, prefix=b""))
             for number, masters in databases.items():
                 tally.enter(number)
                 yield files.packed_database(number)

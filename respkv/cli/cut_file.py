@@ -25,6 +25,8 @@ def write_cut(cut: Cut, path: Path, tally: Tally, *, saved_by: str = "") -> None
                 yield files.packed_author(saved_by)
             yield from map(files.packed_linearizable, cut.ring.linearizable)
             yield from _libraries(cut, tally)
+            for entry in cut.config.indexes.defined():
+                yield files.packed_index(files.Index(entry.name, entry.words, entry.database))
             database = None
             for entries in entries_of(cut):
                 if entries.database != database:

@@ -15,8 +15,10 @@ from redis.exceptions import NoPermissionError
 from respkv.cli.archived import ArchivedMoment, find_moment, open_archive, parse_time, show_time
 from respkv.cli.output import RefusedError, say
 from respkv.cli.redis_databases import find_databases, show_databases
+from respkv.cli.redis_indexes import find_indexes
 from respkv.cli.redis_masters import Masters
 from respkv.cli.redis_node import RedisNode, is_unknown
+from respkv.cli.tally import Tally, show_keys
 from respkv.config.archive_url import is_bucket
 
 FENCING: Final = (
@@ -47,21 +49,29 @@ def choose_moment(url: str, target: RedisNode, *, at: str, cluster: str | None) 
 
 
 def ask(target: RedisNode, numbers: Collection[int] | None, *, is_confirmed: bool) -> list[RedisNode]:
-    """Return where FLUSHDB deletes the keys of some databases, or of all, once the user has agreed."""
+    """Return where FLUSHDB deletes the keys and indexes of some databases, or of all, once the user has agreed."""
     found = find_databases([target]) if numbers is None else numbers
     if found is None:
         raise RefusedError("nothing was written: the user may not list the databases. Give it +select +dbsize")
-    databases = {number: Masters(target.in_database(number)) for number in found}
+    listing = Tally("deleted")
+    indexes = {
+        number: names for number, names in find_indexes(target, listing).items() if numbers is None or number in numbers
+    }
+    if listing.failed_count:
+        raise RefusedError(f"nothing was written. {'; '.join(listing.failures())}")
+    databases = {number: Masters(target.in_database(number)) for number in {*found, *indexes}}
     counts = {number: count for number, masters in databases.items() if (count := masters.count())}
-    if not counts:
+    if not counts and not indexes:
         return []
     _check_rights(target)
-    say(
-        f"this deletes all {sum(counts.values())} keys in these databases of {target.address}: {show_databases(counts)}"
-    )
+    if counts:
+        shown = show_databases(counts)
+        say(f"this deletes all {sum(counts.values())} keys in these databases of {target.address}: {shown}")
+    for number, names in indexes.items():
+        say(f"this drops the search indexes of database {number}: {show_keys(names, len(names))}")
     if not is_confirmed and not _is_agreed():
         raise RefusedError("nothing was changed. --yes answers the question, and --into writes into a spare database")
-    return [node for number in counts for node in databases[number].nodes]
+    return [node for number in sorted({*counts, *indexes}) for node in databases[number].nodes]
 
 
 def _check_rights(target: RedisNode) -> None:

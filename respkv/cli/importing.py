@@ -15,6 +15,7 @@ from respkv.cli.follow.run import run_following
 from respkv.cli.follow.source import Selection
 from respkv.cli.output import RefusedError, progress_bar
 from respkv.cli.redis_databases import IntoOption, check_target, find_databases, show_databases
+from respkv.cli.redis_indexes import Indexes
 from respkv.cli.redis_libraries import libraries_of
 from respkv.cli.redis_masters import Masters
 from respkv.cli.redis_node import RedisNode
@@ -45,14 +46,15 @@ def run_import(
     ],
     *,
     match: Annotated[
-        str | None, typer.Option(help="Only keys that match this pattern, and no functions.", show_default="all")
+        str | None,
+        typer.Option(help="Only keys that match this pattern, and no functions or indexes.", show_default="all"),
     ] = None,
     prefix: Annotated[str, typer.Option(help="Text to put before each name.", show_default="none")] = "",
     into: IntoOption = None,
     follow: FollowOption = False,
     replace: ReplaceOption = False,
 ) -> int:
-    """Copy the keys of a running Redis or Valkey, with their expiry, and its functions into the cluster.
+    """Copy the keys of a running Redis or Valkey, with their expiry, and its functions and indexes into the cluster.
 
     Without a database in the URL, all databases are copied and keep their numbers. With one, it is copied into database
     0, or into that of --into. The source may be another database of the same cluster.
@@ -77,7 +79,7 @@ def run_import(
     selection = Selection(*(text.encode("utf-8", "surrogateescape") for text in (match or "*", prefix)))
     if follow:
         _refuse_same_cluster(origin, cluster, advice="--follow needs another server as its source")
-        plan = Plan(selection, source.options.get("db"), into, replace, has_functions=not match, advice=advice)
+        plan = Plan(selection, source.options.get("db"), into, replace, has_definitions=not match, advice=advice)
         return run_following(origin, cluster, plan)
     if replace:
         raise RefusedError("--replace belongs to --follow. Without that, an import replaces keys and deletes none")
@@ -94,16 +96,20 @@ def _copy_once(
         _refuse_same_cluster(origin, cluster, advice="Name a database in the URL, and another one with --into")
     check_target(cluster, targets.values(), advice=advice)
     place = f"from {', '.join(str(node.address) for node in first.nodes)}"
+    indexes = Indexes(cluster, prefix=prefix)
     try:
+        if not match:
+            # They come first, so that they are complete when the last key is.
+            is_whole = into is None and "db" not in source.options
+            indexes.copy(first.nodes[0], None if is_whole else targets, tally)
         _copy_keys(origin, cluster, targets, tally, match=match, prefix=prefix)
         writer = Writer(cluster, tally, is_expiry_absolute=False)
         count = 0 if match else sum(map(writer.write_library, libraries_of(first.nodes, tally)))
     except UnreachableError:
         tally.report(place, "the import has not come to its end")
         raise
-    return tally.report(
-        place, *([f"{count} function {'library' if count == 1 else 'libraries'} copied"] if count else [])
-    )
+    counts = {("function library", "function libraries"): count, ("search index", "search indexes"): indexes.count}
+    return tally.report(place, *[f"{each} {names[each > 1]} copied" for names, each in counts.items() if each])
 
 
 def _copy_keys(

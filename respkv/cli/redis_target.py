@@ -1,4 +1,4 @@
-"""Writes keys and libraries of functions into a cluster. Each is replaced as a whole, so it can be written again.
+"""Writes keys, libraries and indexes into a cluster. Each is replaced as a whole, so it can be written again.
 
 Rule: The commands of a round trip cost a node at most `WORK_MAX`, because it may run them in one turn. That cost goes
 by elements, of which a short payload can have thousands. So each payload is read here first.
@@ -14,12 +14,13 @@ from typing import Any, Final
 from respkv.cli import large_keys
 from respkv.cli.connection import refusal_of
 from respkv.cli.large_keys import CELL_WORK, COMMAND_WORK, TOO_LONG, LargeKeys, NotOfferedError, is_not_offered
+from respkv.cli.redis_indexes import write_index
 from respkv.cli.redis_node import Command, RedisNode, is_unknown
 from respkv.cli.redis_source import Item, Large, LeftOutError
 from respkv.cli.tally import Tally
 from respkv.config.settings import Settings
 from respkv.datatypes.dumps import Value, restored_with_size, why_incomplete, why_refused
-from respkv.datatypes.rdb.files import dumped_library
+from respkv.datatypes.rdb.files import Index, dumped_library
 from respkv.errors import ClientError, MalformedDumpError
 from respkv.versions.records import STRING
 
@@ -86,6 +87,9 @@ class Writer:
                 f"the cluster answered: {refusal_of(reply)}",
             )
         return not isinstance(reply, Exception)
+
+    def write_index(self, index: Index) -> None:
+        write_index(self._cluster, index, self._tally)
 
     def _write_large(self, item: Item, value: Value) -> None:
         """A single command is also left for nodes of earlier releases, and for users who may run nothing else."""

@@ -53,12 +53,12 @@ def run_restore(
 ) -> int:
     """Write the keys of a file, or of one time in an archive, into the running cluster.
 
-    Each goes into the database of the same number. For a file, these databases have to be empty, because deleted keys
-    would return. With --at, their keys are deleted first: the command reads all that it needs, names them, and asks.
-    That takes room for the data of all nodes in TMPDIR.
+    Each key and search index goes into the database of the same number. For a file, these databases have to be empty,
+    because deleted keys would return. With --at, their keys and indexes are deleted first: the command reads all that
+    it needs, names them, and asks. That takes room for the data of all nodes in TMPDIR.
 
     Restored keys are new writes: nodes that were away, and return with older data, do not undo them. The command can be
-    run again. What respkv cannot hold, such as the values of modules, is named, and the rest is restored.
+    run again. What respkv cannot hold, such as time series, is named, and the rest is restored.
 
     Exit code 0: everything was restored, whole; 1: something was not, or the archive has a fault, and the reason was
     shown; 2: the node did not answer.
@@ -127,7 +127,7 @@ def _restore_file(
             raise RefusedError(f"{name}: the file is empty")
         with path.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
             file = files.File(cast("bytes", data))
-            counts = Counter(record.database for record in file.records() if isinstance(record, files.Entry))
+            counts = _count_keys(file)
             targets = _choose_targets(counts, database=database, into=into)
             check_target(cluster, targets.values(), advice="`--database N --into M` restores one database into another")
             if into is None:
@@ -145,6 +145,15 @@ def _restore_file(
         tally.report(f"from {name}", "the restore has not come to its end")
         raise
     return tally.report(f"from {name}")
+
+
+def _count_keys(file: files.File) -> dict[int, int]:
+    """Return the number of keys in each database that has keys or indexes."""
+    counts: Counter[int] = Counter()
+    for record in file.records():
+        if isinstance(record, files.Entry | files.Index):
+            counts[record.database] += isinstance(record, files.Entry)
+    return counts
 
 
 def _choose_targets(counts: dict[int, int], *, database: int | None, into: int | None) -> dict[int, int]:
@@ -181,12 +190,12 @@ def _check_empty(cluster: RedisNode, numbers: Iterable[int]) -> None:
 def _restore(
     file: files.File, cluster: RedisNode, targets: dict[int, int], tally: Tally, *, has_libraries: bool = True
 ) -> Iterator[None]:
-    """Write the libraries of a file and the keys of some databases. Yields after each batch."""
+    """Write the libraries of a file, and the indexes and keys of some databases. Yields after each batch."""
     writers = {
         number: Writer(cluster.in_database(number), tally, is_expiry_absolute=True) for number in {0, *targets.values()}
     }
     wanted = (each for each in file.records() if has_libraries or not isinstance(each, files.Library))
-    for number, records in groupby(wanted, lambda each: each.database if isinstance(each, files.Entry) else None):
+    for number, records in groupby(wanted, _database_of):
         tally.enter(number or 0)
         if number is None or number in targets:
             writer = writers[0 if number is None else targets[number]]
@@ -195,13 +204,17 @@ def _restore(
                 yield
 
 
-def _items(
-    records: Iterable[files.Entry | files.Library | files.Omission], writer: Writer, tally: Tally
-) -> Iterator[Item]:
-    """Yield the keys. Libraries are written at once, and everything else is noted as not restored."""
+def _database_of(record: files.Record) -> int | None:
+    return record.database if isinstance(record, files.Entry | files.Index) else None
+
+
+def _items(records: Iterable[files.Record], writer: Writer, tally: Tally) -> Iterator[Item]:
+    """Yield the keys. Libraries and indexes are written at once, and everything else is noted as not restored."""
     for record in records:
         if isinstance(record, files.Library):
             writer.write_library(record.source)
+        elif isinstance(record, files.Index):
+            writer.write_index(record)
         elif isinstance(record, files.Omission):
             tally.fail(record.name, record.reason)
         else:

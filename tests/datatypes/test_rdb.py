@@ -35,6 +35,8 @@ END = b"\xff" + bytes(8)
 A, B = b"\x00\x01a\x011", b"\x00\x01b\x012"
 MODULE_ID = b"\x81\xbd\xe7\x2d\xa2\xbb\x1e\xb4\x00"
 MODULE_FIELDS = b"\x01\x05" + b"\x02\x05" + b"\x03" + bytes(4) + b"\x04" + bytes(8) + b"\x05\x02\xff\xff" + b"\x00"
+OF_INDEXES, OF_DICTIONARIES = b"\xf7\x81~\xdf\xe2\x9d\xd7\xb1\xd0\x17", b"\xf7\x81\xb1\xc7m\xca\x97\xb4\xd0\x01"
+"""How the records of RediSearch 2.10.5 begin. It also writes them if it has nothing to save."""
 
 
 def names_in(data: bytes) -> list[bytes]:
@@ -67,6 +69,9 @@ def test_files_of_all_versions_are_read(header: bytes, end: bytes) -> None:
     ("header", "record", "names"),
     [
         (b"REDIS0011", b"\xf7" + MODULE_ID + b"\x02\x01" + MODULE_FIELDS, [b"data of the module vectorset"]),
+        (b"REDIS0013", OF_DICTIONARIES + b"\x02\x01\x00" + OF_INDEXES + b"\x02\x01\x02\x00\x00", []),
+        (b"REDIS0013", OF_INDEXES + b"\x02\x01\x02\x01" + MODULE_FIELDS, [b"the search indexes of Redis"]),
+        (b"REDIS0013", OF_DICTIONARIES + b"\x02\x02\x02\x01" + MODULE_FIELDS, [b"the dictionaries of FT.DICTADD"]),
         (b"REDIS0011", b"\x07\x01k" + MODULE_ID + MODULE_FIELDS, [b"k"]),
         (b"REDIS0011", b"\x10\x01k\x07damaged", [b"k"]),
         (b"REDIS0006", b"\x03\x01k\x02\x01x\xfd\x01y\x031.5", [b"k"]),

@@ -185,6 +185,7 @@ def rdb_file_seeds() -> list[bytes]:
     module = encoding.length(1 << 60) + b"\x01\x05\x03" + bytes(4) + b"\x05\x01x\x00"
     others = [
         b"\xfa\x01a\xc0\x40\xfe\x00\xfb\x01\x00\xf4\x01\x01\x00\xf8\x01\xf9\x01\xfd\x01\x02\x03\x04",
+        rdb_files.packed_index(rdb_files.Index(b"i", (b"SCHEMA", b"a", b"TAG"), 1)),
         rdb_files.packed_libraries(rdb_files.dumped_library(b"#!lua name=a"))
         + b"\xf7"
         + module

@@ -44,7 +44,8 @@ class Plan:
     """The one in the URL."""
     into: int | None
     may_replace: bool
-    has_functions: bool
+    has_definitions: bool
+    """Whether functions and search indexes are copied."""
     advice: str
     """How to copy one database into another."""
 
@@ -181,6 +182,12 @@ class Follower:
         return False
 
     # --- databases
+
+    def targets(self) -> dict[int, int] | None:
+        """Return the database of the cluster for each that is followed, or None if all keep their numbers."""
+        if self._plan.database is None and self._plan.into is None:
+            return None
+        return {number: mirror.target.database for number, mirror in self.mirrors.items()}
 
     def _new_databases(self) -> dict[int, int]:
         """Return the databases that are not followed yet, each with the one that gets its keys."""

@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 from respkv.cli.connection import UnreachableError
 from respkv.cli.follow.follower import Follower, Plan
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, complain, progress_bar, say
+from respkv.cli.redis_indexes import Indexes, shown_index
 from respkv.cli.redis_libraries import Libraries
 from respkv.cli.redis_node import RedisNode
 from respkv.cli.tally import Tally, show_keys
@@ -25,7 +26,7 @@ from respkv.cli.units import show_duration
 IDLE_S: Final = 0.05
 LOOK_INTERVAL_S: Final = 1.0
 RETRY_INTERVAL_S: Final = 30.0
-"""For functions, and for keys whose copy has failed."""
+"""For functions and indexes, and for keys whose copy has failed."""
 LINE_INTERVAL_S: Final = 10.0
 QUIET_S: Final = 1.0
 """Writers count as stopped when nothing has changed for so long."""
@@ -43,7 +44,7 @@ def run_following(origin: RedisNode, cluster: RedisNode, plan: Plan) -> int:
     """Follow until SIGINT or SIGTERM, and return the exit code."""
     with closing(Follower(origin, cluster, plan, tell=say)) as follower:
         follower.look()
-        run = _Run(follower, Libraries(cluster) if plan.has_functions else None)
+        run = _Run(follower, _Definitions(follower, cluster, plan))
         try:
             with _signals(run.on_signal), progress_bar("following") as show:
                 return run.run(show)
@@ -79,9 +80,27 @@ class _Every:
         return True
 
 
+class _Definitions:
+    """Libraries of functions and search indexes. No server names their changes, so they are read again."""
+
+    def __init__(self, follower: Follower, cluster: RedisNode, plan: Plan) -> None:
+        self._follower, self._are_copied = follower, plan.has_definitions
+        self._libraries, self._indexes = Libraries(cluster), Indexes(cluster, prefix=plan.selection.prefix)
+
+    def copy(self, tally: Tally) -> list[bytes]:
+        """Return those that were not equal."""
+        if not self._are_copied:
+            return []
+        nodes = self._follower.source.nodes
+        libraries = [b"the function library " + name for name in self._libraries.copy(nodes, tally)]
+        return [*libraries, *map(shown_index, self._indexes.copy(nodes[0], self._follower.targets(), tally))]
+
+
 class _Run:
-    def __init__(self, follower: Follower, libraries: Libraries | None) -> None:
-        self._follower, self._libraries = follower, libraries
+    def __init__(self, follower: Follower, definitions: _Definitions) -> None:
+        self._follower, self._definitions = follower, definitions
+        self._of_definitions = Tally("copied")
+        """What their last copy before the signal has left out."""
         self._show: Callable[..., None] = lambda **_: None
         self._signal: int | None = None
         self._signalled_at = math.inf
@@ -135,12 +154,13 @@ class _Run:
             follower.look()
         if self._retries.is_due():
             follower.retry_failed()
-            self._copy_libraries(Tally("copied"))
+            self._of_definitions.begin_again()
+            self._definitions.copy(self._of_definitions)
         if not follower.step():
             time.sleep(IDLE_S)
         if self._announced_at != follower.scanned_at and follower.has_reached(follower.scanned_at):
             self._announced_at = follower.scanned_at
-            for line in self.failures().failures():
+            for line in (*self.failures().failures(), *self._of_definitions.failures()):
                 say(line)
             say("caught up. Stop the writers, press Ctrl-C, and wait for the result before you move the clients")
         self._show_progress()
@@ -157,10 +177,6 @@ class _Run:
         if self._lines.is_due() and not sys.stderr.isatty():
             say(said)
 
-    def _copy_libraries(self, tally: Tally) -> list[bytes]:
-        names = self._libraries.copy(self._follower.source.nodes, tally) if self._libraries else []
-        return [b"the function library " + name for name in names]
-
     # --- after it
 
     def _round(self, *, is_watching: bool = True) -> tuple[list[bytes], Tally]:
@@ -170,8 +186,8 @@ class _Run:
             self._follower.step()
             self._show_progress()
         tally = self.failures()
-        libraries = self._copy_libraries(tally)
-        return self._follower.take_differences() + libraries, tally
+        definitions = self._definitions.copy(tally)
+        return self._follower.take_differences() + definitions, tally
 
     def _end(self) -> int:
         quiet_since, quiet_s, miscounts, complaints = math.inf, QUIET_S, 0, _Every(LINE_INTERVAL_S)

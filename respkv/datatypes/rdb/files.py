@@ -60,6 +60,7 @@ _SKIPPED: Final = {
 """Records that a restored cluster does not need."""
 _LINEARIZABLE: Final = b"respkv-linearizable"
 _BITMAP: Final = b"respkv-bitmap"
+_INDEX: Final = b"respkv-index"
 
 
 class Entry(NamedTuple):
@@ -81,11 +82,34 @@ class Library(NamedTuple):
     source: bytes
 
 
+class Index(NamedTuple):
+    """The definition of a search index."""
+
+    name: bytes
+    words: tuple[bytes, ...]
+    """The arguments of FT.CREATE behind the name."""
+    database: int
+
+
 class Omission(NamedTuple):
     """A part of a file that cannot be restored."""
 
     name: bytes
     reason: str
+
+
+Record = Entry | Library | Index | Omission
+
+_OF_SEARCH: Final = {
+    "ft_index0": Omission(
+        b"the search indexes of Redis",
+        "respkv cannot read their definitions from a file. Send FT.CREATE again, or use `respkv import`",
+    ),
+    "scdtype00": Omission(b"the dictionaries of FT.DICTADD", "respkv has no spell check"),
+}
+"""By the names under which the search module saves them."""
+_NOTHING_SAVED: Final = re.compile(rb"\x02[\x01\x02](\x02\x00)?\x00")
+"""Whether the record stands before or after the keys, a count of 0 or no count, and the end."""
 
 
 def packed_entry(key: bytes, expire_at_ms: int, payload: bytes) -> bytes:
@@ -117,6 +141,20 @@ def packed_linearizable(database: int) -> bytes:
 def packed_bitmap_mark() -> bytes:
     """Return the record that says that the next key is a string which respkv has held in pieces. Redis skips it."""
     return bytes((_FACT,)) + encoding.string(_BITMAP) + encoding.string(b"1")
+
+
+def packed_index(index: Index) -> bytes:
+    """Return the record of a search index. Redis skips it."""
+    value = encoding.length(index.database) + b"".join(map(encoding.string, (index.name, *index.words)))
+    return bytes((_FACT,)) + encoding.string(_INDEX) + encoding.string(value)
+
+
+def _index_in(value: bytes) -> Index:
+    reader = encoding.Reader(value)
+    database, name, words = reader.length(), reader.string(), []
+    while reader.position < len(value):
+        words.append(reader.string())
+    return Index(name, tuple(words), database)
 
 
 def is_saved_by(start: bytes, node: str) -> bool:
@@ -172,7 +210,7 @@ class File:
         self.linearizable: set[int] = set()
         """The databases that were linearizable, as far as the file has been read."""
 
-    def records(self) -> Iterator[Entry | Library | Omission]:
+    def records(self) -> Iterator[Record]:
         """Yield the contents in their order, from the start.
 
         If the end of a record cannot be found, the rest of the file is the last omission.
@@ -183,7 +221,7 @@ class File:
         except MalformedDumpError:
             yield self._rest("the file is damaged there")
 
-    def _records(self) -> Iterator[Entry | Library | Omission]:
+    def _records(self) -> Iterator[Record]:
         values = VALKEY_VALUES if self._is_valkey else REDIS_VALUES
         database, expire_at_ms, has_metadata, is_bitmap = 0, 0, False, False
         while True:
@@ -195,7 +233,7 @@ class File:
                 payload = encoding.sealed(bytes((kind,)) + self._data[start : reader.position])
                 yield Entry(key, expire_at_ms, payload, database, is_bitmap)
                 if has_metadata:
-                    yield Omission(b"metadata of " + key, "it belongs to a module, and respkv has no modules")
+                    yield Omission(b"metadata of " + key, "it belongs to a module that respkv lacks")
                 expire_at_ms, has_metadata, is_bitmap = 0, False, False
             elif kind in {_EXPIRES_AT_MS, _EXPIRES_AT_S}:
                 size, unit_ms = (8, 1) if kind == _EXPIRES_AT_MS else (4, 1000)
@@ -206,9 +244,13 @@ class File:
                 counted(fixed(4), skip_module_data)(reader)
                 has_metadata = True
             elif kind in {_LIBRARY, _MODULE_DATA, _SLOT_IMPORT}:
-                yield _other_record(kind, reader)
-            elif kind == _FACT or kind in _SKIPPED:
-                is_bitmap |= self._pass_over(kind, reader) == _BITMAP
+                yield from self._other_record(kind, reader)
+            elif kind in _SKIPPED:
+                _SKIPPED[kind](reader)
+            elif kind == _FACT:
+                name = reader.string()
+                is_bitmap |= name == _BITMAP
+                yield from self._fact(name, reader)
             elif kind != _END:
                 yield self._rest(
                     f"respkv does not know where a record of the type {kind} ends. `respkv import` does not need to"
@@ -220,33 +262,33 @@ class File:
                 raise MalformedDumpError
             self.position = reader.position
 
-    def _pass_over(self, kind: int, reader: encoding.Reader) -> bytes:
-        """Return the name of the record, if it is a fact."""
-        if kind != _FACT:
-            _SKIPPED[kind](reader)
-            return b""
-        name = reader.string()
-        if name != _LINEARIZABLE:
+    def _fact(self, name: bytes, reader: encoding.Reader) -> Iterator[Index]:
+        if name == _INDEX:
+            yield _index_in(reader.string())
+        elif name != _LINEARIZABLE:
             reader.skip_string()
         elif (number := reader.string()).isdigit():
             self.linearizable.add(int(number))
-        return name
+
+    def _other_record(self, kind: int, reader: encoding.Reader) -> Iterator[Library | Omission]:
+        """Read a record that has content, but no key."""
+        if kind == _LIBRARY:
+            yield Library(reader.string())
+        elif kind == _MODULE_DATA:
+            name, start = module_name(reader.length()), reader.position
+            skip_module_data(reader)
+            if name not in _OF_SEARCH:
+                yield Omission(f"data of the module {name}".encode(), "respkv lacks that module")
+            elif not _NOTHING_SAVED.match(self._data, start):
+                yield _OF_SEARCH[name]
+        else:
+            reader.skip_string()  # The name of the migration.
+            ranges = b" ".join([b"%d-%d" % (reader.length(), reader.length()) for _ in range(reader.length())])
+            reason = "the file was saved while they were moving to its server"
+            yield Omission(b"some keys of the slots " + ranges, reason)
 
     def _rest(self, reason: str) -> Omission:
         return Omission(b"everything from byte %d of %d on" % (self.position, len(self._data)), reason)
-
-
-def _other_record(kind: int, reader: encoding.Reader) -> Library | Omission:
-    """Read a record that has content, but no key."""
-    if kind == _LIBRARY:
-        return Library(reader.string())
-    if kind == _MODULE_DATA:
-        name = module_name(reader.length())
-        skip_module_data(reader)
-        return Omission(f"data of the module {name}".encode(), "respkv has no modules")
-    reader.skip_string()  # The name of the migration.
-    ranges = b" ".join([b"%d-%d" % (reader.length(), reader.length()) for _ in range(reader.length())])
-    return Omission(b"some keys of the slots " + ranges, "the file was saved while they were moving to its server")
 
 
 def _checksum(data: bytes, end: int) -> int:
