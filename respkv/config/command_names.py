@@ -76,6 +76,8 @@ FORMAT_3_COMMANDS: Final = frozenset(_FORMAT_3.split())
 """What respkv had when format 3 was its newest. Such nodes refuse rules about other commands. Never add to it."""
 KNOWN_COMMANDS: Final = FORMAT_3_COMMANDS | frozenset(_FURTHER.split()) | frozenset(_OF_BUILT_IN_MODULES.split())
 """With those of Redis 7.0, Redis 8.8, Valkey 9.1 and Sentinel. Each command of respkv has to be here."""
+AFTER_FORMAT_6: Final = frozenset({"json.debug|help", "json.debug|memory", "respkv|moment", "respkv|piece"})
+"""The known commands about which nodes of format 6 refuse a rule."""
 KNOWN_CONTAINERS: Final = frozenset(name.partition("|")[0] for name in KNOWN_COMMANDS if "|" in name)
 """Those that have subcommands."""
 FURTHER_CATEGORIES: Final = ("array", "json", "search", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest")

@@ -7,7 +7,8 @@ Rule 4: A rule about a command that respkv lacks is kept. Users are read from th
 effect once the command exists. A rule that restricts a user and cannot be enforced is refused.
 Rule 5: Nodes of format 3 and earlier lock a user out if they do not know one of its rules. So the stored form wraps
 such rules in key patterns that the next rule discards: `+@all ~rule:+@all ~rule:-save resetkeys`. Format 4 cannot be
-waited for, because a cluster is founded with its users.
+waited for, because a cluster is founded with its users. Nodes of the formats 4 to 6 unwrap those, and know all rules
+but those about some subcommands. A user with such a rule has a second layer, `~rule7:`, which they discard.
 Rule 6: Releases without JSON, search and filters accept any name behind `json.`, `ft.` and `bf.`. Such a typo is
 refused now, but one in a stored user is skipped, because it must not lock the user out.
 """
@@ -23,7 +24,13 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final
 
-from respkv.config.command_names import FORMAT_3_COMMANDS, FURTHER_CATEGORIES, KNOWN_CONTAINERS, is_known_command
+from respkv.config.command_names import (
+    AFTER_FORMAT_6,
+    FORMAT_3_COMMANDS,
+    FURTHER_CATEGORIES,
+    KNOWN_CONTAINERS,
+    is_known_command,
+)
 from respkv.engine.spec import BOTH, READ, Command
 from respkv.engine.table import all_entries, find, find_shown
 from respkv.errors import ClientError, as_text
@@ -126,7 +133,8 @@ SELECTORS_MAX: Final = 20_000
 COMMAND_RULES_MAX: Final = 1000
 """For one selector. It is more than there are commands."""
 _WRAPPER: Final = b"~rule:"
-_WRAPPED: Final = re.compile(rb"(?<= )((?:~rule:\S+ )+)(resetkeys)?")
+_WRAPPER_OF_FORMAT_7: Final = b"~rule7:"
+_WRAPPED: Final = re.compile(rb"(?<= )((?:~rule7?:\S+ )+)(resetkeys)?")
 _ABOUT_MODULE: Final = re.compile(rb" [+-]((?:json|ft|bf)\.[a-z0-9_.]{1,40})(\|[^ )]+)?(?![^ )])")
 _NO_DATABASE_RULES: Final = (
     "Users cannot be limited to some databases. Write alldbs, and limit the user by key patterns or by -select"
@@ -245,7 +253,9 @@ class Selector:
         older = [rule for rule in self.command_rules if _is_of_format_3(rule)]
         if len(older) == len(self.command_rules):
             return self.shown()
-        wrapped = [_WRAPPER + rule for rule in self.command_rules]
+        wrapped = [_WRAPPER + rule for rule in self.command_rules if rule[1:].decode("latin-1") not in AFTER_FORMAT_6]
+        if len(wrapped) < len(self.command_rules):
+            wrapped += [b"resetkeys", *[_WRAPPER_OF_FORMAT_7 + rule for rule in self.command_rules]]
         return b" ".join([*older, *wrapped, b"resetkeys", *self._pattern_rules()])
 
     def _may_run(self, command: Command, words: list[bytes]) -> bool:
@@ -464,15 +474,22 @@ def hash_of(password: bytes) -> bytes:
 def read_user(name: bytes, rules: bytes) -> User:
     """Return the user that `User.rules` describes. If a rule is wrong, the user may do nothing."""
     unwrapped = _WRAPPED.sub(lambda found: _unwrapped(found[1]) if found[2] else found[0], rules)
-    known = _ABOUT_MODULE.sub(lambda found: found[0] if is_known_command(found[1].decode()) else b"", unwrapped)
+    known = _ABOUT_MODULE.sub(_unless_misspelt, unwrapped)
     try:
         return User(name).with_rules(known.split(b" "))
     except ClientError:
         return User(name)
 
 
+def _unless_misspelt(rule: re.Match[bytes]) -> bytes:
+    name = rule[1].decode()
+    if name in KNOWN_CONTAINERS:
+        name += (rule[2] or b"").decode("latin-1")
+    return rule[0] if is_known_command(name) else b""
+
+
 def _unwrapped(rules: bytes) -> bytes:
-    return b" ".join([rule.removeprefix(_WRAPPER) for rule in rules.split()])
+    return b" ".join([rule.partition(b":")[2] for rule in rules.split()])
 
 
 # --- all users

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 
-from tests.upgrades.releases import FORMAT_2
+from respkv.config.command_names import KNOWN_COMMANDS
+from tests.upgrades.releases import FORMAT_2, FORMAT_6
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.wire import is_error
 
@@ -30,3 +33,22 @@ def test_an_earlier_node_lets_such_users_in_and_enforces_the_rest(tmp_path, rele
                 assert wire.ask("EVAL", script, 1, key, "incr") == count
                 assert is_error(wire.ask("EVAL", script, 1, key, "del"), "ERR ACL failure")
         assert b"+@all -replicaof -@json -del -select +select|0 (~b" in present.ask("ACL", "LIST")[1]
+
+
+def test_both_releases_accept_the_rules_about_modules_that_the_other_stores(tmp_path, release):
+    with running_cluster(tmp_path, count=2, directives=["--request-timeout", "15000"], start=False) as cluster:
+        present, earlier = cluster.nodes
+        earlier.entry = [*release(FORMAT_6), "server"]
+        cluster.start()
+        rules = "on >p ~* +@all -@json -@bloom -@search +bf.exists +ft._list -del"
+        newer = [f"-{name}" for name in sorted(KNOWN_COMMANDS) if "|" in name or "." in name]
+        assert present.ask("ACL", "SETUSER", "new", *rules.split(), *newer) == b"OK"
+        assert earlier.ask("ACL", "SETUSER", "old", *rules.split(), "-json.sett", "+json.debug|memroy") == b"OK"
+        wait_until("both know both", lambda: all(len(node.ask("ACL", "USERS")) == 3 for node in cluster.nodes))
+        for node, name in itertools.product(cluster.nodes, ("new", "old")):
+            with node.connect() as wire:
+                assert wire.ask("AUTH", name, "p") == b"OK"
+                assert wire.ask("SET", "k", "1") == b"OK"
+                assert is_error(wire.ask("DEL", "k"), "NOPERM")
+                assert is_error(wire.ask("BF.ADD", "f", "a"), "NOPERM" if node is present else "ERR unknown")
+        assert b" -respkv|moment " in present.ask("ACL", "LIST")[1]
