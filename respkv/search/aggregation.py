@@ -13,7 +13,7 @@ from typing import Any
 from respkv.databases import shown
 from respkv.search.definitions import NUMERIC
 from respkv.search.documents import Loaded, Reader, Source, shown_value
-from respkv.search.effort import Effort, Sliced
+from respkv.search.effort import Effort, Sliced, consumed
 from respkv.search.expressions import Row
 from respkv.search.functions import is_true, number_or_none
 from respkv.search.ranking import best_rows, measure
@@ -60,7 +60,7 @@ class _Stage:
 
     def share(self, effort: Effort) -> Sliced[Partial]:
         if isinstance(self.sink, Groups):
-            return Partial(0, [], self.sink.export())
+            return Partial(0, [], (yield from self.sink.export(effort)))
         return Partial(self.sink.total, (yield from self.sink.cut(effort)), [])
 
     def finish(self, effort: Effort) -> Sliced[Outcome]:
@@ -109,10 +109,8 @@ def join_partials(request: Aggregation, partials: Sequence[Partial]) -> Sliced[O
         steps = list(stage.rest)
     for partial in partials:
         yield from stage.take(partial.rows, effort, is_computed=True)
-        for group in partial.groups:
-            assert isinstance(stage.sink, Groups)
-            if effort.spend(stage.sink.add_exported(group)):
-                yield
+        if isinstance(stage.sink, Groups):
+            yield from stage.sink.add_exported(partial.groups, effort)
     total, rows = yield from stage.finish(effort)
     if isinstance(stage.sink, Listing):
         total = len(rows) if nearest is not None else sum(partial.total for partial in partials)
@@ -152,7 +150,7 @@ def _loaded_row(request: Aggregation, hit: Hit, reader: Reader, effort: Effort, 
 def _run(steps: Sequence[Step], total: int, rows: list[Row], effort: Effort) -> Sliced[Outcome]:
     while steps:
         stage = _Stage(steps)
-        yield from stage.take(rows, effort)
+        yield from stage.take(consumed(rows), effort)
         is_only_applied = all(isinstance(step, Compute) and step.name is not None for step in steps)
         count, rows = yield from stage.finish(effort)
         total, steps = total if is_only_applied else count, stage.rest

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from heapq import merge
 from itertools import islice
 from typing import Any, Final, TypeVar
@@ -43,6 +43,13 @@ def finish(work: Sliced[Result]) -> Result:
         return result
 
 
+def consumed(items: list[Item]) -> Iterator[Item]:
+    """Go through a list and empty it, so that its items are freed one by one and not all in the last slice."""
+    items.reverse()
+    while items:
+        yield items.pop()
+
+
 def sort_in_slices(items: list[Item], key: Callable[[Item], Any], effort: Effort, *, key_ns: int) -> Sliced[list[Item]]:
     """Return the items in order. The sort is stable. `key_ns` is the cost of one call of `key`."""
     keyed: list[tuple[Any, int]] = []
@@ -54,7 +61,7 @@ def sort_in_slices(items: list[Item], key: Callable[[Item], Any], effort: Effort
             keyed = []
         if effort.spend(key_ns + 2500):
             yield
-    merged = merge(*runs)
+    merged = merge(*map(consumed, runs))
     ordered: list[Item] = []
     while part := [items[place] for _, place in islice(merged, _RUN)]:
         ordered += part

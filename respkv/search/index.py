@@ -30,6 +30,7 @@ from respkv.search.segments import NEVER, Segment, View
 DEAD_ROWS_MIN = 64
 """A segment with fewer dead rows is compacted only if it is large, or has no live ones."""
 _LARGE_BYTES: Final = 1 << 20
+_EAGER_PARTS: Final = 16
 _ROW_BITS: Final = 16
 _ROW_MASK: Final = (1 << _ROW_BITS) - 1
 _SHARD_MASK: Final = 31
@@ -43,9 +44,14 @@ class Index:
     def __init__(self, definition: Definition) -> None:
         self.definition = definition
         self.memory_bytes = 4000
+        self.reclaimable_bytes = 0
+        """The part of `memory_bytes` that dead rows hold. An eager `tidy` brings it below a sixteenth."""
         self._places: list[dict[bytes, int]] = [{} for _ in range(_SHARD_MASK + 1)]
         """For each key, the number of its segment and its row."""
         self._count = 0
+        self._greatest_count = 0
+        """Since the dictionaries were last copied. They do not shrink by themselves."""
+        self._sparse_shards: list[int] = []
         self._segments: dict[int, Segment] = {}
         self._last_number = 0
         self._open: dict[bool, int] = {}
@@ -79,7 +85,8 @@ class Index:
             self.remove(key)
             return
         expires_ms = min(expires_ms or NEVER, NEVER)
-        place = self._places[hash(key) & _SHARD_MASK].get(key)
+        places = self._places[hash(key) & _SHARD_MASK]
+        place = places.get(key)
         if place is not None:
             segment, row = self._segments[place >> _ROW_BITS], place & _ROW_MASK
             if (
@@ -92,13 +99,16 @@ class Index:
             ):
                 segment.renew(row, identity=identity, expires_ms=expires_ms)
                 return
-            self._kill(place)
+            # Otherwise the dictionary would keep its own copy of the key.
+            self._kill(places.pop(key))
         self._append(key, values, vectors, partition=partition, identity=identity, expires_ms=expires_ms)
 
     def remove(self, key: bytes) -> None:
         place = self._places[hash(key) & _SHARD_MASK].pop(key, None)
         if place is not None:
             self._kill(place)
+            if 2 * self._count + DEAD_ROWS_MIN < self._greatest_count:
+                self._greatest_count, self._sparse_shards = self._count, list(range(_SHARD_MASK + 1))
 
     def keys_in(self, partitions: Iterable[int]) -> Iterator[bytes]:
         """Go through the keys that some partitions have at the first step, also expired ones."""
@@ -114,19 +124,35 @@ class Index:
             self._led = led
             self._suspects = dict.fromkeys(self._segments)
 
-    def tidy(self) -> bool:
-        """Do one slice of background work. Returns whether more is left."""
+    @property
+    def needs_tidy(self) -> bool:
+        """It also becomes true when a query ends that has held a compacted segment."""
+        can_release = bool(self._retired) and not self._retired[0][0].readers
+        return can_release or bool(self._unfinished or self._suspects or self._compaction or self._sparse_shards)
+
+    def tidy(self, *, eagerly: bool = False) -> bool:
+        """Do one slice of background work. Returns whether more is left.
+
+        Usually a segment is compacted when half of it is dead. `eagerly` is for a node that is short of memory: then a
+        sixteenth is enough, which costs up to fifteen moved rows for each dead one.
+        """
         if self._unfinished:
             self._index_long_texts()
         elif self._retired and not self._retired[0][0].readers:
             self._release()
+        elif self._sparse_shards:
+            shard = self._sparse_shards.pop()
+            self._places[shard] = dict(self._places[shard])
         else:
             while self._compaction is None and self._suspects:
                 self._consider(self._suspects.popitem()[0])
             if self._compaction:
                 self._move_rows(*self._compaction)
-        can_release = bool(self._retired) and not self._retired[0][0].readers
-        return can_release or bool(self._unfinished or self._suspects or self._compaction)
+        if eagerly and self._compaction is None and self._segments:
+            number, segment = max(self._segments.items(), key=lambda item: item[1].dead_bytes / item[1].memory_bytes)
+            if _EAGER_PARTS * segment.dead_bytes >= segment.memory_bytes:
+                self._close(number, is_compacted=True)
+        return self.needs_tidy
 
     def clear(self) -> Iterator[None]:
         """Free the memory in slices. Afterwards the index can only be thrown away."""
@@ -186,6 +212,7 @@ class Index:
             self.memory_bytes += segment.memory_bytes
         self._places[hash(key) & _SHARD_MASK][key] = number << _ROW_BITS | len(segment.keys)
         self._count += 1
+        self._greatest_count = max(self._greatest_count, self._count)
         size = segment.memory_bytes
         rest = segment.append(key, values, vectors, partition=partition, identity=identity, expires_ms=expires_ms)
         self.memory_bytes += segment.memory_bytes - size
@@ -196,7 +223,9 @@ class Index:
         self._stamp += 1
         self._count -= 1
         segment = self._segments[place >> _ROW_BITS]
+        dead_bytes = segment.dead_bytes
         segment.kill(place & _ROW_MASK, self._stamp)
+        self.reclaimable_bytes += segment.dead_bytes - dead_bytes
         if _is_wasteful(segment):
             self._suspects[place >> _ROW_BITS] = None
 
@@ -209,11 +238,12 @@ class Index:
 
     def _index_long_texts(self) -> None:
         segment, work = self._unfinished[0]
-        size = segment.memory_bytes
+        size, dead_bytes = segment.memory_bytes, segment.dead_bytes
         if next(work, True):
             self._unfinished.popleft()
             self._finished_count += 1
         self.memory_bytes += segment.memory_bytes - size
+        self.reclaimable_bytes += segment.dead_bytes - dead_bytes
 
     def _consider(self, number: int) -> None:
         """Begin to compact a segment if half of it is dead, or if it holds rows of the wrong kind."""
@@ -226,11 +256,18 @@ class Index:
         misplaced_count = live_count - led_count if segment.is_led else led_count
         is_mixed = min(led_count, live_count - led_count) >= max(DEAD_ROWS_MIN, live_count // 16)
         if _is_wasteful(segment) or (is_mixed and bool(segment.vectors)):
+            self._close(number, is_compacted=True)
+        elif 2 * misplaced_count > live_count:
+            # Without compaction, each change of leaders could leave another small segment.
+            self._close(number, is_compacted=segment.memory_bytes <= _LARGE_BYTES)
+
+    def _close(self, number: int, *, is_compacted: bool) -> None:
+        """Let a segment take no more rows."""
+        is_led = self._segments[number].is_led
+        if self._open.get(is_led) == number:
+            del self._open[is_led]
+        if is_compacted:
             self._compaction = number, 0
-        elif 2 * misplaced_count <= live_count:
-            return
-        if self._open.get(segment.is_led) == number:
-            del self._open[segment.is_led]
 
     def _move_rows(self, number: int, row: int) -> None:
         segment, effort = self._segments[number], Effort()
@@ -258,8 +295,11 @@ class Index:
         if next(work, True):
             self._retired.popleft()
             self.memory_bytes -= segment.memory_bytes
+            self.reclaimable_bytes -= segment.dead_bytes
 
 
 def _is_wasteful(segment: Segment) -> bool:
     dead, rows = segment.dead_count, len(segment.keys)
-    return 2 * dead >= rows and (dead >= min(DEAD_ROWS_MIN, rows) or segment.memory_bytes > _LARGE_BYTES)
+    if segment.memory_bytes > _LARGE_BYTES and 2 * segment.dead_bytes >= segment.memory_bytes:
+        return True
+    return 2 * dead >= rows and dead >= min(DEAD_ROWS_MIN, rows)

@@ -300,6 +300,8 @@ class _Parser:
         names = [unescaped(name) for name in _names(self._clause(found[1]))]
         sign = self._text[self._position : self._position + 1]
         if found[2] == b":" and sign not in {b"{", b"["}:
+            if sign == b"*" and not _word(self._text, self._position):
+                raise self._error("a star needs some characters beside it")
             self._count(terms=len(names) - 1, size=64)
             fields = [field_named(self._definition, name, TEXT) for name in names]
             return self._unary(tuple(dict.fromkeys(fields)), depth + 1)

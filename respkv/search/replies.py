@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from io import BytesIO
 from typing import Any, Final
 
 from respkv.databases import shown
@@ -12,12 +13,13 @@ from respkv.resp.numbers import format_double
 from respkv.search.aggregation import Outcome, join_documents, join_partials
 from respkv.search.definitions import STOP_WORDS, TAG, TEXT, Definition, Field
 from respkv.search.documents import Loaded, Reader, Source
-from respkv.search.effort import Effort, Sliced
+from respkv.search.effort import Effort, Sliced, consumed
 from respkv.search.functions import Value, as_bytes
 from respkv.search.query_tree import Search
 from respkv.search.requests import Aggregation
 from respkv.search.results import Hit, Partial, Statistics
 from respkv.search.sinks import TIE
+from respkv.search.steps import KEY
 
 Page = Sequence[tuple[Hit, bytes, Source | None]]
 """Each hit, with its key as clients know it, and its document if the search needs documents."""
@@ -30,41 +32,55 @@ _VALUES_3: Final = b"+values\r\n*0\r\n"
 _FLAGS: Final = b"CASESENSITIVE SORTABLE UNF NOSTEM NOINDEX WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING".split()
 
 
+class _Output:
+    """Grows in place. Joining the parts of a long reply at its end would take longer than a slice."""
+
+    def __init__(self) -> None:
+        self._buffer = BytesIO()
+
+    def add(self, part: bytes) -> None:
+        if self._buffer.tell() + len(part) > REPLY_BYTES_MAX:
+            raise _too_long()
+        self._buffer.write(part)
+
+    def whole(self) -> bytes:
+        return self._buffer.getvalue()
+
+
 def _too_long() -> RefusalError:
     return RefusalError(f"the reply of a query is limited to {REPLY_BYTES_MAX} bytes. Use LIMIT or RETURN")
 
 
 def search_reply(search: Search, total: int, page: Page, is_resp3: bool) -> Sliced[bytes]:  # noqa: FBT001
-    resp, effort, size = 3 if is_resp3 else 2, Effort(), 0
+    resp, effort, output = 3 if is_resp3 else 2, Effort(), _Output()
     has_content = search.returned is None or bool(search.returned)
     width = 1 + search.has_scores + has_content
-    parts = [_HEAD_3 % (total, len(page)) if is_resp3 else b"*%d\r\n:%d\r\n" % (1 + width * len(page), total)]
+    output.add(_HEAD_3 % (total, len(page)) if is_resp3 else b"*%d\r\n:%d\r\n" % (1 + width * len(page), total))
     for hit, key, source in page:
-        parts.append(b"%%%d\r\n+id\r\n%b" % (width + 1, writer.bulk(key)) if is_resp3 else writer.bulk(key))
+        output.add(b"%%%d\r\n+id\r\n%b" % (width + 1, writer.bulk(key)) if is_resp3 else writer.bulk(key))
         if search.has_scores:
-            parts.append(b"+score\r\n" * is_resp3 + writer.double(hit.score, resp))
+            output.add(b"+score\r\n" * is_resp3 + writer.double(hit.score, resp))
         if has_content:
-            pairs: list[bytes] = []
-            for name, value, cost in _content(search, hit, source):
+            content, count = _Output(), 0
+            for name, value, cost in _content(search, hit, source, key=key):
                 if name is not None:
-                    pairs.append(writer.bulk(name) + writer.bulk(value, resp))
-                    size += len(pairs[-1])
-                    if size > REPLY_BYTES_MAX:
-                        raise _too_long()
-                if effort.spend(cost + len(value or b"")):
+                    content.add(writer.bulk(name) + writer.bulk(value, resp))
+                    count += 1
+                if effort.spend(cost + 2 * len(value or b"")):
                     yield
-            parts.append(b"%b%%%d\r\n" % (_CONTENT_3, len(pairs)) if is_resp3 else b"*%d\r\n" % (2 * len(pairs)))
-            parts += pairs
+            output.add(b"%b%%%d\r\n" % (_CONTENT_3, count) if is_resp3 else b"*%d\r\n" % (2 * count))
+            output.add(content.whole())
         if is_resp3:
-            parts.append(_VALUES_3)
-        if effort.spend(3000):
+            output.add(_VALUES_3)
+        if effort.spend(4000):
             yield
-    if is_resp3:
-        parts.append(_TAIL_3)
-    return b"".join(parts)
+    output.add(_TAIL_3 * is_resp3)
+    return output.whole()
 
 
-def _content(search: Search, hit: Hit, source: Source | None) -> Iterator[tuple[bytes | None, bytes | None, int]]:
+def _content(
+    search: Search, hit: Hit, source: Source | None, *, key: bytes
+) -> Iterator[tuple[bytes | None, bytes | None, int]]:
     """Yield each name and value with its cost in nanoseconds. Distances come first. What is missing has no name."""
     distances = {
         near.name: b"%.12g" % distance
@@ -81,7 +97,7 @@ def _content(search: Search, hit: Hit, source: Source | None) -> Iterator[tuple[
             yield item.name, distances[item.identifier], 2000
     for item in items if search.needs_documents else ():
         if item.identifier not in distances:
-            found = reader.load(item)
+            found = [key] if item.identifier == KEY and not item.field else reader.load(item)
             yield (item.name, _text_of(found[0]), reader.cost_ns) if found else (None, None, reader.cost_ns)
     if search.returned is None:
         fields = reader.everything()
@@ -108,18 +124,16 @@ def aggregate_documents_reply(request: Aggregation, page: Page, is_resp3: bool) 
 
 
 def _rows_reply(outcome: Outcome, *, is_resp3: bool) -> Sliced[bytes]:
-    (total, rows), resp, effort, size = outcome, 3 if is_resp3 else 2, Effort(), 0
-    parts = [_HEAD_3 % (total, len(rows)) if is_resp3 else b"*%d\r\n:%d\r\n" % (1 + len(rows), total)]
-    for row in rows:
+    (total, rows), resp, effort, output = outcome, 3 if is_resp3 else 2, Effort(), _Output()
+    output.add(_HEAD_3 % (total, len(rows)) if is_resp3 else b"*%d\r\n:%d\r\n" % (1 + len(rows), total))
+    for row in consumed(rows):
         pairs = [(writer.bulk(name), _encoded(value, resp)) for name, value in row.items() if name != TIE]
         content = writer.mapping(pairs, resp)
-        parts.append(b"%%2\r\n%b%b%b" % (_CONTENT_3, content, _VALUES_3) if is_resp3 else content)
-        size += len(content)
-        if size > REPLY_BYTES_MAX:
-            raise _too_long()
+        output.add(b"%%2\r\n%b%b%b" % (_CONTENT_3, content, _VALUES_3) if is_resp3 else content)
         if effort.spend(2000 + 1500 * len(pairs) + 5 * len(content)):
             yield
-    return b"".join([*parts, _TAIL_3 * is_resp3])
+    output.add(_TAIL_3 * is_resp3)
+    return output.whole()
 
 
 def _encoded(value: Value, resp: int) -> bytes:

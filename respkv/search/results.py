@@ -45,8 +45,9 @@ class Partial(msgspec.Struct, array_like=True):
     total: int
     """The rows before SORTBY and LIMIT have cut them."""
     rows: list[dict[bytes, Any]]
-    groups: list[list[Any]]
-    """The values of each group, followed by the state of each reducer."""
+    groups: list[bytes]
+    """Lists of groups in msgpack, each packed and unpacked within a slice. A group is its values, and then the state of
+    each reducer."""
 
 
 class Statistics(msgspec.Struct, array_like=True):
@@ -99,9 +100,9 @@ def merge(search: Order, founds: Iterable[Found]) -> Found:
     return Found(total, hits)
 
 
-def _nearness(hit: Hit) -> tuple[float, bytes]:
+def _nearness(hit: Hit) -> tuple[bool, float, bytes]:
     distance = hit.distances[0]
-    return math.inf if distance is None or math.isnan(distance) else distance, hit.key
+    return (True, 0.0, hit.key) if distance is None or math.isnan(distance) else (False, distance, hit.key)
 
 
 def add_statistics(parts: Iterable[Statistics]) -> Statistics:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Any, Final
 
 import numpy as np
@@ -48,7 +49,10 @@ class Segment:
         """The stamp of the change that ended each row."""
         self.lengths = array("q")
         """The count of words in each row."""
+        self._sizes = array("q")
+        """The bytes that each row has taken."""
         self.dead_count = 0
+        self.dead_bytes = 0
         self.live_by_partition: dict[int, int] = {}
         """Keeps the partitions whose rows are all dead."""
         self.earliest_expiry_ms = NEVER
@@ -86,6 +90,7 @@ class Segment:
         self.expiries_ms.append(expires_ms)
         self.deaths.append(NEVER)
         self.lengths.append(0)
+        self._sizes.append(0)
         self.live_by_partition[partition] = self.live_by_partition.get(partition, 0) + 1
         self.earliest_expiry_ms = min(self.earliest_expiry_ms, expires_ms)
         size = text_bytes = 0
@@ -97,7 +102,7 @@ class Segment:
         self._searchable_bytes += size
         for column, vector in zip(self.vectors.values(), vectors, strict=True):
             size += column.add(vector)
-        self.memory_bytes += size + _ROW_BYTES + len(key) + len(identity) + _size_of(values)
+        self._grow(row, size + _ROW_BYTES + len(key) + len(identity) + _size_of(values))
         for field in self.texts:
             value = values[field.position]
             if value is not None:
@@ -122,6 +127,7 @@ class Segment:
     def kill(self, row: int, stamp: int) -> None:
         self.deaths[row] = stamp
         self.dead_count += 1
+        self.dead_bytes += self._sizes[row]
         self.live_by_partition[self.partitions[row]] -= 1
 
     def vectors_of(self, row: int) -> Vectors:
@@ -148,9 +154,15 @@ class Segment:
         words = words_of(text, self._stop_words) if text else [b""] * (b"INDEXEMPTY" in field.flags)
         size = self.texts[field].add(row, words, position)
         self._searchable_bytes += size
-        self.memory_bytes += size
+        self._grow(row, size)
         self.lengths[row] += len(words)
         return len(words)
+
+    def _grow(self, row: int, size: int) -> None:
+        self._sizes[row] += size
+        self.memory_bytes += size
+        if self.deaths[row] != NEVER:
+            self.dead_bytes += size
 
     def _add_long_texts(self, row: int, *, reserved_bytes: int) -> Iterator[None]:
         effort = Effort()
@@ -192,6 +204,14 @@ def _size_of(values: tuple[Any, ...]) -> int:
     return size
 
 
+@lru_cache(maxsize=64)
+def _flags_of(partitions: frozenset[int]) -> Mask:
+    """Return a flag for each partition. The last one is false, and stands for all higher partitions."""
+    flags = np.zeros(max(partitions, default=0) + 2, np.bool_)
+    flags[list(partitions)] = True
+    return flags
+
+
 class View:
     """A segment as one query sees it."""
 
@@ -219,11 +239,9 @@ class View:
 
     def visible(self, rows: Rows) -> Rows:
         """Return those of the rows that are current, and in the partitions of the query."""
-        held = self.segment.live_by_partition
-        if not self._partitions.issuperset(held):
-            is_wanted = np.zeros(max(held) + 1, np.bool_)
-            is_wanted[list(self._partitions.intersection(held))] = True
-            rows = rows[is_wanted[np.frombuffer(self.segment.partitions, np.int64)[rows]]]
+        if not self._partitions.issuperset(self.segment.live_by_partition):
+            partitions = np.frombuffer(self.segment.partitions, np.int64)[rows]
+            rows = rows[_flags_of(self._partitions).take(partitions, mode="clip")]
         return self.current(rows)
 
     def mask_of(self, rows: NDArray[np.int64]) -> Mask:

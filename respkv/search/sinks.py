@@ -6,26 +6,27 @@ import math
 from itertools import product
 from typing import Any, Final
 
+import msgspec
+
 from respkv.errors import RefusalError
-from respkv.search.effort import Effort, Sliced, sort_in_slices
+from respkv.search.effort import Effort, Sliced, consumed, sort_in_slices
 from respkv.search.expressions import Row
 from respkv.search.functions import PARTS_MAX, Value, order_of, size_of
 from respkv.search.results import HITS_MAX
 from respkv.search.steps import Arrange, Group
 
-GROUPS_MAX: Final = 10_000
+GROUPS_MAX: Final = 100_000
 COLLECTED_MAX: Final = 50_000
 """Of the values that TOLIST, COUNT_DISTINCT and QUANTILE hold, in all groups."""
 BYTES_MAX: Final = 16 << 20
+"""Of the rows in a list."""
+GROUP_BYTES_MAX: Final = 64 << 20
 TIE: Final = b"\xff tie"
 """A hidden property, by which rows are ordered if nothing else decides. It is the same on any node."""
 
+_EXPORTED_AT_ONCE: Final = 2048
 _NAN: Final = math.nan
 """Dictionaries find this one NaN by its identity."""
-
-
-def _too_large() -> RefusalError:
-    return RefusalError(f"the rows or groups of an aggregation are limited to {BYTES_MAX} bytes")
 
 
 class Groups:
@@ -47,12 +48,15 @@ class Groups:
             keys = product(*choices)
         return sum([self._join(key, [reducer.start(row) for reducer in self._step.reducers]) for key in keys])
 
-    def add_exported(self, group: list[Any]) -> int:
+    def add_exported(self, parts: list[bytes], effort: Effort) -> Sliced[None]:
         count = len(self._step.names)
-        return self._join(tuple(group[:count]), group[count:])
+        for part in parts:
+            for group in msgspec.msgpack.decode(part):
+                if effort.spend(1000 + self._join(tuple(group[:count]), group[count:])):
+                    yield
 
     def _join(self, key: tuple[Value, ...], more: list[Any]) -> int:
-        states = self._states.get(key)
+        states, cost = self._states.get(key), 1500
         if states is None:
             key = tuple([_NAN if isinstance(value, float) and math.isnan(value) else value for value in key])
             states = self._states.get(key)
@@ -61,7 +65,7 @@ class Groups:
                 raise RefusalError(f"GROUPBY is limited to {GROUPS_MAX} groups")
             states = self._states[key] = [None] * len(more)
             self._count(size_of(list(key)) + 60 * len(more))
-        cost = 1500
+            cost += 4000
         for place, reducer in enumerate(self._step.reducers):
             state, new = states[place], more[place]
             cost += 700
@@ -79,13 +83,21 @@ class Groups:
     def _count(self, size: int, *, collected: int = 0) -> None:
         self._bytes += size
         self._collected += collected
-        if self._bytes > BYTES_MAX:
-            raise _too_large()
+        if self._bytes > GROUP_BYTES_MAX:
+            raise RefusalError(f"the groups of an aggregation are limited to {GROUP_BYTES_MAX} bytes")
         if self._collected > COLLECTED_MAX:
             raise RefusalError(f"TOLIST, COUNT_DISTINCT and QUANTILE are limited to {COLLECTED_MAX} values together")
 
-    def export(self) -> list[list[Any]]:
-        return [[*key, *states] for key, states in self._states.items()]
+    def export(self, effort: Effort) -> Sliced[list[bytes]]:
+        """Give the groups away."""
+        parts, states = [], self._states
+        count = max(1, _EXPORTED_AT_ONCE // (1 + len(self._step.reducers)))
+        while states:
+            some = [states.popitem() for _ in range(min(count, len(states)))]
+            parts.append(msgspec.msgpack.encode([[*key, *own] for key, own in some]))
+            if effort.spend(1000 * len(some) + 20 * len(parts[-1])):
+                yield
+        return parts
 
     def finish(self, effort: Effort) -> Sliced[list[Row]]:
         """Return a row for each group, in the order of their values."""
@@ -93,9 +105,11 @@ class Groups:
         keys = yield from sort_in_slices(
             list(self._states), lambda key: tuple(map(order_of, key)), effort, key_ns=1000 * len(step.names)
         )
-        for place, key in enumerate(keys):
+        for place, key in enumerate(consumed(keys)):
             row: Row = dict(zip(step.names, key, strict=True))
-            for reducer, state in zip(step.reducers, self._states[key], strict=True):
+            if effort.spend(2500):
+                yield
+            for reducer, state in zip(step.reducers, self._states.pop(key), strict=True):
                 row[reducer.name] = reducer.empty if state is None else reducer.result(state)
                 if effort.spend(500 * len(state) if reducer.collects and state else 500):
                     yield
@@ -165,7 +179,7 @@ class Listing:
             if effort.spend(1000 + 300 * len(row)):
                 yield
         if self._bytes > BYTES_MAX:
-            raise _too_large()
+            raise RefusalError(f"the rows of an aggregation are limited to {BYTES_MAX} bytes")
         self._entries = entries[: self._reach]
         if self._entries and len(self._entries) == self._reach:
             self._worst = self._entries[-1][0]

@@ -1,0 +1,89 @@
+"""What is left out is refused by its name, and what is too large by its limit."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from respkv.errors import ClientError
+from respkv.search import replies, results, sinks
+from tests.support.search import Shards
+
+SCHEMA = "SCHEMA t TEXT g TAG n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
+DEFINITIONS = {
+    "GEO is not supported": "SCHEMA p GEO",
+    "GEOSHAPE is not supported": "SCHEMA p GEOSHAPE",
+    "PHONETIC is not supported": "SCHEMA t TEXT PHONETIC dm:en",
+    "SVS-VAMANA is not supported": "SCHEMA v VECTOR SVS-VAMANA 0",
+    "FILTER in FT.CREATE is not supported": "FILTER @n>1 SCHEMA t TEXT",
+    "`german` is not supported": "LANGUAGE german SCHEMA t TEXT",
+    "Duplicate field in schema - t": "SCHEMA t TEXT t TAG",
+    "without DIM": "SCHEMA v VECTOR FLAT 4 TYPE FLOAT32 DISTANCE_METRIC L2",
+    "No schema found": "ON HASH",
+    "limited to 256 fields": "SCHEMA " + " ".join(f"f{number} TAG" for number in range(257)),
+}
+SEARCHES = {
+    "HIGHLIGHT is not supported": "a HIGHLIGHT",
+    "SUMMARIZE is not supported": "a SUMMARIZE",
+    "DIALECT 3 is not supported": "a DIALECT 3",
+    "`DISMAX` is not supported": "a SCORER DISMAX",
+    "fuzzy matching": "%dog%",
+    "wildcard matching": "\"w'd?g'\"",
+    "shapes and places": "'@p:[1 2 3 km]'",
+    "$slop is not supported": "'(x y)=>{$slop: 1}'",
+    "Unknown field `nope`": "@nope:{x}",
+    "`t` is a TEXT field": "@t:{x}",
+    "No such parameter `p`": "$p",
+    "Syntax error at offset 4": "(dog",
+    "Syntax error at offset 3": "@t:*",
+    "blob size (3) does not match index's expected size (4)": "'*=>[KNN 1 @v $v]' PARAMS 2 v abc",
+    "Property `nope` not loaded nor in schema": "* SORTBY nope",
+    "LIMIT exceeds maximum of 1000000": "* LIMIT 0 2000000",
+    "its first 10000 hits": "'*=>[KNN 10001 @v $v]' PARAMS 2 v abcd",
+    "limited to 64 levels": "(" * 66 + "x" + ")" * 66,
+    "limited to 1024 terms": "x|" * 1024 + "x",
+    "limited to 8192 tags": "@g:{" + "x|" * 8192 + "x}",
+    "limited to 262144 bytes": "$p|" * 300 + "x PARAMS 2 p " + "x" * 1000,
+}
+AGGREGATIONS = {
+    "WITHCURSOR is not supported": "* WITHCURSOR",
+    "`RANDOM_SAMPLE` is not supported": "* GROUPBY 0 REDUCE RANDOM_SAMPLE 2 n 1",
+    "`geodistance` is not supported": "* APPLY geodistance(1,2)",
+    "`n` not loaded nor in pipeline": "* GROUPBY 1 @g FILTER @n",
+    "limited to 32 levels": "* FILTER " + "(" * 34 + "1" + ")" * 34,
+    "limited to 4096 tokens": "* FILTER " + "1+" * 2048 + "1",
+}
+
+
+@pytest.mark.parametrize("error", DEFINITIONS)
+def test_definitions(error):
+    with pytest.raises(ClientError, match=re.escape(error)):
+        Shards(DEFINITIONS[error])
+
+
+@pytest.mark.parametrize("error", SEARCHES | AGGREGATIONS)
+def test_queries(error):
+    with pytest.raises(ClientError, match=re.escape(error)):
+        Shards(SCHEMA).ask(b"FT.SEARCH" if error in SEARCHES else b"FT.AGGREGATE", (SEARCHES | AGGREGATIONS)[error])
+
+
+@pytest.mark.parametrize(
+    ("module", "limit", "command", "words"),
+    [
+        (results, "HITS_MAX", b"FT.SEARCH", "* LIMIT 5 5"),
+        (replies, "REPLY_BYTES_MAX", b"FT.SEARCH", "*"),
+        (sinks, "HITS_MAX", b"FT.AGGREGATE", "* LOAD 1 n"),
+        (sinks, "BYTES_MAX", b"FT.AGGREGATE", "* LOAD 1 n"),
+        (sinks, "GROUPS_MAX", b"FT.AGGREGATE", "* GROUPBY 1 n"),
+        (sinks, "GROUP_BYTES_MAX", b"FT.AGGREGATE", "* GROUPBY 1 n"),
+        (sinks, "COLLECTED_MAX", b"FT.AGGREGATE", "* GROUPBY 0 REDUCE TOLIST 1 n"),
+    ],
+)
+def test_a_result_over_a_limit_is_an_error_and_is_not_cut(monkeypatch, module, limit, command, words):
+    shards = Shards(SCHEMA, 3)
+    for number in range(8):
+        shards.put(b"%d" % number, {b"n": b"%d" % number})
+    monkeypatch.setattr(module, limit, 7)
+    with pytest.raises(ClientError, match=r"(limited to|first) 7 "):
+        shards.ask(command, words)
