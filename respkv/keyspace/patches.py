@@ -8,7 +8,7 @@ Rule 1: A patch applies only to the state of the key that was copied. The caller
 Rule 2: It leaves other elements alone, and an increment stays an increment. So it merges with the writes of other
 leaders as the commands of the script would.
 Rule 3: That needs cells which mean the same under new versions. A type with other cells `is_patched_whole`: its patch
-has a payload of DUMP, which replaces the key.
+has a payload of DUMP, which replaces the key, unless the type describes the changes itself (`Kind.edits_between`).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from respkv.datatypes.elements.cells import (
 )
 from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.parts import Part
-from respkv.datatypes.kinds.base import Kind
+from respkv.datatypes.kinds.base import Differences, Kind
 from respkv.datatypes.kinds.table import KINDS, new_part
 from respkv.datatypes.rdb.encoding import sealed
 from respkv.datatypes.types.deadlines import DEADLINES, ENTRY_BYTES, deadlines_of, is_time
@@ -46,6 +46,8 @@ _NOTHING: Final = Collection(CausalContext())
 """A key that does not exist."""
 WHOLE: Final = b""
 """The name under which a patch has written a payload (rule 3)."""
+EDITS: Final = b"edits"
+"""The same for what `Kind.edits_between` has returned."""
 
 
 class Patch(msgspec.Struct, array_like=True):
@@ -86,8 +88,10 @@ class Patch(msgspec.Struct, array_like=True):
         return are_values(kind, self.written) and are_increments(kind, self.increments)
 
     def _has_payload_of(self, kind: Kind[Any, Any]) -> bool:
-        if self.removed or self.increments or list(self.written) != [WHOLE]:
+        if self.removed or self.increments or list(self.written) not in ([WHOLE], [EDITS]):
             return False
+        if EDITS in self.written:
+            return not (self.deletes or self.overwrites) and kind.are_edits(self.written[EDITS])
         try:
             return restored(self.written[WHOLE]).kind is kind
         except ClientError:
@@ -123,8 +127,11 @@ def patch_between(key: bytes, old: Collection, new: Collection, *, was_cleared: 
         kind = KINDS.visible[patch.kind]
         if not kind.is_patched_whole:
             _compare(patch, old.parts.get(patch.kind) or new_part(patch.kind), new.parts[patch.kind])
-        elif _have_other_cells(old, new) and (part := kind.for_reading(new, now_ms)) is not None:
-            patch.written[WHOLE], old = sealed(kind.dump(part, new.context)), _NOTHING
+        elif differences := _all_differences(old, new):
+            if old is not _NOTHING and (edits := kind.edits_between(old, differences)) is not None:
+                patch.written[EDITS] = edits
+            elif (part := kind.for_reading(new, now_ms)) is not None:
+                patch.written[WHOLE], old = sealed(kind.dump(part, new.context)), _NOTHING
         if patch.kind == HASH and (old.has_deadlines() or new.has_deadlines()):
             _compare_deadlines(patch, old, new)
         is_new = old is _NOTHING or (patch.kind == STRING and BASE in patch.written)
@@ -178,11 +185,13 @@ def _differences(old: Part, new: Part) -> Iterator[tuple[bytes, Cell | None]]:
         yield name, None
 
 
-def _have_other_cells(old: Collection, new: Collection) -> bool:
-    return any(
-        any(_differences(old.parts.get(kind) or new_part(kind), new.parts.get(kind) or new_part(kind)))
-        for kind in old.parts.keys() | new.parts.keys()
-    )
+def _all_differences(old: Collection, new: Collection) -> dict[int, Differences]:
+    """Return the differences of each type that has any."""
+    found = {
+        kind: list(_differences(old.parts.get(kind) or new_part(kind), new.parts.get(kind) or new_part(kind)))
+        for kind in sorted(old.parts.keys() | new.parts.keys())
+    }
+    return {kind: differences for kind, differences in found.items() if differences}
 
 
 def _compare(patch: Patch, old: Part, new: Part) -> None:
@@ -243,7 +252,9 @@ def apply(db: Keyspace, patch: Patch) -> None:
         _change_hash(db, patch)
     elif patch.removed or written or patch.increments:
         kind = KINDS.visible[patch.kind]
-        if kind.is_patched_whole:
+        if kind.is_patched_whole and EDITS in written:
+            kind.repeat_edits(written[EDITS], db.write(key, kind))
+        elif kind.is_patched_whole:
             kind.restore(restored(written[WHOLE]).elements, db.overwrite(key, kind))
         else:
             part = strings.write_string(db, key) if patch.kind == STRING else db.write(key, kind)

@@ -25,6 +25,7 @@ from respkv.datatypes.kinds.documents import DOCUMENT_KIND
 from respkv.datatypes.rdb.encoding import sealed
 from respkv.datatypes.validity import is_well_formed
 from respkv.errors import MalformedDumpError
+from respkv.keyspace.patches import apply, patch_between
 from respkv.resp.writer import bulk
 from respkv.storage import open_collections
 from respkv.versions.records import stamped
@@ -58,6 +59,14 @@ def dead_names(peer: Peer) -> list[bytes]:
     return orphans.dead_names(opened.parts[CONTENTS].cells, opened.context, root=opened.parts[DOCUMENT].cells[ROOT])
 
 
+def apply_patch(leader: Peer, script: Peer) -> None:
+    old, new = (open_record(peer.store.get_whole(b"k")) for peer in (leader, script))
+    patch = patch_between(b"k", old, new, was_cleared=False, now_ms=script.turn.wall_ms)
+    assert patch.is_well_formed()
+    leader.db.begin(None, resp=2)
+    apply(leader.db, patch)
+
+
 class History:
     """Random changes of one key. No value has a 0, so a blank that is shown stands out."""
 
@@ -65,6 +74,7 @@ class History:
         self.rng = random.Random(seed)
         self.peers = [Peer(number) for number in (1, 2, 3)]
         self.on_the_way: list[tuple[Peer, Message]] = []
+        self.scripts_count = 0
 
     def value(self, depth: int = 2) -> Any:
         rng, kind = self.rng, self.rng.randrange(7 if depth else 3)
@@ -110,6 +120,16 @@ class History:
         plain[step] = value
         return lambda document: document.set((*at, step), value)
 
+    def long_script(self, peer: Peer, box: list[Any]) -> None:
+        """Change a copy several times, and let the leader repeat that."""
+        self.scripts_count += 1
+        script = Peer(10 + self.scripts_count)
+        script.receive(peer.whole())
+        for _ in range(self.rng.randint(1, 6)):
+            change(script, self.draw(box))
+            script.do()
+        apply_patch(peer, script)
+
     def command(self, peer: Peer) -> None:
         document, before = peer.db.read(b"k", DOCUMENT_KIND), shown(peer)
         old = None if document is None else document.value()
@@ -118,6 +138,9 @@ class History:
         if self.rng.random() < 0.03:
             peer("DEL", "k")
             assert shown(peer) is None
+        elif self.rng.random() < 0.15:
+            self.long_script(peer, box)
+            assert shown(peer) == encode(box[0])
         else:
             change(peer, self.draw(box))
             assert shown(peer) == encode(box[0])
@@ -177,7 +200,7 @@ START = {"o": {"x": 1}, "n": 10, "l": [1, 2], "s": "a", "t": True}
 GONE: Any = object()
 
 
-def play(steps: str) -> Any:
+def play(steps: str, *, in_scripts: bool = False) -> Any:
     """Return the document on which three leaders agree after some steps. `1 < 0` delivers the deltas of 0 to 1.
 
     `1 < 0 last` delivers only the last one. Each step is later than the one before.
@@ -191,6 +214,13 @@ def play(steps: str) -> Any:
             peer.at(peer.turn.wall_ms + 1)
         if verb == "<":
             peers[int(number)].receive(*peers[int(words[0])].sent[-1 if words[1:] else 0 :])
+        elif in_scripts:
+            leader, script = peers[int(number)], Peer(10 + int(number))
+            script.at(leader.turn.wall_ms)
+            script.receive(leader.whole())
+            script.do(" ".join([verb, "k", *words]))
+            apply_patch(leader, script)
+            leader.do()
         else:
             peers[int(number)].do(" ".join([verb, "k", *words]))
     exchange(*peers)
@@ -199,7 +229,9 @@ def play(steps: str) -> Any:
 
 
 def check(steps: str, changed: dict[str, Any]) -> None:
-    assert play(steps) == encode({key: value for key, value in (START | changed).items() if value is not GONE}).decode()
+    expected = encode({key: value for key, value in (START | changed).items() if value is not GONE}).decode()
+    assert play(steps) == expected
+    assert play(steps, in_scripts=True) == expected
 
 
 @pytest.mark.parametrize(
@@ -242,7 +274,7 @@ def test_concurrent_changes_of_members(steps: str, changed: dict[str, Any]) -> N
     ],
 )
 def test_concurrent_changes_of_the_key(steps: str, expected: str | None) -> None:
-    assert play(steps) == expected
+    assert play(steps) == play(steps, in_scripts=True) == expected
 
 
 # --- the five rules

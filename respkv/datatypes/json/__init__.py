@@ -9,5 +9,6 @@
 `containers`  an object or an array with changes over its text
 `tree`        the decoded value, which follows the changes of the cells
 `parts`       the root link and the hidden cells as parts of a collection
+`edits`       what a long script has changed, for the leader to repeat
 `documents`   a document as commands read and change it
 """

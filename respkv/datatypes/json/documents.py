@@ -39,6 +39,7 @@ from respkv.datatypes.json.cells import (
     text_of,
 )
 from respkv.datatypes.json.containers import Container, Members, Text
+from respkv.datatypes.json.edits import Edits, repeat
 from respkv.datatypes.json.parts import Contents, Root
 from respkv.datatypes.json.paths import Location
 from respkv.datatypes.json.texts import Json, encode
@@ -183,6 +184,11 @@ class Document:
         result, name = in_range(container.member(slot) + amount), value_id + TOTALS
         contents.add(name, amount_for(written, contents.cells.get(name), result=result), encode(result))
         return result
+
+    def edit(self, edits: Edits) -> None:
+        """Make the changes that a long script has made in a copy of this document."""
+        root = self._root()
+        repeat(edits, self._changing(), {text_id: root.new_text_id() for text_id in edits.text_ids})
 
     def _root(self) -> Root:
         root = self._parts.changing(DOCUMENT)

@@ -47,7 +47,7 @@ def dead_names(cells: Cells, seen: CausalContext, *, root: Cell | None) -> list[
         for name in by_text.pop(living.pop(), ()):
             owner, tag, _ = split(name)
             if owner not in covered:
-                covered[owner] = _is_covered(cells, name)
+                covered[owner] = is_covered(cells, name)
             if covered[owner]:
                 dead.append(name)
             elif tag == LINK:
@@ -65,7 +65,7 @@ def texts_kept_by(cell: Cell | None) -> list[bytes]:
     return [target_of(link) for link in links_in(cell)]
 
 
-def _is_covered(cells: Cells, name: bytes) -> bool:
+def is_covered(cells: Cells, name: bytes) -> bool:
     """Return whether the owner of a cell, or a container around it in the same text, was deleted or replaced."""
     at = ID_BYTES
     while True:

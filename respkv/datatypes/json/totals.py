@@ -77,3 +77,11 @@ def amount_for(written: Json, cell: Cell | None, *, result: Json) -> bytes:
     """Return the amount that leads to a result (rule 1)."""
     distance = _EXACT.subtract(Decimal(repr(result)), _exact_sum(written, counting(cell)[1]))
     return f"{distance:f}".encode()
+
+
+def increment_between(old: Cell | None, new: Cell) -> tuple[bytes, bytes]:
+    """Return the amount that one leader has added to a cell, and its last result."""
+    before, after = counting(old)[1], counting(new)[1]
+    amount = _EXACT.subtract(_exact_sum(0, after), _exact_sum(0, before))
+    total = next(total for total in after if total not in before)
+    return f"{amount:f}".encode(), NUMBERS.split(total[TOTAL_HEADER_BYTES:])[1]

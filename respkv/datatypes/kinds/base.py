@@ -33,6 +33,9 @@ V = TypeVar("V")
 LISTPACK_ELEMENT_BYTES_MAX: Final = 64
 """Redis does not keep a hash, a set or a sorted set in a listpack if one of its elements is longer."""
 
+Differences = list[tuple[bytes, Cell | None]]
+"""The cells that have changed, and None for removed ones."""
+
 
 class PartKind(ABC):
     """The type of any part of a collection."""
@@ -138,7 +141,8 @@ class Kind(PartKind, Generic[P, V]):
         """What a cluster needs before such a key is created, or None if every format has this type."""
         self.is_patched_whole = is_patched_whole
         """Whether a long script writes back the whole value, as RESTORE would, instead of the changed cells. It has to
-        if the type has hidden cells, or if its cells name versions (see `keyspace.patches`)."""
+        if the type has hidden cells, or if its cells name versions (see `keyspace.patches`). With `edits_between`, such
+        a type can still keep the changes of other leaders."""
         self.readers = readers
         """What reads a payload of DUMP, by the number of its type in Redis, or by the name of its module. That of a
         module begins with the module's id. They raise MalformedDumpError."""
@@ -178,6 +182,21 @@ class Kind(PartKind, Generic[P, V]):
     def rereading_for(self, payload: bytes) -> Rereading | None:
         """Return another way to get a value from its server, if the `readers` do not know the version of a payload."""
         return None
+
+    def edits_between(self, old: Parts, differences: dict[int, Differences]) -> bytes | None:
+        """Return what a long script has changed in a key that `is_patched_whole`, or None to replace the whole value.
+
+        `differences` has the types whose cells have changed.
+        """
+        return None
+
+    def are_edits(self, edits: bytes) -> bool:
+        """Return whether `edits_between` can have returned this."""
+        return False
+
+    def repeat_edits(self, edits: bytes, part: P) -> None:
+        """Make the changes on the leader, in the state that the script has copied."""
+        raise NotImplementedError
 
     def part_in(self, parts: Parts) -> P:
         return cast("P", parts.parts[self.code])

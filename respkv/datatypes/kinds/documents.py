@@ -12,10 +12,11 @@ from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.json import orphans
 from respkv.datatypes.json.cells import CONTENTS, DOCUMENT, ROOT, is_content, is_link, links_in
 from respkv.datatypes.json.documents import Document
+from respkv.datatypes.json.edits import packed_edits, unpacked_edits
 from respkv.datatypes.json.parts import Contents, Root
 from respkv.datatypes.json.texts import TEXT_BYTES_MAX, decode, encode
 from respkv.datatypes.json.totals import NUMBERS
-from respkv.datatypes.kinds.base import HiddenKind, Kind, PartKind, Rereading
+from respkv.datatypes.kinds.base import Differences, HiddenKind, Kind, PartKind, Rereading
 from respkv.datatypes.rdb.encoding import Reader, length, string
 from respkv.datatypes.rdb.layouts import MODULE_VALUE
 from respkv.errors import ClientError, MalformedDumpError
@@ -96,6 +97,20 @@ class DocumentKind(Kind[Document, bytes]):
 
     def rereading_for(self, payload: bytes) -> Rereading | None:
         return None if Reader(payload, 1).length() == MODULE_ID else Rereading(b"JSON.GET", dump_text)
+
+    def edits_between(self, old: Parts, differences: dict[int, Differences]) -> bytes | None:
+        if list(differences) != [CONTENTS]:
+            return None
+        cells = old.parts[CONTENTS].cells if CONTENTS in old.parts else Cells(is_ordered=True)
+        return packed_edits(differences[CONTENTS], old=cells, seen=old.context)
+
+    def are_edits(self, edits: bytes) -> bool:
+        return unpacked_edits(edits) is not None
+
+    def repeat_edits(self, edits: bytes, part: Document) -> None:
+        unpacked = unpacked_edits(edits)
+        if unpacked is not None and part.exists():
+            part.edit(unpacked)
 
     def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
         document = self.for_reading(source, now_ms)
