@@ -39,6 +39,8 @@ Mixed seeds:
 `unique_keys`     commands of several steps and changes of kind, and the check that "nothing was done" is true
 `filters`         clients of Bloom filters, and the check that no item is lost
 `naive_search`    random schemas, documents and queries, and their answers from a look at every document
+`documents`       clients of JSON documents
+`document_stories`  what they did with one document, and the check of what a read shows
 `long_scripts`    sends commands inside short and long scripts
 `subscribers`     clients that get keyspace events
 `absences`        a node or a region is away for long, while keys die

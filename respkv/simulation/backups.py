@@ -110,7 +110,9 @@ class Backups(Programs):
         if not all(node.cluster.ring.together_count for _, node in self.world.nodes()):
             return [0]
         return sorted(
-            each for each in {*scenario.databases, scenario.linearizable, scenario.emptied} if each is not None
+            each
+            for each in {*scenario.databases, scenario.linearizable, scenario.emptied, scenario.flushed}
+            if each is not None
         )
 
     def _read_all(self, database: int) -> Iterator[tuple[Place, Value]]:

@@ -28,6 +28,7 @@ class Feature(enum.StrEnum):
     LARGE_COLLECTIONS = "large collections"  # A collection with several sections changes its size.
     FIELD_EXPIRY = "field expiry"  # A field gets a deadline.
     FILTERS = "filters"  # Items are added to a Bloom filter.
+    DOCUMENTS = "documents"  # A JSON document is changed.
     ABSENCE = "long absence"  # A node or a region has been away for seconds, or has just returned.
     KIND_CHANGE = "change of kind"  # A database becomes linearizable, or available again.
     COPIES = "copied directories"  # A node starts with a copy of its directory.

@@ -31,7 +31,7 @@ FAULTS: Final = ("kill", "kill", "term", "power", "full", "stop", "slow-disk", "
 NETWORK_FAULTS: Final = ("cut", "isolate", "reset", "slow-link")
 MIXED_KINDS: Final = (*(kind for kind in KINDS if kind != "collected"), "scores", "scores", "groups", "groups")
 """Scripts round the large numbers of the kind `collected`."""
-TOGETHER, CACHE, LINEARIZABLE, EMPTIED = 1, 2, 3, 4
+TOGETHER, CACHE, LINEARIZABLE, EMPTIED, FLUSHED = 1, 2, 3, 4, 5
 """The numbers of the databases."""
 PACKETS: Final = 40
 """About so many packets of the usual workload are sent, unless faults hold the clients up."""
@@ -52,6 +52,7 @@ def draw_mixed(seed: int, *, forced: Collection[Feature] = ()) -> Scenario:
         nodes=max(rng.choice(NODES), 3 * is_long),
         directives=_directives(rng, features),
         emptied=EMPTIED,
+        flushed=FLUSHED if Feature.DOCUMENTS in features else None,
         skew_ms=rng.choice((0.0, 0.0, 5.0, 5.0, 100.0)),
         turn_s=rng.choice((TURN_S, BUSY_TURN_S, BUSY_TURN_S)),
         look_s=0.25 if is_long else rng.choice((0.1, 0.2, 0.2)),

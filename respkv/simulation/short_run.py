@@ -16,6 +16,7 @@ from respkv.simulation.absences import Absence
 from respkv.simulation.backups import Backups
 from respkv.simulation.canaries import Canaries
 from respkv.simulation.clients import GIVE_UP_S, Client, Connection, Reader, unanswered
+from respkv.simulation.documents import Documents
 from respkv.simulation.edits import Edits
 from respkv.simulation.faults import Faults
 from respkv.simulation.features import Feature
@@ -64,7 +65,7 @@ class ShortRun:
             subscribers = Subscribers(world, self._fork())
             self._beside += [kind(world, self._fork()) for kind in (Ledgers, Absence, Operator, Edits, Observer)]
             self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]
-            self._beside.append(Filters(world))
+            self._beside += [Filters(world), Documents(world)]
         self._backups = backups
         self._beside.append(backups)
         world.network.on_wide_frame = self._on_wide_frame
