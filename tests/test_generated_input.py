@@ -30,6 +30,7 @@ COUNTS = {
     "records": 150,
     "share": 150,
     "notes": 150,
+    "search": 500,
 }
 MEMORY_BYTES_MAX = 64 << 20
 

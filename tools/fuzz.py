@@ -35,6 +35,7 @@ _WATCHED = {
     "resp": ["respkv.resp", "respkv.config.quoting"],
     "acl": ["respkv.engine.users", "respkv.engine.acl_file", "respkv.server.config_file"],
     **dict.fromkeys(("path", "json"), ("respkv.datatypes.json", "respkv.commands.documents")),
+    "search": ["respkv.search"],
     "link": ["respkv.transport"],
     "log": ["respkv.storage"],
     **dict.fromkeys(("dump", "rdb"), ("respkv.datatypes", "respkv.resp")),

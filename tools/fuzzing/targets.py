@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from respkv.errors import ClientError, ConfigurationError, DamageError, PeerProtocolError, ProtocolError
-from tools.fuzzing import cluster, documents, formats, moments, storage
+from tools.fuzzing import cluster, documents, formats, moments, search, storage
 from tools.fuzzing.mutations import damaged_bytes
 
 
@@ -67,4 +67,5 @@ TARGETS = {
     ),
     "share": Target(moments.read_share, (DamageError,), moments.share_seeds),
     "notes": Target(moments.replay_notes, (DamageError,), moments.note_seeds),
+    "search": Target(search.run_command, (ClientError,), search.seeds, _with(search.WORDS)),
 }
