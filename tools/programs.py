@@ -3,6 +3,7 @@
 `python -m tools.programs` installs `FROM_CONDA_FORGE` into `.programs`, with micromamba, `NPM_PACKAGES` with npm,
 and `ENVIRONMENTS` with uv. With `--debian`, which is for CI, it first installs `PACKAGES` into the system. It exits
 with 1 if one of these programs stays missing. `--etcd` installs only etcd, which one benchmark needs and no test.
+`--pin` writes the files of `PINS` again, after a change of `ENVIRONMENTS`.
 """
 
 from __future__ import annotations
@@ -85,9 +86,15 @@ ENVIRONMENTS = {
     ),
     # These two need older releases of redisvl: mem0 calls a method that 0.28 has removed, and LlamaIndex asks for 0.4.
     "mem0": ("mem0ai==2.2.1", "redis==8.2.1", "redisvl==0.27.2"),
-    "llama-index": ("llama-index-core==0.14.26", "llama-index-vector-stores-redis==0.9.0"),
+    "llama-index": (
+        "llama-index-core==0.14.26",
+        "llama-index-vector-stores-redis==0.9.0",
+        "numpy>=2; python_version >= '3.12'",  # On 3.11 its redisvl needs numpy 1, which has no wheels for 3.13.
+    ),
 }
 """Virtual environments, and their requirements. These libraries are large, and conflict, so they are not in `.venv`."""
+PINS = Path(__file__).with_name("pins")
+"""It has a file for each environment, with the version of every package, so that no new release can break CI."""
 UV = "uv==0.13.15"
 """It installs `ENVIRONMENTS` in seconds. pip takes almost two minutes."""
 LARGE_CLIENTS = {name: SERVERS_FOLDER / name for name in ("go-redis", "jedis")}
@@ -109,7 +116,7 @@ def find(program: str) -> str | None:
     if program in LARGE_CLIENTS:
         return str(LARGE_CLIENTS[program]) if (LARGE_CLIENTS[program] / "complete").exists() else None
     if program in ENVIRONMENTS:
-        is_current = _stamp(program).exists() and tuple(_stamp(program).read_text().split()) == ENVIRONMENTS[program]
+        is_current = _stamp(program).exists() and _stamp(program).read_text() == _requirements(program)
         return shutil.which(SERVERS_FOLDER / program / "bin" / "python") if is_current else None
     if program in NPM_PACKAGES:
         # npm writes this file when all packages are complete.
@@ -126,6 +133,11 @@ def find(program: str) -> str | None:
 def _stamp(environment: str) -> Path:
     """Return the file that lists the requirements of an environment, once all of them are installed."""
     return SERVERS_FOLDER / environment / "installed.txt"
+
+
+def _requirements(environment: str) -> str:
+    """If `ENVIRONMENTS` was changed without `--pin`, these conflict, and the installation fails."""
+    return "\n".join([*ENVIRONMENTS[environment], (PINS / f"{environment}.txt").read_text()])
 
 
 def advice(programs: list[str]) -> str:
@@ -240,28 +252,46 @@ def provide_npm_packages() -> None:
     subprocess.run(["npm", "install", *options, *packages], stdin=subprocess.DEVNULL, check=False)
 
 
+def _run_uv(environment: str, *arguments: str, requirements: str) -> bool:
+    """Empty an environment, and run `uv pip` in it with these requirements as its input. Return whether that worked."""
+    folder = SERVERS_FOLDER / environment
+    venv.create(folder, clear=True, symlinks=True)
+    python = str(folder / "bin" / "python")
+    pip = [sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--disable-pip-version-check", UV]
+    # uv ignores the settings of pip, and by default the certificates of the system, which a mirror of PyPI may need.
+    uv = [str(folder / "bin" / "uv"), "pip", *arguments, "--quiet", "--no-cache", "--system-certs", "--python", python]
+    return (
+        subprocess.run(pip, stdin=subprocess.DEVNULL, check=False).returncode == 0
+        and subprocess.run(uv, input=requirements, text=True, check=False).returncode == 0
+    )
+
+
 def provide_environments() -> None:
     """Create the ones of `ENVIRONMENTS` that are missing or have other requirements."""
-    for name, requirements in ENVIRONMENTS.items():
-        if find(name):
-            continue
-        print(f"{name} missing: installing PyPI's {', '.join(requirements)}", flush=True)
-        folder = SERVERS_FOLDER / name
-        venv.create(folder, clear=True, symlinks=True)
-        python, uv = str(folder / "bin" / "python"), str(folder / "bin" / "uv")
-        steps = (
-            [sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--disable-pip-version-check", UV],
-            [uv, "pip", "install", "--quiet", "--no-cache", "--python", python, *requirements],
-        )
-        if all(subprocess.run(step, stdin=subprocess.DEVNULL, check=False).returncode == 0 for step in steps):
-            _stamp(name).write_text("\n".join(requirements) + "\n")
+    for name, libraries in ENVIRONMENTS.items():
+        if not find(name):
+            print(f"{name} missing: installing PyPI's {', '.join(libraries)}", flush=True)
+            if _run_uv(name, "install", "--requirements", "-", requirements=_requirements(name)):
+                _stamp(name).write_text(_requirements(name))
+
+
+def pin_environments() -> bool:
+    """Write the files of `PINS`, for all supported versions of Python. Versions that still fit are kept."""
+    options = ("compile", "-", "--universal", "--python-version", "3.11", "--no-header", "--no-annotate")
+    return all(
+        _run_uv(name, *options, "--output-file", str(PINS / f"{name}.txt"), requirements="\n".join(libraries))
+        for name, libraries in ENVIRONMENTS.items()
+    )
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="Install the programs that tests need.")
     parser.add_argument("--debian", action="store_true", help="also install Debian packages, which needs root")
     parser.add_argument("--etcd", action="store_true", help="install only etcd, for tools/benchmark.py --linearizable")
+    parser.add_argument("--pin", action="store_true", help="write tools/pins again, after a change of the libraries")
     arguments = parser.parse_args()
+    if arguments.pin:
+        return 0 if pin_environments() else 1
     if arguments.etcd:
         provide_servers(ETCD)
         return 0 if find("etcd") else 1
