@@ -1,4 +1,4 @@
-"""The rows of `tools/benchmark.py --loads` work at a tiny scale, and its client lets no failure pass."""
+"""The rows of `tools/benchmark.py --loads` and `--documents` work at a tiny scale. The client lets no failure pass."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import tempfile
 import pytest
 
 from tests.support.client_programs import PATIENT
+from tools.benchmarks import documents
 from tools.benchmarks.loads import cliffs, mixes
 from tools.benchmarks.loads.bench import Bench, SharedServers
 from tools.benchmarks.loads.table import CLIFFS, ROWS, chosen_tables
@@ -55,6 +56,13 @@ def test_features_of_cliffs_take_effect_and_outlast_a_load(tmp_path):
         for feature in cliffs.FEATURES.values():
             with feature.in_use(system):
                 assert bench.costs(mixes.INCR, [system])[0][0].processor_us > 0
+
+
+@pytest.mark.parametrize(("name", "goals"), [("json-1", 2), ("search-1", 9)])
+def test_row_of_documents_judges_all_its_goals(name, goals, tmp_path):
+    """The rows check each answer themselves."""
+    bench = Bench(**TINY, replayer=Replayer(tmp_path), shared=SharedServers(tmp_path), folder=tmp_path)
+    assert sum(figure.is_met is not None for figure in documents.ROWS[name](bench, None)) == goals
 
 
 def test_client_sends_each_operation_once(play):

@@ -1,17 +1,19 @@
-"""`tools/benchmark.py --documents`: its rows, and what a JSON document costs beside a hash with the same data."""
+"""`tools/benchmark.py --documents`: its rows, what JSON costs beside hashes, and what clusters without either pay."""
 
 from __future__ import annotations
 
 import argparse
 import json
+import statistics
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from random import Random
 
 from tools.benchmarks import search
-from tools.benchmarks.loads.bench import Bench, SharedServers, median_us, processor_us, ratio
+from tools.benchmarks.loads import cliffs
+from tools.benchmarks.loads.bench import DEPTH, Bench, SharedServers, System, median_us, processor_us, ratio
 from tools.benchmarks.replay import Command, Replayer, encode
 from tools.benchmarks.rows import Figure, Figures, Table, print_tables
 
@@ -22,6 +24,8 @@ VALUE_BYTES = 90
 OPERATIONS = 6000
 """In one round."""
 RATIO_MAX = 1.5
+UNCHANGED_RATIO_MAX = 1.05
+"""Closer than this, two runs of the same code do not agree."""
 
 Fields = dict[str, str]
 Build = Callable[[int, Fields], Command]
@@ -62,11 +66,41 @@ def _costs(bench: Bench, *, count: int) -> Figures:
             yield Figure(f"{title} of 1 KB, {search.NODES[count]}", measured).at_most(RATIO_MAX, found.median)
 
 
-ROWS = {
-    f"{name}-{count}": partial(row, count=count)
-    for name, row in (("json", _costs), ("search", search.measure))
-    for count in search.NODES
+def _memory(title: str, systems: Sequence[System]) -> Figure:
+    ours, earlier = (statistics.mean(node.rss_bytes() for node in system.nodes) / 1e6 for system in systems)
+    measured = f"{ours:.1f} / {earlier:.1f} MB = {ours / earlier:.2f}"
+    return Figure(f"memory of a node {title} / the baseline", measured).at_most(UNCHANGED_RATIO_MAX, ours / earlier)
+
+
+def _unindexed(bench: Bench, baseline: Path | None) -> Figures:
+    """Compare three nodes that have no documents and no index with those of another release."""
+    if baseline is None:
+        yield Figure("without an index", "not measured without --baseline")
+        return
+    # Compiled code belongs to an environment, so the baseline runs in its own.
+    entry = ["env", "-C", str(baseline), ".venv/bin/python", "-m", "respkv", "server"]
+    with bench.respkv() as ours, bench.respkv(entry=entry) as earlier:
+        systems = [ours, earlier]
+        own_code, baseline_code = (each.nodes[0].info("respkv")["respkv_code"] for each in systems)
+        if own_code != baseline_code:
+            raise RuntimeError(f"this release runs {own_code} code, and the baseline {baseline_code} code")
+        yield _memory("without keys", systems)
+        for mix in cliffs.COMMANDS:
+            own_us, earlier_us = map(processor_us, bench.costs(mix, systems, depth=DEPTH))
+            found = ratio(own_us, earlier_us)
+            measured = f"{median_us(own_us)} / {median_us(earlier_us)} μs = {found}"
+            yield Figure(f"{mix.title} / the baseline", measured).at_most(UNCHANGED_RATIO_MAX, found.median)
+        yield _memory("after these loads", systems)
+
+
+ROWS: dict[str, Callable[[Bench, Path | None], Figures]] = {
+    "json-1": lambda bench, _: _costs(bench, count=1),
+    "json-3": lambda bench, _: _costs(bench, count=3),
+    "search-1": lambda bench, _: search.measure(bench, count=1),
+    "search-3": lambda bench, _: search.measure(bench, count=3),
+    "unindexed": _unindexed,
 }
+"""A row is also given `--baseline`."""
 
 
 def run(arguments: argparse.Namespace) -> bool:
@@ -76,6 +110,6 @@ def run(arguments: argparse.Namespace) -> bool:
         bench = partial(Bench, **options, replayer=Replayer(Path(top)), shared=SharedServers(Path(top)))
 
         def play(name: str, folder: Path) -> Figures:
-            return ROWS[name](bench(folder=folder))
+            return ROWS[name](bench(folder=folder), arguments.baseline)
 
         return print_tables(Table({name: partial(play, name) for name in arguments.documents or ROWS}))

@@ -153,12 +153,14 @@ def _finds_all(node: NodeProcess, count: int) -> bool:
 def _wait_indexed(nodes: Sequence[NodeProcess], count: int) -> None:
     """Wait until each of these nodes has built its own index, and answers."""
     for node in nodes:
-        wait_until(f"{node.name} has its index", partial(_is_indexed, node, count), every_s=LOOK_S)
+        wait_until(f"{node.name} has its index", partial(_is_indexed, node), every_s=LOOK_S)
         wait_until(f"{node.name} finds all", partial(_finds_all, node, count))
 
 
-def _is_indexed(node: NodeProcess, count: int) -> bool:
-    return node.info("search").get("search_total_rows") == str(count)
+def _is_indexed(node: NodeProcess) -> bool:
+    info = node.info("respkv")
+    assert info["respkv_indexes_lacking"] == "0", f"{node.name} has given up its index"
+    return [info[f"respkv_{name}"] for name in ("indexes", "indexes_building", "index_backlog")] == ["1", "0", "0"]
 
 
 def _restart(cluster: Cluster, count: int) -> Figures:

@@ -104,10 +104,13 @@ class Bench:
         return max(1, round(count * self.scale))
 
     @contextlib.contextmanager
-    def respkv(self, *directives: str, count: int = COPIES) -> Iterator[System]:
-        """Run a fresh cluster. Clients use all its nodes."""
+    def respkv(self, *directives: str, count: int = COPIES, entry: Sequence[str] = ()) -> Iterator[System]:
+        """Run a fresh cluster. Clients use all its nodes. `entry` starts those of another release."""
         folder = Path(tempfile.mkdtemp(dir=self.folder))
-        with running_cluster(folder, count=count, directives=[*self.directives, *directives]) as cluster:
+        with running_cluster(folder, count=count, directives=[*self.directives, *directives], start=False) as cluster:
+            for node in cluster.nodes:
+                node.entry = entry or node.entry
+            cluster.start()
             yield System(cluster.nodes, [node.port for node in cluster.nodes])
 
     @contextlib.contextmanager
