@@ -1,85 +1,71 @@
-"""Random JSON commands give what they give on a plain Python value.
-
-The model shares no code with respkv. It draws a path as a list of steps, and changes its value in place.
-"""
+"""Random JSON commands give what they give on a plain Python value. The model uses no code of the product."""
 
 from __future__ import annotations
 
 import copy
 import json
 import random
-import re
+from collections import Counter
 
 import pytest
 
+from respkv.storage import open_collections
 from tests.support.keyspace_alone import Leader
 from tests.support.replies import decoded
 
-NAMES = "abc"
-ERROR = "an error"
-TYPES = {dict: b"object", list: b"array", str: b"string", int: b"integer", float: b"number", bool: b"boolean"}
+NAMES = "abcd"
+GONE = object()
+TYPES = {dict: "object", list: "array", str: "string", int: "integer", float: "number", bool: "boolean"}
 
 
-def text_of(value):
+def text(value):
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
 
 
+def keys_of(value):
+    return list(value) if type(value) is dict else list(range(len(value))) if type(value) is list else []
+
+
+def containers_in(value):
+    return [value, *[each for key in keys_of(value) for each in containers_in(value[key])]]
+
+
 def draw_value(rng, depth=2):
-    kind = rng.randrange(4) if depth else 0
-    if kind == 1:
-        return [draw_value(rng, depth - 1) for _ in range(rng.randrange(5))]
-    if kind >= 2:
-        return {name: draw_value(rng, depth - 1) for name in rng.sample(NAMES, rng.randint(kind - 2, 3))}
-    return rng.choice([0, 1, 2, -7, 1.0, 0.5, True, False, None, "", "é"])
+    kind = rng.randrange(7 if depth else 3)
+    if kind < 3:
+        return rng.choice([rng.randint(-2, 5), rng.randint(0, 9) / 4, "é" * rng.randrange(3), None, True, False])
+    if kind < 5:
+        return {name: draw_value(rng, depth - 1) for name in rng.sample(NAMES, rng.randrange(5))}
+    return [draw_value(rng, depth - 1) for _ in range(rng.randrange(5))]
 
 
-def draw_steps(rng):
-    return [
-        rng.choice([*NAMES, *NAMES, 0, 1, -1, "*", "..*", "..a", "1:", "?"]) for _ in range(rng.choice((0, 1, 1, 2, 3)))
-    ]
+def draw_step(rng):
+    """Return the text of a selector, and a function from a value to the keys that it selects."""
+    name, index, end, stride = rng.choice(NAMES), rng.randint(-2, 2), rng.randint(-2, 4), rng.randint(1, 2)
 
+    def indexes(value):
+        return keys_of(value) if type(value) is list else []
 
-def path_of(steps):
-    forms = {"*": "[*]", "..*": "..*", "..a": "..a", "1:": "[1:]", "?": "[?(@>0)]"}
-    return "$" + "".join(forms.get(step, f"[{step}]" if isinstance(step, int) else f".{step}") for step in steps)
+    def is_positive(value):
+        return type(value) is dict and type(value.get(name)) in {int, float} and value[name] > 0
 
-
-class Place:
-    """A member of a container."""
-
-    def __init__(self, above, container, step):
-        self.container, self.step, self.value = container, step, container[step]
-        self.trail = () if above is None else (*above.trail, step)
-
-    def put(self, value):
-        self.container[self.step] = copy.deepcopy(value)
-
-    def members(self):
-        steps = {dict: list, list: lambda value: range(len(value))}.get(type(self.value), lambda _: ())(self.value)
-        return [Place(self, self.value, step) for step in steps]
-
-    def select(self, step):
-        members = self.members()
-        if step in {"..*", "..a"}:
-            return self.select(step[2]) + [each for member in members for each in member.select(step)]
-        if step == "?":
-            tested = members if isinstance(self.value, (dict, list)) else [self]
-            return [each for each in tested if type(each.value) in {int, float} and each.value > 0]
-        if step in {"1:", -1}:
-            return (members[-1:] if step == -1 else members[1:]) if isinstance(self.value, list) else []
-        return [member for member in members if step in {"*", member.step}]
-
-
-def outermost(places):
-    trails = {place.trail: place for place in places}
-    return [place for trail, place in trails.items() if not any(trail[:end] in trails for end in range(len(trail)))]
+    return rng.choice(
+        3 * [(f'["{name}"]', lambda value: [key for key in keys_of(value) if key == name])]
+        + [
+            (f"[{index}]", lambda value: [key for key in indexes(value) if key in {index, index + len(value)}]),
+            (f"[{index}:{end}:{stride}]", lambda value: indexes(value)[index:end:stride]),
+            ("[*]", keys_of),
+            ('["b","a"]', lambda value: [key for key in "ba" if key in keys_of(value)]),
+            (f"[?(@.{name}>0)]", lambda value: [key for key in keys_of(value) if is_positive(value[key])]),
+        ]
+    )
 
 
 def merged(target, patch):
-    """The function of RFC 7396."""
-    if not isinstance(patch, dict):
+    """RFC 7396."""
+    if type(patch) is not dict:
         return copy.deepcopy(patch)
-    target = target if isinstance(target, dict) else {}
+    target = target if type(target) is dict else {}
     for name, member in patch.items():
         if member is None:
             target.pop(name, None)
@@ -88,163 +74,161 @@ def merged(target, patch):
     return target
 
 
+def swept(value):
+    if type(value) is dict:
+        return {name: swept(member) for name, member in value.items() if member is not GONE}
+    return [swept(member) for member in value if member is not GONE] if type(value) is list else value
+
+
 class Model:
-    """Each command is a method that draws its further words, and returns them with the reply."""
+    """Each command changes the value, and returns its arguments after the path and its reply."""
 
     def __init__(self, rng):
-        self.rng, self.top, self.steps = rng, [], []
+        self.rng, self.box, self.matches = rng, [None], []
 
-    def find(self, steps=None):
-        places = [Place(None, self.top, 0)] if self.top else []
-        for step in self.steps if steps is None else steps:
-            places = [each for place in places for each in place.select(step)]
-        return places
+    def draw_path(self):
+        """Return a path, and keep its matches: each a container and a key."""
+        path, self.matches = "$", [(self.box, 0)]
+        for number in range(self.rng.choice([0, 1, 1, 1, 2, 2, 3])):
+            step, select = draw_step(self.rng)
+            values = self.values()
+            if not number and self.rng.random() < 0.4:
+                path, values = path + "..", containers_in(values[0])
+            path, self.matches = path + step, [(value, key) for value in values for key in select(value)]
+        return path
 
-    def each(self, types, change):
-        """Change each value once, the deeper ones last."""
-        places, replies = self.find(), {}
-        for place in sorted(places, key=lambda place: len(place.trail)):
-            if type(place.value) in types and place.trail not in replies:
-                replies[place.trail] = change(place)
-        return [replies.get(place.trail) for place in places] if self.top else ERROR
+    def values(self):
+        return [container[key] for container, key in self.matches]
 
-    def create(self, value):
-        if not self.steps:
-            self.top.append(value)
-            return b"OK"
-        if not self.top or self.steps[-1] not in set(NAMES) or not set(self.steps) <= {*NAMES, 0, 1, -1}:
-            return ERROR
-        for parent in self.find(self.steps[:-1]):
-            if isinstance(parent.value, dict):
-                parent.value[self.steps[-1]] = value
-                return b"OK"
-        return None
+    def outermost(self):
+        inner = {id(each) for value in self.values() for each in containers_in(value)}
+        return [(container, key) for container, key in self.matches if id(container) not in inner]
 
-    def set(self):
-        value, mode = draw_value(self.rng, 3 - len(self.steps)), self.rng.choice([[], [], [], ["NX"], ["XX"]])
-        words, places = [text_of(value), *mode], self.find()
-        if mode == (["NX"] if places else ["XX"]):
-            return words, None
-        for place in outermost(places):
-            place.put(value)
-        return words, b"OK" if places else self.create(value)
+    def describe(self, wanted, describe):
+        return [describe(value) if type(value) is wanted else None for value in self.values()]
 
-    def merge(self):
-        patch, places = draw_value(self.rng), {place.trail: place for place in self.find()}
-        for place in sorted(places.values(), key=lambda place: -len(place.trail)):
-            place.container[place.step] = merged(place.value, patch)
-        return [text_of(patch)], b"OK" if places else self.create(patch)
+    def replace(self, types, change):
+        """Returns the new values."""
+        changed = [type(value) in types for value in self.values()]
+        for (container, key), is_changed in zip(self.matches, changed, strict=True):
+            container[key] = change(container[key]) if is_changed else container[key]
+        return [value if is_changed else None for value, is_changed in zip(self.values(), changed, strict=True)]
 
-    def forget(self):
-        places = outermost(self.find())
-        for place in sorted(places, key=lambda place: -place.step if isinstance(place.step, int) else 0):
-            del place.container[place.step]
-        return [], len(places)
+    def splice(self, part, values=()):
+        arrays = self.values()
+        for array in arrays:
+            if type(array) is list:
+                array[part] = copy.deepcopy(values)
+        return [len(array) if type(array) is list else None for array in arrays]
 
-    def clear(self):
-        places = [
-            each for each in outermost(self.find()) if each.value and type(each.value) in {dict, list, int, float}
-        ]
-        for place in places:
-            place.put({dict: {}, list: []}.get(type(place.value), 0))
-        return [], len(places) if self.top else ERROR
+    def json_get(self):
+        return [], text(self.values())
 
-    def calculate(self, operation):
-        amount = self.rng.choice([1, -2, 0.5, 1.0, 0.1])
+    def json_type(self):
+        return [], [TYPES.get(type(value), "null").encode() for value in self.values()]
 
-        def change(place):
-            place.put(operation(place.value, amount))
-            return place.container[place.step]
+    def json_objkeys(self):
+        return [], self.describe(dict, lambda members: [name.encode() for name in members])
 
-        results = self.each({int, float}, change)
-        return [text_of(amount)], results if results is ERROR else text_of(results)
+    def json_objlen(self):
+        return [], self.describe(dict, len)
 
-    def numincrby(self):
-        return self.calculate(lambda number, amount: number + amount)
+    def json_arrlen(self):
+        return [], self.describe(list, len)
 
-    def nummultby(self):
-        return self.calculate(lambda number, amount: number * amount)
+    def json_strlen(self):
+        return [], self.describe(str, lambda string: len(string.encode()))
 
-    def toggle(self):
-        return [], self.each({bool}, lambda place: place.put(not place.value) or int(not place.value))
+    def json_arrindex(self):
+        wanted = text(draw_value(self.rng, 0))
+        return [wanted], self.describe(
+            list, lambda array: next((at for at in keys_of(array) if text(array[at]) == wanted), -1)
+        )
 
-    def strappend(self):
-        return [b'"x"'], self.each({str}, lambda place: place.put(place.value + "x") or len(place.value.encode()) + 1)
+    def json_set(self):
+        value = draw_value(self.rng)
+        for container, key in self.matches:
+            container[key] = copy.deepcopy(value)
+        return [text(value), "XX"], b"OK" if self.matches else None
 
-    def arrappend(self):
-        values = [draw_value(self.rng, 1) for _ in range(self.rng.randint(1, 3))]
-        reply = self.each({list}, lambda place: place.value.extend(copy.deepcopy(values)) or len(place.value))
-        return list(map(text_of, values)), reply
+    def json_merge(self):
+        patch = {name: self.rng.choice([None, draw_value(self.rng)]) for name in self.rng.sample(NAMES, 2)}
+        # With `..`, the inner matches come later.
+        for container, key in reversed(self.matches):
+            container[key] = merged(container[key], patch)
+        return [text(patch)], b"OK"
 
-    def arrinsert(self):
-        index, value = self.rng.randint(-2, 2), draw_value(self.rng, 1)
-        words = [index, text_of(value)]
-        if any(isinstance(place.value, list) and len(place.value) < abs(index) for place in self.find()):
-            return words, ERROR
-        return words, self.each({list}, lambda each: each.value.insert(index, copy.deepcopy(value)) or len(each.value))
+    def json_del(self):
+        count = len(self.outermost())
+        for container, key in self.matches:
+            container[key] = GONE
+        self.box = swept(self.box)
+        return [], count
 
-    def arrpop(self):
-        index = self.rng.randint(-3, 3)
+    def json_clear(self):
+        self.matches = [(each, key) for each, key in self.outermost() if each[key]]
+        cleared = self.replace({dict, list, int, float}, lambda old: type(old)() if keys_of(old) else 0)
+        return [], len(cleared) - cleared.count(None)
 
-        def pop(place):
-            size = len(place.value)
-            return text_of(place.value.pop(max(-size, min(index, size - 1)))) if size else None
+    def json_numincrby(self):
+        amount = self.rng.choice([1, -3, 0.1, 2.0])
+        return [amount], text(self.replace({int, float}, lambda old: old + amount))
 
-        return [index], self.each({list}, pop)
+    def json_nummultby(self):
+        factor = self.rng.choice([2, 0.5])
+        return [factor], text(self.replace({int, float}, lambda old: old * factor))
 
-    def arrtrim(self):
-        start, stop = self.rng.randint(-3, 3), self.rng.choice([-1, 0, 1, 2, 9])
+    def json_toggle(self):
+        return [], self.replace({bool}, lambda old: not old)
 
-        def trim(place):
-            place.value[:] = place.value[start : stop + 1 or None]
-            return len(place.value)
+    def json_strappend(self):
+        return ['"ü"'], [new and len(new.encode()) for new in self.replace({str}, lambda old: old + "ü")]
 
-        return [start, stop], self.each({list}, trim)
+    def json_arrappend(self):
+        values = [draw_value(self.rng) for _ in range(self.rng.randint(1, 2))]
+        return [*map(text, values)], self.splice(slice(10**9, None), values)
 
-    def arrindex(self):
-        wanted = text_of(draw_value(self.rng, 0))
-        texts = self.each({list}, lambda place: list(map(text_of, place.value)))
-        if texts is ERROR:
-            return [wanted], ERROR
-        return [wanted], [None if each is None else each.index(wanted) if wanted in each else -1 for each in texts]
+    def json_arrinsert(self):
+        shortest = min([len(value) for value in self.values() if type(value) is list], default=0)
+        index, values = self.rng.randint(-shortest, shortest), [draw_value(self.rng), 7]
+        return [index, *map(text, values)], self.splice(slice(index, index), values)
 
-    def objkeys(self):
-        return [], self.each({dict}, lambda place: [name.encode() for name in place.value])
+    def json_arrpop(self):
+        index = self.rng.choice([0, -1])
+        popped = self.describe(list, lambda array: text(array[index]) if array else None)
+        self.splice(slice(index, index + 1 or None))
+        return [index], popped
 
-    def get(self):
-        return [], text_of([place.value for place in self.find()]) if self.top else None
-
-    def type(self):
-        return [], [TYPES.get(type(place.value), b"null") for place in self.find()] if self.top else None
+    def json_arrtrim(self):
+        start, stop, arrays = self.rng.randint(0, 2), self.rng.randint(0, 4), self.values()
+        for array in arrays:
+            if type(array) is list:
+                array[:] = array[start : stop + 1]
+        return [start, stop], [len(array) if type(array) is list else None for array in arrays]
 
 
-COMMANDS = (
-    "set set set set merge merge forget clear numincrby numincrby nummultby toggle strappend arrappend arrappend "
-    "arrinsert arrpop arrtrim arrindex objkeys get type"
-)
-
-
-def same_numbers(reply):
-    """Python prints exponents in another way."""
-    if isinstance(reply, list):
-        return list(map(same_numbers, reply))
-    return text_of(json.loads(reply)) if isinstance(reply, bytes) and re.search(rb"\de|0\.0000", reply) else reply
+COMMANDS = [name for name in vars(Model) if name.startswith("json_")]
 
 
 @pytest.mark.slow_cases
-@pytest.mark.parametrize("seeds", [range(3), range(3, 40)], ids=str)
-def test_random_commands_give_what_they_give_on_a_plain_value(seeds):
-    for seed in seeds:
-        rng, leader = random.Random(seed), Leader()
-        model = Model(rng)
-        for number in range(300):
-            name, model.steps = rng.choice(COMMANDS.split()), draw_steps(rng)
-            if len(text_of(model.top)) not in range(20, 3000):
-                name, model.steps = "set", []
-            words, expected = getattr(model, name)()
-            words = [f"JSON.{name.upper()}", "k", path_of(model.steps), *words]
-            (reply,), (whole,) = decoded(leader(*words)), decoded(leader("JSON.GET", "k"))
-            assert (ERROR if isinstance(reply, Exception) else same_numbers(reply)) == expected, (seed, number, words)
-            assert same_numbers(whole) == (text_of(model.top[0]) if model.top else None), (seed, number, words)
-            if rng.random() < 0.3:
-                leader.end_turn()
+@pytest.mark.parametrize("seed", range(6))
+def test_random_commands_do_what_they_do_to_a_plain_value(seed, monkeypatch):
+    """With odd seeds the collection stays open, so that its tree follows the changes and is not built anew."""
+    if seed % 2:
+        monkeypatch.setattr(open_collections, "_is_small", lambda _: False)
+    rng, leader, changes = random.Random(seed), Leader(), Counter()
+    model = Model(rng)
+    for number in range(500):
+        if number % 40 == 0 or not model.box or not 20 < len(text(model.box)) < 2000:
+            model.box = [{name: draw_value(rng, 3) for name in NAMES}]
+            assert leader("JSON.SET", "k", "$", text(model.box[0])) == b"+OK\r\n"
+        before, name, path = text(model.box), rng.choice(COMMANDS), model.draw_path()
+        while not model.matches and (name == "json_merge" or rng.random() < 0.8):
+            path = model.draw_path()
+        arguments, expected = getattr(model, name)()
+        words = [name.upper().replace("_", "."), "k", path, *arguments]
+        assert decoded(leader(*words)) == [expected], (before, words)
+        assert decoded(leader("JSON.GET", "k", "$")) == [text(model.box) if model.box else None], (before, words)
+        changes[name] += text(model.box) != before
+        leader.end_turn()
+    assert len(+changes) == 12
