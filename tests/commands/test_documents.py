@@ -6,8 +6,10 @@ import json
 
 import pytest
 
+from respkv.commands.documents import drafts
 from respkv.config.quoting import split_words
 from respkv.datatypes.json.texts import DEPTH_MAX, TEXT_BYTES_MAX
+from respkv.datatypes.json.tree import Tree
 from respkv.engine.table import COMMANDS
 from tests.simulation.scene import Scene
 from tests.support.database_clients import connect, messages
@@ -146,6 +148,43 @@ def test_a_short_command_cannot_take_much_memory():
     assert leader("JSON.GET", "k") == before
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "SET $[*][0] 0",
+        "NUMINCRBY $..* 1",
+        "DEL $[*][0]",
+        "ARRPOP $[*]",
+        "CLEAR $[*]",
+        "ARRAPPEND $[0:2] 1 2",
+        "MERGE $[*] 0",
+    ],
+)
+def test_the_changes_of_one_command_are_limited(line, monkeypatch):
+    monkeypatch.setattr(drafts, "CHANGES_MAX", 3)
+    leader, (name, *words) = Leader(), line.split()
+    leader("JSON.SET", "k", "$", "[[1],[2],[3],[4]]")
+    assert b"at most 3 changes" in leader(f"JSON.{name}", "k", *words)
+    assert decoded(leader("JSON.GET", "k")) == [b"[[1],[2],[3],[4]]"]
+    assert leader("JSON.DEL", "k", "$[*]") == b":4\r\n"
+
+
+@pytest.mark.slow
+def test_deletions_do_not_read_the_other_members_again(monkeypatch):
+    leader, shown_slots, show = Leader(), [], Tree._show
+    leader("JSON.SET", "queue", "$", json.dumps(list(range(100))))
+    leader("JSON.ARRAPPEND", "queue", "$", *range(100, 1500))
+    leader("JSON.SET", "long", "$", json.dumps(list(range(5000))))
+    leader("JSON.ARRINSERT", "long", "$", 2500, -1)
+    assert decoded(leader("JSON.ARRLEN", "queue") + leader("JSON.ARRLEN", "long")) == [1500, 5001]
+    monkeypatch.setattr(Tree, "_show", lambda *arguments: shown_slots.append(arguments[2]) or show(*arguments))
+    assert [leader("JSON.ARRPOP", "queue", ".", 0) for _ in range(9)] == [b"$1\r\n%d\r\n" % each for each in range(9)]
+    assert leader("JSON.DEL", "long", "$[::3]") == b":1667\r\n"
+    kept = [each for index, each in enumerate([*range(2500), -1, *range(2500, 5000)]) if index % 3]
+    assert json.loads(decoded(leader("JSON.GET", "long"))[0]) == kept
+    assert len(shown_slots) < 10
+
+
 # --- with other features
 
 
@@ -232,6 +271,19 @@ def test_clients_that_cache_a_document_are_told_of_each_change():
         reader.ask(["JSON.GET k", "JSON.MGET other k $.n", "JSON.TYPE k"][number % 3])
         writer.ask(line)
         assert [list(each) for each in messages(world, reader)] == [[b"invalidate", [b"k"]]], line
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize("database", [0, 1, 2], ids=["spread", "together", "linearizable"])
+def test_watch_notices_each_change_and_nothing_else(database):
+    world = World(3, db2_consistency="linearizable")
+    watcher, writer = connect(world, database), connect(world, database, 1)
+    writer("JSON.SET", "k", "$", DOCUMENT)
+    for line in ["JSON.DEL k $.missing", "JSON.SET k $.n 0 NX", "JSON.ARRPOP k .n", *WRITES]:
+        watcher("WATCH", "k")
+        writer.ask(line)
+        reply = decoded(watcher.ask("MULTI", "JSON.TYPE k", "EXEC"))[-1]
+        assert reply == (None if line in WRITES else [b"object"]), line
 
 
 def test_a_full_database_refuses_additions_and_lets_clients_free_memory():

@@ -216,8 +216,9 @@ def json_del(db: Keyspace, words: list[bytes]) -> bytes:
     if path.is_root or () in locations:
         db.delete(key)
         return ONE
-    if locations:
-        db.write(key, DOCUMENT_KIND).delete(locations)
+    draft = Draft(db, key, document)
+    draft.remove(locations)
+    draft.commit()
     return integer(len(locations))
 
 

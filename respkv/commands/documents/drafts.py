@@ -21,11 +21,15 @@ from respkv.datatypes.json.texts import (
     too_large,
 )
 from respkv.datatypes.kinds.documents import DOCUMENT_KIND
+from respkv.errors import RefusalError
 from respkv.keyspace.keyspace import Keyspace
 
 _DELETED: Final = object()
 _WRITTEN_BYTES_MAX: Final = 2 * TEXT_BYTES_MAX
 """A long value for many matches is refused before its copies take much time or memory."""
+CHANGES_MAX: Final = 50_000
+"""Each value that a command sets, adds or increments is a cell, and so is each container that loses members. The
+node does nothing else while it writes them."""
 
 
 def deepest_first(matches: list[Match]) -> list[Match]:
@@ -58,6 +62,7 @@ class Draft:
         self._document = document
         self.exists = document is not None
         self._changes: list[Callable[[Document], object]] = []
+        self._changes_count = 0
         self._written_bytes = 0
         self._growth_bytes = 0
         """By how much the text grows at most."""
@@ -104,42 +109,55 @@ class Draft:
         if location:
             self._unseen.append((location, value))
             self._growth_bytes += len(text) - len(encode(old))
-            self._changes.append(lambda document: document.set(location, value))
+            self._note(lambda document: document.set(location, value))
         else:
             self.exists, self._document = True, None
             self._growth_bytes = self._written_bytes = len(text)
-            self._unseen, self._changes = [(location, value)], []
-            self._changes.append(lambda document: document.replace(text))
+            self._unseen, self._changes, self._changes_count = [(location, value)], [], 0
+            self._note(lambda document: document.replace(text))
 
     def add_member(self, location: Location, value: Json) -> None:
         """Add a member to an object."""
         text = self._admit(value, depth=len(location))
         self._growth_bytes += len(encode(location[-1])) + len(text) + len(b":,")
         self._unseen.append((location, value))
-        self._changes.append(lambda document: document.set(location, value))
+        self._note(lambda document: document.set(location, value))
 
     def remove_member(self, location: Location, *, old: Json) -> None:
         """Delete a member of an object."""
         self._growth_bytes -= len(encode(location[-1])) + len(encode(old)) + len(b":")
         self._unseen.append((location, _DELETED))
-        self._changes.append(lambda document: document.delete([location]))
+        self._note(lambda document: document.delete([location]))
 
     def remove_elements(self, location: Location, indexes: Iterable[int]) -> None:
-        locations: list[Location] = [(*location, index) for index in indexes]
+        self.remove([(*location, index) for index in indexes])
+
+    def remove(self, locations: list[Location]) -> None:
+        """Delete values of any containers. The locations are all as they were before."""
         if locations:
-            self._changes.append(lambda document: document.delete(locations))
+            parents = {location[:-1] for location in locations}
+            self._note(lambda document: document.delete(locations), count=len(parents))
 
     def insert(self, location: Location, index: int, values: list[Json]) -> None:
         text = self._admit(values, depth=len(location))
         self._growth_bytes += len(text) - 1
-        self._changes.append(lambda document: document.insert(location, index, values))
+        self._note(lambda document: document.insert(location, index, values), count=len(values))
 
     def increment(self, location: Location, amount: int | float, *, old: Json) -> None:
         self._growth_bytes += len(encode(old + amount)) - len(encode(old))
-        self._changes.append(lambda document: document.add(location, amount))
+        self._note(lambda document: document.add(location, amount))
 
     def clear(self, location: Location) -> None:
-        self._changes.append(lambda document: document.clear(location))
+        self._note(lambda document: document.clear(location))
+
+    def _note(self, change: Callable[[Document], object], *, count: int = 1) -> None:
+        self._changes_count += count
+        if self._changes_count > CHANGES_MAX:
+            raise RefusalError(
+                f"a command can make at most {CHANGES_MAX} changes in a JSON document: "
+                "use several commands, or set the object or array as a whole"
+            )
+        self._changes.append(change)
 
     def _admit(self, value: Json, *, depth: int) -> bytes:
         """Return the text of a value that will be inside so many containers."""

@@ -6,7 +6,7 @@ Rule: References lead only upwards. So a tree that is dropped is freed at once, 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 
 from respkv.datatypes.json.cells import MASK_BITS, key_in, key_slot, position_in, written_slot
 from respkv.datatypes.json.texts import Json
@@ -99,7 +99,7 @@ class Container(ABC):
 
     @abstractmethod
     def drop_written(self, positions: list[int]) -> None:
-        """Remove many members of the text from `value`."""
+        """Remove many members of the text from `value`, if they are there. There is at least one position."""
 
 
 class Members(Container):
@@ -157,7 +157,7 @@ class Members(Container):
 
     def drop_written(self, positions: list[int]) -> None:
         for position in positions:
-            del self.value[self._keys[position]]
+            self.value.pop(self._keys[position], None)
 
     def sort(self) -> None:
         """Restore the order of the keys. Only those with a rank need sorting."""
@@ -216,8 +216,12 @@ class Elements(Container):
             del self.slots()[index], self.value[index]
 
     def drop_written(self, positions: list[int]) -> None:
-        assert self._places is None
-        dropped = set(positions)
-        kept = [position for position in range(len(self.written)) if position not in dropped]
-        self._places = [written_slot(position) for position in kept]
-        self.value[:] = [self.written[position] for position in kept]
+        if self._places is None:
+            gone = set(positions)
+            kept = [position for position in range(len(self.written)) if position not in gone]
+            self._places, self.value[:] = [written_slot(each) for each in kept], [self.value[each] for each in kept]
+            return
+        places, dropped = self._places, {written_slot(position) for position in positions}
+        start, end = bisect_left(places, min(dropped)), bisect_right(places, max(dropped))
+        kept = [index for index in range(start, end) if places[index] not in dropped]
+        places[start:end], self.value[start:end] = [places[each] for each in kept], [self.value[each] for each in kept]

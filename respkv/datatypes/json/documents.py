@@ -50,6 +50,8 @@ from respkv.versions.records import stamp_at
 
 TRIMMED_AT_ONCE_BYTES_MAX: Final = 4096
 """Such a body is trimmed after each deletion, and a longer one when half of it is dead."""
+TRIMMED_AT_ONCE_CELLS_MAX: Final = 256
+"""After a trim, the tree reads the cells over the body again. So in a long document with more, short bodies wait."""
 _NO_CELLS: Final = Cells(is_ordered=True)
 
 
@@ -159,12 +161,14 @@ class Document:
     def delete(self, locations: list[Location]) -> None:
         """Delete values other than the root. All locations mean what they did before the call."""
         contents, wanted = self._begin(), dict.fromkeys(locations)
-        slots: dict[Container, list[bytes]] = {}
+        steps: dict[Location, list[str | int]] = {}
         for location in wanted:
-            assert location
-            if not any(location[:length] in wanted for length in range(1, len(location))):
-                container, slot = self._find(location)
-                slots.setdefault(container, []).append(slot)
+            steps.setdefault(location[:-1], []).append(location[-1])
+        slots: dict[Container, list[bytes]] = {}
+        for parent, inside in steps.items():
+            if not any(parent[: length + 1] in wanted for length in range(len(parent))):
+                container = self._container_at(parent)
+                slots[container] = [container.slot_of(step) for step in inside]
         for container, deleted in slots.items():
             self._delete(contents, container, deleted)
         self._trim_if_due(contents, [container.text for container in slots], has_deleted=True)
@@ -241,8 +245,9 @@ class Document:
 
     def _trim_if_due(self, contents: Contents, texts: list[Text], *, has_deleted: bool) -> None:
         tree = self._tree()
+        is_cheap = tree.size <= TRIMMED_AT_ONCE_BYTES_MAX or len(contents.cells) <= TRIMMED_AT_ONCE_CELLS_MAX
         for text in dict.fromkeys(texts):
-            is_short = has_deleted and text.size <= TRIMMED_AT_ONCE_BYTES_MAX
+            is_short = has_deleted and is_cheap and text.size <= TRIMMED_AT_ONCE_BYTES_MAX
             if text.dead_bytes and (is_short or 2 * text.dead_bytes >= text.size):
                 self.trim(contents, tree, text)
 

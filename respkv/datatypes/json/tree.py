@@ -144,11 +144,23 @@ class Tree:
             parent, slot = container, written_slot(position)
 
     def _follow_mask(self, container: Container, number: int) -> None:
+        """Members without any change inside are dropped together. Each drop moves the rest of an array."""
         before = container.masks.get(number, 0)
-        container.masks[number] = self._mask(container, number)
-        for position in reversed(_positions(container, number, before ^ container.masks[number])):
-            if written_slot(position) not in container.targets:
-                self._show(container, written_slot(position))
+        after = container.masks[number] = self._mask(container, number)
+        dropped: list[int] = []
+        for position in _positions(container, number, before ^ after):
+            slot = written_slot(position)
+            if slot in container.targets:
+                continue
+            if container.is_masked(position) and slot not in container.inner and slot not in container.incremented:
+                dropped.append(position)
+            else:
+                self._show(container, slot)
+        if dropped:
+            self._own(container)
+            container.drop_written(dropped)
+            for position in dropped:
+                self._count_dead(container, position)
 
     def _mask(self, container: Container, number: int) -> int:
         return bits_in(self._cells.get(mask_name(container.id, number))) | _blanks(container, number)
