@@ -11,11 +11,10 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from respkv.databases import shown
-from respkv.search.definitions import NUMERIC
 from respkv.search.documents import Loaded, Reader, Source, shown_value
 from respkv.search.effort import Effort, Sliced, consumed
 from respkv.search.expressions import Row
-from respkv.search.functions import is_true, number_or_none
+from respkv.search.functions import is_true
 from respkv.search.ranking import best_rows, measure
 from respkv.search.requests import Aggregation
 from respkv.search.results import HITS_MAX, Hit, Partial
@@ -134,10 +133,8 @@ def _loaded_row(request: Aggregation, hit: Hit, reader: Reader, effort: Effort, 
     row = _measured_row(request, hit.score, hit.distances)
     for item in request.pipeline.loaded.values():
         if not _load_own(row, item, key):
-            for value in reader.load(item):
-                is_number = item.field and item.field.kind == NUMERIC
-                number = float(value) if type(value) is int else number_or_none(value) if is_number else None
-                row[item.name] = value if number is None else number
+            for value in reader.load_as_indexed(item):
+                row[item.name] = value
             if effort.spend(reader.cost_ns):
                 yield
     if request.pipeline.loads_all:

@@ -46,7 +46,7 @@ def extract(definition: Definition, source: Source) -> tuple[Values, Vectors]:
         source = decode_stored(source)
     for field in definition.fields:
         try:
-            value = _from_hash(field, source) if walk is None else _from_json(field, source, walk)
+            value = _indexed(field, field.path.values(source, walk)) if field.path else _from_hash(field, source)
         except (ValueError, ClientError) as error:
             raise UnfitDocumentError(f"field {as_text(field.name)}: {error}") from None
         if field.space:
@@ -77,9 +77,8 @@ def _from_hash(field: Field, source: Any) -> Any:
     return vector_from_bytes(field.space, value) if field.space else value
 
 
-def _from_json(field: Field, source: Any, walk: Walk) -> Any:
-    assert field.path is not None
-    found = field.path.values(source, walk)
+def _indexed(field: Field, found: list[Json]) -> Any:
+    """Return the value of a field from the matches of its path."""
     if len(found) == 1:
         only = found[0]
         if only is None:
@@ -195,6 +194,17 @@ class Reader:
         text = value.encode() if isinstance(value, str) else encode(value)
         self.cost_ns += _JSON_BYTE_NS * len(text)
         return [text]
+
+    def load_as_indexed(self, item: Loaded) -> list[Any]:
+        """The same, but a field has the value that an index has for it: a number, and of several values the first."""
+        field = item.field
+        if field is None or field.space:
+            return [float(value) if type(value) is int else value for value in self.load(item)]
+        self.cost_ns = 2000
+        value = _indexed(field, self._values(field.path)) if field.path else _from_hash(field, self._source)
+        self.cost_ns += 300 * len(value) if type(value) is tuple else 0
+        value = shown_value(value)
+        return [] if value is None else [value]
 
     def _values(self, path: Path) -> list[Json]:
         if isinstance(self._source, bytes):

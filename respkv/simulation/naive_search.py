@@ -301,14 +301,13 @@ def _grouped(rows: list[Row], by: str) -> list[Row]:
 def draw_aggregation(rng: random.Random, schema: Schema) -> Question:
     """APPLY, perhaps FILTER and GROUPBY, and then SORTBY with LIMIT. Some need documents, because they load `x`."""
     query = _Query(rng, schema)
-    # LOAD shows an array of JSON as its text, and an index has its first element. So these load no field.
     loads = rng.random() < 0.3
-    number = "d" if query.nearest else "" if loads and schema.is_json else "n"
+    number = "d" if query.nearest else "n"
     by = rng.choice(("", "x" if loads else rng.choice(schema.named("TAG", "NUMERIC"))))
     least, is_descending = rng.choice((None, -1, 4)), rng.random() < 0.5
     offset, limit = rng.choice((0, 0, 2)), rng.choice((1, 4, 1000))
     words = ["LOAD", "4", "@__key", "$.x" if schema.is_json else "@x", "AS", "x"] if loads else ["LOAD", "1", "@__key"]
-    words += ["APPLY", f"{f'@{number}' if number else 3} * 2 - 1", "AS", "k"]
+    words += ["APPLY", f"@{number} * 2 - 1", "AS", "k"]
     words += [] if least is None else ["FILTER", f"@k >= {least} && !(@k == 7)"]
     if by:
         words += f"GROUPBY 1 @{by} REDUCE COUNT 0 AS c".split()
@@ -320,7 +319,7 @@ def draw_aggregation(rng: random.Random, schema: Schema) -> Question:
     def expected(documents: Mapping[bytes, Document]) -> Answer:
         rows = []
         for row in query.rows(documents):
-            value, key = row.get(number) if number else 3, row["__key"]
+            value, key = row.get(number), row["__key"]
             computed = {"__key": key.decode(), "k": None if value is None else value * 2 - 1}
             other = documents[key].get("x" if schema.is_json else b"x") if loads else None
             computed |= {} if other is None else {"x": other if schema.is_json else other.decode()}
