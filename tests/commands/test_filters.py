@@ -167,3 +167,27 @@ def test_scripts_add_items(consistency, pings):
     source = f"for _ = 1, {pings} do redis.call('PING') end return redis.call('BF.MADD', KEYS[1], 'a', 'b', 'c')"
     assert client("EVAL", source, 1, "k") == [0, 1, 1]
     play(world, "1 SELECT 1 | BF.MEXISTS k a b c d | BF.CARD k | BF.INFO k FILTERS -> OK [1 1 1 0] 3 [2]")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("capacity", "sides", "each", "percent"),
+    [
+        (10_000, 1, 10_000, 0.5),
+        (10_000, 2, 5000, 0.5),
+        (10_000, 2, 10_000, 12),
+        (10_000, 3, 10_000, 38),
+        (1000, 1, 7000, 0.8),
+        (1000, 2, 7000, 24),
+    ],
+)
+def test_the_error_rate_after_a_cut_is_that_in_the_manual(capacity, sides, each, percent):
+    peers = [Peer(number) for number in range(sides)]
+    peers[0].do(f"BF.RESERVE k 0.01 {capacity}")
+    exchange(*peers)
+    for number, peer in enumerate(peers):
+        peer.do("BF.MADD k " + " ".join(f"{number}:{item}" for item in range(each)))
+    exchange(*peers)
+    strangers = [f"no{batch}:{item}" for batch in range(5) for item in range(10_000)]
+    measured = 100 * sum(decoded(peers[0]("BF.MEXISTS", "k", *strangers))) / len(strangers)
+    assert round(measured, 1 if measured < 1 else 0) == percent
