@@ -29,6 +29,8 @@ EXCESS_BYTES_MIN: Final = 16 << 20
 """Indexes may take twice `maxmemory`, and at least so much more, before one is given up."""
 RETRY_S: Final = 60.0
 """An index that was given up is built again when `maxmemory` changes, or for a query after this time."""
+DEAD_PARTS: Final = 8
+"""Dead rows may take one in so many bytes of `maxmemory`."""
 SLICES_PER_TURN_MAX: Final = 4
 BACKLOG_PER_SLICE: Final = 5000
 """A turn gives indexes more time while writes are ahead of them."""
@@ -157,6 +159,8 @@ class Indexes:
             self._maxmemory, self._failures = maxmemory, {}
             self.follow_definitions(self._defined)
             self._limit_memory()
+            for index in self._listened:
+                index.has_changed = True
 
     # --- The feed.
 
@@ -189,13 +193,20 @@ class Indexes:
         busy = [index for index in self._listened if index.has_work()]
         for _ in range(min(1 + self.backlog() // BACKLOG_PER_SLICE, SLICES_PER_TURN_MAX) if busy else 0):
             self._next += 1
-            busy[self._next % len(busy)].work(self._local.load_queue)
+            busy[self._next % len(busy)].work(self._local.load_queue, is_short_of_memory=self._is_short_of_memory())
         if self._freeing and next(self._freeing[0], True) is True:
             self._freeing.popleft()
         if expired := [index for index, until in self._kept.items() if until <= self._turn.now]:
             del self._kept[expired[0]]
             self._on_change()
         self._limit_memory()
+
+    def _is_short_of_memory(self) -> bool:
+        """Return whether dead rows make the node refuse writes, or evict much more than it would without them."""
+        if not self._maxmemory:
+            return False
+        dead_bytes = sum([index.rows.reclaimable_bytes for index in self._listened])
+        return self._store.elements.is_full or dead_bytes > self._maxmemory // DEAD_PARTS
 
     def _count_memory(self) -> int:
         used = sum([index.memory_bytes for index in self._listened])

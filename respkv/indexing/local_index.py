@@ -69,7 +69,8 @@ class LocalIndex:
         """A heap: when an indexed field of a hash expires. The feed does not tell."""
         self._timer_of: dict[bytes, int] = {}
         self._is_loading = False
-        self.is_untidy = False
+        self.has_changed = False
+        """Since the last slice of work, which looks for rows to compact."""
         self.built_share = 0.0
         """How much of the database has been walked through."""
         self.is_built = False
@@ -99,7 +100,6 @@ class LocalIndex:
 
     def lead(self, partitions: frozenset[int]) -> None:
         self.rows.lead(partitions)
-        self.is_untidy = True
 
     def close(self) -> Iterator[None]:
         """Stop for good. Returns the slices that free the memory."""
@@ -107,13 +107,13 @@ class LocalIndex:
         return self.rows.clear()
 
     def has_work(self) -> bool:
-        return self.is_untidy or (bool(self._noted) and not self._is_loading)
+        return self.has_changed or self.rows.needs_tidy or (bool(self._noted) and not self._is_loading)
 
-    def work(self, load_queue: LoadQueue) -> None:
+    def work(self, load_queue: LoadQueue, *, is_short_of_memory: bool) -> None:
         """Do one slice: read noted keys, and remove dead rows."""
         self.read_noted(load_queue)
-        if self.is_untidy:
-            self.is_untidy = self.rows.tidy()
+        self.has_changed = False
+        self.rows.tidy(eagerly=is_short_of_memory)
 
     def read_noted(self, load_queue: LoadQueue) -> None:
         """Read the first keys, or have them loaded. Those that are loaded are read before they can leave again."""
@@ -123,7 +123,7 @@ class LocalIndex:
             load_queue.when_loaded(keys, partial(self._read_slice, len(keys) or len(self._noted)))
 
     def _read_slice(self, count: int) -> None:
-        self._is_loading, self.is_untidy, left_us = False, True, SLICE_US
+        self._is_loading, self.has_changed, left_us = False, True, SLICE_US
         while count and left_us > 0 and not self.is_closed:
             key = self._noted.popleft()
             try:

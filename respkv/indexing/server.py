@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Generator
+from contextlib import closing
 from functools import partial
 from typing import Any, Final
 
@@ -77,13 +78,8 @@ class IndexServer:
             if not is_led or self._turn.now < steady_at:
                 yield from self._wait_for_peers(takes_stale=question.takes_stale)
             yield from self._wait_for_index(index, give_up_at=give_up_at)
-        first_turn = self._turn.number
-        try:
+        with closing(work):
             answer = yield from self._slices.run(work, give_up_at=give_up_at)
-        finally:
-            work.close()
-            # The query may have kept dead rows from being freed.
-            index.is_untidy |= self._turn.number != first_turn
         self._check_share(question)
         if self._index_for(question) is not index:
             raise self._refusal("has begun to build the index again")

@@ -97,6 +97,7 @@ def test_what_a_script_or_a_transaction_has_written_is_found():
     )
 
 
+@pytest.mark.slow
 def test_an_index_is_created_once_and_dropped_with_or_without_its_documents():
     world = World(3)
     play(
@@ -163,11 +164,27 @@ def test_a_node_that_indexes_fill_refuses_more_and_recovers():
         f"""
         0 FT.SEARCH big * LIMIT 0 0 | HSET other a 1 -> [{count}] 1
         0 FT.CREATE more SCHEMA a TAG -> -OOM ...
-        0 DEL {" ".join(f"v:{number}" for number in range(count // 2, count))}
+        0 DEL {" ".join(f"v:{number}" for number in range(0, count, 5))}
         wait 1
         0 HSET v:new a 1 -> 1
         """,
     )
+
+
+@pytest.mark.slow
+def test_a_cache_evicts_so_that_keys_and_indexes_fit_together():
+    world = World(3, maxmemory="1mb", maxmemory_policy="allkeys-random")
+    client = world.connect()
+    vectors = "".join(f" v AS v{number} VECTOR FLAT 6 TYPE FLOAT32 DIM 256 DISTANCE_METRIC L2" for number in range(3))
+    play(world, f"0 FT.CREATE cache SCHEMA{vectors} -> OK")
+    world.run(0.2)
+    counts = []
+    for batch in range(60):
+        assert ask(client, *[f"HSET k{batch}:{number} v {'x' * 1024}" for number in range(15)]) == [1] * 15
+        world.run(0.3)
+        counts.append(client("FT.SEARCH", "cache", "*", "LIMIT", 0, 0)[0])
+    # A key takes 1 KB, and its row 3 KB.
+    assert 150 < min(counts[30:]) <= max(counts) < 280
 
 
 def test_only_the_indexes_of_its_start_keep_a_node_from_being_ready():
@@ -177,6 +194,7 @@ def test_only_the_indexes_of_its_start_keep_a_node_from_being_ready():
     assert "builds its indexes" in why_not_ready(fields | {"respkv_indexes_building_since_start": "1"})
 
 
+@pytest.mark.slow
 def test_a_node_without_an_index_imports_neither_numpy_nor_the_stemmer():
     program = "import sys, respkv.server.main, respkv.commands.registry; print({'numpy', 'Stemmer'} & {*sys.modules})"
     assert subprocess.run([sys.executable, "-c", program], capture_output=True, check=True).stdout == b"set()\n"

@@ -244,14 +244,16 @@ class Caches:
 
     def _check_pool(self) -> None:
         limit = self._local.cluster.settings.maxmemory
-        limit -= min(self._local.store.elements.index_bytes, limit)
         self._shrink(self._pooled_far, limit)
         self._shrink(self._pooled, limit + _slack(limit) if self._far_leaders else limit)
 
     def _shrink(self, pooled: dict[_Pool, list[int]], bytes_max: int) -> None:
-        """If this node's copies take too much, ask all their leaders to evict the same fraction."""
+        """If this node's copies take too much, ask all their leaders to evict the same fraction.
+
+        Indexes count, and shrink with their keys.
+        """
         shares = {pool: self._eviction.used_bytes(self._evictable(pool[0], each)) for pool, each in pooled.items()}
-        used = sum(shares.values())
+        used = sum(shares.values()) + self._local.store.elements.index_bytes
         if used <= bytes_max:
             return
         for (leader, policy), share in shares.items():
