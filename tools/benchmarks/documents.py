@@ -16,6 +16,7 @@ from tools.benchmarks.loads import cliffs
 from tools.benchmarks.loads.bench import DEPTH, Bench, SharedServers, System, median_us, processor_us, ratio
 from tools.benchmarks.replay import Command, Replayer, encode
 from tools.benchmarks.rows import Figure, Figures, Table, print_tables
+from tools.cluster.harness import PROGRAM
 
 KEYS = 3000
 FIELDS = 10
@@ -79,7 +80,7 @@ def _unindexed(bench: Bench, baseline: Path | None) -> Figures:
         return
     # Compiled code belongs to an environment, so the baseline runs in its own.
     entry = ["env", "-C", str(baseline), ".venv/bin/python", "-m", "respkv", "server"]
-    with bench.respkv() as ours, bench.respkv(entry=entry) as earlier:
+    with bench.respkv(entry=PROGRAM) as ours, bench.respkv(entry=entry) as earlier:
         systems = [ours, earlier]
         own_code, baseline_code = (each.nodes[0].info("respkv")["respkv_code"] for each in systems)
         if own_code != baseline_code:

@@ -19,7 +19,7 @@ from tools.benchmarks.databases import longest_turn_s
 from tools.benchmarks.loads.bench import Bench, System, ratio
 from tools.benchmarks.replay import Operation
 from tools.benchmarks.rows import Figure, Figures
-from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
+from tools.cluster.harness import PROGRAM, Cluster, NodeProcess, running_cluster, wait_until
 from tools.cluster.wire import Wire, Word, is_error
 
 NODES = {1: "one node", 3: "three nodes"}
@@ -27,6 +27,8 @@ DOCUMENTS = 100_000
 DIMENSIONS = 384
 TAG_HITS = 100
 BEST = 10
+PAGE_LEN = 10_000
+"""The most hits that a query can return."""
 FILL_LEN = 10_000
 VECTOR_QUERIES = 20
 TAG_QUERIES = 200
@@ -138,8 +140,9 @@ def _turns_of_queries(cluster: Cluster, wire: Wire, count: int) -> Figures:
     questions = _random_vectors(VECTOR_QUERIES, seed=2)
     yield _turn("of the best ten", cluster, *(partial(_nearest, wire, each) for each in questions))
     yield _turn(f"of ten of {count:,} hits", cluster, search("report"), search("*", "SORTBY", "number", "DESC"))
-    yield _turn(f"of {count // 10:,} whole documents", cluster, search("report", "LIMIT", 0, count // 10))
-    yield _turn(f"of all {count:,} keys", cluster, search("report", "NOCONTENT", "LIMIT", 0, count))
+    page = min(count, PAGE_LEN)
+    yield _turn(f"of {page:,} whole documents", cluster, search("report", "LIMIT", 0, page))
+    yield _turn(f"of {page:,} keys", cluster, search("report", "NOCONTENT", "LIMIT", 0, page))
     grouping = ("GROUPBY", 1, "@group", "REDUCE", "AVG", 1, "@number")
     yield _turn(
         "of an aggregation", cluster, partial(expect_total, count // TAG_HITS, "FT.AGGREGATE", INDEX, "*", *grouping)
@@ -207,6 +210,9 @@ def _figures(bench: Bench, cluster: Cluster, count: int) -> Figures:
 def measure(bench: Bench, *, count: int) -> Figures:
     """Measure a cluster of so many nodes. Each of them has all documents."""
     documents = TAG_HITS * bench.scaled(DOCUMENTS // TAG_HITS)
-    with running_cluster(bench.folder / "respkv", count=count, directives=bench.directives) as cluster:
+    with running_cluster(bench.folder / "respkv", count=count, directives=bench.directives, start=False) as cluster:
+        for node in cluster.nodes:
+            node.entry = PROGRAM  # A forked node starts sooner, and has the memory of its parent.
+        cluster.start()
         for figure in _figures(bench, cluster, documents):
             yield figure._replace(name=f"{NODES[count]}: {figure.name}")
