@@ -218,7 +218,7 @@ def test_random_commands_do_what_they_do_to_a_plain_value(seed, monkeypatch):
         monkeypatch.setattr(open_collections, "_is_small", lambda _: False)
     rng, leader, changes = random.Random(seed), Leader(), Counter()
     model = Model(rng)
-    for number in range(500):
+    for number in range(800):
         if number % 40 == 0 or not model.box or not 20 < len(text(model.box)) < 2000:
             model.box = [{name: draw_value(rng, 3) for name in NAMES}]
             assert leader("JSON.SET", "k", "$", text(model.box[0])) == b"+OK\r\n"
