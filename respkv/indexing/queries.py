@@ -35,6 +35,8 @@ CHECKED_AT_ONCE: Final = 200
 CHECKED_FIRST: Final = 16
 CHECKED_BYTES: Final = 2 << 20
 """Documents are read in rounds of about this size, as far as those before them tell."""
+CHECKED_PER_SLICE: Final = 64
+"""Slices also pay for reading the documents: a node that leads them reads a round at once, and waits for nothing."""
 HITS_PER_SLICE: Final = 5000
 Page = list[tuple[Hit, bytes, Any]]
 """Each hit, with its key as clients know it, and its document."""
@@ -147,7 +149,9 @@ class _Checks:
 
     def _take(self, hits: list[Hit], answers: Sequence[bytes]) -> Sliced[None]:
         is_json = self._search.definition.is_json
-        for hit, answer in zip(hits, answers, strict=True):
+        for number, (hit, answer) in enumerate(zip(hits, answers, strict=True), 1):
+            if number % CHECKED_PER_SLICE == 0:
+                yield
             if answer.startswith(b"-"):
                 raise error_from(answer)
             words = blobs_in(answer)

@@ -3,10 +3,12 @@
 import struct
 import subprocess
 import sys
+from collections import Counter
 
 import pytest
 
 from respkv.cli.replies import pairs_of, why_not_ready
+from respkv.indexing import documents, queries
 from tests.support.harness import World
 from tests.support.script import ask, play
 
@@ -185,6 +187,22 @@ def test_a_cache_evicts_so_that_keys_and_indexes_fit_together():
         counts.append(client("FT.SEARCH", "cache", "*", "LIMIT", 0, 0)[0])
     # A key takes 1 KB, and its row 3 KB.
     assert 150 < min(counts[30:]) <= max(counts) < 280
+
+
+@pytest.mark.slow
+def test_a_node_that_leads_all_hits_reads_them_over_many_turns(monkeypatch):
+    world, count = World(1), 1500
+    client, reads = world.connect(), Counter()
+    ask(client, "FT.CREATE i SCHEMA t TAG", *[f"HSET k{number} t a" for number in range(count)])
+    answer_to = documents.answer_to
+
+    def counted(*arguments, **options):
+        reads[world.nodes[0].context.turn.number] += 1
+        return answer_to(*arguments, **options)
+
+    monkeypatch.setattr(documents, "answer_to", counted)
+    assert len(client("FT.SEARCH", "i", "*", "NOCONTENT", "LIMIT", 0, count)) == 1 + count == 1 + reads.total()
+    assert max(reads.values()) < 2 * queries.CHECKED_AT_ONCE
 
 
 def test_only_the_indexes_of_its_start_keep_a_node_from_being_ready():
