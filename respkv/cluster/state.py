@@ -110,6 +110,8 @@ class ClusterState:
         self._files = {file.name: file for file in files}
         self._sent_at: dict[tuple[int, NodeId], float] = {}
         """When the shared config or the ring was last sent to a peer, by the kind of message."""
+        self.config_senders: set[NodeId] = set()
+        """The peers whose shared config has arrived since the start."""
         self.was_removed = False
         """Whether the others removed this node from the ring while it was away, and have not added it again."""
         self.has_old_copies = self.is_founded and ring.is_outsider(me)
@@ -223,8 +225,9 @@ class ClusterState:
             self.turn.post(peer, frames.SHARED_CONFIG, 0, shared_config.encode(self.config))
 
     def on_config(self, peer: NodeId, sequence: int, body: bytes) -> None:
-        before = self.settings.copy()
-        if self.adopt(self._checked(shared_config.decode(body))):
+        before, config = self.settings.copy(), self._checked(shared_config.decode(body))
+        self.config_senders.add(peer)
+        if self.adopt(config):
             for name, text in shared_config.shared_settings(self.config).items():
                 if text != before.show(name):
                     said = f"{name} is now {text or 'unset'}, as set by the cluster (learnt from {peer[:8]})"

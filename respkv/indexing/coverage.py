@@ -4,6 +4,8 @@ Rule 1: Each partition is in exactly one of the answers that count. A round asks
 Rule 2: The leader is asked first, because it has run every acknowledged write of a hash or a document. Another replica
 is asked while the leader lacks hinted writes, or if it refuses. A fallback and a replica that still copies never are.
 Rule 3: If a partition gets no answer in time, the query fails. A reply is never partial.
+Rule 4: A linearizable database has no hints, so nothing tells which writes another replica has missed. Its leader is
+passed over only if it gives no answer, or lacks the index.
 """
 
 from __future__ import annotations
@@ -74,11 +76,12 @@ class Coverage:
         give_up_at, backoff = local.turn.now + PATIENCE_TIMEOUTS * timeout_s, Backoff(first_s=0.005, longest_s=0.1)
         answers: list[Answer] = []
         refused: dict[NodeId, ClientError] = {}
-        shares = self._first_round(partitions)
+        is_decided = question.database in local.cluster.ring.linearizable
+        shares = self._first_round(partitions, is_decided=is_decided)
         while True:
             epoch = local.table.whole.epoch
             questions = {
-                node: replace(question, epoch=epoch, partitions=share, takes_stale=node in refused)
+                node: replace(question, epoch=epoch, partitions=share, takes_stale=is_decided or node in refused)
                 for node, share in shares.items()
             }
             missing: set[int] = set()
@@ -91,17 +94,25 @@ class Coverage:
                 refused[node] = _why(node, answer)
             if not missing:
                 return answers
-            shares = choose(local.table, sorted(missing), behind=local.live.behind(), refused=list(refused))
+            shares = self._next_round(missing, refused, is_decided=is_decided)
             if again := [refused[node] for node in shares if node in refused and refused[node].code != BEHIND]:
                 if local.turn.now >= give_up_at or _is_final(again[0]):
                     raise again[0]
                 yield Pause(local.turn.now + backoff.failed())
-                shares = choose(local.table, sorted(missing), behind=local.live.behind(), refused=list(refused))
+                shares = self._next_round(missing, refused, is_decided=is_decided)
             if (question.database, question.name) not in self._catalog.defined:
                 raise NoIndexError(question.name)
 
-    def _first_round(self, partitions: range) -> Shares:
-        table, behind = self._local.table, self._local.live.behind()
+    def _behind(self, *, is_decided: bool) -> frozenset[NodeId]:
+        return frozenset() if is_decided else self._local.live.behind()
+
+    def _next_round(self, missing: set[int], refused: dict[NodeId, ClientError], *, is_decided: bool) -> Shares:
+        """A node refuses with NOQUORUM while it has another ring or definition, which lasts only for a moment."""
+        last = [node for node, error in refused.items() if not (is_decided and error.code == NoQuorumError.code)]
+        return choose(self._local.table, sorted(missing), behind=self._behind(is_decided=is_decided), refused=last)
+
+    def _first_round(self, partitions: range, *, is_decided: bool) -> Shares:
+        table, behind = self._local.table, self._behind(is_decided=is_decided)
         if table is not self._table or len(self._plans) >= PLANS_MAX:
             self._table, self._plans = table, {}
         shares = self._plans.get((partitions, behind))

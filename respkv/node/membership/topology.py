@@ -74,6 +74,7 @@ class Topology:
         """Whether the hints of this node must not be delivered, because its data may be outdated."""
         self._serves_since = math.inf
         """While the node starts: since when some keys have a quorum."""
+        self._is_returning = cluster.is_founded
         self._is_recompute_due = True
         self._looked_at = turn.now
         self._away_since: dict[NodeId, float] = {}
@@ -202,7 +203,20 @@ class Topology:
             return False
         self._serves_since = min(self._serves_since, now)
         is_late = now - self._serves_since >= self._coordinator.request_timeout_s
-        return is_late or all(route.has_quorum(of_primaries=True) for route in routes)
+        return is_late or (self._knows_config(near) and all(route.has_quorum(of_primaries=True) for route in routes))
+
+    def _knows_config(self, peers: frozenset[NodeId]) -> bool:
+        """Return whether a returning node has learnt the flushes, users and indexes of its absence, or else ask.
+
+        A peer answers a frame that carries another hash with its own shared config.
+        """
+        cluster, published_by = self._cluster, self._membership.application_value
+        own = published_by(cluster.me, published.CONFIG_HASH)
+        unheard = sorted(peers - cluster.config_senders) if self._is_returning else []
+        differing = [node for node in unheard if published_by(node, published.CONFIG_HASH) != own]
+        for node in differing:
+            cluster.on_other_config(node)
+        return not differing
 
     def _end_transition(self, now: float) -> None:
         """End a change of the quorum if the node that ran CONFIG SET died or gave up before all nodes had confirmed it.

@@ -1,0 +1,47 @@
+"""What queries see just after a node has returned. Seeds of the simulator have found these."""
+
+import pytest
+
+from respkv.databases import linearizable_prefix
+from tests.simulation.scene import Scene
+
+pytestmark = pytest.mark.slow
+
+COUNT = "FT.SEARCH i * LIMIT 0 0"
+
+
+def stop_in_order(scene, index):
+    scene.process(index).terminate(restart_after_s=1000.0)
+    scene.wait_until(lambda: scene.process(index).node is None, step_s=0.05)
+    scene.run(0.5)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_node_learns_what_was_created_and_flushed_before_it_answers(seed):
+    scene = Scene(seed=seed, directives={"cluster-enabled": "no"})
+    assert scene.ask(0, "FT.CREATE flushed SCHEMA t TAG", "HSET old t a") == [b"OK", 1]
+    stop_in_order(scene, 2)
+    assert scene.ask(0, "FLUSHDB", "FT.CREATE i SCHEMA t TAG") == [b"OK", b"OK"]
+    scene.run(0.5)
+    scene.process(2).start()
+    assert scene.ask(2, COUNT, "FT._LIST") == [[0], [b"i"]]
+
+
+def test_hints_of_other_databases_do_not_turn_a_query_from_the_leader_of_a_linearizable_one():
+    """The other replica has missed a write, for which it gets no hint."""
+    slow = {"handoff-rate-min": "1024", "handoff-rate-max": "1024", "anti-entropy-interval": "0"}
+    scene = Scene(linearizable=3, directives=slow)
+    leader, missing, third = (each.index for each in scene.world.primaries(linearizable_prefix(3)))
+    assert scene.ask(leader, "SELECT 3", "FT.CREATE i SCHEMA t TAG") == [b"OK", b"OK"]
+    stop_in_order(scene, missing)
+    assert scene.ask(leader, "HSET one t a") + scene.ask(leader, "HSET two t a") == [1, 1]
+    scene.run(1.0)
+    scene.process(missing).start()
+    scene.wait_for_rest()
+    scene.cut((third, leader), breaks=True)
+    scene.run(1.0)
+    assert scene.ask(third, *[f"SET k{number} {'x' * 1000}" for number in range(50)]) == [b"OK"] * 50
+    scene.mend((third, leader), breaks=True)
+    scene.run(3.0)
+    assert scene.node(third).hints.rows
+    assert scene.ask(leader, COUNT) == [[2]]
