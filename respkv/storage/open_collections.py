@@ -7,6 +7,8 @@ class has the rest. Large collections stay open, but those of their sections are
 Rule 1: Open collections are measured whenever their record is needed, so at the latest when it goes to the tables.
 Until then they cannot have grown by more than what was logged.
 Rule 2: Large collections never leave memory, because no single section can be loaded yet.
+Rule 3: What commands decode from the cells (`Part.cache_bytes`) is counted after each turn. It is dropped when the
+collection is not used, or if it does not fit beside what cannot leave memory. Only types with hidden parts have any.
 """
 
 from __future__ import annotations
@@ -15,12 +17,11 @@ from collections.abc import Callable, Iterator, Mapping
 
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements import sections
-from respkv.datatypes.packed import SMALL_CELLS_MAX
-from respkv.datatypes.types.unions import PACKED_BYTES_MAX
+from respkv.datatypes.packed import SMALL_CELLS_MAX, packed_bytes_max
 from respkv.storage.freeze import Row, in_tables
 from respkv.storage.garbage import Garbage
 from respkv.storage.section_rows import delete_sections, write_sections
-from respkv.versions.records import STRING, is_collection
+from respkv.versions.records import is_collection
 
 OPEN_BYTES = 1200
 OPEN_CELL_BYTES = 110
@@ -57,12 +58,18 @@ class OpenCollections:
         self._counted: dict[bytes, tuple[int, int]] = {}
         """The partition of each key, and its share of `element_bytes`."""
         self._uncounted: dict[bytes, None] = {}
+        self._caches: dict[bytes, int] = {}
+        """The sizes of the caches, in the order of their last use. They are part of `bytes` (rule 3)."""
+        self._caches_bytes = 0
+        self._unmeasured_caches: dict[bytes, None] = {}
 
     def get(self, key: bytes) -> Collection | None:
         """Return a collection if it is open, to use it."""
         collection = self._open.get(key)
         if collection is not None:
             self._used[key] = None
+            if len(collection.parts) > 1:
+                self._unmeasured_caches[key] = None
         return collection
 
     def view(self) -> Mapping[bytes, Collection]:
@@ -73,6 +80,8 @@ class OpenCollections:
         """Take a collection that was just opened."""
         self._open[key] = collection
         self._used[key] = self._uncounted[key] = None
+        if len(collection.parts) > 1:
+            self._unmeasured_caches[key] = None
         self._measure(collection, packed_bytes)
 
     def replace(self, key: bytes, collection: Collection) -> None:
@@ -86,6 +95,8 @@ class OpenCollections:
             collection.shed = []
             self._measure(collection, 0)
         self._used[key] = self._uncounted[key] = None
+        if len(collection.parts) > 1:
+            self._unmeasured_caches[key] = None
 
     def count_changed(self, partition_of: Callable[[bytes], int]) -> None:
         """Update `element_bytes`. Doing so at each change would visit all sections of a large collection."""
@@ -109,6 +120,7 @@ class OpenCollections:
         collection = self._open.pop(key, None)
         if collection is not None:
             self._uncount(key)
+            self._uncount_cache(key)
             self.bytes -= collection.bytes
             self.large_bytes -= collection.large_bytes
             self._garbage.add_collection(collection)
@@ -126,8 +138,31 @@ class OpenCollections:
         return self.size(key)
 
     def limit_large(self, bytes_max: int) -> None:
-        """Note whether large collections and indexes may still grow. 0 is no limit."""
+        """Note whether large collections and indexes may still grow, and keep rule 3. 0 is no limit."""
         self.is_full = 0 < bytes_max < self.pinned_bytes()
+        if self._unmeasured_caches:
+            self._measure_caches()
+        while self._caches and 0 < bytes_max < self.pinned_bytes() + self._caches_bytes:
+            self._drop_cache(next(iter(self._caches)))
+
+    def _measure_caches(self) -> None:
+        for key in list(self._unmeasured_caches):
+            self._uncount_cache(key)
+            if size := sum([part.cache_bytes() for part in self._open[key].parts.values()]):
+                self._caches[key] = size
+                self._caches_bytes += size
+                self.bytes += size
+
+    def _uncount_cache(self, key: bytes) -> None:
+        self._unmeasured_caches.pop(key, None)
+        size = self._caches.pop(key, 0)
+        self._caches_bytes -= size
+        self.bytes -= size
+
+    def _drop_cache(self, key: bytes) -> None:
+        self._uncount_cache(key)
+        for part in self._open[key].parts.values():
+            part.drop_cache()
 
     def count_indexes(self, index_bytes: int, *, is_indexed: Callable[[bytes], bool] | None) -> None:
         self.index_bytes, self._is_indexed = index_bytes, is_indexed
@@ -181,6 +216,7 @@ class OpenCollections:
     def _close(self, key: bytes, collection: Collection) -> bytes:
         del self._open[key]
         self._uncount(key)
+        self._uncount_cache(key)
         self.bytes -= collection.bytes
         self.large_bytes -= collection.large_bytes
         return collection.pack_elements()
@@ -239,6 +275,8 @@ class OpenCollections:
             if collection is None:
                 continue
             if collection.is_divided():
+                if key not in self._used:
+                    self._drop_cache(key)
                 self._closing = self._close_sections(key, collection)
             elif key not in self._used:
                 left -= _entries_count(collection)
@@ -263,16 +301,21 @@ class OpenCollections:
     def clear(self) -> None:
         self._garbage.add_dictionaries([self._open])
         self._open, self._used, self._unused = {}, {}, []
-        self.bytes = self.large_bytes = 0
+        self._caches, self._unmeasured_caches = {}, {}
+        self.bytes = self.large_bytes = self._caches_bytes = 0
         self.element_bytes, self._counted, self._uncounted = [0] * len(self.element_bytes), {}, {}
 
 
 def _is_small(collection: Collection) -> bool:
     """Return whether it can be packed after each use."""
-    if _entries_count(collection) > SMALL_CELLS_MAX or _is_long(collection):
+    if _entries_count(collection) > SMALL_CELLS_MAX:
         return False
-    string = collection.parts.get(STRING)
-    return string is None or string.cells.packed_bytes() <= PACKED_BYTES_MAX
+    size = 0
+    for part in collection.parts.values():
+        if part.cells.is_divided:
+            return False
+        size += part.cells.packed_bytes()
+    return size <= packed_bytes_max(collection.kind())
 
 
 def _is_long(collection: Collection) -> bool:

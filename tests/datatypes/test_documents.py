@@ -330,7 +330,7 @@ def test_deleted_values_leave_the_record() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("count", [10_000])
+@pytest.mark.parametrize("count", [6000, 10_000], ids=["less than a section", "more"])
 def test_a_change_of_a_large_document_costs_what_it_changes(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     leader, other, value = Peer(1), Peer(2), {f"m{number}": {"text": "x" * 90, "n": 1} for number in range(count)}
     leader.do(f"JSON.SET k $ {encode(value).decode()}")
@@ -358,6 +358,42 @@ def test_a_change_of_a_large_document_costs_what_it_changes(count: int, monkeypa
         exchange(leader, other)
     assert long_texts == []
     assert shown(leader) == shown(other)
+
+
+@pytest.mark.parametrize("members_count", [1, 300], ids=["small", "in sections"])
+def test_a_decoded_document_counts_as_memory_until_it_is_dropped(members_count: int) -> None:
+    peer = Peer(1)
+    peer.do(f'JSON.SET k $ {{"long":"{"x" * 50_000}"}}', *[f"JSON.SET k $.m{n} 1" for n in range(members_count)])
+    elements = peer.store.elements
+
+    def is_decoded(*, maxmemory: int = 0) -> bool:
+        elements.limit_large(maxmemory)
+        collection = elements.view().get(b"k")
+        decoded_bytes = collection.parts[CONTENTS].cache_bytes() if collection else 0
+        assert elements.bytes == elements.size(b"k") + decoded_bytes
+        return decoded_bytes > 50_000
+
+    assert is_decoded(maxmemory=10_000_000)
+    assert not is_decoded(maxmemory=100_000)
+    assert peer.do("JSON.GET k $.m0") == [b"[1]"]
+    assert is_decoded()
+    for _ in range(3):
+        assert elements.pack_unused(1_000_000, peer.store.add_packed)
+    assert not is_decoded()
+
+
+@pytest.mark.slow
+def test_a_document_that_keeps_changing_does_not_grow() -> None:
+    """Concurrent changes leave cells below values that are gone, and nothing but later writes collects them."""
+    peers, sizes = [Peer(1), Peer(2)], []
+    peers[0].do('JSON.SET k $ {"queue":[{"n":1},{"n":1}],"o":{"n":1}}')
+    exchange(*peers)
+    for number in range(100, 400):
+        peers[0].do(f'JSON.ARRAPPEND k $.queue {{"n":{number}}}', "JSON.ARRPOP k $.queue 0", 'JSON.SET k $.o {"n":1}')
+        peers[1].do("JSON.NUMINCRBY k $..n 1", f"JSON.SET k $.o.m{number} [1]", f"JSON.SET k $.queue[*].n [{number}]")
+        exchange(*peers)
+        sizes.append(len(peers[0].whole()[1]))
+    assert max(sizes[200:]) <= max(sizes[:100])
 
 
 def test_a_fold_changes_no_number() -> None:
