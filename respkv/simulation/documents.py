@@ -71,6 +71,9 @@ class Documents(Programs):
         if rng.random() < 0.35:
             # The last client may get the changes of a document before that, if a link is slow.
             return [[self._set_document] * 2, [self._change_box] * STEPS, [*[self._change_box] * 3, self._delete_key]]
+        if rng.random() < 0.3:
+            # All of them trim the same body.
+            return [rng.choices((self._set_outer, self._delete_outer), (2, 3), k=STEPS) for _ in range(3)]
         weights: dict[Draw, int] = {
             self._set_member: rng.choice((1, 4, 8)),
             self._delete_value: rng.choice((1, 4, 8)),
@@ -151,6 +154,12 @@ class Documents(Programs):
             return self._set_member(story, seen)
         value = self._pick(inner)
         return ["JSON.DEL", value.own_path()], value.removals.append
+
+    def _set_outer(self, story: Story, seen: list[Value]) -> Change:
+        return self._set_member(story, seen[:1])
+
+    def _delete_outer(self, story: Story, seen: list[Value]) -> Change:
+        return self._delete_value(story, [each for each in seen if seen[0] in {each, each.box}])
 
     def _change_box(self, story: Story, seen: list[Value]) -> Change:
         box, kind = self._pick([each for each in seen if each.is_box]), self.rng.random()
