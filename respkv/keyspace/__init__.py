@@ -3,7 +3,8 @@
 `keyspace`     is what a command sees and changes; `limits` bounds its values and replies.
 `key_changes`  is its base: it versions and stores the changes, and collects them for the replicas.
 `strings`      has what only strings need, and `hashes` the expiry of fields. `copying` copies a key of any type.
-`field_values` reads and writes the values of a hash, in its packed form if it is small.
+`field_values` reads and writes the values of a hash, in its packed form if it is small. `document_texts` reads
+               a whole JSON document likewise.
 `host`         is where a keyspace is used.
 `actor`        has this node's actor, and makes the new records of keys that keep siblings.
 `rules`        say how keys are changed, given who else writes them.

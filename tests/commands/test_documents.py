@@ -97,6 +97,15 @@ def test_each_write_is_in_the_list():
     assert writes == {line.split()[0] for line in WRITES}
 
 
+def test_a_document_that_is_only_set_and_read_whole_stays_packed():
+    leader = Leader()
+    for text in (b'{"a":1}', b"[2]"):
+        leader("JSON.SET", "k", "$", text)
+        leader.end_turn()
+        assert decoded(leader("JSON.GET", "k") + leader("JSON.GET", "k", "$")) == [text, b"[%b]" % text]
+        assert not leader.store.elements.is_open(b"k")
+
+
 # --- limits
 
 

@@ -228,7 +228,8 @@ def test_random_commands_do_what_they_do_to_a_plain_value(seed, monkeypatch):
         arguments, expected = getattr(model, name)()
         words = [name.upper().replace("_", "."), "k", path, *arguments]
         assert decoded(leader(*words)) == [expected], (before, words)
+        if number % 3:
+            leader.end_turn()
         assert decoded(leader("JSON.GET", "k", "$")) == [text(model.box) if model.box else None], (before, words)
         changes[name] += text(model.box) != before
-        leader.end_turn()
     assert len(+changes) == 12

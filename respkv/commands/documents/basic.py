@@ -15,6 +15,7 @@ from respkv.datatypes.kinds.documents import DOCUMENT_KIND
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import WRITE
 from respkv.errors import ArgumentCountError, ClientError, RefusalError
+from respkv.keyspace.document_texts import get_text
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.budget import Budget
@@ -127,10 +128,10 @@ def _without_nulls(patch: Json, search: Search) -> Json:
 def json_get(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the values at one or more paths as JSON."""
     if len(words) == 2 or (len(words) == 3 and (words[2] == b"." or words[2] == b"$")):
-        document = db.read(words[1], DOCUMENT_KIND)
-        if document is None:
+        text = get_text(db, words[1])
+        if text is None:
             return db.nil
-        return bulk(b"[%b]" % document.text() if len(words) == 3 and words[2] == b"$" else document.text())
+        return bulk(b"[%b]" % text if len(words) == 3 and words[2] == b"$" else text)
     paths, spacing = _parse_get(words)
     document = db.read(words[1], DOCUMENT_KIND)
     if document is None:

@@ -1,0 +1,36 @@
+"""The JSON of a whole document, for the most frequent command that reads one. Pure.
+
+A packed document stays packed if nothing lies over its text. Opening it would take most of the time of JSON.GET, and
+twice the memory of a document of 1 KB. Any other is opened.
+"""
+
+from __future__ import annotations
+
+from respkv.datatypes.elements import sections
+from respkv.datatypes.elements.cells import decode
+from respkv.datatypes.json.cells import BODY, CONTENTS, DOCUMENT, ROOT, has_blanks, target_of, text_of
+from respkv.datatypes.kinds.documents import DOCUMENT_KIND
+from respkv.keyspace.keyspace import Keyspace
+from respkv.versions.records import context_end
+
+
+def get_text(db: Keyspace, key: bytes) -> bytes | None:
+    """Return the compact JSON, or None if the key does not exist. Raises WrongTypeError."""
+    partition, record = db.locate(key)
+    if db.holds(record, DOCUMENT) and db.store.is_packed(partition, record) and (text := _packed_text(record)):
+        db.count_read(is_hit=True)
+        return text
+    document = db.read(key, DOCUMENT_KIND)
+    return None if document is None else document.text()
+
+
+def _packed_text(record: bytes) -> bytes:
+    """Return nothing unless the only cells are one root link and its body, without blanks."""
+    if len(record) > sections.BYTES_MAX:
+        return b""
+    parts = decode(record[context_end(record) :])[0]
+    if len(parts) != 2 or CONTENTS not in parts or len(parts[CONTENTS]) != 1:
+        return b""
+    link = parts[DOCUMENT].get(ROOT)
+    body = parts[CONTENTS].get(target_of(link) + BODY) if isinstance(link, bytes) else None
+    return text_of(body) if isinstance(body, bytes) and not has_blanks(body) else b""
