@@ -23,7 +23,6 @@ from respkv.resp.writer import OK, ONE, ZERO, bulk, integer
 
 _SPACING: Final = (b"INDENT", b"NEWLINE", b"SPACE")
 _SPACING_BYTES_MAX: Final = 1024
-_NO_FORMAT: Final = "the option FORMAT is not supported"
 _DELETION: Final = KeyEvents("json.del", omits_del=True)
 
 
@@ -32,8 +31,9 @@ def json_set(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets or updates the JSON value at a path."""
     mode = b""
     if len(words) > 4:
-        if b"FORMAT" in [word.upper() for word in words[4:]]:
-            raise RefusalError(_NO_FORMAT)
+        for word in words[4:]:
+            if word.upper() in {b"FORMAT", b"FPHA"}:
+                raise _unsupported(word.upper())
         mode = parse_mode(words[4:], (b"NX", b"XX"))
     key, path, value = words[1], parse_path(words[2]), decode(words[3])
     if path.is_root:
@@ -49,6 +49,10 @@ def json_set(db: Keyspace, words: list[bytes]) -> bytes:
         return db.nil
     draft.commit()
     return OK
+
+
+def _unsupported(option: bytes) -> ClientError:
+    return RefusalError(f"the option {option.decode()} is not supported")
 
 
 def note_set(draft: Draft, path: Path, value: Json, *, search: Search, mode: bytes = b"") -> bool:
@@ -168,7 +172,7 @@ def _parse_get(words: list[bytes]) -> tuple[list[Path], list[bytes]]:
                 raise RefusalError(f"{option.decode()} can have at most {_SPACING_BYTES_MAX} bytes")
             spacing[_SPACING.index(option)] = value
         elif word == b"FORMAT":
-            raise RefusalError(_NO_FORMAT)
+            raise _unsupported(word)
         elif option != b"NOESCAPE":
             paths.append(parse_path(word))
     return paths or [parse_path(b".")], spacing
