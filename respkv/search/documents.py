@@ -26,6 +26,8 @@ TEXT_BYTES_MAX: Final = 1 << 20
 """Of all tags and texts of a document."""
 VALUES_MAX: Final = 4096
 """Of all tags and all elements of arrays in a document."""
+LOADED_BYTES_MAX: Final = 16 * 1024
+"""Of the words of RETURN or LOAD."""
 TRUE: Final = bytes(bytearray(b"true"))
 FALSE: Final = bytes(bytearray(b"false"))
 """The tags of JSON's booleans. A reply shows them as 1 and 0, and tells them from strings by their identity."""
@@ -138,6 +140,8 @@ class Loaded(NamedTuple):
 
 def parse_loaded(definition: Definition, words: Sequence[bytes], option: str) -> list[Loaded]:
     """Parse `identifier [AS name] ...`. Of two items with one name, the first counts."""
+    if sum(map(len, words)) > LOADED_BYTES_MAX:
+        raise ClientError(f"the names and paths of {option} are limited to {LOADED_BYTES_MAX} bytes")
     arguments = Arguments(words)
     items: dict[bytes, Loaded] = {}
     while arguments:

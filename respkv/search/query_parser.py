@@ -48,6 +48,7 @@ DEPTH_MAX: Final = 64
 TERMS_MAX: Final = 1024
 TAGS_MAX: Final = 8192
 DISTANCES_MAX: Final = 8
+VECTOR_RANGES_MAX: Final = 32
 _CLAUSE_BYTES_MAX: Final = 32 * 1024
 
 _QUOTED: Final = rb""""(?:[^"\\]++|\\[\s\S])*+"|'(?:[^'\\]++|\\[\s\S])*+'"""
@@ -60,7 +61,7 @@ _missing: Final = re.compile(rb"ismissing\s*+\(\s*+@(%b)\s*+\)" % WORD, re.IGNOR
 _tag: Final = re.compile(rb"\s*+(?:(%b)\s*+|((?:[^|{}\\]++|\\[\s\S])*+))([|}])" % _QUOTED).match
 _bracket: Final = re.compile(rb"\[([^\]]*+)\]").match
 _operand: Final = re.compile(rb"[^\s()|]++").match
-_bounds: Final = re.compile(rb"\(?\s*+[^\s,(]++|\(").findall
+_bounds: Final = re.compile(rb"\(\s*+[^\s,(]*+|[^\s,(]++").findall
 _attributes: Final = re.compile(rb"\s*+=>\s*+\{([^}]*+)\}").match
 _knn: Final = re.compile(rb"=>\s*+\[([^\]]*+)\]").match
 _PARAMETER: Final = re.compile(rb"\$\w+")
@@ -99,7 +100,7 @@ def parse_range(field: Field, bounds: list[bytes], parameters: Mapping[bytes, by
         word = bound.removeprefix(b"(").lstrip()
         is_open, sign = bound.startswith(b"("), -1 if word.startswith(b"-$") else 1
         if word.startswith((b"$", b"-$", b"+$")):
-            word = _parameter(parameters, word.partition(b"$")[2])
+            word = _parameter(parameters, word.partition(b"$")[2])[:400]
             is_open, word = is_open or word.startswith(b"("), word.removeprefix(b"(")
         number = sign * parse_double(word[:400], f"Syntax error: {quoted(word)} is not a number")
         if is_open and number == inwards:
@@ -370,14 +371,16 @@ class _Parser:
         if not found:
             raise self._error("a bracket is not closed")
         words = _bounds(self._clause(found[1]))
-        first = words[0].strip().upper() if words else b""
+        first = words[0].upper() if words else b""
         if first in {b"WITHIN", b"CONTAINS", b"INTERSECTS", b"DISJOINT"} or len(words) == 4:
             raise unsupported("searching for shapes and places")
         node: Node
         if first == b"VECTOR_RANGE" and len(words) == 3:
-            radius = Arguments([self._value(words[1].strip())]).number("VECTOR_RANGE", most=math.inf)
-            node = self._near(name, words[2].strip(), radius)
+            radius = Arguments([self._value(words[1])]).number("VECTOR_RANGE", most=math.inf)
+            node = self._near(name, words[2], radius)
             self._ranges.append(node)
+            if len(self._ranges) > VECTOR_RANGES_MAX:
+                raise ClientError(f"a query is limited to {VECTOR_RANGES_MAX} VECTOR_RANGE clauses")
         elif len(words) == 2 or (len(words) == 1 and not first.startswith(b"(")):
             field = field_named(self._definition, name, NUMERIC)
             node = parse_range(field, [words[0], words[-1]], self._parameters)

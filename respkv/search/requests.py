@@ -82,7 +82,9 @@ class _QueryOptions:
         elif option in _LEFT_OUT:
             raise unsupported(option)
         elif option not in {b"WITHCOUNT", b"WITHOUTCOUNT"}:
-            raise ClientError(f"Unknown argument {quoted(option)} at position {arguments.position}")
+            arguments.position -= 1
+            position = arguments.position
+            raise ClientError(f"Unknown argument {quoted(arguments.word(''))} at position {position}")
 
     def _take_parameters(self, words: Sequence[bytes]) -> None:
         if self.parameters:
@@ -179,7 +181,7 @@ def parse_aggregate(definition: Definition, words: Sequence[bytes]) -> Aggregati
     pipeline = Pipeline()
     while arguments:
         option = options.next_option(arguments)
-        if not parse_step(pipeline, definition, option, arguments):
+        if not parse_step(pipeline, option, arguments):
             options.take(option, arguments)
     query = options.parse(definition, text)
     plan(pipeline, definition, query, options.parameters)

@@ -18,7 +18,7 @@ from respkv.search.reducers import Reducer, parse_reducer
 KEY: Final = b"__key"
 SCORE: Final = b"__score"
 PROPERTIES_MAX: Final = 256
-"""Of LOAD, and the reducers of one GROUPBY."""
+"""Of LOAD, and the reducers of all GROUPBYs."""
 KEYS_MAX: Final = 16
 """Of one GROUPBY or SORTBY."""
 
@@ -60,14 +60,16 @@ class Pipeline:
     """The steps of an aggregation."""
 
     steps: list[Step] = dataclasses.field(default_factory=list)
+    load_words: list[bytes] = dataclasses.field(default_factory=list)
+    """Of all LOADs, which share their limits."""
     loaded: dict[bytes, Loaded] = dataclasses.field(default_factory=dict)
-    """By name. After `plan`, also the fields that a step reads without LOAD."""
+    """By name, with the fields that a step reads without LOAD. Set by `plan`."""
     loads_all: bool = False
     has_scores: bool = False
     needs_documents: bool = False
 
 
-def parse_step(pipeline: Pipeline, definition: Definition, option: bytes, arguments: Arguments) -> bool:
+def parse_step(pipeline: Pipeline, option: bytes, arguments: Arguments) -> bool:
     """Parse an option if it is a step, and return whether it is."""
     steps = pipeline.steps
     if option == b"LOAD":
@@ -76,10 +78,9 @@ def parse_step(pipeline: Pipeline, definition: Definition, option: bytes, argume
         if arguments.skip(b"*"):
             pipeline.loads_all = True
         else:
-            for item in parse_loaded(definition, arguments.counted("LOAD", most=3 * PROPERTIES_MAX), "LOAD"):
-                pipeline.loaded.setdefault(item.name, item)
-        if len(pipeline.loaded) > PROPERTIES_MAX:
-            raise ClientError(f"LOAD is limited to {PROPERTIES_MAX} properties")
+            pipeline.load_words += arguments.counted("LOAD", most=3 * PROPERTIES_MAX)
+        if len(pipeline.load_words) > 3 * PROPERTIES_MAX:
+            raise _too_many_loaded()
     elif option == b"ADDSCORES":
         pipeline.has_scores = True
     elif option == b"APPLY":
@@ -88,7 +89,8 @@ def parse_step(pipeline: Pipeline, definition: Definition, option: bytes, argume
     elif option == b"FILTER":
         steps.append(Compute(arguments.word("FILTER"), None))
     elif option == b"GROUPBY":
-        steps.append(_parse_group(arguments))
+        count = sum(len(step.reducers) for step in steps if isinstance(step, Group))
+        steps.append(_parse_group(arguments, earlier_reducers=count))
     elif option == b"SORTBY":
         steps.append(_parse_sort(arguments))
     elif option == b"LIMIT":
@@ -96,16 +98,22 @@ def parse_step(pipeline: Pipeline, definition: Definition, option: bytes, argume
         if not isinstance(last, Arrange) or last.has_limit:
             steps.append(last := Arrange([], 0, None))
         last.offset, last.limit, last.has_limit = arguments.integer("LIMIT"), arguments.integer("LIMIT"), True
+        if last.offset and not last.limit:
+            raise ClientError("The `offset` of the LIMIT must be 0 when `num` is 0")
     else:
         return False
     return True
 
 
-def _parse_group(arguments: Arguments) -> Group:
+def _too_many_loaded() -> ClientError:
+    return ClientError(f"LOAD is limited to {PROPERTIES_MAX} properties")
+
+
+def _parse_group(arguments: Arguments, *, earlier_reducers: int) -> Group:
     group = Group([name.removeprefix(b"@") for name in arguments.counted("GROUPBY", most=KEYS_MAX)], [])
     while arguments.skip(b"REDUCE"):
-        if len(group.reducers) == PROPERTIES_MAX:
-            raise ClientError(f"GROUPBY is limited to {PROPERTIES_MAX} reducers")
+        if earlier_reducers + len(group.reducers) == PROPERTIES_MAX:
+            raise ClientError(f"an aggregation is limited to {PROPERTIES_MAX} reducers")
         group.reducers.append(parse_reducer(arguments))
     names = [*group.names, *(reducer.name for reducer in group.reducers)]
     for name in names:
@@ -126,6 +134,9 @@ def _parse_sort(arguments: Arguments) -> Arrange:
 
 def plan(pipeline: Pipeline, definition: Definition, query: Query, parameters: Mapping[bytes, bytes]) -> None:
     """Parse the expressions, and check that each property exists where it is read."""
+    pipeline.loaded = {item.name: item for item in parse_loaded(definition, pipeline.load_words, "LOAD")}
+    if len(pipeline.loaded) > PROPERTIES_MAX:
+        raise _too_many_loaded()
     computed = [step for step in pipeline.steps if isinstance(step, Compute)]
     if sum(len(step.text) for step in computed) > EXPRESSION_BYTES_MAX:
         raise ClientError(f"the expressions of a query are limited to {EXPRESSION_BYTES_MAX} bytes")

@@ -41,6 +41,9 @@ SEARCHES = {
     "Property `nope` not loaded nor in schema": "* SORTBY nope",
     "LIMIT exceeds maximum of 1000000": "* LIMIT 0 2000000",
     "its first 10000 hits": "'*=>[KNN 10001 @v $v]' PARAMS 2 v abcd",
+    "Unknown argument `Bad` at position 1": "* Bad",
+    "limited to 32 VECTOR_RANGE": "'" + "@v:[VECTOR_RANGE 1 $v]" * 33 + "' PARAMS 2 v abcd",
+    "of RETURN are limited to 16384 bytes": "* RETURN 5" + (" " + "x" * 4000) * 5,
     "limited to 64 levels": "(" * 66 + "x" + ")" * 66,
     "limited to 1024 terms": "x|" * 1024 + "x",
     "limited to 8192 tags": "@g:{" + "x|" * 8192 + "x}",
@@ -51,6 +54,9 @@ AGGREGATIONS = {
     "`RANDOM_SAMPLE` is not supported": "* GROUPBY 0 REDUCE RANDOM_SAMPLE 2 n 1",
     "`geodistance` is not supported": "* APPLY geodistance(1,2)",
     "`n` not loaded nor in pipeline": "* GROUPBY 1 @g FILTER @n",
+    "must be 0 when `num` is 0": "* LIMIT 5 0",
+    "of LOAD are limited to 16384 bytes": "*" + (" LOAD 1 " + "x" * 4000) * 5,
+    "limited to 256 reducers": "*" + (" GROUPBY 0" + "".join(f" REDUCE COUNT 0 AS {n}" for n in range(129))) * 2,
     "limited to 32 levels": "* FILTER " + "(" * 34 + "1" + ")" * 34,
     "limited to 4096 tokens": "* FILTER " + "1+" * 2048 + "1",
 }
@@ -66,6 +72,11 @@ def test_definitions(error):
 def test_queries(error):
     with pytest.raises(ClientError, match=re.escape(error)):
         Shards(SCHEMA).ask(b"FT.SEARCH" if error in SEARCHES else b"FT.AGGREGATE", (SEARCHES | AGGREGATIONS)[error])
+
+
+def test_blanks_in_a_range_take_linear_time():
+    """A pattern once began again at each blank, and this query took eight seconds."""
+    assert Shards(SCHEMA).ask(b"FT.SEARCH", [(b"@n:[( 1 2" + b" " * 30_000 + b"]") * 8]) == [0]
 
 
 @pytest.mark.parametrize(
