@@ -37,7 +37,7 @@ _HOT_BY_PACKAGE: Final = {
     "transport": "codec bounds frames packets steps rpc_methods turn",
     "datatypes.types": "deadlines lists sorted_sets entry_ids streams unions ranking receipt_part fields filters",
     "datatypes.elements": "causal_context cells numbers sections parts receipts names",
-    "datatypes.json": "texts selectors paths cells totals orphans containers tree parts edits documents",
+    "datatypes.json": "texts selectors paths cells totals orphans containers tree parts documents",
     "datatypes.kinds": "base strings hashes sets sorted_sets lists streams filters documents hidden table",
     "datatypes": "collection folding packed packed_hashes packed_totals validity",
     "scripting": "machine",
@@ -52,7 +52,7 @@ _HOT_BY_PACKAGE: Final = {
     "moments": "recorder rows replay export",
     "pubsub": "subscriptions messages tracking",
     "keyspace": "host strings hashes copying keyspace key_changes undo events limits resets endings room usage sample "
-    "rules actor field_values",
+    "rules actor field_values document_texts",
     "linearizable": "leadership majority_read",
     "leader": "host reservations script_cache jobs summaries batching executor notifications takeovers internal_names "
     "blocked",
