@@ -7,10 +7,12 @@ import json
 from respkv.datatypes.json.paths import parse_path
 from respkv.datatypes.json.texts import decode, encode
 from respkv.engine.table import COMMANDS
-from respkv.errors import ClientError, error_from
-from respkv.resp.replies import are_replies, blobs_in
-from tests.support.keyspace_alone import Leader
-from tools.fuzzing.checks import no_refusal
+from respkv.errors import ClientError
+from respkv.simulation.clients import Reader
+from respkv.simulation.scenario import Scenario
+from respkv.simulation.world import World
+from tools.fuzzing.checks import check_node, no_refusal
+from tools.fuzzing.cluster import run
 
 DOCUMENT = '{"a":[1,2.5,"x",[3,{"a":[]}],null],"n":5,"s":"hé","t":true,"o":{"n":-7,"a":[true],"o":{"s":""}}}'.encode()
 PATH_WORDS = [
@@ -23,6 +25,9 @@ COMMAND_WORDS = [
     b"\t",
     b"\n",
 ]
+_ALONE = Scenario(seed=1, nodes=1, directives={"replication-factor": "1"})
+_START_S = 1.0
+_GET = [b"JSON.GET", b"k"]
 _PATHS = (
     *(".", "a[3][-1].a", "$..a", "$..*", "$.o.*", "$.a[1:4:2]", "$.a[0,0,-1]", "$['n',\"\\u0073\"]", "$..[0]"),
     "$..[?(@.n < $.n && (@.a || @ == 'x'))]",
@@ -53,26 +58,33 @@ def path_seeds() -> list[bytes]:
 
 def run_commands(data: bytes) -> None:
     """Each line is a command without `JSON.` and the key. Tabs separate its words. Raises the last error."""
-    leader, failure = Leader(), None
-    leader(b"JSON.SET", b"k", b"$", DOCUMENT)
-    for number, line in enumerate(data.split(b"\n")[:50]):
+    failure, commands = None, [[b"JSON.SET", b"k", b"$", DOCUMENT]]
+    for line in data.split(b"\n")[:50]:
         name, *arguments = line.split(b"\t")
         entry = COMMANDS.get("JSON." + name.decode("latin-1"))
         if entry is None or entry.subcommands:
             failure = ClientError("unknown command")
-            continue
-        before = leader(b"JSON.GET", b"k")
-        reply = leader(entry.name, b"k", *arguments, resp=2 + number % 2)
-        assert are_replies(reply), "the reply is malformed"
-        if reply.startswith(b"-"):
-            failure = error_from(reply)
-        after = leader(b"JSON.GET", b"k")
-        assert after == before or (entry.is_write and not reply.startswith(b"-")), "the document has changed"
-        for text in blobs_in(after):
+        else:
+            commands.append([b"JSON." + name, b"k", *arguments])
+    world = World(_ALONE)
+    world.start()
+    run(world, _START_S)
+    process = world.processes[0]
+    replies = Reader(world, process).ask(*[each for words in commands for each in (words, _GET)])
+    assert replies[1] == DOCUMENT
+    before: object = None
+    for words, reply, after in zip(commands, replies[::2], replies[1::2], strict=True):
+        is_write, is_refused = COMMANDS[words[0].decode()].is_write, isinstance(reply, Exception)
+        if is_refused:
+            failure = ClientError(str(reply))
+        assert after == before or (is_write and not is_refused), "the document has changed"
+        if after is not None:
+            assert isinstance(after, bytes)
             with no_refusal():
-                assert encode(decode(text)) == text, "the document cannot be set again"
-            json.loads(text)
-        leader.end_turn()
+                assert encode(decode(after)) == after, "the document cannot be set again"
+            json.loads(after)
+        before = after
+    check_node(world, process)
     if failure is not None:
         raise failure
 
