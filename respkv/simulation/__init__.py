@@ -41,6 +41,12 @@ Mixed seeds:
 `naive_search`    random schemas, documents and queries, and their answers from a look at every document
 `documents`       clients of JSON documents
 `document_stories`  what they did with one document, and the check of what a read shows
+`searches`        clients that write documents, ask indexes, and create, drop and flush them
+`search_story`    what they did, and which states of a document a query may see
+`search_promises` the checks of what queries returned
+`search_at_rest`  the checks of definitions, answers and indexes at rest
+`search_sizes`    lets a few documents take many turns, segments and rounds
+`orderly_changes` an operator who changes the ring or restarts nodes in order, while clients search
 `long_scripts`    sends commands inside short and long scripts
 `subscribers`     clients that get keyspace events
 `absences`        a node or a region is away for long, while keys die

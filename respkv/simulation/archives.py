@@ -55,6 +55,11 @@ class Archive:
             stamps.append(next((each.stamp for each in clocks if each), 0))
         return notes.moment_of(max(stamps, default=0))
 
+    def logged_at(self) -> float:
+        """Return when a node has last logged a record. While all nodes are down, `now` stays at that time."""
+        logs = [directories[-1][0].times for directories in self._directories.values()]
+        return max([times[-1] for times in logs if times], default=0.0)
+
     def restore(self, moment: int, *, began: float) -> Snapshot | None:
         """Return the cut of a moment that was `now` at the time `began`, or None if no node has a share of it."""
         shares, ended = {}, began

@@ -109,11 +109,8 @@ class Backups(Programs):
         scenario = self.world.scenario
         if not all(node.cluster.ring.together_count for _, node in self.world.nodes()):
             return [0]
-        return sorted(
-            each
-            for each in {*scenario.databases, scenario.linearizable, scenario.emptied, scenario.flushed}
-            if each is not None
-        )
+        others = (scenario.linearizable, scenario.emptied, scenario.flushed, scenario.searched)
+        return sorted(each for each in {*scenario.databases, *others} if each is not None)
 
     def _read_all(self, database: int) -> Iterator[tuple[Place, Value]]:
         (keys,) = self.read_at_rest(database, [[b"KEYS", b"*"]])
@@ -135,7 +132,7 @@ class Backups(Programs):
     def _note_moment(self) -> Program:
         assert self._archive is not None
         now = self.world.schedule.now
-        self._past.append((self._archive.now(), now))
+        self._past.append((self._archive.now(), now if self.world.nodes() else self._archive.logged_at()))
         self.world.effects.note(Feature.BACKUPS, now)
         yield 0.0
 

@@ -29,6 +29,7 @@ class Feature(enum.StrEnum):
     FIELD_EXPIRY = "field expiry"  # A field gets a deadline.
     FILTERS = "filters"  # Items are added to a Bloom filter.
     DOCUMENTS = "documents"  # A JSON document is changed.
+    INDEXES = "indexes"  # A query is answered.
     ABSENCE = "long absence"  # A node or a region has been away for seconds, or has just returned.
     KIND_CHANGE = "change of kind"  # A database becomes linearizable, or available again.
     COPIES = "copied directories"  # A node starts with a copy of its directory.

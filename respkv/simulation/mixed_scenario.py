@@ -7,6 +7,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
+from respkv import formats
 from respkv.simulation.features import Feature
 from respkv.simulation.region_scenario import KINDS, NAMES, WIDE
 from respkv.simulation.scenario import BUSY_TURN_S, TURN_S, Scenario
@@ -32,7 +33,10 @@ NETWORK_FAULTS: Final = ("cut", "isolate", "reset", "slow-link")
 MIXED_KINDS: Final = (*(kind for kind in KINDS if kind != "collected"), "scores", "scores", "groups", "groups")
 """Scripts round the large numbers of the kind `collected`."""
 TOGETHER, CACHE, LINEARIZABLE, EMPTIED, FLUSHED = 1, 2, 3, 4, 5
+SEARCHED: Final = 6
 """The numbers of the databases."""
+HARMFUL: Final = frozenset((Feature.ABSENCE, Feature.COPIES, Feature.EDITS))
+"""The features that count as faults."""
 PACKETS: Final = 40
 """About so many packets of the usual workload are sent, unless faults hold the clients up."""
 
@@ -43,8 +47,8 @@ def draw_features(seed: int, *, forced: Collection[Feature] = ()) -> frozenset[F
     return frozenset(drawn if Feature.SPREAD in drawn else drawn | {Feature.TOGETHER})
 
 
-def draw_mixed(seed: int, *, forced: Collection[Feature] = ()) -> Scenario:
-    rng, features = random.Random(f"mixed scenario {seed}"), draw_features(seed, forced=forced)
+def draw_mixed(seed: int, *, forced: Collection[Feature] = (), without: Collection[Feature] = ()) -> Scenario:
+    rng, features = random.Random(f"mixed scenario {seed}"), draw_features(seed, forced=forced).difference(without)
     is_long = Feature.ABSENCE in features
     scenario = Scenario(
         seed=seed,
@@ -74,7 +78,10 @@ def draw_mixed(seed: int, *, forced: Collection[Feature] = ()) -> Scenario:
         scenario = _with_regions(scenario, rng)
     if Feature.BACKUPS in features:
         scenario = with_backups(scenario, random.Random(f"mixed backups {seed}"))
-    return replace(_with_faults(scenario, rng), think_s=scenario.load_s * scenario.clients / PACKETS)
+    scenario = _with_faults(scenario, rng)
+    if Feature.INDEXES in features:
+        scenario = _with_indexes(scenario, random.Random(f"mixed indexes {seed}"))
+    return replace(scenario, think_s=scenario.load_s * scenario.clients / PACKETS)
 
 
 def _directives(rng: random.Random, features: Collection[Feature]) -> dict[str, str]:
@@ -136,5 +143,35 @@ def _with_regions(scenario: Scenario, rng: random.Random) -> Scenario:
 def _with_faults(scenario: Scenario, rng: random.Random) -> Scenario:
     possible = FAULTS + NETWORK_FAULTS * (scenario.nodes > 1)
     faults = set(rng.sample(possible, rng.randint(1, 3))) | ({rng.choice(WIDE)} if scenario.regions else set())
-    planned = {str(each) for each in (Feature.ABSENCE, Feature.COPIES, Feature.EDITS) if each in scenario.features}
+    planned = {str(each) for each in HARMFUL & scenario.features}
     return replace(scenario, faults=tuple(sorted(planned | (faults if rng.random() < 0.85 else set()))))
+
+
+def _with_indexes(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Queries promise the most without faults, so many of these scenarios have only orderly changes."""
+    features, scenario = scenario.features, replace(scenario, searched=SEARCHED)
+    if rng.random() < 0.2:
+        scenario = replace(scenario, first_format=formats.SEARCH.format - 1)
+    if Feature.MAXMEMORY in features and rng.random() < 0.6:
+        # One index takes about so much. Under the usual limits, its documents can only be deleted.
+        scenario = scenario.configured({"maxmemory": rng.choice(("22000", "26000", "30000"))})
+    if features.isdisjoint(HARMFUL) and rng.random() < 0.7:
+        # With slower links, replicas lag behind the leader for longer than a query takes to reach them.
+        scenario = replace(scenario, faults=(), delay_s=rng.choice((scenario.delay_s, (0.0001, 0.01))))
+        if scenario.nodes > 1 and rng.random() < 0.4:
+            return replace(scenario, faults=(str(Feature.INDEXES),), load_s=max(scenario.load_s, 3.0))
+    if features.isdisjoint((Feature.ABSENCE, Feature.COPIES)) and rng.random() < (0.2 if scenario.faults else 0.7):
+        return _with_ring_change(replace(scenario, load_s=max(scenario.load_s, 3.0), spared=""), rng)
+    return scenario
+
+
+def _with_ring_change(scenario: Scenario, rng: random.Random) -> Scenario:
+    """A further node joins or leaves, or N changes."""
+    regions, nodes = scenario.regions, scenario.nodes
+    match rng.choice(("join", "leave", "resize")):
+        case "join":
+            return replace(scenario, nodes=nodes + 1, regions=regions + regions[-1:], newcomers=1)
+        case "leave":
+            return replace(scenario, nodes=nodes + 1, regions=regions[:1] + regions, leavers=1)
+        case _:
+            return replace(scenario, factors=tuple(sorted({min(factor, nodes) for factor in (2, 3, 4)})))

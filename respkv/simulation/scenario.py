@@ -60,6 +60,8 @@ class Scenario:
     """The database that is filled and emptied in rounds, and may change its kind. It has clients of its own, too."""
     flushed: int | None = None
     """A database that only the clients of JSON documents use, and sometimes flush."""
+    searched: int | None = None
+    """A database that only the clients of indexes use, and sometimes flush."""
     cuts_link: bool = False
     """Whether one link between replicas of that database is cut at the end, to check that it goes on."""
     directives: dict[str, str] = field(default_factory=dict)

@@ -26,8 +26,10 @@ from respkv.simulation.linearizable_load import LinearizableLoad
 from respkv.simulation.network import Link
 from respkv.simulation.observer import Observer
 from respkv.simulation.operators import Operator
+from respkv.simulation.orderly_changes import OrderlyChanges
 from respkv.simulation.programs import Programs
 from respkv.simulation.region_promises import LOCAL_KINDS, Comparisons, check_local_service, note_spreading
+from respkv.simulation.searches import Searches
 from respkv.simulation.subscribers import Subscribers
 from respkv.simulation.unique_keys import UniqueKeys
 from respkv.simulation.workload import Workload
@@ -61,6 +63,9 @@ class ShortRun:
         self._canaries = Canaries(world, self._fork())
         self._beside: list[Canaries | Programs] = [self._canaries] if world.scenario.regions else []
         """What runs beside the workload."""
+        self._searches = Searches(world)
+        if Feature.INDEXES in world.scenario.features:
+            self._beside += [self._searches, OrderlyChanges(world, random.Random(f"orderly {world.scenario.seed}"))]
         if world.scenario.features:
             subscribers = Subscribers(world, self._fork())
             self._beside += [kind(world, self._fork()) for kind in (Ledgers, Absence, Operator, Edits, Observer)]
@@ -90,8 +95,10 @@ class ShortRun:
         world.start()
         if obstacle := world.wait(self._why_not_started, START_S):
             return f"{START_S} s after the start, {obstacle}"
-        if scenario.newcomers and not scenario.flushes and not scenario.loses_power:
+        if scenario.newcomers and not scenario.flushes and not scenario.loses_power and scenario.cache != 0:
             self._canaries.precede_newcomers()
+        if obstacle := self._searches.prepare():
+            return f"before the first fault, {obstacle}"
         world.grow()
         if scenario.leaving or scenario.lost:
             world.schedule.after(self._rng.uniform(0.2, 0.8) * scenario.load_s, self._remove_region)

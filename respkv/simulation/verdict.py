@@ -22,6 +22,7 @@ from respkv.simulation.features import Pair
 from respkv.simulation.forgetting import Forgetting
 from respkv.simulation.linearizable_load import LinearizableLoad
 from respkv.simulation.scenario import Scenario
+from respkv.simulation.search_sizes import drawn_sizes
 from respkv.simulation.short_run import ShortRun
 from respkv.simulation.workload import Workload
 from respkv.simulation.world import STEP_S, World
@@ -93,7 +94,8 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
     backups = Backups(world)
     try:
         if scenario.regions or scenario.features:
-            found = _play_short(world, load, backups)
+            with drawn_sizes(scenario):
+                found = _play_short(world, load, backups)
         elif scenario.clients or load is None:
             found = _play(world, load, backups)
         else:

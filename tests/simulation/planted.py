@@ -16,6 +16,7 @@ from inspect import getattr_static, getmodule
 
 from respkv.config.database_directives import OF_DATABASES
 from respkv.placement.decoding import decode_ring
+from respkv.simulation.features import Feature
 from respkv.simulation.mixed_scenario import draw_mixed
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE
@@ -268,7 +269,9 @@ others."""
 
 def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     """Return a scenario in which a bug can show."""
-    # No bug without a scene needs backups, and they take time.
+    # Indexes change the faults and the ring of a seed. Like backups they take time, and few bugs need them.
+    if Feature.INDEXES in scenario.features - bug.features:
+        scenario = draw_mixed(scenario.seed, without=[Feature.INDEXES])
     scenario = scenario.without_backups()
     if scenario.regions or scenario.features:
         return scenario

@@ -1,0 +1,48 @@
+"""An operator who lets a node leave, changes N, or restarts one node after the other, while clients search."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.simulation.features import Feature
+from respkv.simulation.history import Outcome
+from respkv.simulation.process import Process
+from respkv.simulation.programs import Program, Programs
+
+ACTIONS: Final = 5
+"""The load has room for about so many pauses."""
+DOWN_S: Final = (0.1, 0.8)
+LOOK_S: Final = 0.1
+
+
+class OrderlyChanges(Programs):
+    """Does what the scenario of a seed with indexes has planned. New nodes are started by the world."""
+
+    def programs(self) -> list[Program]:
+        scenario = self.world.scenario
+        if Feature.INDEXES in scenario.faults:
+            return [self._restart_in_order()]
+        if scenario.leavers:
+            return [self._repeat([b"RESPKV", b"LEAVE", self.world.processes[0].me.encode()])]
+        if scenario.factors:
+            return [self._repeat([b"CONFIG", b"SET", b"replication-factor", b"%d" % self.rng.choice(scenario.factors)])]
+        return []
+
+    def _repeat(self, words: list[bytes]) -> Program:
+        while (yield self.pause(ACTIONS)) is None and not self.is_over:
+            if any(request.outcome is Outcome.DONE for request in (yield from self.call(0, [words]))):
+                return
+
+    def _restart_in_order(self) -> Program:
+        """The next node stops when the last one is connected again, and has got its hints."""
+        while (yield self.pause(ACTIONS)) is None and not self.is_over:
+            process = self.rng.choice(self.exposed())
+            incarnation = process.incarnation
+            process.terminate(restart_after_s=self.rng.uniform(*DOWN_S))
+            while self._waits_for(process, incarnation):
+                yield LOOK_S
+
+    def _waits_for(self, process: Process, incarnation: int) -> bool:
+        is_back = process.incarnation != incarnation and self.world.is_connected()
+        is_busy = any(node.hints.rows or node.schedule.is_starting for _, node in self.world.nodes())
+        return not self.is_over and (is_busy or not is_back)
