@@ -126,8 +126,11 @@ class VectorColumn:
             # Lengths and one product would be faster, but would lose the small distances to rounding.
             sums = np.empty(len(vectors), vectors.dtype)
             step = max(1, _CACHED_BYTES // self._row_bytes)
+            # numpy subtracts arrays of one shape faster than it repeats a row.
+            targets = np.tile(target, (min(step, len(vectors)), 1))
             for start in range(0, len(vectors), step):
-                differences = vectors[start : start + step] - target
+                some = vectors[start : start + step]
+                differences = some - targets[: len(some)]
                 np.vecdot(differences, differences, out=sums[start : start + step])
             return sums
 
