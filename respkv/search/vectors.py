@@ -20,7 +20,7 @@ Rows = NDArray[np.intp]
 
 BLOCK_ROWS = 4096
 _BLOCK_BYTES_MAX: Final = 8 << 20
-_CACHED_BYTES: Final = 256 << 10
+_CACHED_BYTES: Final = 96 << 10
 _SENT_AS: Final = {"FLOAT32": "<f4", "FLOAT64": "<f8", "FLOAT16": "<f2", "INT8": "i1", "UINT8": "u1"}
 
 
@@ -128,9 +128,10 @@ class VectorColumn:
             step = max(1, _CACHED_BYTES // self._row_bytes)
             # numpy subtracts arrays of one shape faster than it repeats a row.
             targets = np.tile(target, (min(step, len(vectors)), 1))
+            room = np.empty_like(targets)
             for start in range(0, len(vectors), step):
                 some = vectors[start : start + step]
-                differences = some - targets[: len(some)]
+                differences = np.subtract(some, targets[: len(some)], out=room[: len(some)])
                 np.vecdot(differences, differences, out=sums[start : start + step])
             return sums
 
