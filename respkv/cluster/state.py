@@ -88,8 +88,7 @@ class ClusterState:
         a new start can use. `directory_format` is needed if the directory is marked for a newer format than that of the
         ring.
         """
-        self.me = me
-        self.actor = actor
+        self.me, self.actor = me, actor
         self.settings = settings
         self.turn = turn
         self.clock = clock
