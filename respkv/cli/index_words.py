@@ -63,7 +63,9 @@ def _words_of_index(info: dict[bytes, Any], prefix: bytes) -> Iterator[bytes | i
             yield from (option, definition[name])
     yield from info.get(b"index_options", ())
     if (stop_words := info.get(b"stopwords_list")) is not None:
-        yield from [b"STOPWORDS", len(stop_words), *stop_words]
+        yield b"STOPWORDS"
+        yield len(stop_words)
+        yield from stop_words
     yield b"SCHEMA"
     for attribute in info[b"attributes"]:
         yield from _words_of_field(attribute)
