@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from respkv.simulation import copies, search_at_rest
+from respkv.simulation.clients import Reader
 from respkv.simulation.features import Feature
 from respkv.simulation.history import Outcome, Request
 from respkv.simulation.long_scripts import maybe_in_script
@@ -25,6 +26,7 @@ from respkv.simulation.naive_search import (
 )
 from respkv.simulation.programs import Packet, Program, Programs, send
 from respkv.simulation.promises import SAME_MOMENT_S
+from respkv.simulation.schedule import TINY_S
 from respkv.simulation.search_promises import check_queries
 from respkv.simulation.search_story import MARK, OLD, Change, Query, Story, is_calm
 from respkv.simulation.world import World
@@ -34,6 +36,7 @@ WRITES, QUERIES, DEFINITIONS = 16, 6, 1.5
 """The load has room for about so many of each, in all indexes together."""
 KEYS: Final = 3
 """A writer changes so many documents in turn."""
+BURST: Final = 12
 AIMED_QUERIES: Final = 8
 LOOK_S: Final = 0.005
 TTLS_MS: Final = (20, 100, 800)
@@ -83,7 +86,13 @@ class Searches(Programs):
             self.world.trace.problems.append(f"a write fails before the first fault: {failed[0]}")
 
     def programs(self) -> list[Program]:
-        uses = (self._write, self._ask, self._ask_at_changes, self._define)
+        uses = (
+            self._write,
+            self._ask,
+            self._ask_at_changes,
+            self._define,
+            *[self._write_burst] * is_calm(self.world, ""),
+        )
         return [use(story) for story in self._stories for use in uses]
 
     def _pause(self, count: float) -> float:
@@ -124,8 +133,21 @@ class Searches(Programs):
         if asker is not None:
             if changes and (ttl_s := changes[-1].ttl_s) is not None and ttl_s <= WAITED_TTL_S:
                 yield ttl_s + world.skew_s() + 2 * SAME_MOMENT_S
-            self._note(story, (yield from send(asker, [_words(story, question)])), question, is_about_old=False)
-            asker.close()
+            yield from self._ask_and_close(story, question, asker)
+
+    def _write_burst(self, story: Story) -> Program:
+        """Write many new documents at once and count them: while a node is away if one restarts, or at some time."""
+        world, rng = self.world, self.rng
+        yield rng.uniform(0.0, (0.0 if world.scenario.faults else 0.8) * world.scenario.load_s)
+        while world.scenario.faults and len(world.nodes()) == len(world.processes) and not self.is_over:
+            yield LOOK_S
+        documents = {self._new_key(story): self._draw(story, "burst") for _ in range(BURST)}
+        if (reader := (yield from self.connect(story.database))) is None:
+            return
+        for request in (yield from send(reader, [story.schema.write(*pair) for pair in documents.items()])):
+            if request.outcome is not Outcome.REFUSED:
+                story.changes[request.words[1]] = [Change(request, documents[request.words[1]])]
+        yield from self._ask_and_close(story, _draw_census(rng, story.schema, "burst"), reader)
 
     def _change(self, story: Story, key: bytes, region: str) -> Program:
         scenario, changes = self.world.scenario, story.changes[key]
@@ -203,6 +225,12 @@ class Searches(Programs):
         question = _about_old(question) if is_about_old else question
         requests = yield from self.call(story.database, [_words(story, question)], region=region)
         self._note(story, requests, question, is_about_old=is_about_old)
+
+    def _ask_and_close(self, story: Story, question: Question, reader: Reader) -> Program:
+        """The pause lets the query begin after the reply to the write before it, and not at the same time."""
+        yield TINY_S
+        self._note(story, (yield from send(reader, [_words(story, question)])), question, is_about_old=False)
+        reader.close()
 
     def _draw_question(self, story: Story) -> Question:
         draw = self.rng.choice((draw_search, draw_search, draw_aggregation, _draw_census, _draw_census))

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from respkv.simulation.features import Feature
+from respkv.simulation.mixed_scenario import draw_mixed
 from respkv.simulation.seeds import draw
 from respkv.simulation.verdict import play
 
@@ -30,3 +32,17 @@ def test_a_seed_gives_the_same_run_in_every_process() -> None:
         [sys.executable, "-c", PROGRAM.format(seeds=SEEDS)], env=environment, capture_output=True, text=True, check=True
     )
     assert done.stdout.split() == digests
+
+
+@pytest.mark.slow
+def test_a_seed_with_indexes_gives_the_same_run_in_every_process() -> None:
+    program = """
+from respkv.simulation.mixed_scenario import draw_mixed
+from respkv.simulation.verdict import play
+print(play(draw_mixed(323)).digest)
+"""
+    scenario = draw_mixed(323)
+    assert Feature.INDEXES in scenario.features
+    environment = {**os.environ, "PYTHONHASHSEED": "77", "PYTHONPATH": str(ROOT)}
+    done = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True)
+    assert done.stdout.strip() == str(play(scenario).digest)
