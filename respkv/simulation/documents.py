@@ -20,6 +20,7 @@ from respkv.simulation.clients import Reader
 from respkv.simulation.copies import newest_record
 from respkv.simulation.cuts import Snapshot
 from respkv.simulation.document_stories import LIST, NUMBER, Reading, Story, Value, check_cells, has_hit
+from respkv.simulation.faults import Faults
 from respkv.simulation.features import Feature
 from respkv.simulation.history import Outcome, Request
 from respkv.simulation.long_scripts import maybe_in_script
@@ -31,6 +32,7 @@ from respkv.versions.records import is_collection
 STORIES: Final = 5
 STEPS: Final = 5
 PAUSES_S: Final = (0.005, 0.03, 0.1)
+AIMED_RATIO: Final = 0.6
 KEYS: Final = "ab"
 COPY: Final = b":copy"
 Change: TypeAlias = tuple[list[str], Callable[[Request], object]]
@@ -50,16 +52,25 @@ class Documents(Programs):
         self._stories = [Story(self.rng.choice(databases), b"{J%d}document" % number) for number in range(count)]
         self._numbers = itertools.count(1)
         self._flushes: list[Request] = []
+        self._faults = Faults(world, random.Random(self.rng.random()))
 
     def programs(self) -> list[Program]:
-        return [self._play(story) for story in self._stories]
+        return [*(self._play(story) for story in self._stories), *([self._heal()] if self._stories else [])]
+
+    def _heal(self) -> Program:
+        yield self.end - self.world.schedule.now
+        self._faults.end()
 
     def _play(self, story: Story) -> Program:
         rng, scenario = self.rng, self.world.scenario
         yield rng.uniform(0.0, 0.8 * scenario.load_s)
-        regions = list(dict.fromkeys(scenario.regions or [None]))
+        regions = list(dict.fromkeys(scenario.regions or [""]))
         rng.shuffle(regions)
         pause_s = rng.choice(PAUSES_S)
+        if len(regions) > 2 and "wide-cut" in scenario.faults and rng.random() < AIMED_RATIO:
+            # The first client then gets what the second one does to values of the third, but not those values.
+            self._faults.stall(source=regions[2], target=regions[0])
+            pause_s = scenario.round_trip_s
         yield [
             self._write(story, plan, region=regions[number % len(regions)], pause_s=pause_s, is_first=not number)
             for number, plan in enumerate(self._plans())
@@ -69,8 +80,8 @@ class Documents(Programs):
         """Return the steps of three clients."""
         rng = self.rng
         if rng.random() < 0.35:
-            # The last client may get the changes of a document before that, if a link is slow.
-            return [[self._set_document] * 2, [self._change_box] * STEPS, [*[self._change_box] * 3, self._delete_key]]
+            changes: list[Draw] = [self._change_box] * STEPS
+            return [[*changes, self._delete_key], changes, [self._set_document]]
         if rng.random() < 0.3:
             # All of them trim the same body.
             return [rng.choices((self._set_outer, self._delete_outer), (2, 3), k=STEPS) for _ in range(3)]
@@ -83,10 +94,10 @@ class Documents(Programs):
         }
         return [rng.choices(list(weights), list(weights.values()), k=STEPS) for _ in range(3)]
 
-    def _write(self, story: Story, plan: list[Draw], *, region: str | None, pause_s: float, is_first: bool) -> Program:
+    def _write(self, story: Story, plan: list[Draw], *, region: str, pause_s: float, is_first: bool) -> Program:
         rng, scenario = self.rng, self.world.scenario
         yield 0.0 if is_first else scenario.round_trip_s * bool(scenario.regions) + rng.expovariate(1 / pause_s)
-        reader = yield from self.connect(story.database, region=region)
+        reader = yield from self.connect(story.database, region=region or None)
         if reader is None:
             return
         for draw in plan:

@@ -291,6 +291,11 @@ class Faults:
         """A region is cut off from another one or from all, in one direction or both."""
         self._cut(self._wide_pairs(), breaks=self._rng.random() < 0.6)
 
+    def stall(self, *, source: str, target: str) -> None:
+        """What one region sends to another is held up. For programs that aim a fault."""
+        if not self._is_over:
+            self._cut(self._world.network.wide_pairs(source=source, target=target), breaks=False)
+
     def wide_jam(self) -> None:
         """Messages between regions take longer, on each link by another factor."""
         self._slow_down(self._wide_pairs(), factors=(1.5, 3.0, 10.0))
