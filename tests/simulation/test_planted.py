@@ -39,14 +39,18 @@ SHOWN_BY = {
 SEEDS_MAX = 12
 """Every change of the node changes what a seed does, so the next seeds are tried as well."""
 MIXED_SHOWN_BY = {
+    "blank is not masked": (163, 60),
     "change of kind waits for no write": (28, 148, 347),
     "copies never vote": (555, 925, 1992),
     "copy passes for the original": (2, 28, 65),
+    "deleted document takes early cells": (207, 374),
+    "early cells of a document collected": (207, 374),
     "filter has the layers of one side": (64, 85, 97),
     "lagging replica is asked": (323,),
     "later piece of a filter wins": (72, 113, 156),
     "later score beats a better one": (13, 107, 147),
     "long script knows no regions": (1554, 2049, 2763),
+    "losing value of a document collected": (47, 16),
     "old hints enter as late writes": (498, 1074, 1214),
     "page is not checked": (1038, 784),
     "partition is counted twice": (17, 225, 323),
@@ -55,6 +59,7 @@ MIXED_SHOWN_BY = {
     "refusal denies earlier steps": (22, 65),
     "script refused midway": (26, 81, 103),
     "transaction refused midway": (26, 105, 113),
+    "trim writes the link": (47, 14),
 }
 """Mixed seeds that are tried first. If none shows its bug any more, the test searches, which can take minutes.
 `-rP` then prints the seed to put here."""
