@@ -98,7 +98,7 @@ def _check_outcome(world: World, story: Story, query: Request) -> Iterator[str]:
     last = earlier[-1]
     if any(each.outcome is not Outcome.DONE for each in earlier) or last.replied >= query.invoked:
         return
-    if last.region != query.region and not is_calm(world, ""):
+    if last.region != query.region and world.scenario.faults:
         return
     if last.words[0] != b"FT.CREATE":
         if query.outcome is Outcome.DONE:
