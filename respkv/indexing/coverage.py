@@ -6,10 +6,13 @@ is asked while the leader lacks hinted writes, or if it refuses. A fallback and 
 Rule 3: If a partition gets no answer in time, the query fails. A reply is never partial.
 Rule 4: A linearizable database has no hints, so nothing tells which writes another replica has missed. Its leader is
 passed over only if it gives no answer, or lacks the index.
+Rule 5: If all replicas lack hinted writes, the query waits a little for the hints, and then takes what they have. Later
+queries do not wait again while that lasts.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Generator, Sequence
 from typing import Any, Final, TypeVar
 
@@ -20,7 +23,15 @@ from respkv.coordinator.rpc import is_error
 from respkv.errors import ClientError, NoQuorumError, QuorumTimeoutError, error_from
 from respkv.ids import NodeId
 from respkv.indexing.catalog import Catalog, NoIndexError
-from respkv.indexing.questions import BEHIND, LOADING, QUERY_TIMEOUTS, Question, pack_partitions, unpack_partitions
+from respkv.indexing.questions import (
+    BEHIND,
+    LOADING,
+    QUERY_TIMEOUTS,
+    STATUS,
+    Question,
+    pack_partitions,
+    unpack_partitions,
+)
 from respkv.repair.local_node import LocalNode
 from respkv.transport.backoff import Backoff
 from respkv.transport.rpc_methods import RpcMethod
@@ -31,6 +42,8 @@ Shares = dict[NodeId, bytes]
 """The partitions for which each node is asked, packed."""
 PATIENCE_TIMEOUTS: Final = 4
 """How long further rounds begin, in units of `request-timeout`."""
+HINTS_TIMEOUTS: Final = 0.5
+"""How long a query waits under rule 5, in the same unit."""
 PLANS_MAX: Final = 64
 
 
@@ -67,6 +80,8 @@ class Coverage:
         self._table: RouteTable | None = None
         self._plans: dict[tuple[range, frozenset[NodeId]], Shares] = {}
         """The first rounds under that table."""
+        self._stale_at = -math.inf
+        """When a query has last given up waiting for hints."""
 
     def ask(
         self, method: RpcMethod[Question, Answer], question: Question, partitions: range
@@ -78,10 +93,14 @@ class Coverage:
         refused: dict[NodeId, ClientError] = {}
         is_decided = question.database in local.cluster.ring.linearizable
         shares = self._first_round(partitions, is_decided=is_decided)
+        waits = method is not STATUS and local.turn.now > self._stale_at + timeout_s
+        stale_from = local.turn.now + waits * HINTS_TIMEOUTS * timeout_s
         while True:
-            epoch = local.table.whole.epoch
+            epoch, stale = local.table.whole.epoch, refused if local.turn.now >= stale_from else ()
+            if method is not STATUS and any(node in stale and refused[node].code == BEHIND for node in shares):
+                self._stale_at = local.turn.now
             questions = {
-                node: replace(question, epoch=epoch, partitions=share, takes_stale=is_decided or node in refused)
+                node: replace(question, epoch=epoch, partitions=share, takes_stale=is_decided or node in stale)
                 for node, share in shares.items()
             }
             missing: set[int] = set()
@@ -95,9 +114,11 @@ class Coverage:
             if not missing:
                 return answers
             shares = self._next_round(missing, refused, is_decided=is_decided)
-            if again := [refused[node] for node in shares if node in refused and refused[node].code != BEHIND]:
-                if local.turn.now >= give_up_at or _is_final(again[0]):
-                    raise again[0]
+            again = [refused[node] for node in shares if node in refused]
+            failures = [error for error in again if error.code != BEHIND]
+            if failures and (local.turn.now >= give_up_at or _is_final(failures[0])):
+                raise failures[0]
+            if failures or (again and local.turn.now < stale_from):
                 yield Pause(local.turn.now + backoff.failed())
                 shares = self._next_round(missing, refused, is_decided=is_decided)
             if (question.database, question.name) not in self._catalog.defined:

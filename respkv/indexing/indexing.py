@@ -54,6 +54,7 @@ class Indexing:
         self.catalog = Catalog(local)
         self._slices = Slices(local.turn)
         self.parts: Parts | None = None
+        self._started_at = local.turn.now
         self._has_begun_import = False
         self._import_problem = ""
         self._from_start: set[Place] | None = None
@@ -88,7 +89,13 @@ class Indexing:
         from respkv.indexing.server import IndexServer  # noqa: PLC0415
 
         indexes = Indexes(local)
-        server = IndexServer(local, indexes, self._slices, has_unsent_changes=self._executor.has_unsent_changes)
+        server = IndexServer(
+            local,
+            indexes,
+            self._slices,
+            has_unsent_changes=self._executor.has_unsent_changes,
+            started_at=self._started_at,
+        )
         self.parts = Parts(indexes, server, Queries(local, self.catalog, self._slices))
         self.follow_routes()
         indexes.follow_definitions(self.catalog.defined)

@@ -5,6 +5,7 @@ begins and when it is done.
 Rule 2: Before it answers, the index has read every change that the store had when the question came.
 Rule 3: A node that has not led all these partitions for a while may lack writes that are acknowledged, but still on
 their way. So it first asks the other nodes for their hints. Each answer comes behind all that its node has sent before.
+A node that has just started serves once it has a quorum, so its hints may also be on a member that it has yet to meet.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from typing import Any, Final
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.rpc import is_error
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, as_text
+from respkv.ids import NodeId
 from respkv.indexing.indexes import Indexes
 from respkv.indexing.local_index import LocalIndex
 from respkv.indexing.questions import (
@@ -49,7 +51,13 @@ class IndexServer:
     """The side of a replica."""
 
     def __init__(
-        self, local: LocalNode, indexes: Indexes, slices: Slices, *, has_unsent_changes: Callable[[], bool]
+        self,
+        local: LocalNode,
+        indexes: Indexes,
+        slices: Slices,
+        *,
+        has_unsent_changes: Callable[[], bool],
+        started_at: float,
     ) -> None:
         """`has_unsent_changes` tells whether commands of this turn have changed more than the store shows."""
         self._local = local
@@ -61,9 +69,20 @@ class IndexServer:
         self._shares: dict[bytes, Share] = {}
         """Those that this node may answer for under that table."""
         self._changed_at = -math.inf
+        self._started_at = started_at
+        self._met: set[NodeId] = {local.me}
+        """The nodes that this one has reached since its start."""
 
     def follow_routes(self) -> None:
         self._changed_at = self._turn.now
+        self._met |= self._local.live.near() & self._local.membership.prompt()
+
+    def _has_yet_to_meet(self, peers: list[NodeId]) -> bool:
+        """Return whether a member of this region may only be late to connect after the start of this node."""
+        local = self._local
+        if self._turn.now > self._started_at + STEADY_TIMEOUTS * local.coordinator.request_timeout_s:
+            return False
+        return not local.table.ring.active <= self._met.union(peers)
 
     def answer(self, name: str, question: Question) -> Steps:
         """Return the answer to one of the RPCs in `questions`."""
@@ -126,6 +145,8 @@ class IndexServer:
         """Rule 3. A node that does not answer is a fault, under which documents may be missing."""
         local = self._local
         peers = sorted(local.live.near() & local.membership.prompt() - {local.me})
+        if not takes_stale and self._has_yet_to_meet(peers):
+            raise self._refusal("may lack hinted writes", BEHIND)
         answers = yield HINTS_HELD.to(peers, None, timeout_s=local.coordinator.request_timeout_s / 2)
         if any(held is not None and not is_error(held) and local.me in held.owners for held in answers.values()):
             self._changed_at = self._turn.now

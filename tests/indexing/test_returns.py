@@ -10,10 +10,10 @@ pytestmark = pytest.mark.slow
 COUNT = "FT.SEARCH i * LIMIT 0 0"
 
 
-def stop_in_order(scene, index):
+def stop_in_order(scene, index, *, seconds=0.5):
     scene.process(index).terminate(restart_after_s=1000.0)
     scene.wait_until(lambda: scene.process(index).node is None, step_s=0.05)
-    scene.run(0.5)
+    scene.run(seconds)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -45,3 +45,30 @@ def test_hints_of_other_databases_do_not_turn_a_query_from_the_leader_of_a_linea
     scene.run(3.0)
     assert scene.node(third).hints.rows
     assert scene.ask(leader, COUNT) == [[2]]
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_a_node_does_not_answer_before_it_has_met_the_node_that_holds_its_hints(seed):
+    """It serves once it has a quorum. The other replicas lack hints too, because it sends its last writes again."""
+    scene = Scene(seed=seed, delay_s=(0.0001, 0.005))
+    scene.ask(0, "FT.CREATE i SCHEMA t TAG")
+    scene.ask(2, *[f"HSET k{number} t old" for number in range(40)])
+    stop_in_order(scene, 2, seconds=0.3)
+    assert scene.ask(0, *[f"HSET k{number} t new" for number in range(40)]) == [0] * 40
+    scene.process(2).start()
+    assert [scene.ask(step % 3, "FT.SEARCH i @t:{new} LIMIT 0 0") for step in range(12)] == [[[40]]] * 12
+
+
+def test_only_the_first_query_waits_for_a_member_that_stays_away():
+    scene = Scene()
+    assert scene.ask(0, "FT.CREATE i SCHEMA t TAG", "HSET k t a") == [b"OK", 1]
+    scene.run(1.0)
+    for index in range(3):
+        scene.process(index).kill()
+    for index in range(2):
+        scene.process(index).start()
+    scene.run(2.0)
+    (first, first_s), (second, second_s) = scene.timed(0, COUNT), scene.timed(0, COUNT)
+    assert first == second == [[1]]
+    assert first_s < 0.7
+    assert second_s < 0.05
