@@ -160,8 +160,8 @@ def _with_indexes(scenario: Scenario, rng: random.Random) -> Scenario:
         scenario = replace(scenario, faults=(), delay_s=rng.choice((scenario.delay_s, (0.0001, 0.01))))
         if scenario.nodes > 1 and rng.random() < 0.4:
             return replace(scenario, faults=(str(Feature.INDEXES),), load_s=max(scenario.load_s, 3.0))
-    if features.isdisjoint((Feature.ABSENCE, Feature.COPIES)) and rng.random() < (0.2 if scenario.faults else 0.7):
-        return _with_ring_change(replace(scenario, load_s=max(scenario.load_s, 3.0), spared=""), rng)
+    if features.isdisjoint((Feature.ABSENCE, Feature.COPIES)) and rng.random() < (0.12 if scenario.faults else 0.6):
+        return _with_ring_change(replace(scenario, spared=""), rng)
     return scenario
 
 

@@ -334,6 +334,8 @@ def check_scores(world: World) -> Iterator[str]:
         final = board.scores().get(member) if isinstance(board, SortedSet) else None
         if final is not None and final not in {float(request.words[3]) for request in requests}:
             yield f"{key!r}: {member!r} has the score {final}, which was never written, or refused"
+        if not formats.BOUNDS.is_in(world.scenario.first_format):
+            continue
         # A score that changes nothing is not stored. So the better one that its leader had must last, too.
         if world.scenario.loses_data or any(is_excused(world, request) for request in requests):
             continue

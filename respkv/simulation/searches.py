@@ -39,6 +39,7 @@ KEYS: Final = 3
 BURST: Final = 12
 AIMED_QUERIES: Final = 8
 LOOK_S: Final = 0.005
+LOOKS_MAX: Final = 600
 TTLS_MS: Final = (20, 100, 800)
 WAITED_TTL_S: Final = 0.1
 PREPARING_S: Final = 10.0
@@ -216,7 +217,7 @@ class Searches(Programs):
             while views() == before:
                 if self.is_over:
                     return
-                yield LOOK_S
+                yield max(LOOK_S, world.scenario.load_s / LOOKS_MAX)
             yield from self._ask_now(story, _draw_census(self.rng, story.schema), is_about_old=is_about_old)
 
     def _ask_now(

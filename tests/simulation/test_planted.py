@@ -53,7 +53,7 @@ MIXED_SHOWN_BY = {
     "losing value of a document collected": (47, 16),
     "old hints enter as late writes": (498, 1074, 1214),
     "page is not checked": (1038, 784),
-    "partition is counted twice": (6, 17, 225),
+    "partition is counted twice": (50, 6, 17),
     "partition is not counted": (162, 225, 15),
     "query does not wait for its index": (652, 707),
     "refusal denies earlier steps": (22, 65),
