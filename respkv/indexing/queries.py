@@ -57,8 +57,9 @@ class Queries:
     def aggregate(self, target: Target, words: list[bytes], *, resp: int) -> Steps:
         request = parse_aggregate(target.definition, words)
         if request.needs_documents:
-            _, page = yield from self._page(GATHER, target, request.search, words)
-            return (yield from self._slices.run(replies.aggregate_documents_reply(request, page, is_resp3=resp == 3)))
+            total, page = yield from self._page(GATHER, target, request.search, words)
+            reply = replies.aggregate_documents_reply(request, total, page, is_resp3=resp == 3)
+            return (yield from self._slices.run(reply))
         partials = yield from self._coverage.ask(REDUCE, target.question(words), target.partitions)
         return (yield from self._slices.run(replies.aggregate_reply(request, partials, is_resp3=resp == 3)))
 

@@ -116,8 +116,13 @@ def join_partials(request: Aggregation, partials: Sequence[Partial]) -> Sliced[O
     return (yield from _run(steps, total, rows, effort))
 
 
-def join_documents(request: Aggregation, documents: Sequence[tuple[Hit, bytes, Source | None]]) -> Sliced[Outcome]:
-    """Run all steps on the hits of `request.search`, each with its key as clients know it, and its document."""
+def join_documents(
+    request: Aggregation, matches_count: int, documents: Sequence[tuple[Hit, bytes, Source | None]]
+) -> Sliced[Outcome]:
+    """Run all steps on the hits of `request.search`, each with its key as clients know it, and its document.
+
+    They are not all matches if the first step keeps only a page.
+    """
     if len(documents) > HITS_MAX:
         raise too_many_rows()
     effort, stage = Effort(), _Stage(request.pipeline.steps)
@@ -126,7 +131,7 @@ def join_documents(request: Aggregation, documents: Sequence[tuple[Hit, bytes, S
         row[TIE] = key if request.search.query.nearest is None else float(place)
         yield from stage.take([row], effort)
     total, rows = yield from stage.finish(effort)
-    return (yield from _run(stage.rest, total, rows, effort))
+    return (yield from _run(stage.rest, total if request.search.limit > HITS_MAX else matches_count, rows, effort))
 
 
 def _loaded_row(request: Aggregation, hit: Hit, reader: Reader, effort: Effort, *, key: bytes) -> Sliced[Row]:
@@ -160,20 +165,19 @@ def _start_rows(
     """Return the rows of an aggregation for those of a segment. Each is made when it is needed."""
     scores, distances = yield from measure(request.search, scorer, view, rows, effort=effort, nearness=nearness)
     keys, values = view.segment.keys, view.segment.values
-    loaded = request.pipeline.loaded.values()
-    fields = [(item.name, item.field.position) for item in loaded if item.field]
-    others = [item for item in loaded if not item.field]
+    loaded = [(item, item.field.position if item.field else None) for item in request.pipeline.loaded.values()]
     is_measured = request.pipeline.has_scores or bool(request.search.query.distances)
 
     def row_of(number: int, score: float, own: tuple[float | None, ...]) -> Row:
         row = _measured_row(request, score, own) if is_measured else {}
-        for name, position in fields:
+        row[TIE] = key = shown(keys[number])
+        for item, position in loaded:
+            if position is None:
+                _load_own(row, item, key)
+                continue
             value: Any = shown_value(values[number][position])
             if value is not None:
-                row[name] = value
-        row[TIE] = key = shown(keys[number])
-        for item in others:
-            _load_own(row, item, key)
+                row[item.name] = value
         return row
 
     return map(row_of, rows.tolist(), scores, distances)

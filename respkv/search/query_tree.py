@@ -147,7 +147,9 @@ class Search:
     has_scores: bool
     sort_field: Field | None = None
     sort_distance: int | None = None
-    """A place in `query.distances`. Without this and a field, the best score comes first."""
+    """A place in `query.distances`."""
+    is_best_first: bool = True
+    """Whether scores give the order if neither a field nor a distance does. Otherwise the keys do."""
     is_descending: bool = False
     returned: list[Loaded] | None = None
     """None stands for the whole document. With an empty list, the reply has only keys."""

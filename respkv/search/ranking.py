@@ -65,7 +65,7 @@ def rank_of(
     elif search.sort_distance is not None:
         number = distances[search.sort_distance]
     else:
-        return False, -score
+        return False, -score if search.is_best_first else 0.0
     if number is None or math.isnan(number):
         return True, 0.0
     return False, -number if search.is_descending else number
@@ -100,7 +100,8 @@ def best_rows(search: Search, views: list[View], count: int, effort: Effort) -> 
     if nearest is not None:
         count = nearest if count and search.is_ordered_after_knn else min(count, nearest)
     best = Best(search, views, count)
-    if count and (search.has_scores or (search.sort_field is None and search.sort_distance is None)):
+    is_ranked_by_score = search.is_best_first and search.sort_field is None and search.sort_distance is None
+    if count and (search.has_scores or is_ranked_by_score):
         best.scorer = yield from prepare_scorer(search, views, effort)
     for place, view in enumerate(views):
         if view.is_wanted:
@@ -155,7 +156,7 @@ class Best:
                 view, search.query.distances[search.sort_distance], rows, effort
             )
             numbers[~has_distance] = np.nan
-        elif self.scorer:
+        elif self.scorer and search.is_best_first:
             numbers, is_descending = (yield from self.scorer.scores(view, rows, effort)), True
         if numbers is None:
             if len(rows) > self._count + _FEW:

@@ -118,9 +118,9 @@ def aggregate_reply(request: Aggregation, partials: Sequence[Partial], is_resp3:
     return (yield from _rows_reply((yield from join_partials(request, partials)), is_resp3=is_resp3))
 
 
-def aggregate_documents_reply(request: Aggregation, page: Page, is_resp3: bool) -> Sliced[bytes]:  # noqa: FBT001
-    """Run an aggregation that needs documents. The page has all hits of `request.search`."""
-    return (yield from _rows_reply((yield from join_documents(request, page)), is_resp3=is_resp3))
+def aggregate_documents_reply(request: Aggregation, total: int, page: Page, is_resp3: bool) -> Sliced[bytes]:  # noqa: FBT001
+    """Run an aggregation that needs documents. `total` and the page are those of `request.search`."""
+    return (yield from _rows_reply((yield from join_documents(request, total, page)), is_resp3=is_resp3))
 
 
 def _rows_reply(outcome: Outcome, *, is_resp3: bool) -> Sliced[bytes]:

@@ -14,7 +14,7 @@ from respkv.search.documents import Loaded, parse_loaded
 from respkv.search.query_parser import TERMS_MAX, field_named, parse_query, parse_range
 from respkv.search.query_tree import AllOf, Query, Search
 from respkv.search.results import HITS_MAX, too_many_hits
-from respkv.search.steps import Pipeline, parse_step, plan
+from respkv.search.steps import Arrange, Pipeline, parse_step, plan
 
 __all__ = ["Aggregation", "Search", "parse_aggregate", "parse_search"]
 
@@ -185,6 +185,22 @@ def parse_aggregate(definition: Definition, words: Sequence[bytes]) -> Aggregati
             options.take(option, arguments)
     query = options.parse(definition, text)
     plan(pipeline, definition, query, options.parameters)
-    search = Search(definition, query, 0, HITS_MAX + 1, has_scores=pipeline.has_scores)
+    search = Search(definition, query, 0, HITS_MAX + 1, has_scores=pipeline.has_scores, is_best_first=False)
     _set_order(search, None, is_descending=False)
+    if pipeline.needs_documents and query.nearest is None:
+        _leave_first_page_to_the_index(search, pipeline)
     return Aggregation(search, pipeline)
+
+
+def _leave_first_page_to_the_index(search: Search, pipeline: Pipeline) -> None:
+    """If the first step keeps a page, and an index has the same order, only the documents up to its end are read."""
+    first = pipeline.steps[0] if pipeline.steps else None
+    if not isinstance(first, Arrange) or first.limit is None or len(first.keys) > 1:
+        return
+    if first.keys:
+        name, is_descending = first.keys[0]
+        field = pipeline.loaded[name].field if name in pipeline.loaded else None
+        if field is None or field.kind != NUMERIC or any(near.name == name for near in search.query.distances):
+            return
+        search.sort_field, search.is_descending = field, is_descending
+    search.limit = min(first.offset + first.limit, search.limit)

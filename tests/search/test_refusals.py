@@ -98,3 +98,17 @@ def test_a_result_over_a_limit_is_an_error_and_is_not_cut(monkeypatch, module, l
     monkeypatch.setattr(module, limit, 7)
     with pytest.raises(ClientError, match=r"(limited to|first) 7 "):
         shards.ask(command, words)
+
+
+@pytest.mark.parametrize("query", ["*", "dog", "@n:[1 2]"])
+@pytest.mark.parametrize(
+    "steps", ["LIMIT 0 0", "LIMIT 2 3", "SORTBY 1 n MAX 6", "SORTBY 2 n DESC LIMIT 1 5 FILTER '@n < 3'"]
+)
+def test_an_aggregation_that_begins_with_a_page_reads_no_other_documents(monkeypatch, query, steps):
+    shards = Shards(SCHEMA, 3)
+    for number in range(20):
+        numbers = {b"n": b"%d" % (number % 4)} if number % 5 else {}
+        shards.put(b"%d" % number, {b"t": b"dog " * number + b"cat", **numbers})
+    from_the_index = shards.ask(b"FT.AGGREGATE", f"'{query}' LOAD 2 __key n {steps}")
+    monkeypatch.setattr(results, "HITS_MAX", 7)
+    assert shards.ask(b"FT.AGGREGATE", f"'{query}' LOAD 3 __key n not_indexed {steps}") == from_the_index

@@ -74,5 +74,5 @@ class Shards:
             for hit in found.hits[search.offset : search.reach]
         ]
         if request:
-            return finish(replies.aggregate_documents_reply(request, page, is_resp3))
+            return finish(replies.aggregate_documents_reply(request, found.total, page, is_resp3))
         return finish(replies.search_reply(search, found.total, page, is_resp3))

@@ -116,5 +116,5 @@ def _reply(index: Index, words: list[bytes], *, is_aggregation: bool) -> bytes:
         assert all(recheck(search, hit, sources[hit.key]) for hit in found.hits), "a hit does not match by itself"
     page = [(hit, hit.key, sources[hit.key]) for hit in found.hits]
     if request:
-        return finish(replies.aggregate_documents_reply(request, page, definition.is_json))
+        return finish(replies.aggregate_documents_reply(request, found.total, page, definition.is_json))
     return finish(replies.search_reply(search, found.total, page, definition.is_json))
