@@ -29,7 +29,6 @@ from respkv.engine.table import find, find_forwarded, find_with_subcommand
 from respkv.errors import (
     ClientError,
     NotReadyError,
-    OutOfMemoryError,
     RefusalError,
     TransactionAbortedError,
     WrongTypeError,
@@ -461,7 +460,7 @@ def patch_keys(db: Keyspace, words: list[bytes]) -> bytes:
     if elements.is_full and any(
         patch.adds_elements() and not patch.allows_oom and elements.pins(patch.key) for patch in patches
     ):
-        raise OutOfMemoryError
+        raise elements.why_full()
     for patch in patches:
         apply(db, patch)
     return OK

@@ -8,7 +8,7 @@ from typing import Final
 from respkv.config.shared_config import users_in
 from respkv.engine.client import Client, describe
 from respkv.engine.context import Context
-from respkv.engine.spec import Command, Where
+from respkv.engine.spec import READ, Command, Where
 from respkv.engine.table import find_with_subcommand
 from respkv.engine.users import (
     REASONS,
@@ -51,7 +51,8 @@ def check_prefixes(
     for prefix in prefixes:
         if not client.user.covers(command, prefix, access):
             note_refusal(context, "key", prefix + b"*", user=client.user.name, client=client)
-            raise ClientError("User does not have the required permissions to query the index", code="NOPERM")
+            action = "query" if access == READ else "change the keys of"
+            raise ClientError(f"User does not have the required permissions to {action} the index", code="NOPERM")
 
 
 def is_allowed_in_script(caller: bytes, command: Command, words: list[bytes]) -> bool:

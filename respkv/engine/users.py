@@ -34,7 +34,7 @@ from respkv.config.command_names import (
 from respkv.engine.spec import BOTH, READ, Command
 from respkv.engine.table import all_entries, find, find_shown
 from respkv.errors import ClientError, as_text
-from respkv.resp.glob import PATTERN_BYTES_MAX, matches
+from respkv.resp.glob import PATTERN_BYTES_MAX, matches, matches_all_behind
 
 # --- categories of commands
 
@@ -295,8 +295,7 @@ class Selector:
         if not (self.commands is None or command.name in self.commands):
             return False
         return self.keys is None or any(
-            access in allowed and _PREFIX.fullmatch(pattern) and prefix.startswith(pattern[:-1])
-            for pattern, allowed in self.keys.items()
+            access in allowed and matches_all_behind(pattern, prefix) for pattern, allowed in self.keys.items()
         )
 
     def reads_all(self, command: Command) -> bool:

@@ -43,7 +43,6 @@ from respkv.errors import (
     NoQuorumError,
     NoScriptError,
     NotReadyError,
-    OutOfMemoryError,
     OverloadedError,
     QuorumTimeoutError,
 )
@@ -723,7 +722,7 @@ class Executor:
         """Raise an error if a command would add to a large collection or an index while these fill the memory."""
         elements = self._store.elements
         if elements.is_full and run in self.growing and any(map(elements.pins, keys)):
-            raise OutOfMemoryError
+            raise elements.why_full()
 
     def fail(self, batch: CommandBatch, error: ClientError) -> None:
         """Reply to the commands of a batch with an error. Blind ones run nevertheless, because they do not read."""

@@ -90,6 +90,12 @@ def matches(pattern: bytes, text: bytes) -> bool:
     return True
 
 
+def matches_all_behind(pattern: bytes, prefix: bytes) -> bool:
+    """Return whether the pattern ends with a star, and so matches every text that begins with a prefix it matches."""
+    segments = _segments(pattern)
+    return len(segments) > 1 and not len(segments[-1]) and matches(pattern, prefix)
+
+
 def _fits(segment: Segment, text: bytes, position: int) -> bool:
     """Return whether the segment matches at this place. The text must be long enough."""
     return text.startswith(segment, position) if isinstance(segment, bytes) else segment.fits(text, position)

@@ -145,11 +145,24 @@ def test_a_user_finds_no_key_that_its_patterns_forbid():
         1 FT.SEARCH all dune -> -NOPERM ...
         1 FT.AGGREGATE all * | FT.INFO all | FT.DROPINDEX all -> -NOPERM ... -NOPERM ... -NOPERM ...
         1 FT.CREATE mine PREFIX 2 book: film: SCHEMA title TEXT -> -NOPERM ...
-        1 FT.DROPINDEX books DD -> -NOPERM ...
+        1 FT.DROPINDEX books DD -> -NOPERM User does not have the required permissions to change the keys of the index
         2 AUTH narrow x | FT.SEARCH books * -> OK -NOPERM ...
         0 DBSIZE -> 4
         """,
     )
+
+
+@pytest.mark.parametrize(
+    ("pattern", "covers"),
+    [("[bf]ook:*", True), ("*:*", True), ("b??k*", True), ("book:?*", False), ("*:", False), ("book[:*", False)],
+)
+def test_any_pattern_that_allows_all_keys_of_an_index_covers_it(pattern, covers):
+    client = World(1).connect()
+    client("FT.CREATE", "books", "PREFIX", "1", "book:", "SCHEMA", "title", "TEXT")
+    client("ACL", "SETUSER", "reader", "on", "nopass", f"~{pattern}", "+@search")
+    client("AUTH", "reader", "x")
+    reply = client("FT.SEARCH", "books", "*")
+    assert reply == [0] if covers else str(reply).startswith("NOPERM")
 
 
 def test_a_node_that_indexes_fill_refuses_more_and_recovers():
@@ -160,12 +173,12 @@ def test_a_node_that_indexes_fill_refuses_more_and_recovers():
     replies = [client("HSET", f"v:{number}", "v", bytes(4096)) for number in range(400)]
     count = replies.count(1)
     assert 100 < count < 300
-    assert "OOM" in str(replies[-1])
+    assert str(replies[-1]).startswith("OOM command not allowed when used memory > 'maxmemory'. Search indexes take")
     play(
         world,
         f"""
         0 FT.SEARCH big * LIMIT 0 0 | HSET other a 1 -> [{count}] 1
-        0 FT.CREATE more SCHEMA a TAG -> -OOM ...
+        0 FT.CREATE more SCHEMA a TAG -> -OOM ... Search indexes take ...
         0 DEL {" ".join(f"v:{number}" for number in range(0, count, 5))}
         wait 1
         0 HSET v:new a 1 -> 1

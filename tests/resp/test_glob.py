@@ -7,7 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from respkv.errors import ClientError
-from respkv.resp.glob import PATTERN_BYTES_MAX, PATTERNS_KEPT, _segments, matches
+from respkv.resp.glob import PATTERN_BYTES_MAX, PATTERNS_KEPT, _segments, matches, matches_all_behind
 
 
 def class_allows(pattern: bytes, byte: int) -> tuple[bool, bytes]:
@@ -93,6 +93,15 @@ def test_pattern(pattern: bytes, text: bytes, *, expected: bool) -> None:
 @example(b"*[ab]*[bc]", b"cacb")
 def test_equal_to_the_reference(pattern: bytes, text: bytes) -> None:
     assert matches(pattern, text) is reference(pattern, text)
+
+
+@given(st.text(alphabet="**?[]^\\ab", max_size=6).map(str.encode), st.text(alphabet="ab*", max_size=3).map(str.encode))
+@example(b"a\\*", b"a*")
+@example(b"[a*", b"a")
+@example(b"**", b"")
+def test_a_pattern_matches_all_behind_a_prefix_if_no_ending_breaks_it(pattern: bytes, prefix: bytes) -> None:
+    if matches_all_behind(pattern, prefix):
+        assert all(reference(pattern, prefix + ending) for ending in (b"", b"a", b"*", b"zzzzzzz"))
 
 
 def test_hostile_patterns_take_little_time() -> None:

@@ -11,7 +11,7 @@ from respkv.databases import database_of
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.engine.spec import BOTH, READ
-from respkv.errors import OutOfMemoryError, SyntaxProblemError
+from respkv.errors import SyntaxProblemError
 from respkv.resp.writer import bulk, set_of
 from respkv.search.definitions import Definition, parse_definition
 from respkv.transport.steps import Step, Steps
@@ -26,7 +26,7 @@ def create(request: Request) -> Steps:
     check_rights(request, parse_definition(name, words), READ)
     place = database_of(request.prefix), name
     if context.store.elements.is_full and place not in context.indexing.catalog.defined:
-        raise OutOfMemoryError
+        raise context.store.elements.why_full()
     return (yield from context.indexing.catalog.create(place, words))
 
 
