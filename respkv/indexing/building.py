@@ -19,6 +19,8 @@ from respkv.transport.steps import Pause, Step, Steps, Until
 NAMES_PER_TURN: Final = 20_000
 ROWS_PER_TURN: Final = 2000
 """How many names in memory are compared with the prefixes, and how many rows are read or noted."""
+NAMES_PER_VISIT: Final = 8
+"""What a partition costs for each index, even if it has none of its keys."""
 BACKLOG_MAX: Final = 5000
 
 
@@ -36,9 +38,9 @@ class Build:
         store = self._local.store
         partitions = [each for ranged in store.layout.ranges_of(self._indexes[0].database) for each in ranged]
         for count, partition in enumerate(partitions):
-            if not self._wanted():
-                return b""
             if not store.is_unused(partition):
+                if not self._wanted():
+                    return b""
                 yield from self._walk(partition)
                 for index in self._indexes:
                     index.built_share = count / len(partitions)
@@ -76,7 +78,7 @@ class Build:
                 for key, record in some:
                     if index.definition.covers(shown(key)):
                         index.follow(partition, key, record)
-                self._turn_share += len(some) / ROWS_PER_TURN
+                self._turn_share += len(some) / ROWS_PER_TURN + NAMES_PER_VISIT / NAMES_PER_TURN
                 if self._turn_share >= 1:
                     self._turn_share = 0.0
                     yield Pause(self._local.turn.now)

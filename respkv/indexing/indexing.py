@@ -76,8 +76,9 @@ class Indexing:
         try:
             for name in ("server", "queries"):
                 importlib.import_module(f"respkv.indexing.{name}")
-        except ImportError as error:
-            self._import_problem = f"node {self._local.me[:8]} cannot search: {error}. Install respkv again"
+        except Exception as error:
+            # numpy raises RuntimeError on too old a processor. That must not stop each node, and again at each start.
+            self._import_problem = f"node {self._local.me[:8]} cannot search: {error}. Check its numpy and PyStemmer"
 
     def _build(self) -> None:
         local = self._local
