@@ -11,21 +11,21 @@ from collections.abc import Generator, Sequence
 from typing import Any, Final
 
 from respkv.databases import shown
-from respkv.datatypes.json.texts import decode
 from respkv.errors import OverloadedError, error_from
 from respkv.indexing import documents
 from respkv.indexing.catalog import Catalog
 from respkv.indexing.coverage import Coverage
-from respkv.indexing.questions import FIND, GATHER, REDUCE, SPARE_MAX, STATUS, Question, Target
-from respkv.indexing.slices import Sliced, Slices
+from respkv.indexing.questions import FIND, GATHER, REDUCE, STATUS, Question, Target
+from respkv.indexing.slices import Slices
 from respkv.leader.internal_names import DOCUMENT
 from respkv.repair.local_node import LocalNode
 from respkv.resp.replies import blobs_in
 from respkv.search import replies
-from respkv.search.matching import recheck_in_slices
+from respkv.search.effort import Sliced
+from respkv.search.matching import recheck
 from respkv.search.query_tree import Search
 from respkv.search.requests import parse_aggregate, parse_search
-from respkv.search.results import Found, Hit, add_statistics, merge
+from respkv.search.results import SPARE_MAX, Found, Hit, add_statistics, merge
 from respkv.transport.rpc_methods import RpcMethod
 from respkv.transport.steps import Lead, Step, Steps
 
@@ -162,9 +162,7 @@ class _Checks:
             self._hits[hit.key] = hit
             self.sources[hit.key] = source = documents.source_in(words, is_json=is_json)
             if words[0] != hit.identity or words[0] == documents.UNKNOWN:
-                self._hits[hit.key] = yield from recheck_in_slices(
-                    self._search, hit, decode(source) if is_json else source
-                )
+                self._hits[hit.key] = yield from recheck(self._search, hit, source)
                 yield
 
 

@@ -11,12 +11,11 @@ import xxhash
 from respkv.config.index_definitions import Words
 from respkv.resp.budget import Budget
 from respkv.search.definitions import Definition
-from respkv.search.results import Found, Partial, Statistics
+from respkv.search.results import SPARE_MAX, Found, Partial, Statistics
 from respkv.transport.rpc_methods import RpcMethod, packed
 
 QUERY_TIMEOUTS: Final = 3
 """How long a node may work on a question, in units of `request-timeout`."""
-SPARE_MAX: Final = 2000
 LOADING: Final = "LOADING"
 """The error of a node that builds the index."""
 BEHIND: Final = "BEHIND"

@@ -34,9 +34,10 @@ from respkv.indexing.questions import (
     Status,
     unpack_partitions,
 )
-from respkv.indexing.slices import Sliced, Slices
+from respkv.indexing.slices import Slices
 from respkv.repair.hint_survey import HINTS_HELD
 from respkv.repair.local_node import LocalNode
+from respkv.search.effort import Sliced
 from respkv.search.requests import parse_aggregate, parse_search
 from respkv.transport.steps import Pause, Result, Step, Steps, Until
 

@@ -8,12 +8,11 @@ from collections.abc import Generator
 from typing import Any, Final, TypeVar
 
 from respkv.errors import OverloadedError
+from respkv.search.effort import Sliced
 from respkv.transport.steps import Result, Step
 from respkv.transport.turn import Turn
 
 T = TypeVar("T")
-Sliced = Generator[None, None, T]
-"""Work that yields after about 5 ms."""
 TURN_COST_MAX: Final = 6
 FULL_COST: Final = 2
 LAST_COST: Final = 1

@@ -24,7 +24,7 @@ from respkv.search.documents import Source, UnfitDocumentError, Values, Vectors,
 from respkv.search.effort import Effort, Sliced
 from respkv.search.query_tree import Search
 from respkv.search.requests import Aggregation
-from respkv.search.results import HITS_MAX, Found, Partial, Statistics
+from respkv.search.results import HITS_MAX, SPARE_MAX, Found, Partial, Statistics
 from respkv.search.segments import NEVER, Segment, View
 
 DEAD_ROWS_MIN = 64
@@ -34,8 +34,6 @@ _EAGER_PARTS: Final = 16
 _ROW_BITS: Final = 16
 _ROW_MASK: Final = (1 << _ROW_BITS) - 1
 _SHARD_MASK: Final = 31
-_SPARE_HITS: Final = 2000
-"""A caller asks for more hits than its page has, to replace those that no longer match."""
 
 
 class Index:
@@ -110,13 +108,6 @@ class Index:
             if 2 * self._count + DEAD_ROWS_MIN < self._greatest_count:
                 self._greatest_count, self._sparse_shards = self._count, list(range(_SHARD_MASK + 1))
 
-    def keys_in(self, partitions: Iterable[int]) -> Iterator[bytes]:
-        """Go through the keys that some partitions have at the first step, also expired ones."""
-        with self._views(frozenset(partitions), now_ms=-NEVER) as views:
-            for view in views:
-                if view.is_wanted:
-                    yield from map(view.segment.keys.__getitem__, view.visible(np.arange(view.count)).tolist())
-
     def lead(self, partitions: Iterable[int]) -> None:
         """Say which partitions most queries will ask for. `tidy` then moves their rows together."""
         led = frozenset(partitions)
@@ -180,7 +171,7 @@ class Index:
         with self._views(partitions, now_ms=now_ms) as views:
             if self._unfinished:
                 yield from self._catch_up()
-            return (yield from ranking.find(search, views, min(count, HITS_MAX + _SPARE_HITS)))
+            return (yield from ranking.find(search, views, min(count, HITS_MAX + SPARE_MAX)))
 
     def reduce(self, request: Aggregation, *, partitions: frozenset[int], now_ms: int) -> Sliced[Partial]:
         """Return this node's share of an aggregation that needs no documents."""

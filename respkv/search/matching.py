@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from respkv.search.documents import Source, UnfitDocumentError, extract
-from respkv.search.effort import Effort, Sliced, finish
+from respkv.search.effort import Effort, Sliced
 from respkv.search.query_tree import Search
 from respkv.search.ranking import measure, rank_of
 from respkv.search.results import Hit
@@ -18,13 +18,8 @@ from respkv.search.selection import select
 _PARTITIONS: Final = frozenset([0])
 
 
-def recheck(search: Search, hit: Hit, source: Source) -> Hit | None:
+def recheck(search: Search, hit: Hit, source: Source) -> Sliced[Hit | None]:
     """Return the hit with its new rank and distances, or None. It keeps its score, which depends on other documents."""
-    return finish(recheck_in_slices(search, hit, source))
-
-
-def recheck_in_slices(search: Search, hit: Hit, source: Source) -> Sliced[Hit | None]:
-    """The same, for callers that must not be held up by a long text."""
     try:
         values, vectors = extract(search.definition, source)
     except UnfitDocumentError:

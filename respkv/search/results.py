@@ -16,6 +16,8 @@ from respkv.errors import RefusalError
 
 HITS_MAX: Final = 10_000
 """How far a search can reach into its hits, and how many rows an aggregation can collect."""
+SPARE_MAX: Final = 2000
+"""How many more hits a node can be asked for, to replace those that no longer match."""
 
 
 class Hit(msgspec.Struct, array_like=True, order=True, gc=False):

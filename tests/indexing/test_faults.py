@@ -2,6 +2,9 @@
 
 import pytest
 
+from respkv.datatypes.json.texts import TEXT_BYTES_MAX
+from respkv.datatypes.kinds.documents import dump_text
+from respkv.datatypes.rdb.encoding import sealed
 from respkv.simulation.clients import Reader
 from tests.simulation.scene import Scene
 
@@ -112,3 +115,12 @@ def test_the_first_index_switches_the_format():
     assert scene.node(0).cluster.ring.format == 6
     assert scene.ask(1, "FT.CREATE i SCHEMA t TAG", "FT.SEARCH i @t:{a} NOCONTENT") == [b"OK", [1, b"k"]]
     assert scene.node(1).cluster.ring.format == 7
+
+
+def test_a_stale_hit_is_checked_again_even_if_merging_has_made_it_too_large():
+    scene = Scene(nodes=1, directives={"replication-factor": "1"})
+    scene.ask(0, "FT.CREATE i ON JSON SCHEMA $.n AS n NUMERIC", 'JSON.SET k $ {"n":1}', "FT.INFO i")
+    scene.node(0).store.feed.remove(scene.node(0).indexing.parts.indexes)
+    payload = sealed(dump_text(b'{"n":2,"rest":"%b"}' % (b"x" * TEXT_BYTES_MAX)))
+    assert Reader(scene.world, scene.process(0)).ask([b"RESTORE", b"k", b"0", payload, b"REPLACE"]) == [b"OK"]
+    assert scene.ask(0, "FT.SEARCH i @n:[1] NOCONTENT", "FT.SEARCH i * NOCONTENT") == [[0], [1, b"k"]]

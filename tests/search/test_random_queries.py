@@ -8,6 +8,7 @@ import pytest
 
 from respkv.datatypes.json.texts import encode
 from respkv.search import effort, index, ranking, segments, vectors
+from respkv.search.effort import finish
 from respkv.search.matching import recheck
 from respkv.search.requests import parse_search
 from respkv.search.results import Hit
@@ -90,7 +91,7 @@ def test_a_single_document_is_checked_as_the_naive_filter_does(seed):
     for _ in range(100):
         question, document = draw_search(rng, schema), draw_document(rng, schema)
         source = encode(document) if schema.is_json else document
-        hit = recheck(parse_search(definition, question.words), Hit(False, 0.0, b"k", b"", 0.0, ()), source)
+        hit = finish(recheck(parse_search(definition, question.words), Hit(False, 0.0, b"k", b"", 0.0, ()), source))
         assert (hit is not None) == question.matches(document), (question.words, document)
         verdicts.add(hit is None)
     assert verdicts == {True, False}

@@ -113,7 +113,8 @@ def _reply(index: Index, words: list[bytes], *, is_aggregation: bool) -> bytes:
             finish(index.find(search, partitions=_PARTITIONS, now_ms=0, count=search.reach))
         )
         found = merge(search, [msgspec.msgpack.decode(packed, type=Found)])
-        assert all(recheck(search, hit, sources[hit.key]) for hit in found.hits), "a hit does not match by itself"
+        for hit in found.hits:
+            assert finish(recheck(search, hit, sources[hit.key])), "a hit does not match by itself"
     page = [(hit, hit.key, sources[hit.key]) for hit in found.hits]
     if request:
         return finish(replies.aggregate_documents_reply(request, found.total, page, definition.is_json))

@@ -43,10 +43,6 @@ class DocumentNumbers(Decimals):
 NUMBERS: Final = DocumentNumbers()
 
 
-def is_number(value: object) -> bool:
-    return isinstance(value, (int, float)) and not isinstance(value, bool)
-
-
 def _make_double(totals: list[bytes]) -> bool:
     return any(not is_sum(total) and _has_fraction(total, TOTAL_HEADER_BYTES) for total in totals)
 

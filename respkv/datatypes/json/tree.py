@@ -38,8 +38,9 @@ from respkv.datatypes.json.cells import (
     written_slot,
 )
 from respkv.datatypes.json.containers import Container, Elements, Members, Text
+from respkv.datatypes.json.selectors import is_number
 from respkv.datatypes.json.texts import Json, decode_stored, encode
-from respkv.datatypes.json.totals import is_number, shown_number
+from respkv.datatypes.json.totals import shown_number
 
 TOP_SLOT: Final = b"root"
 NUMBER_BYTES_MAX: Final = 24
