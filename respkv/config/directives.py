@@ -478,12 +478,12 @@ class MemoryUse:
     """Memory."""
 
     maxmemory = Memory("0")
-    """How much memory records may take: new ones that are not in tables yet, and a cache of others. Records that
-    are not in memory are read from disk; whether keys are evicted as well depends on maxmemory-policy. Only
-    collections above 256 elements or 64 MB stay; once they take all of it, commands that add to them return -OOM. If
-    the disk stalls until memory holds twice this much (or 64mb more), writes are refused until it recovers. The names
-    of keys on disk that expire take up to an eighth more (at least 8mb). 0 is no limit. Raise it to answer more reads
-    from memory."""
+    """How much memory indexes and records may take: new records that are not in tables yet, and a cache of others.
+    Records that are not in memory are read from disk; whether keys are evicted as well depends on maxmemory-policy.
+    Only indexes, and collections above 256 elements or 64 MB, stay; once they take all of it, commands that add to them
+    return -OOM. If the disk stalls until memory holds twice this much (or 64mb more), writes are refused until it
+    recovers. The names of keys on disk that expire take up to an eighth more (at least 8mb). 0 is no limit. Raise it to
+    answer more reads from memory."""
     maxmemory_policy = Choice(NO_EVICTION, choices=EVICTION_POLICIES)
     """The policy of the databases that have none of their own. With noeviction, none of their keys is deleted for lack
     of room. Otherwise maxmemory also limits this node's copies of them, in memory and on disk together. Above it keys
@@ -589,8 +589,9 @@ class Reports:
     notify_keyspace_events = EventClasses("", is_shared=True)
     """The events of keys that are published to subscribers: K (as __keyspace@0__:KEY) or E (as __keyevent@0__:EVENT) or
     both, and the classes of events: g (del, expire, rename and the like), $ (strings), l (lists), s (sets), h (hashes),
-    z (sorted sets), t (streams), x (expired), e (evicted) and n (new keys). A stands for all classes but n. Other
-    classes of Redis are accepted, and have no events. Empty: none. While it is set, writes are slower."""
+    z (sorted sets), t (streams), d (JSON documents and Bloom filters), x (expired), e (evicted) and n (new keys). A
+    stands for all classes but n. Other classes of Redis are accepted, and have no events. Empty: none. While it is set,
+    writes are slower."""
     shutdown_timeout = Integer("10", unit="seconds")
     """How long SHUTDOWN, SIGTERM and SIGINT may take to hand over partitions, answer clients and deliver hints.
 

@@ -343,7 +343,7 @@ class Unsupported:
 
 
 REFUSED = {
-    "loadmodule": "respkv cannot load modules: remove the line if no program uses the commands of the module",
+    "loadmodule": "respkv cannot load modules, and has JSON, search and Bloom filters built in: remove the line",
     "sentinel": "this is a file of Redis Sentinel, and nodes fail over without it: start them from the file of Redis",
 }
 """Lines that are refused whatever their arguments are. As in Redis, CONFIG does not know them."""
