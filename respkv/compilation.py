@@ -43,6 +43,7 @@ _HOT_BY_PACKAGE: Final = {
     "scripting": "machine",
     "storage": "log_format log timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes dirty_keys changes cached_rows reference_bits store load_queue tables",
+    "search": "arguments effort documents query_parser requests selection ranking replies",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
     "regions": "entrance waking",
     "coordinator": "routes route_table tallies batches request_stats rpc comparisons deadlines fallbacks replica "
@@ -53,6 +54,7 @@ _HOT_BY_PACKAGE: Final = {
     "pubsub": "subscriptions messages tracking",
     "keyspace": "host strings hashes copying keyspace key_changes undo events limits resets endings room usage sample "
     "rules actor field_values document_texts",
+    "indexing": "documents slices local_index indexes coverage server queries",
     "linearizable": "leadership majority_read",
     "leader": "host reservations script_cache jobs summaries batching executor notifications takeovers internal_names "
     "blocked",
@@ -82,7 +84,7 @@ HOT: Final = (
     *(f"respkv.{package}.{name}" for package, names in _HOT_BY_PACKAGE.items() for name in names.split()),
 )
 """Every module that a plain SET or GET passes through, and those whose classes inherit from theirs, because mypyc
-requires that. Also those that cost idle nodes and the simulator the most.
+requires that. Also those that cost idle nodes, queries and the simulator the most.
 Their constants are marked `Final`, which lets mypyc avoid dictionary look-ups."""
 
 SWITCH: Final = "RESPKV_COMPILED"

@@ -7,7 +7,8 @@ from its beginning to its end.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Generator
+from collections.abc import Generator
+from functools import partial
 from typing import Any, Final
 
 from respkv.databases import shown
@@ -27,10 +28,9 @@ BACKLOG_MAX: Final = 5000
 class Build:
     """One walk, for some indexes of one database."""
 
-    def __init__(self, local: LocalNode, indexes: list[LocalIndex], *, is_wanted: Callable[[LocalIndex], bool]) -> None:
+    def __init__(self, local: LocalNode, indexes: list[LocalIndex]) -> None:
         self._local = local
         self._indexes = indexes
-        self._is_wanted = is_wanted
         self._prefixes = tuple({prefix for index in indexes for prefix in index.definition.prefixes})
         self._turn_share = 0.0
 
@@ -50,11 +50,11 @@ class Build:
 
     def _finish(self, index: LocalIndex, noted_total: int) -> Generator[Step, Any, None]:
         if not index.has_read(noted_total):
-            yield Until(lambda: index.has_read(noted_total) or not self._is_wanted(index), math.inf)
+            yield Until(partial(index.has_read, noted_total), math.inf)
         index.is_built, index.built_share = True, 1.0
 
     def _wanted(self) -> list[LocalIndex]:
-        self._indexes = [index for index in self._indexes if self._is_wanted(index)]
+        self._indexes = [index for index in self._indexes if not index.is_closed]
         return self._indexes
 
     def _walk(self, partition: int) -> Generator[Step, Any, None]:
@@ -88,4 +88,4 @@ class Build:
         """Clients may write faster than it reads, so this waits for what is noted now, and not for a short backlog."""
         if index.backlog > BACKLOG_MAX:
             noted_total = index.noted_total - BACKLOG_MAX // 2
-            yield Until(lambda: index.has_read(noted_total) or not self._is_wanted(index), math.inf)
+            yield Until(partial(index.has_read, noted_total), math.inf)

@@ -70,7 +70,7 @@ class Indexes:
             self.follow_definitions(self._defined)
         return self._current.get(place)
 
-    def is_wanted(self, index: LocalIndex) -> bool:
+    def _is_wanted(self, index: LocalIndex) -> bool:
         return index in self._kept or self._current.get((index.database, index.definition.name)) is index
 
     def covers(self, key: bytes) -> bool:
@@ -124,7 +124,7 @@ class Indexes:
 
     def _on_change(self) -> None:
         had_any, grouped = bool(self._listened), dict[int, list[LocalIndex]]()
-        self._freeing.extend([index.close() for index in self._listened if not self.is_wanted(index)])
+        self._freeing.extend([index.close() for index in self._listened if not self._is_wanted(index)])
         self._listened = [*self._current.values(), *self._kept]
         for index in self._listened:
             grouped.setdefault(index.database, []).append(index)
@@ -142,7 +142,7 @@ class Indexes:
         if unbuilt and not self._is_building:
             self._is_building = True
             together = [index for index in unbuilt if index.database == unbuilt[0].database]
-            build = Build(self._local, together, is_wanted=self.is_wanted)
+            build = Build(self._local, together)
             self._local.operations.start(build.run(), on_done=self._on_built)
 
     def _on_built(self, _: bytes) -> None:

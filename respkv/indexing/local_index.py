@@ -23,7 +23,7 @@ from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.records import FOREVER, hidden_from_ms, is_collection_of, is_visible
 
-SLICE_US: Final = 4000
+SLICE_US = 4000
 KEY_US: Final = 40
 FIELD_US: Final = 10
 BYTES_PER_US: Final = 50
@@ -96,7 +96,8 @@ class LocalIndex:
             self.noted_total += 1
 
     def has_read(self, noted_total: int) -> bool:
-        return self.noted_total - len(self._noted) >= noted_total
+        """Return whether it has read that many noted keys, or never will."""
+        return self.noted_total - len(self._noted) >= noted_total or self.is_closed
 
     def lead(self, partitions: frozenset[int]) -> None:
         self.rows.lead(partitions)

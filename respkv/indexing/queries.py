@@ -29,10 +29,10 @@ from respkv.search.results import SPARE_MAX, Found, Hit, add_statistics, merge
 from respkv.transport.rpc_methods import RpcMethod
 from respkv.transport.steps import Lead, Step, Steps
 
-SPARES: Final = (2, 64, SPARE_MAX, SPARE_MAX)
+SPARES: tuple[int, ...] = (2, 64, SPARE_MAX, SPARE_MAX)
 """How many spare hits each attempt asks for."""
 CHECKED_AT_ONCE: Final = 200
-CHECKED_FIRST: Final = 16
+CHECKED_FIRST = 16
 CHECKED_BYTES: Final = 2 << 20
 """Documents are read in rounds of about this size, as far as those before them tell."""
 CHECKED_PER_SLICE: Final = 64

@@ -40,6 +40,7 @@ from respkv.repair.local_node import LocalNode
 from respkv.search.effort import Sliced
 from respkv.search.requests import parse_aggregate, parse_search
 from respkv.transport.steps import Pause, Result, Step, Steps, Until
+from respkv.transport.turn import Turn
 
 STEADY_TIMEOUTS: Final = 5
 """How long rule 3 holds after the routes have changed, in units of `request-timeout`."""
@@ -90,7 +91,7 @@ class IndexServer:
         give_up_at = self._turn.now + QUERY_TIMEOUTS * self._local.coordinator.request_timeout_s
         partitions, is_led = self._check_share(question)
         index = self._index_for(question)
-        work = _work_for(name, question, index, partitions=partitions, now_ms=lambda: self._turn.wall_ms)
+        work = _work_for(name, question, index, partitions=partitions, turn=self._turn)
         if not index.is_built:
             yield from self._wait_for_build(index, is_status=name == STATUS.name, takes_stale=question.takes_stale)
         if index.is_built:
@@ -166,23 +167,23 @@ class IndexServer:
         noted_total = index.noted_total
         if index.has_read(noted_total):
             return
-        if not (yield Until(lambda: index.has_read(noted_total) or not self._indexes.is_wanted(index), give_up_at)):
+        if not (yield Until(partial(index.has_read, noted_total), give_up_at)):
             name = as_text(index.definition.name)
             raise self._refusal(f"has yet to add {index.backlog} keys to the index '{name}'. Try again later", LOADING)
 
 
 def _work_for(
-    name: str, question: Question, index: LocalIndex, *, partitions: frozenset[int], now_ms: Callable[[], int]
+    name: str, question: Question, index: LocalIndex, *, partitions: frozenset[int], turn: Turn
 ) -> Sliced[bytes]:
     """Nothing of it runs before its first slice."""
     rows, definition = index.rows, index.definition
     if index.is_closed:
         raise NoQuorumError(f"the index '{as_text(definition.name)}' was dropped on a node")
     if name == STATUS.name:
-        return STATUS.encode_answer(Status(rows.statistics(partitions, now_ms()), index.built_share))
+        return STATUS.encode_answer(Status(rows.statistics(partitions, turn.wall_ms), index.built_share))
     if name == REDUCE.name:
         aggregation = parse_aggregate(definition, question.words)
-        return REDUCE.encode_answer((yield from rows.reduce(aggregation, partitions=partitions, now_ms=now_ms())))
+        return REDUCE.encode_answer((yield from rows.reduce(aggregation, partitions=partitions, now_ms=turn.wall_ms)))
     search = (
         parse_aggregate(definition, question.words).search
         if name == GATHER.name
@@ -190,5 +191,5 @@ def _work_for(
     )
     if search.query.nearest is not None:
         search.query.nearest += question.spare
-    found = yield from rows.find(search, partitions=partitions, now_ms=now_ms(), count=question.count)
+    found = yield from rows.find(search, partitions=partitions, now_ms=turn.wall_ms, count=question.count)
     return FIND.encode_answer(found)

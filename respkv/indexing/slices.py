@@ -13,7 +13,7 @@ from respkv.transport.steps import Result, Step
 from respkv.transport.turn import Turn
 
 T = TypeVar("T")
-TURN_COST_MAX: Final = 6
+TURN_COST_MAX = 6
 FULL_COST: Final = 2
 LAST_COST: Final = 1
 """The last slice of some work is shorter on average, and most queries have no other."""

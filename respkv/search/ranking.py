@@ -49,8 +49,12 @@ def find(search: Search, views: list[View], count: int) -> Sliced[Found]:
             if effort.spend(1500):
                 yield
     if search.is_ordered_after_knn:
-        hits = yield from sort_in_slices(hits, lambda hit: hit, effort, key_ns=0)
+        hits = yield from sort_in_slices(hits, _itself, effort, key_ns=0)
     return Found(best.total, hits)
+
+
+def _itself(hit: Hit) -> Hit:
+    return hit
 
 
 def rank_of(

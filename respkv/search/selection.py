@@ -169,7 +169,8 @@ def _entries(postings: Postings, terms: Sequence[bytes], effort: Effort) -> Slic
 
 def _phrase_entries(postings: Postings, node: Phrase, effort: Effort) -> Sliced[Entries | None]:
     """Begin with the rarest word, and keep the places that have each other word at the right distance."""
-    places = sorted(range(len(node.words)), key=lambda place: postings.count(node.words[place]))
+    counts = [postings.count(word) for word in node.words]
+    places = sorted(range(len(counts)), key=counts.__getitem__)
     starts = postings.entries((node.words[places[0]],))
     if starts is None:
         return None

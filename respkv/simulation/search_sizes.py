@@ -22,7 +22,7 @@ SMALL: Final = (
     (segments, "ROWS_MAX", 6),
     (index, "DEAD_ROWS_MIN", 1),
 )
-"""A module, one of its constants, and the value for a seed that has drawn it."""
+"""A module, a constant of it that is not `Final`, since mypyc builds those in, and the value that a seed draws."""
 
 
 @contextmanager
