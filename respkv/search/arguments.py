@@ -46,12 +46,11 @@ class Arguments:
         self.position += 1
         return self._words[self.position - 1]
 
-    def integer(self, option: str, *, least: int = 0, most: int = 10**18) -> int:
+    def integer(self, option: str, *, least: int = 0, most: int = 10**18 - 1) -> int:
         word = self.word(option)
         number = plain_number(word)
         if not least <= number <= most:
-            bounds = f"of at least {least}" if most == 10**18 else f"from {least} to {most}"
-            raise ClientError(f"Bad arguments for {option}: {quoted(word)} is not an integer {bounds}")
+            raise ClientError(f"Bad arguments for {option}: {quoted(word)} is not an integer from {least} to {most}")
         return number
 
     def number(self, option: str, *, most: float = 1e9) -> float:

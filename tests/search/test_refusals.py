@@ -40,6 +40,7 @@ SEARCHES = {
     "blob size (3) does not match index's expected size (4)": "'*=>[KNN 1 @v $v]' PARAMS 2 v abc",
     "Property `nope` not loaded nor in schema": "* SORTBY nope",
     "LIMIT exceeds maximum of 1000000": "* LIMIT 0 2000000",
+    "not an integer from 0 to 999999999999999999": "* LIMIT 9223372036854775807 10",
     "its first 10000 hits": "'*=>[KNN 10001 @v $v]' PARAMS 2 v abcd",
     "Unknown argument `Bad` at position 1": "* Bad",
     "limited to 32 VECTOR_RANGE": "'" + "@v:[VECTOR_RANGE 1 $v]" * 33 + "' PARAMS 2 v abcd",
