@@ -27,7 +27,7 @@ from respkv.archive.storage import Storage
 from respkv.config import shared_config
 from respkv.config.index_definitions import NO_INDEXES
 from respkv.errors import DamageError
-from respkv.moments.notes import Clocks, NodeState, clocks_in, state_in
+from respkv.moments.notes import Clocks, NodeState, clocks_in, flushed_in, state_in
 from respkv.storage.files import make_directory, read_checked, write_atomic
 from respkv.storage.holds import ARCHIVE_HOLD, hold_path
 from respkv.storage.log_format import LOG_CONFIRMED, SEGMENT_HEADER_BYTES
@@ -151,7 +151,7 @@ class Shipper:
             on_stored()
 
     def _read_notes(self, piece: Piece) -> tuple[Clocks, StateNoted]:
-        """Check the records, add their standings to the index, and return the last notes of both kinds."""
+        """Check the records, add their standings and flushes to the index, and return the last notes of both kinds."""
         clocks, state_noted = self.progress.clocks, self.state_noted
         needs_clocks = piece.offset == SEGMENT_HEADER_BYTES
         for kind, body, position in piece.records():
@@ -162,7 +162,13 @@ class Shipper:
             elif kind == LOG_CONFIRMED and clocks.stamp and (state := state_in(kind, body)) is not None:
                 state_noted = StateNoted(position, clocks)
                 self._note_state(state, state_noted)
+            elif kind == LOG_CONFIRMED and clocks.stamp and (databases := flushed_in(kind, body)):
+                self._note_flush(Flush(clocks.stamp, databases, clocks.wall_ms))
         return clocks, state_noted
+
+    def _note_flush(self, flush: Flush) -> None:
+        if flush not in self.index.flushes:
+            self.change_index(lambda index: replace(index, flushes=[*index.flushes, flush][-FLUSHES_MAX:]))
 
     def _note_state(self, state: NodeState, noted: StateNoted) -> None:
         config = shared_config.decode(state.config)

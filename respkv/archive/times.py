@@ -122,4 +122,5 @@ def _notes_around(
 def flushes_in(chains: Iterable[Chain]) -> list[Flush]:
     """Return the last flushes, each with the earliest time at which a node has heard of it."""
     heard = sorted((flush for chain in chains for flush in chain.index.flushes), key=lambda flush: -flush.wall_ms)
-    return sorted({flush.stamp: flush for flush in heard}.values(), key=lambda flush: flush.stamp)
+    earliest = {(flush.stamp, *flush.databases): flush for flush in heard}
+    return sorted(earliest.values(), key=lambda flush: (flush.stamp, flush.wall_ms))

@@ -46,6 +46,10 @@ class Archiving:
         self._state = published.Archive(report.reaches_ms or before.since_ms, is_begun, report.problem)
         self._publish()
 
+    def note_flush(self, database: int) -> None:
+        """Let `respkv archive` list a flush that now begins to delete keys one by one."""
+        self._recorder.note_flush(database)
+
     def _publish(self) -> None:
         self._membership.publish(published.ARCHIVE, published.encode_archive(self._state))
 

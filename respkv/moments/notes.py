@@ -2,6 +2,7 @@
 
     clock   b"c" | the hybrid clock at the end of the turn (u64) | the wall time in unix ms (u64)
     state   b"s" | `NodeState` in msgpack
+    flush   b"f" | a byte for each database, which is 1 if the node now begins to delete its keys one by one
 
 Notes have the kind LOG_CONFIRMED, whose other records have 8 bytes. All earlier releases take a longer body for the
 number of an unknown checkpoint and ignore it, so notes need no format.
@@ -15,6 +16,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from respkv.config import shared_config
+from respkv.databases import DATABASES
 from respkv.errors import DamageError, PeerProtocolError
 from respkv.placement.decoding import decode_ring
 from respkv.storage.log_format import LOG_CONFIRMED
@@ -23,6 +25,7 @@ from respkv.versions.clock import LOGIC_BITS
 _CLOCK: Final = struct.Struct(">cQQ")
 _CLOCK_TAG: Final = b"c"
 _STATE_TAG: Final = b"s"
+_FLUSH_TAG: Final = b"f"
 _CONFIRMATION_BYTES: Final = 8
 
 
@@ -69,6 +72,10 @@ def state_note(state: NodeState) -> tuple[int, bytes]:
     return LOG_CONFIRMED, _STATE_TAG + msgspec.msgpack.encode(state)
 
 
+def flush_note(database: int) -> tuple[int, bytes]:
+    return LOG_CONFIRMED, _FLUSH_TAG + bytes([each == database for each in range(DATABASES)])
+
+
 def is_note(kind: int, body: bytes) -> bool:
     return kind == LOG_CONFIRMED and len(body) > _CONFIRMATION_BYTES
 
@@ -78,6 +85,13 @@ def clocks_in(kind: int, body: bytes) -> Clocks | None:
     if kind != LOG_CONFIRMED or len(body) != _CLOCK.size or not body.startswith(_CLOCK_TAG):
         return None
     return Clocks(*_CLOCK.unpack(body)[1:])
+
+
+def flushed_in(kind: int, body: bytes) -> list[int]:
+    """Return the databases that a flush note names, or none for any other record."""
+    if not is_note(kind, body) or not body.startswith(_FLUSH_TAG):
+        return []
+    return [database for database, is_flushed in enumerate(body[len(_FLUSH_TAG) :]) if is_flushed]
 
 
 def state_in(kind: int, body: bytes) -> NodeState | None:

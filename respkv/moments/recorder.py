@@ -15,7 +15,7 @@ from typing import Final
 
 from respkv.cluster.state import ClusterState
 from respkv.config import shared_config
-from respkv.moments.notes import NodeState, clock_note, moment_of, state_note
+from respkv.moments.notes import NodeState, clock_note, flush_note, moment_of, state_note
 from respkv.transport.turn import Turn
 
 REGULAR_S: Final = 0.5
@@ -60,6 +60,12 @@ class Recorder:
     def note_clocks(self) -> None:
         """Begin the next records with a clock note. The archive needs one at the start of each segment."""
         self._is_clock_due = True
+
+    def note_flush(self, database: int) -> None:
+        """Say that a flush begins which sets no flush stamp. Its deletions look like any others."""
+        if self.users_count:
+            self._turn.log.append(flush_note(database))
+            self._is_clock_due = True
 
     def last_notes(self) -> list[tuple[int, bytes]]:
         """Return what ends the log of a node that stops, so that a moment has all its records."""

@@ -79,5 +79,5 @@ def _serves(hold: Hold, moment: int) -> bool:
         clocks = notes.clocks_in(*record)
         if clocks is not None and clocks.stamp > moment:
             return has_state
-        has_state = has_state or (clocks is None and notes.is_note(*record))
+        has_state = has_state or notes.state_in(*record) is not None
     return False

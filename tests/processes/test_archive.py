@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import shutil
 import signal
+from datetime import datetime, timedelta
 
 import pytest
 
@@ -111,6 +113,27 @@ def test_a_flush_is_undone_and_a_new_cluster_gets_the_data_the_users_and_the_dir
         assert "choose one with --cluster" in capsys.readouterr().err
     finally:
         new.kill()
+
+
+def test_a_flush_that_deletes_key_by_key_is_listed_with_a_time_before_its_first_deletion(tmp_path, capsys):
+    url = tmp_path / "archive"
+    directives = ["--archive-url", str(url), "--scan-scope", "primary"]
+    with running_cluster(tmp_path / "nodes", count=2, directives=directives) as cluster:
+        node = cluster[0]
+        assert node.ask("CONFIG", "SET", "db1-consistency", "linearizable") == b"OK"
+        wait_archived(cluster)
+        for number in range(2):
+            with node.client(db=number) as client:
+                client.mset(dict.fromkeys(range(50), 1))
+        wait_archived(cluster)
+        assert node.ask("FLUSHALL") == b"OK"
+        wait_archived(cluster)
+    assert respkv("archive", url) == 0
+    flushes = re.findall(r"(.+): flush of (.+)", capsys.readouterr().out)
+    assert [flushed for _, flushed in flushes][:2] == ["database 1", "database 0"]
+    just_before = datetime.fromisoformat(flushes[0][0]) - timedelta(milliseconds=1)
+    assert respkv("archive", url, "--rdb", tmp_path / "before.rdb", "--at", just_before.isoformat()) == 0
+    assert "100 keys saved" in capsys.readouterr().out
 
 
 def test_the_archive_outlives_kills_and_a_folder_that_is_away_and_never_fills_the_disk(tmp_path, capsys):

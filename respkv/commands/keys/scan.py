@@ -210,6 +210,7 @@ def _flush_keys(request: Request, databases: Sequence[int]) -> Steps:
     pending = dict.fromkeys(spread_in_scope(request), 0)
     if 0 in databases and cluster.is_spread and len(pending) < cluster.ring.size:
         # A flush stamp removes everything. To remove a part of the keys, delete each of them.
+        request.context.archiving.note_flush(0)
         walk = Walk(request)
         while pending:
             pieces = yield from walk.next_pieces(pending, limit=FLUSHED_PER_WRITE)
@@ -234,6 +235,7 @@ def _empty_linearizable(request: Request, databases: Sequence[int]) -> Generator
 def _delete_all(request: Request, prefix: bytes) -> Generator[Step, Any, None]:
     """Delete the keys of a linearizable database through its leader. A flush stamp is no decided write."""
     yield from pass_barrier(prefix)
+    request.context.archiving.note_flush(database_of(prefix))
     walk, pending = Walk(request), dict.fromkeys(request.context.store.layout.partitions_behind(prefix), 0)
     while pending:
         pieces = yield from walk.next_pieces(pending, limit=FLUSHED_PER_WRITE)
