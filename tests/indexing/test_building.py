@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from respkv.indexing.indexes import Indexes
+from respkv.indexing.building import Build
 from tests.support.harness import World
 from tests.support.script import ask, play
 
@@ -34,13 +34,13 @@ def test_a_node_that_cannot_import_numpy_serves_on_and_tells_queries_why(monkeyp
 @pytest.mark.slow
 @pytest.mark.parametrize("others", [1, 2000])
 def test_many_indexes_without_documents_are_built_in_short_turns(monkeypatch, others):
-    world, visits, is_wanted = World(1, ring_size=1024), Counter(), Indexes.is_wanted
+    world, visits, wanted = World(1, ring_size=1024), Counter(), Build._wanted
 
-    def counted(indexes, index):
-        visits[world.nodes[0].context.turn.number] += 1
-        return is_wanted(indexes, index)
+    def counted(build):
+        visits[world.nodes[0].context.turn.number] += len(indexes := wanted(build))
+        return indexes
 
-    monkeypatch.setattr(Indexes, "is_wanted", counted)
+    monkeypatch.setattr(Build, "_wanted", counted)
     ask(world.connect(), "MSET" + "".join(f" other{number} x" for number in range(others)))
     ask(world.connect(), *[f"FT.CREATE i{number} PREFIX 1 p: SCHEMA t TAG" for number in range(50)])
     world.run(1)
