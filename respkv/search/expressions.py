@@ -27,7 +27,7 @@ WORK_BYTES_MAX: Final = 4 << 20
 """Of all texts that the functions of one expression take for one row."""
 
 _token: Final = re.compile(
-    rb"""\s*+((?:\d++\.?\d*+|\.\d++)(?:[eE][-+]?\d++)?|[@$]?%b|"(?:[^"\\]++|\\[\s\S])*+"|'(?:[^'\\]++|\\[\s\S])*+'"""
+    rb"""\s*+((?:\d++\.?\d*+|\.\d++)(?:[eE][-+]?\d++)?|[@$]?%b|"(?>(?:[^"\\]++|\\[\s\S])*)"|'(?>(?:[^'\\]++|\\[\s\S])*)'"""
     rb"|[=!<>]=|&&|\|\||[-+*/%%^<>!(),])" % WORD
 ).match
 _LEVELS: Final = (

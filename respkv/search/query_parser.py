@@ -51,14 +51,14 @@ DISTANCES_MAX: Final = 8
 VECTOR_RANGES_MAX: Final = 32
 _CLAUSE_BYTES_MAX: Final = 32 * 1024
 
-_QUOTED: Final = rb""""(?:[^"\\]++|\\[\s\S])*+"|'(?:[^'\\]++|\\[\s\S])*+'"""
-_blanks: Final = re.compile(rb"(?:[\x00-\x20\x7f!#&+,./;<>?^`]++|=(?!>))*+").match
+_QUOTED: Final = rb""""(?>(?:[^"\\]++|\\[\s\S])*)"|'(?>(?:[^'\\]++|\\[\s\S])*)'"""
+_blanks: Final = re.compile(rb"(?>(?:[\x00-\x20\x7f!#&+,./;<>?^`]++|=(?!>))*)").match
 _word: Final = re.compile(rb"(\*?)(\$?)(%b)(\*?)" % WORD).match
 _phrase: Final = re.compile(_QUOTED).match
-_fields: Final = re.compile(rb"@(%b(?:\|%b)*+)\s*+(:|[=!<>]=|[<>])\s*+" % (WORD, WORD)).match
+_fields: Final = re.compile(rb"@(%b(?>(?:\|%b)*))\s*+(:|[=!<>]=|[<>])\s*+" % (WORD, WORD)).match
 _names: Final = re.compile(WORD).findall
 _missing: Final = re.compile(rb"ismissing\s*+\(\s*+@(%b)\s*+\)" % WORD, re.IGNORECASE).match
-_tag: Final = re.compile(rb"\s*+(?:(%b)\s*+|((?:[^|{}\\]++|\\[\s\S])*+))([|}])" % _QUOTED).match
+_tag: Final = re.compile(rb"\s*+(?:(%b)\s*+|((?>(?:[^|{}\\]++|\\[\s\S])*)))([|}])" % _QUOTED).match
 _bracket: Final = re.compile(rb"\[([^\]]*+)\]").match
 _operand: Final = re.compile(rb"[^\s()|]++").match
 _bounds: Final = re.compile(rb"\(\s*+[^\s,(]*+|[^\s,(]++").findall

@@ -16,7 +16,7 @@ from respkv.search.definitions import Field, lowered
 
 SEPARATORS: Final = bytes(range(33)) + b"\x7f!\"#$%&'()*+,-./:;<=>?@[]^`{|}~"
 """All of ASCII but letters, digits, the underscore and the backslash."""
-WORD: Final = rb"(?:[^%b\\]++|\\[\s\S])++" % re.escape(SEPARATORS)
+WORD: Final = rb"(?>(?:[^%b\\]++|\\[\s\S])+)" % re.escape(SEPARATORS)
 STEM_BYTES: Final = range(4, 65)
 """Shorter words have no stem, as in Redis."""
 
