@@ -5,7 +5,7 @@ Rule 2: The leader is asked first, because it has run every acknowledged write o
 is asked while the leader lacks hinted writes, or if it refuses. A fallback and a replica that still copies never are.
 Rule 3: If a partition gets no answer in time, the query fails. A reply is never partial.
 Rule 4: A linearizable database has no hints, so nothing tells which writes another replica has missed. Its leader is
-passed over only if it gives no answer, or lacks the index.
+passed over only if it gives no answer, lacks the index, or has returned while another replica is known to lack nothing.
 Rule 5: If all replicas lack hinted writes, the query waits a little for the hints, and then takes what they have. Later
 queries do not wait again while that lasts.
 """
@@ -100,7 +100,7 @@ class Coverage:
             if method is not STATUS and any(node in stale and refused[node].code == BEHIND for node in shares):
                 self._stale_at = local.turn.now
             questions = {
-                node: replace(question, epoch=epoch, partitions=share, takes_stale=is_decided or node in stale)
+                node: replace(question, epoch=epoch, partitions=share, takes_stale=node in stale)
                 for node, share in shares.items()
             }
             missing: set[int] = set()
@@ -130,7 +130,12 @@ class Coverage:
     def _next_round(self, missing: set[int], refused: dict[NodeId, ClientError], *, is_decided: bool) -> Shares:
         """A node refuses with NOQUORUM while it has another ring or definition, which lasts only for a moment."""
         last = [node for node, error in refused.items() if not (is_decided and error.code == NoQuorumError.code)]
-        return choose(self._local.table, sorted(missing), behind=self._behind(is_decided=is_decided), refused=last)
+        table, behind = self._local.table, self._behind(is_decided=is_decided)
+        shares = choose(table, sorted(missing), behind=behind, refused=last)
+        if is_decided and all(node in refused and refused[node].code == BEHIND for node in shares):
+            last = [node for node in last if refused[node].code != BEHIND]
+            shares = choose(table, sorted(missing), behind=behind, refused=last)
+        return shares
 
     def _first_round(self, partitions: range, *, is_decided: bool) -> Shares:
         table, behind = self._local.table, self._behind(is_decided=is_decided)

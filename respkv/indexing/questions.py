@@ -34,7 +34,7 @@ class Question(msgspec.Struct, array_like=True):
     partitions: bytes
     """A bit for each, from the lowest bit of the first byte on."""
     takes_stale: bool
-    """Whether the node is to answer even if it lacks hinted writes, because no other replica does."""
+    """Whether the node is to answer even if it may lack writes, because no other replica does."""
     words: list[bytes]
     """Those of the command, behind the name of the index."""
     count: Annotated[int, msgspec.Meta(ge=0)]

@@ -6,6 +6,7 @@ Rule 2: Before it answers, the index has read every change that the store had wh
 Rule 3: A node that has not led all these partitions for a while may lack writes that are acknowledged, but still on
 their way. So it first asks the other nodes for their hints. Each answer comes behind all that its node has sent before.
 A node that has just started serves once it has a quorum, so its hints may also be on a member that it has yet to meet.
+Rule 4: A linearizable database has no hints. Its replica has all decided writes once it was compared with a majority.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from contextlib import closing
 from functools import partial
 from typing import Any, Final
 
+from respkv.cluster import published
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.rpc import is_error
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, as_text
@@ -86,18 +88,30 @@ class IndexServer:
             return False
         return not local.table.ring.active <= self._met.union(peers)
 
+    def _may_lack_decided_writes(self, partition: int) -> bool:
+        """Rule 4. Without anti-entropy, waiting would not help."""
+        local = self._local
+        replicas = local.table.primaries(partition)
+        told = local.membership.application_value(local.me, published.UNCOMPARED)
+        compared = [node for node in replicas if node == local.me or not published.names(told, node)]
+        return 2 * len(compared) <= len(replicas) and local.cluster.settings.anti_entropy_interval > 0
+
     def answer(self, name: str, question: Question) -> Steps:
         """Return the answer to one of the RPCs in `questions`."""
         give_up_at = self._turn.now + QUERY_TIMEOUTS * self._local.coordinator.request_timeout_s
         partitions, is_led = self._check_share(question)
         index = self._index_for(question)
         work = _work_for(name, question, index, partitions=partitions, turn=self._turn)
+        is_decided = question.database in self._local.cluster.ring.linearizable
+        takes_stale = question.takes_stale or is_decided
+        if is_decided and not question.takes_stale and self._may_lack_decided_writes(min(partitions, default=0)):
+            raise self._refusal("may lack decided writes", BEHIND)
         if not index.is_built:
-            yield from self._wait_for_build(index, is_status=name == STATUS.name, takes_stale=question.takes_stale)
+            yield from self._wait_for_build(index, is_status=name == STATUS.name, takes_stale=takes_stale)
         if index.is_built:
             steady_at = self._changed_at + STEADY_TIMEOUTS * self._local.coordinator.request_timeout_s
             if not is_led or self._turn.now < steady_at:
-                yield from self._wait_for_peers(takes_stale=question.takes_stale)
+                yield from self._wait_for_peers(takes_stale=takes_stale)
             yield from self._wait_for_index(index, give_up_at=give_up_at)
         with closing(work):
             answer = yield from self._slices.run(work, give_up_at=give_up_at)

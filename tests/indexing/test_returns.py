@@ -47,6 +47,25 @@ def test_hints_of_other_databases_do_not_turn_a_query_from_the_leader_of_a_linea
     assert scene.ask(leader, COUNT) == [[2]]
 
 
+@pytest.mark.parametrize("is_third_away", [False, True])
+def test_the_leader_of_a_linearizable_database_does_not_answer_before_it_has_what_it_missed(is_third_away):
+    """It leads as soon as it is back, and reads each key from a majority. Its index only follows its own store."""
+    scene = Scene(linearizable=3, directives={"request-timeout": "4000"})
+    leader, second, third = (each.index for each in scene.world.primaries(linearizable_prefix(3)))
+    assert scene.ask(second, "SELECT 3", "FT.CREATE i SCHEMA t TAG") == [b"OK", b"OK"]
+    scene.run(2.0)
+    stop_in_order(scene, leader)
+    assert scene.ask(second, *[f"HSET k{number} t a" for number in range(20)]) == [1] * 20
+    scene.run(1.0)
+    scene.process(leader).start()
+    scene.run(0.2)
+    if is_third_away:
+        stop_in_order(scene, third, seconds=0.0)
+    for step in range(20):
+        assert scene.ask(second, f"HSET new{step} t a", COUNT) == [1, [21 + step]]
+        scene.run(0.1)
+
+
 @pytest.mark.parametrize("seed", [1, 2])
 def test_a_node_does_not_answer_before_it_has_met_the_node_that_holds_its_hints(seed):
     """It serves once it has a quorum. The other replicas lack hints too, because it sends its last writes again."""
