@@ -82,7 +82,8 @@ class LocalIndex:
 
     @property
     def memory_bytes(self) -> int:
-        return self.rows.memory_bytes + NOTE_BYTES * (len(self._noted) + len(self._timers))
+        """What counts for `maxmemory`. A compaction frees memory, so it must not evict keys or refuse writes."""
+        return self.rows.lasting_bytes + NOTE_BYTES * (len(self._noted) + len(self._timers))
 
     def follow(self, partition: int, key: bytes, record: bytes) -> None:
         """Note a key that has one of the prefixes, unless it neither is nor was a document."""

@@ -116,6 +116,14 @@ class Index:
             self._suspects = dict.fromkeys(self._segments)
 
     @property
+    def lasting_bytes(self) -> int:
+        """The part of `memory_bytes` that is left when the present compaction is done. Until then, rows exist twice."""
+        leaving = sum([segment.memory_bytes for segment, _ in self._retired])
+        if self._compaction:
+            leaving += self._segments[self._compaction[0]].dead_bytes
+        return self.memory_bytes - leaving
+
+    @property
     def needs_tidy(self) -> bool:
         """It also becomes true when a query ends that has held a compacted segment."""
         can_release = bool(self._retired) and not self._retired[0][0].readers

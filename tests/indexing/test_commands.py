@@ -203,6 +203,26 @@ def test_a_cache_evicts_so_that_keys_and_indexes_fit_together():
 
 
 @pytest.mark.slow
+def test_the_copies_that_compaction_makes_neither_evict_keys_nor_refuse_writes():
+    world = World(1, maxmemory="6mb", maxmemory_policy="allkeys-random")
+    client, store = world.connect(), world.nodes[0].context.store
+    vectors = "".join(f" v AS v{number} VECTOR FLAT 6 TYPE FLOAT32 DIM 1024 DISTANCE_METRIC L2" for number in range(3))
+    play(world, f"0 FT.CREATE cache SCHEMA{vectors} -> OK")
+    counted, count_indexes = [], store.elements.count_indexes
+
+    def count(index_bytes, **options):
+        counted.append(index_bytes)
+        count_indexes(index_bytes, **options)
+
+    store.elements.count_indexes = count
+    for batch in range(60):
+        assert ask(client, *[f"HSET k{batch}:{number} v {'x' * 4096}" for number in range(10)]) == [1] * 10
+        world.run(0.1)
+    # Keys take a quarter of the memory.
+    assert 4 << 20 < max(counted) < 5.5 * (1 << 20)
+
+
+@pytest.mark.slow
 def test_a_node_that_leads_all_hits_reads_them_over_many_turns(monkeypatch):
     world, count = World(1), 1500
     client, reads = world.connect(), Counter()
