@@ -80,8 +80,8 @@ class Coverage:
         self._table: RouteTable | None = None
         self._plans: dict[tuple[range, frozenset[NodeId]], Shares] = {}
         """The first rounds under that table."""
-        self._stale_at = -math.inf
-        """When a query has last given up waiting for hints."""
+        self._stale_at = {False: -math.inf, True: -math.inf}
+        """When a query has last given up waiting for hints, and one of a linearizable database for a comparison."""
 
     def ask(
         self, method: RpcMethod[Question, Answer], question: Question, partitions: range
@@ -93,12 +93,12 @@ class Coverage:
         refused: dict[NodeId, ClientError] = {}
         is_decided = question.database in local.cluster.ring.linearizable
         shares = self._first_round(partitions, is_decided=is_decided)
-        waits = method is not STATUS and local.turn.now > self._stale_at + timeout_s
+        waits = method is not STATUS and local.turn.now > self._stale_at[is_decided] + timeout_s
         stale_from = local.turn.now + waits * HINTS_TIMEOUTS * timeout_s
         while True:
             epoch, stale = local.table.whole.epoch, refused if local.turn.now >= stale_from else ()
             if method is not STATUS and any(node in stale and refused[node].code == BEHIND for node in shares):
-                self._stale_at = local.turn.now
+                self._stale_at[is_decided] = local.turn.now
             questions = {
                 node: replace(question, epoch=epoch, partitions=share, takes_stale=node in stale)
                 for node, share in shares.items()
