@@ -83,9 +83,11 @@ class Value:
         return {self.tag: {NUMBER: FIRST_NUMBER, LIST: elements, **members}}
 
     def note_sent(self, request: Request) -> None:
+        """Another client may have read the box before this reply, and written into it."""
         self.request = request
         for each in self.inside:
-            each.note_sent(request)
+            if each.came_with_box:
+                each.note_sent(request)
 
     def path(self) -> str:
         """Return the path of the members of a box."""
