@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import random
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
@@ -93,6 +94,8 @@ class Disk:
         """Those that get what is logged."""
         self._identity = DirectoryIdentity(lock_inode=1, birth_ns=0)
         self._incarnation = 0
+        self._saves: deque[tuple[str, bytes]] = deque()
+        """Small files are saved in order, as on a real node."""
         self._sync_wanted = 0
         self._is_syncing = False
 
@@ -115,6 +118,7 @@ class Disk:
     def crash(self, *, power_lost: bool) -> None:
         """Keep what is left after the death of the process, or after a power cut."""
         self._incarnation += 1
+        self._saves.clear()
         self._sync_wanted, self._is_syncing = 0, False
         self._write_out(self._rng.randint(0, len(self._unwritten)))
         self._unwritten.clear()
@@ -160,6 +164,7 @@ class Disk:
         self.tables, self._visible, self.files = dict(copy.tables), dict(copy.tables), dict(copy.files)
         self.synced = self.end
         self._incarnation += 1
+        self._saves.clear()
         inode = copy.identity.lock_inode + (not reuses_inode)
         self._identity = DirectoryIdentity(lock_inode=inode, birth_ns=self._incarnation)
         if self.files and copies.is_copy(saved=copy.identity, present=self._identity):
@@ -198,8 +203,9 @@ class Disk:
             self._later(self.read_s, self._load, token, keys)
         for token, partition, first_hash, limit in departures.scans:
             self._later(self.read_s, self._scan, token, partition, first_hash, limit)
-        for name, data in departures.saves:
-            self._later(self.sync_s, self._save, name, data)
+        for save in departures.saves:
+            self._saves.append(save)
+            self._later(self.sync_s, self._save)
         if departures.purge_below is not None:
             self._purge(departures.purge_below)
         if departures.freeze is not None:
@@ -226,7 +232,8 @@ class Disk:
         if self._sync_wanted:
             self._begin_sync()
 
-    def _save(self, name: str, data: bytes) -> None:
+    def _save(self) -> None:
+        name, data = self._saves.popleft()
         self.files[name] = data
         self._report((turns.SAVED, name))
 

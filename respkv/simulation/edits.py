@@ -53,7 +53,8 @@ class Edits(Programs):
     def _edit(self) -> Program:
         world, rng = self.world, self.rng
         while (yield self.pause(CHANGES)) is None and not self.is_over:
-            if not (exposed := self.exposed()):
+            # Edits count only on a member.
+            if not (exposed := [each for each in self.exposed() if each.node and each.node.cluster.is_founded]):
                 continue
             process, (name, value), began = rng.choice(exposed), self._draw(), world.schedule.now
             incarnation, down_s = process.incarnation, rng.uniform(*DOWN_S)
