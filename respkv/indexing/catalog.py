@@ -9,7 +9,7 @@ from respkv.cluster import published
 from respkv.config import index_definitions, shared_config
 from respkv.config.index_definitions import INDEXES_MAX, Entry, Words
 from respkv.config.shared_config import SharedConfig
-from respkv.errors import ClientError, as_text
+from respkv.errors import ClientError, NoQuorumError, as_text
 from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
 from respkv.search.definitions import Definition, parse_definition
@@ -58,8 +58,14 @@ class Catalog:
     def entries_in(self, databases: Container[int]) -> list[Entry]:
         return [entry for entry in self._local.cluster.config.indexes.defined() if entry.database in databases]
 
+    def check_cluster(self) -> None:
+        """Raise NoQuorumError if this node cannot know which indexes exist."""
+        if not (self._local.cluster.is_founded and self._local.cluster.config.settings):
+            raise NoQuorumError("this node belongs to no cluster yet (RESPKV STATUS says why); nothing was done")
+
     def find(self, place: Place) -> Definition:
         """Raises ClientError."""
+        self.check_cluster()
         words = self.defined.get(place)
         if words is None:
             raise NoIndexError(place[1])

@@ -100,6 +100,8 @@ def _check_outcome(world: World, story: Story, query: Request) -> Iterator[str]:
         return
     if last.region != query.region and world.scenario.faults:
         return
+    if world.scenario.newcomers and "this node belongs to no cluster yet" in str(query.reply):
+        return
     if last.words[0] != b"FT.CREATE":
         if query.outcome is Outcome.DONE:
             yield f"an index answers after {last}"

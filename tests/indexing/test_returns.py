@@ -3,7 +3,7 @@
 import pytest
 
 from respkv.databases import linearizable_prefix
-from tests.simulation.scene import Scene
+from tests.simulation.scene import Scene, both_ways
 
 pytestmark = pytest.mark.slow
 
@@ -91,3 +91,14 @@ def test_only_the_first_query_waits_for_a_member_that_stays_away():
     assert first == second == [[1]]
     assert first_s < 0.7
     assert second_s < 0.05
+
+
+def test_a_node_without_a_cluster_does_not_deny_that_an_index_exists():
+    scene = Scene(nodes=4, newcomers=1)
+    assert scene.ask(0, "FT.CREATE i SCHEMA t TAG") == [b"OK"]
+    scene.cut(*both_ways(3, 0, 1, 2))
+    scene.process(3).start()
+    for line in (COUNT, "FT.INFO i", "FT._LIST", "FT.DROPINDEX i"):
+        client = scene.send(3, line)
+        scene.wait_until(lambda client=client: not client.waiting)
+        assert "belongs to no cluster yet" in str(client.replies)

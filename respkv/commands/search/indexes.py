@@ -40,7 +40,9 @@ def info(request: Request) -> Steps:
 @search_command("FT._LIST", flags="readonly", since="2.0.0", tips="nondeterministic_output_order")
 def list_indexes(request: Request) -> bytes:
     """Returns the names of the indexes of the database."""
-    entries = request.context.indexing.catalog.entries_in([database_of(request.prefix)])
+    catalog = request.context.indexing.catalog
+    catalog.check_cluster()
+    entries = catalog.entries_in([database_of(request.prefix)])
     return set_of([bulk(entry.name) for entry in entries], request.resp)
 
 
