@@ -1,4 +1,4 @@
-"""Runs long work in slices, a few in each turn, however many queries there are. Pure."""
+"""Runs long work in slices, one in each turn, however many queries there are. Pure."""
 
 from __future__ import annotations
 
@@ -14,9 +14,7 @@ from respkv.transport.turn import Turn
 
 T = TypeVar("T")
 TURN_COST_MAX = 6
-FULL_COST: Final = 2
-LAST_COST: Final = 1
-"""The last slice of some work is shorter on average, and most queries have no other."""
+"""A turn has so many last slices, which are short on average and all that most queries have. Any other one ends it."""
 BEGUN_MAX: Final = 8
 """So many pieces of work take turns. Later ones wait, because each holds memory once it has begun."""
 WAITING_MAX: Final = 10_000
@@ -43,13 +41,13 @@ class Slices:
                 yield next_slice
                 if self._turn.now > give_up_at:
                     raise OverloadedError("the query has taken too long on this node (request-timeout)")
-            self._cost += LAST_COST
+            self._cost += 1
             try:
                 next(work)
             except StopIteration as stop:
                 result: T = stop.value
                 return result
-            self._cost += FULL_COST - LAST_COST
+            self._cost = TURN_COST_MAX
             place = BEGUN_MAX
 
     def _has_room(self) -> bool:
