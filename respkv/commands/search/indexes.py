@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Generator
+from functools import partial
 from typing import Any, Final
 
 from respkv import formats
-from respkv.commands.search.queries import begin_query, check_rights, named_index, search_command
+from respkv.commands.search.queries import begin_query, check_rights, named_index
 from respkv.databases import database_of
 from respkv.engine.context import Request
+from respkv.engine.declare import command
 from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.engine.spec import BOTH, READ
 from respkv.errors import SyntaxProblemError
@@ -17,9 +19,10 @@ from respkv.search.definitions import Definition, parse_definition
 from respkv.transport.steps import Step, Steps
 
 DELETED_PER_ROUND: Final = 250
+_index_command = partial(command, group="search", waits=True, covers_cluster=True)
 
 
-@search_command("FT.CREATE index definition ...", flags="write denyoom", since="1.0.0", needs=formats.SEARCH)
+@_index_command("FT.CREATE index definition ...", flags="write denyoom", since="1.0.0", needs=formats.SEARCH)
 def create(request: Request) -> Steps:
     """Creates an index of the hashes or JSON documents whose keys have certain prefixes."""
     context, name, words = request.context, request.words[1], tuple(request.words[2:])
@@ -30,14 +33,14 @@ def create(request: Request) -> Steps:
     return (yield from context.indexing.catalog.create(place, words))
 
 
-@search_command("FT.INFO index", flags="readonly", since="1.0.0", tips="nondeterministic_output")
+@_index_command("FT.INFO index", flags="readonly", since="1.0.0", tips="nondeterministic_output")
 def info(request: Request) -> Steps:
     """Returns the definition of an index, and how many documents it has."""
     queries, target = yield from begin_query(request, named_index(request))
     return (yield from queries.info(target, resp=request.resp))
 
 
-@search_command("FT._LIST", flags="readonly", since="2.0.0", tips="nondeterministic_output_order")
+@_index_command("FT._LIST", flags="readonly", since="2.0.0", tips="nondeterministic_output_order")
 def list_indexes(request: Request) -> bytes:
     """Returns the names of the indexes of the database."""
     catalog = request.context.indexing.catalog
@@ -46,13 +49,13 @@ def list_indexes(request: Request) -> bytes:
     return set_of([bulk(entry.name) for entry in entries], request.resp)
 
 
-@search_command("FT.DROPINDEX index [DD]", flags="write", since="2.0.0", categories="dangerous")
+@_index_command("FT.DROPINDEX index [DD]", flags="write", since="2.0.0", categories="dangerous")
 def drop_index(request: Request) -> Steps:
     """Deletes an index. With DD, it first deletes the documents in it."""
     return _drop(request, deletes_keys=_has_option(request, b"DD"))
 
 
-@search_command("FT.DROP index [KEEPDOCS]", flags="write", since="1.0.0", categories="dangerous")
+@_index_command("FT.DROP index [KEEPDOCS]", flags="write", since="1.0.0", categories="dangerous")
 def drop(request: Request) -> Steps:
     """Deletes an index, and the documents in it unless KEEPDOCS is given."""
     return _drop(request, deletes_keys=not _has_option(request, b"KEEPDOCS"))

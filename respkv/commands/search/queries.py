@@ -20,7 +20,9 @@ from respkv.transport.steps import Step, Steps
 if TYPE_CHECKING:
     from respkv.indexing.queries import Queries
 
-search_command = partial(command, group="search", waits=True, covers_cluster=True)
+_query_command = partial(
+    command, group="search", flags="readonly", tips="nondeterministic_output_order", waits=True, covers_cluster=True
+)
 
 
 def check_rights(request: Request, definition: Definition, access: str) -> None:
@@ -45,18 +47,14 @@ def begin_query(request: Request, definition: Definition) -> Generator[Step, Any
     return queries, Target(database_of(request.prefix), definition, digest, partitions, context.limits.budget())
 
 
-@search_command(
-    "FT.SEARCH index query [option ...]", flags="readonly", since="1.0.0", tips="nondeterministic_output_order"
-)
+@_query_command("FT.SEARCH index query [option ...]", since="1.0.0")
 def search(request: Request) -> Steps:
     """Returns the documents that match a query."""
     queries, target = yield from begin_query(request, named_index(request))
     return (yield from queries.search(target, request.words[2:], resp=request.resp))
 
 
-@search_command(
-    "FT.AGGREGATE index query [step ...]", flags="readonly", since="1.1.0", tips="nondeterministic_output_order"
-)
+@_query_command("FT.AGGREGATE index query [step ...]", since="1.1.0")
 def aggregate(request: Request) -> Steps:
     """Groups, computes and sorts the values of the documents that match a query."""
     queries, target = yield from begin_query(request, named_index(request))
