@@ -40,10 +40,10 @@ def test_hints_of_other_databases_do_not_turn_a_query_from_the_leader_of_a_linea
     scene.wait_for_rest()
     scene.cut((third, leader), breaks=True)
     scene.run(1.0)
-    assert scene.ask(third, *[f"SET k{number} {'x' * 1000}" for number in range(50)]) == [b"OK"] * 50
+    assert scene.ask(third, *[f"SET k{number} {'x' * 1000}" for number in range(200)]) == [b"OK"] * 200
     scene.mend((third, leader), breaks=True)
     scene.run(3.0)
-    assert scene.node(third).hints.rows
+    assert scene.node(leader).live.behind() == {scene.process(leader).me}
     assert scene.ask(leader, COUNT) == [[2]]
 
 

@@ -198,7 +198,10 @@ async def test_a_freeze_leaves_memory_after_it_was_written(tmp_path: Path) -> No
         run.obey(freeze=freeze)
         del freeze
         await run.inbox.wait_for(WRITTEN_OUT)
-        await trio.testing.wait_all_tasks_blocked()
+        # A thread reports that, so the task may not have gone on yet.
+        with trio.fail_after(30):
+            while not run.disk.is_quiet:  # noqa: ASYNC110 - no event tells
+                await trio.sleep(0.01)
         assert is_there() is None
 
 
