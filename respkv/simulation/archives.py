@@ -19,6 +19,7 @@ from respkv.simulation.disk import Hold
 from respkv.simulation.holds import build_share
 from respkv.simulation.process import Process
 from respkv.simulation.world import World
+from respkv.versions.clock import LOGIC_BITS
 
 
 class Archive:
@@ -48,8 +49,11 @@ class Archive:
             process.deliver((turns.THREAD_ENDED, process.node.recorder.note_state))
 
     def now(self) -> int:
-        """Return the first moment that includes all that the nodes have done so far."""
-        stamps = [node.clock.last for _, node in self._world.nodes()]
+        """Return the first moment that includes all that the nodes have done so far, and what has expired."""
+        running = self._world.nodes()
+        stamps = [node.clock.last for _, node in running]
+        # The hybrid clock of an idle node stands still.
+        stamps.append(min([each.clock.read(self._world.schedule.now) for each, _ in running], default=0) << LOGIC_BITS)
         for directories in self._directories.values():
             clocks = (notes.clocks_in(*record) for record in reversed(directories[-1][0].log))
             stamps.append(next((each.stamp for each in clocks if each), 0))

@@ -263,7 +263,18 @@ class Documents(Programs):
         yield from [f"{place}: {violation}; {text!r:.300} ({where})" for violation in reading.violations(text)]
 
     def _may_be_lost(self, story: Story, request: Request) -> bool:
-        return story.database != self.world.scenario.linearizable and may_be_lost(self.world, request)
+        if story.database == self.world.scenario.linearizable:
+            return False
+        return may_be_lost(self.world, request) or self._may_be_undone(story, request)
+
+    def _may_be_undone(self, story: Story, request: Request) -> bool:
+        """If a region writes a key after its expiry without knowing of that, the key lives on as that region has it."""
+        return any(
+            write.region not in {expiry.region, request.region}
+            and write.replied + self.world.skew_s() > expiry.invoked + int(expiry.words[-1]) / 1000
+            for expiry in story.expiries
+            for write in story.requests
+        )
 
     def _is_earlier(self, first: Request, second: Request) -> bool:
         return first.outcome is Outcome.DONE and first.replied + self.world.skew_s() + SAME_MOMENT_S < second.invoked

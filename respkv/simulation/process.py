@@ -119,6 +119,8 @@ class Process(Machine):
         self._shares: ShareFiles | None = None
         self.starts: list[float] = []
         """When each process of this node was started."""
+        self.switched_at = math.inf
+        """When it has learnt that the cluster uses a newer format."""
         self.power_cuts: list[float] = []
         self.wipes: list[float] = []
         """When it lost or gave up its data."""
@@ -384,12 +386,17 @@ class Process(Machine):
             if link is not None:
                 self._network.close(link, "mute")
         for level, text in departures.events:
-            self._note(f"{level}: {text}")
-            if level == "warning" and text.startswith(("internal error", "closing the link")):
-                self._report(text)
+            self._on_event(level, text)
         if departures.stop is not None:
             self.kill()
             self._schedule.after(self._restart_after_s, self._restart, self.incarnation)
+
+    def _on_event(self, level: str, text: str) -> None:
+        self._note(f"{level}: {text}")
+        if level == "warning" and text.startswith(("internal error", "closing the link")):
+            self._report(text)
+        elif text.startswith("the ring is now") and "the cluster uses format" in text:
+            self.switched_at = self._schedule.now
 
     def _run_threads(self, departures: turns.Departures) -> None:
         """Do their work at once. It takes time only if the scenario has long scripts."""

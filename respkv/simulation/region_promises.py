@@ -109,6 +109,8 @@ def check_local_service(world: World, comparisons: Comparisons) -> Iterator[str]
         allowed_s = local_s(scenario) * (1 + len(request.transaction or ()))
         rounds = comparisons.count(request.region, start=begun, end=request.replied)
         allowed_s += rounds * local_s(scenario) * COMPARISON_HOPS / HOPS
-        if allowed_s < waited_s < NEVER and not request.is_queued:
+        # A command that needs the switch to a newer format waits for all regions, and holds up those behind it.
+        is_switching = begun <= world.processes[request.node].switched_at <= request.replied
+        if allowed_s < waited_s < NEVER and not request.is_queued and not is_switching:
             took = f"{waited_s * 1000:.0f} ms (bound {allowed_s * 1000:.0f} ms)"
             yield f"a command took {took} in the healthy region {request.region}: {request}"

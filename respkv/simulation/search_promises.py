@@ -98,7 +98,7 @@ def _check_outcome(world: World, story: Story, query: Request) -> Iterator[str]:
     last = earlier[-1]
     if any(each.outcome is not Outcome.DONE for each in earlier) or last.replied >= query.invoked:
         return
-    if last.region != query.region and world.scenario.faults:
+    if last.region != query.region and (world.scenario.faults or world.scenario.newcomers):
         return
     if world.scenario.newcomers and "this node belongs to no cluster yet" in str(query.reply):
         return
