@@ -372,9 +372,9 @@ class CollectionSyncs:
     def __init__(
         self, local: LocalNode, *, on_entered: Callable[[list[bytes]], None], isolated: Container[bytes]
     ) -> None:
-        """`on_entered` is called with keys that were taken from another region.
+        """`on_entered` is called with keys that were taken, since commands may wait for them.
 
-        None is taken from there while it is `isolated` for a long script (see `regions.entrance`).
+        None is taken from another region while it is `isolated` for a long script (see `regions.entrance`).
         """
         self._isolated = isolated
         self._local = local
@@ -406,7 +406,7 @@ class CollectionSyncs:
         self._repairing.discard((peer, key))
         then(answer == OK)
 
-    def _repair(self, peer: NodeId, key: bytes) -> Steps:
+    def _repair(self, peer: NodeId, key: bytes, *, may_give: bool = True) -> Steps:
         local = self._local
         partition = local.store.partition(key)
         if self._crosses_regions(peer, key):
@@ -416,7 +416,7 @@ class CollectionSyncs:
             yield from self.sync_collection(peer, key, gives=False)
             return b""
         is_replica = local.replica.holds[partition]
-        if is_replica and (yield from self.sync_collection(peer, key, gives=True)):
+        if is_replica and may_give and (yield from self.sync_collection(peer, key, gives=True)):
             return OK
         answer = (yield TAKE.to([peer], key, timeout_s=TAKE_S))[peer] if peer in local.live.links else None
         if answer == UNKNOWN_RPC and not is_replica and (yield from self.sync_collection(peer, key, gives=True)):
@@ -444,9 +444,10 @@ class CollectionSyncs:
 
     def _take(self, source: NodeId, key: bytes) -> Steps:
         is_taken = yield from self.sync_collection(source, key, gives=False)
-        if self._crosses_regions(source, key) and self._may_take(source, key):
+        if self._may_take(source, key):
             self._on_entered([key])
-            is_taken = (yield from self._spread(key)) and is_taken
+            if self._crosses_regions(source, key):
+                is_taken = (yield from self._spread(key)) and is_taken
         return OK if is_taken and self._may_take(source, key) else b"-ERR this node could not take everything\r\n"
 
     def _spread(self, key: bytes) -> Generator[Any, Any, bool]:
@@ -460,7 +461,8 @@ class CollectionSyncs:
         live = sorted(lacking & local.live.usable())
 
         def give(peer: NodeId) -> Steps:
-            if (yield from self._repair(peer, key)) == OK:
+            # The leader has to take it itself, or the commands that wait there would not notice.
+            if (yield from self._repair(peer, key, may_give=peer != local.table.first_live[partition])) == OK:
                 lacking.discard(peer)
             return OK
 

@@ -152,6 +152,21 @@ def test_what_is_repaired_wakes_blocked_commands_and_reaches_all_replicas(elemen
     assert scene.differences() == []
 
 
+@pytest.mark.parametrize("elements", ["one", MEMBERS], ids=["small", "large"])
+def test_hints_that_enter_at_another_replica_wake_the_commands_that_wait_at_the_leader(elements: str) -> None:
+    scene = Scene(regions=TWO, directives=ONLY_OWED)
+    leader, *others = scene.replicas("q", "us")
+    reader = scene.send(leader, "BLPOP q 0")
+    scene.cut(*scene.around("us"), breaks=True)
+    scene.run(2.0)
+    scene.ask(0, f"RPUSH q {elements}")
+    scene.run(1.0)
+    scene.mend(*[pair for pair in scene.around("us") if leader not in pair], breaks=True)
+    scene.wait_until(lambda: any(held_record(scene.process(index), b"q") for index in others), step_s=0.01)
+    scene.run(0.5)
+    assert reader.replies == [[b"q", elements.partition(" ")[0].encode()]]
+
+
 def lose_copies(scene: Scene, region: str, keys: list[str]) -> None:
     for process in scene.world.processes_in(region):
         for key in map(str.encode, keys):
