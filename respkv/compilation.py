@@ -45,7 +45,7 @@ _HOT_BY_PACKAGE: Final = {
     "tree_changes dirty_keys changes cached_rows reference_bits store load_queue tables",
     "search": "arguments effort documents query_parser requests selection ranking replies",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
-    "regions": "entrance waking",
+    "regions": "entrance",
     "coordinator": "routes route_table tallies batches request_stats rpc comparisons deadlines fallbacks replica "
     "reads writes operations read_repairs coordinator relay",
     "consensus": "ballots proposer acceptor rounds",
@@ -57,7 +57,7 @@ _HOT_BY_PACKAGE: Final = {
     "indexing": "documents slices local_index indexes coverage server queries",
     "linearizable": "leadership majority_read",
     "leader": "host reservations script_cache jobs summaries batching executor notifications takeovers internal_names "
-    "blocked",
+    "blocked waking",
     "engine": "spec modes client context forwarding catching_up table uses effects monitor pause",
     "engine.plans": "script_thread script transaction",
     "commands": "hashes hash_fields lists sets internal transactions",

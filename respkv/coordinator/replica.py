@@ -101,6 +101,8 @@ class Replica:
         """Why writes are refused at present (no disk space), or empty."""
         self.takes_deletions = False
         """Whether records without a value are stored nevertheless, because they make room."""
+        self.on_repaired: Callable[[list[bytes]], None] = lambda _: None
+        """Is called with keys of which a hint or a repair has arrived whole. Commands may wait for them."""
 
     def refusal_to_store(self, pairs: list[bytes]) -> str:
         """Return why [key, record, ...] cannot be stored at present, or "" if it can."""
@@ -331,6 +333,7 @@ class Replica:
 
     def _merge_repair(self, peer: NodeId, sequence: int, pairs: list[bytes], body: bytes) -> None:
         self.take(pairs, body)
+        self.on_repaired(pairs[::2])
         if sequence:
             self._turn.when_logged(lambda: self._acks[peer].append(sequence))
 

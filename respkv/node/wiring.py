@@ -44,6 +44,7 @@ from respkv.leader.notifications import Notifications
 from respkv.leader.renewals import ActorRenewal
 from respkv.leader.script_cache import Peers, Scripts, Texts
 from respkv.leader.summaries import Summaries
+from respkv.leader.waking import Waking
 from respkv.linearizable.linearizable import Linearizable
 from respkv.metrics import NodeStatistics
 from respkv.moments.recorder import Recorder
@@ -285,6 +286,7 @@ class Wiring:
             internal_error=self.operations.internal_error,
         )
         self.renewals = ActorRenewal(self.local)
+        self._waking = Waking(self.executor)
 
     def _expects_other_leaders(self) -> bool:
         ring = self.cluster.ring
@@ -292,11 +294,7 @@ class Wiring:
 
     def _build_routing(self) -> None:
         """Build what makes routes, and what brings hints and commands to other nodes."""
-        self.collection_syncs = CollectionSyncs(
-            self.local,
-            on_entered=lambda keys: self.regions.on_entered(keys),  # noqa: PLW0108 - it is built later
-            isolated=self.executor.reservations.isolated,
-        )
+        self.collection_syncs = CollectionSyncs(self.local, isolated=self.executor.reservations.isolated)
         self.handoff = Handoff(
             me=self.me,
             turn=self._turn,
@@ -326,6 +324,7 @@ class Wiring:
             self.local,
             self.executor,
             self.ring_paxos,
+            waking=self._waking,
             returns=self.topology.returns,
             figures=self._exchange_figures,
             rng=rng,
@@ -568,15 +567,13 @@ class Wiring:
             save_file=self._save,
         )
         self.cron = Cron(
-            coordinator=self.coordinator,
+            self.local,
             facts=self.context.facts,
-            hints=self.hints,
-            membership=self.membership,
-            replica=self.replica,
             settings=self.settings,
             slow_events=self.context.slow_events,
             statistics=self.statistics,
-            background=self.background,
+            waking=self._waking,
+            indexing=self.indexing,
         )
 
     def _connect(self) -> None:
@@ -593,6 +590,8 @@ class Wiring:
             hold=catching_up.hold,
             repair=catching_up.repair,
         )
+        # The executor reads and writes through the replica.
+        self.replica.on_repaired = self._waking.wake
         # Handoff follows the routes of the coordinator.
         self.coordinator.writes.on_long_hinted = self.handoff.expect
         # The statistics of commands are in the context, which has the coordinator.

@@ -3,7 +3,6 @@
 `regions`      builds the following parts, and is what a node holds.
 `joining`      decides to which region a node belongs.
 `entrance`     takes in the writes of other regions, which `coordinator.relay` sends.
-`waking`       serves blocked clients when another region has written their key.
 `acks`         finds out which other regions have all earlier writes, for WAIT.
 `arrivals`     finds out up to which time the writes of other regions have arrived.
 `comparisons`  decides when to compare with another region, by `repair.far_exchange`.

@@ -10,12 +10,12 @@ from respkv import formats
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.ids import NodeId
 from respkv.leader.executor import Executor
+from respkv.leader.waking import Waking
 from respkv.regions import acks
 from respkv.regions.arrivals import FarArrivals
 from respkv.regions.comparisons import FarComparisons
 from respkv.regions.entrance import Entrance
 from respkv.regions.joining import RegionJoining
-from respkv.regions.waking import Waking
 from respkv.repair.exchange import ExchangeStats
 from respkv.repair.far_exchange import FarExchangeServer
 from respkv.repair.local_node import LocalNode
@@ -34,13 +34,13 @@ class Regions:
         executor: Executor,
         ring_paxos: RingPaxos,
         *,
+        waking: Waking,
         returns: Mapping[NodeId, int],
         figures: ExchangeStats,
         rng: random.Random,
     ) -> None:
         """`returns` counts how many times each node has returned, and `figures` what exchanges do."""
         self._coordinator = local.coordinator
-        self._waking = Waking(executor)
         self.joining = RegionJoining(local.cluster, ring_paxos, local.upgrades)
         self.comparisons = FarComparisons(local, returns=returns, figures=figures, rng=rng)
         self.arrivals = FarArrivals(local, executor.endings)
@@ -48,8 +48,8 @@ class Regions:
             local.operations,
             local.replica,
             isolated=executor.reservations.isolated,
-            on_entering=self._waking.before_entering,
-            on_entered=self.on_entered,
+            on_entering=waking.before_entering,
+            on_entered=waking.wake,
         )
         self._exchange_server = FarExchangeServer(local, spread=self.entrance.spread, figures=figures)
         writes = local.coordinator.writes
@@ -65,7 +65,3 @@ class Regions:
 
     def follow_routes(self) -> None:
         self.arrivals.follow_routes()
-
-    def on_entered(self, keys: list[bytes]) -> None:
-        """Note that this node has merged what another region has written to some keys."""
-        self._waking.wake(keys)

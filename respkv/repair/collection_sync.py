@@ -264,6 +264,8 @@ def _take_deltas(
         if not (yield from local.when_loaded([key], partial(take, delta))):
             return False
         yield Rest(local.turn.now)
+    if told:
+        local.replica.on_repaired([key])
     if has_ignored and other.context.floor > compared.floor:
         return False
     return (yield from local.when_loaded([key], partial(_raise_floor, local, key, other, compared=compared, told=told)))
@@ -369,16 +371,10 @@ def _raise_floor(
 class CollectionSyncs:
     """The syncs that hints and leaders ask for. Only one repair of a key runs with each peer."""
 
-    def __init__(
-        self, local: LocalNode, *, on_entered: Callable[[list[bytes]], None], isolated: Container[bytes]
-    ) -> None:
-        """`on_entered` is called with keys that were taken, since commands may wait for them.
-
-        None is taken from another region while it is `isolated` for a long script (see `regions.entrance`).
-        """
+    def __init__(self, local: LocalNode, *, isolated: Container[bytes]) -> None:
+        """No key is taken from another region while it is `isolated` for a long script (see `regions.entrance`)."""
         self._isolated = isolated
         self._local = local
-        self._on_entered = on_entered
         self._repairing: set[tuple[NodeId, bytes]] = set()
         self._taking: set[bytes] = set()
 
@@ -406,7 +402,7 @@ class CollectionSyncs:
         self._repairing.discard((peer, key))
         then(answer == OK)
 
-    def _repair(self, peer: NodeId, key: bytes, *, may_give: bool = True) -> Steps:
+    def _repair(self, peer: NodeId, key: bytes) -> Steps:
         local = self._local
         partition = local.store.partition(key)
         if self._crosses_regions(peer, key):
@@ -416,7 +412,7 @@ class CollectionSyncs:
             yield from self.sync_collection(peer, key, gives=False)
             return b""
         is_replica = local.replica.holds[partition]
-        if is_replica and may_give and (yield from self.sync_collection(peer, key, gives=True)):
+        if is_replica and (yield from self.sync_collection(peer, key, gives=True)):
             return OK
         answer = (yield TAKE.to([peer], key, timeout_s=TAKE_S))[peer] if peer in local.live.links else None
         if answer == UNKNOWN_RPC and not is_replica and (yield from self.sync_collection(peer, key, gives=True)):
@@ -444,10 +440,8 @@ class CollectionSyncs:
 
     def _take(self, source: NodeId, key: bytes) -> Steps:
         is_taken = yield from self.sync_collection(source, key, gives=False)
-        if self._may_take(source, key):
-            self._on_entered([key])
-            if self._crosses_regions(source, key):
-                is_taken = (yield from self._spread(key)) and is_taken
+        if self._crosses_regions(source, key) and self._may_take(source, key):
+            is_taken = (yield from self._spread(key)) and is_taken
         return OK if is_taken and self._may_take(source, key) else b"-ERR this node could not take everything\r\n"
 
     def _spread(self, key: bytes) -> Generator[Any, Any, bool]:
@@ -461,8 +455,7 @@ class CollectionSyncs:
         live = sorted(lacking & local.live.usable())
 
         def give(peer: NodeId) -> Steps:
-            # The leader has to take it itself, or the commands that wait there would not notice.
-            if (yield from self._repair(peer, key, may_give=peer != local.table.first_live[partition])) == OK:
+            if (yield from self._repair(peer, key)) == OK:
                 lacking.discard(peer)
             return OK
 
@@ -569,6 +562,7 @@ class CollectionSyncServer:
 
         def answer() -> None:
             is_equal = _raise_floor(self._local, key, open_record(identity + _NOTHING), compared=compared)
+            self._local.replica.on_repaired([key])
             request.answer(OK if is_equal else b"-ERR %b\r\n" % REPLACED.encode())
 
         self._local.load_queue.when_loaded([key], answer)

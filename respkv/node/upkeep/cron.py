@@ -10,16 +10,14 @@ from typing import Any
 
 from respkv import formats
 from respkv.cluster import published
-from respkv.cluster.gossip import Membership
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
 from respkv.config.settings import Settings
-from respkv.coordinator.coordinator import Coordinator
-from respkv.coordinator.replica import Replica
 from respkv.engine.latencies import estimate_untimed
 from respkv.engine.table import all_entries
+from respkv.indexing.indexing import Indexing
+from respkv.leader.waking import Waking
 from respkv.metrics import NodeStatistics, SlowEvents
-from respkv.repair.background import Background
-from respkv.storage.hints import HintBook
+from respkv.repair.local_node import LocalNode
 from respkv.storage.store import Store
 from respkv.versions.records import HEADER_BYTES, holds_value
 
@@ -41,29 +39,30 @@ class Cron:
 
     def __init__(
         self,
+        local: LocalNode,
         *,
-        coordinator: Coordinator,
         facts: dict[str, Any],
-        hints: HintBook,
-        membership: Membership,
-        replica: Replica,
         settings: Settings,
         slow_events: SlowEvents,
         statistics: NodeStatistics,
-        background: Background,
+        waking: Waking,
+        indexing: Indexing,
     ) -> None:
+        coordinator = local.coordinator
         self._me = coordinator.me
         self._deadlines = coordinator.deadlines
         self._facts = facts
         self._slow_events = slow_events
         self._statistics = statistics
-        self._hints = hints
-        self._membership = membership
-        self._replica = replica
+        self._hints = local.hints
+        self._membership = local.membership
+        self._replica = local.replica
         self._settings = settings
         self._store = coordinator.store
         self._turn = coordinator.turn
-        self._background = background
+        self._background = local.background
+        self._waking = waking
+        self._indexing = indexing
         self._coordinator = coordinator
         self._size = SizeEstimate(coordinator.store)
         self._warned_timeout_ms = 0
@@ -79,7 +78,8 @@ class Cron:
         if formats.DATABASES.is_in(self._coordinator.table.ring.format):
             self._publish_sizes()
         self._store.measure_peak()
-        self._publish_internal_error()
+        self._publish_rare_values()
+        self._waking.try_again()
         self._check_lag()
         self._check_distance()
         self._divide_time()
@@ -105,10 +105,17 @@ class Cron:
             if keys or self._membership.application_value(self._me, name) is not None:
                 self._membership.publish(name, f"{keys},{sum(map(store.live_bytes, ranges))}")
 
-    def _publish_internal_error(self) -> None:
+    def _publish_rare_values(self) -> None:
+        """Publish those that are missing as long as they have always been empty."""
         kinds = self._statistics.internal_errors.repeating(self._turn.wall_ms)
-        if kinds or self._membership.application_value(self._me, published.INTERNAL_ERROR):
-            self._membership.publish(published.INTERNAL_ERROR, kinds[0][:APPLICATION_TEXT_LEN_MAX] if kinds else "")
+        self._publish_unless_empty(published.INTERNAL_ERROR, kinds[0][:APPLICATION_TEXT_LEN_MAX] if kinds else "")
+        figures = self._indexing.info()
+        self._publish_unless_empty(published.INDEXES_BUILDING, figures["indexes_building"])
+        self._publish_unless_empty(published.INDEXES_LACKING, figures["indexes_lacking"])
+
+    def _publish_unless_empty(self, name: str, value: str | int) -> None:
+        if value or self._membership.application_value(self._me, name):
+            self._membership.publish(name, value)
 
     def _check_lag(self) -> None:
         """While this node's own turns are late, it must not conclude that other nodes are slow."""

@@ -12,8 +12,8 @@ from respkv.coordinator.batches import WriteBatch
 from respkv.coordinator.relay import Relay
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.writes import Writes
+from respkv.leader.waking import Waking
 from respkv.placement.ring import Ring
-from respkv.regions.waking import Waking
 from respkv.repair.handoff import Handoff
 from respkv.versions import records
 from tests.simulation.bug import Patch, bug

@@ -1,8 +1,8 @@
-"""Serve the commands that wait for keys which another region has written. Pure."""
+"""Serve the commands that wait for keys which another region or a repair has changed. Pure."""
 
 from __future__ import annotations
 
-import contextlib
+from collections.abc import Callable
 from typing import Final
 
 from respkv.datatypes.elements.cells import take_body
@@ -16,6 +16,8 @@ from respkv.resp.writer import OK
 from respkv.versions.records import STREAM, is_collection
 
 ENTERED: Final = b"@entered"
+POSTPONED_MAX: Final = 10_000
+"""The commands that wait for further keys look again when their nodes renew them."""
 
 
 def _change_nothing(_: Keyspace, __: list[bytes]) -> bytes:
@@ -23,15 +25,17 @@ def _change_nothing(_: Keyspace, __: list[bytes]) -> bytes:
 
 
 class _Entered(Job):
-    """Stands for the far write in the order of the commands. As after every write, those that wait look again."""
+    """Stands for the change in the order of the commands. As after every write, those that wait look again."""
 
-    __slots__ = ()
+    __slots__ = ("_on_failed",)
 
-    def __init__(self, key: bytes) -> None:
+    def __init__(self, key: bytes, on_failed: Callable[[bytes], None]) -> None:
         super().__init__(_change_nothing, [ENTERED, key], [key], is_write=True, is_blind=False, resp=2, quorum=None)
+        self._on_failed = on_failed
 
     def finish(self) -> None:
-        """Nobody waits for its reply."""
+        if self.reply != OK:
+            self._on_failed(self.keys[0])
 
 
 class Waking:
@@ -41,6 +45,8 @@ class Waking:
         self._executor = executor
         self._quiet: set[bytes] = set()
         """Keys whose records, which are being merged, cannot end a wait."""
+        self._postponed: dict[bytes, None] = {}
+        """Keys that have changed while they had no quorum, as when a hint is the first thing to arrive after a cut."""
 
     def before_entering(self, pairs: list[bytes]) -> None:
         waits, keyspace = self._executor.waits, self._executor.keyspace
@@ -55,10 +61,19 @@ class Waking:
         if len(waits):
             for key in dict.fromkeys(keys):
                 if waits.concern(key) and key not in self._quiet:
-                    # Without a quorum they could not be served anyway, and they look again by themselves.
-                    with contextlib.suppress(ClientError):
-                        self._executor.submit(_Entered(key))
+                    try:
+                        self._executor.submit(_Entered(key, self._postpone))
+                    except ClientError:
+                        self._postpone(key)
         self._quiet.clear()
+
+    def _postpone(self, key: bytes) -> None:
+        if len(self._postponed) < POSTPONED_MAX:
+            self._postponed[key] = None
+
+    def try_again(self) -> None:
+        keys, self._postponed = list(self._postponed), {}
+        self.wake(keys)
 
 
 def _is_news(keyspace: Keyspace, key: bytes, record: bytes) -> bool:
