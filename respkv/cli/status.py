@@ -247,6 +247,17 @@ def internal_error_warnings(status: Status) -> list[Text]:
     return lines
 
 
+def index_warnings(status: Status) -> list[Text]:
+    running = [node for node in status.nodes if node.state != "down" and not node.has_left]
+    lines = []
+    if names := ", ".join(node.name for node in running if node.indexes_lacking):
+        advice = "Queries fail where no other replica has it. The log says why: usually maxmemory is too low"
+        lines.append(warning(f"a search index is missing on {names}. {advice}"))
+    if names := ", ".join(node.name for node in running if node.indexes_building):
+        lines.append(Text(f"[INFO] search indexes are being built on {names}"))
+    return lines
+
+
 def dead_key_warnings(status: Status, down: Sequence[Node]) -> list[Text]:
     """Say how many dead keys wait for nodes that are down, and how long the disks will last."""
     count = max(node.dead_keys for node in status.nodes) if any(not node.must_rebuild for node in down) else 0
@@ -299,7 +310,7 @@ def warnings(status: Status) -> list[Text]:
     if marked:
         lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))
     lines += dead_key_warnings(status, down) + refusal_warnings(status) + internal_error_warnings(status)
-    lines += archive_warnings(status)
+    lines += archive_warnings(status) + index_warnings(status)
     if status.cluster.problem:
         lines.append(warning(status.cluster.problem))
     if status.cluster.change is not None:

@@ -1,11 +1,17 @@
 """What a query sees while nodes fail, lag, join and restart."""
 
+import msgspec
 import pytest
 
+from respkv.cli.status import warnings
+from respkv.commands.cluster.reports import Status
 from respkv.datatypes.json.texts import TEXT_BYTES_MAX
 from respkv.datatypes.kinds.documents import dump_text
 from respkv.datatypes.rdb.encoding import sealed
+from respkv.indexing import indexes
+from respkv.indexing.building import Build
 from respkv.simulation.clients import Reader
+from respkv.transport.steps import Pause
 from tests.simulation.scene import Scene
 
 pytestmark = pytest.mark.slow
@@ -124,3 +130,30 @@ def test_a_stale_hit_is_checked_again_even_if_merging_has_made_it_too_large():
     payload = sealed(dump_text(b'{"n":2,"rest":"%b"}' % (b"x" * TEXT_BYTES_MAX)))
     assert Reader(scene.world, scene.process(0)).ask([b"RESTORE", b"k", b"0", payload, b"REPLACE"]) == [b"OK"]
     assert scene.ask(0, "FT.SEARCH i @n:[1] NOCONTENT", "FT.SEARCH i * NOCONTENT") == [[0], [1, b"k"]]
+
+
+def test_the_status_names_the_nodes_that_build_or_lack_an_index(monkeypatch):
+    scene = filled(nodes=3)
+    name = scene.process(0).me[:8]
+
+    def seen():
+        scene.run(3.0)
+        status = msgspec.json.decode(scene.ask(1, "RESPKV STATUS")[0], type=Status)
+        return [line.plain.partition(". ")[0] for line in warnings(status)]
+
+    assert seen() == []
+    monkeypatch.setattr(indexes, "EXCESS_BYTES_MIN", 0)
+    assert scene.ask(0, "CONFIG SET maxmemory 1kb") == [b"OK"]
+    assert seen() == [f"[WARN] a search index is missing on {name}"]
+
+    def late(build, run=Build.run):
+        yield Pause(scene.node(0).local.turn.now + 5)
+        return (yield from run(build))
+
+    monkeypatch.setattr(Build, "run", late)
+    assert scene.ask(0, "CONFIG SET maxmemory 0") == [b"OK"]
+    assert seen() == [f"[INFO] search indexes are being built on {name}"]
+    assert b"search_number_of_indexes:1\r" in scene.ask(0, "INFO search")[0]
+    assert b"search_indexing:1\r" in scene.ask(0, "INFO search")[0]
+    scene.run(2.0)
+    assert seen() == []

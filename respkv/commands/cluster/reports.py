@@ -112,6 +112,9 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     """Why it stores no writes. Empty if it does."""
     internal_error: str = ""
     """The most frequent internal error that repeats on it. Empty if there is none."""
+    indexes_building: int = 0
+    indexes_lacking: int = 0
+    """How many search indexes it has given up."""
     dead_keys: int = 0
     """How many tombstones and expired collections it keeps while it cannot reap."""
     disk_left_s: int | None = None

@@ -291,6 +291,15 @@ def _cpu(context: Context) -> Fields:
     }
 
 
+def _search(context: Context) -> Fields:
+    figures = context.indexing.info()
+    return {
+        "search_number_of_indexes": figures["indexes"],
+        "search_used_memory_indexes": figures["index_bytes"],
+        "search_indexing": figures["indexes_building"],
+    }
+
+
 def _commandstats(_: Context) -> Fields:
     fields: Fields = {}
     for entry in all_entries():
@@ -350,6 +359,7 @@ SECTIONS: dict[str, Callable[[Context], Fields]] = {
     "replication": _replication,
     "cpu": _cpu,
     "modules": module_fields,
+    "search": _search,
     "commandstats": _commandstats,
     "errorstats": _errorstats,
     "latencystats": _latencystats,
@@ -357,5 +367,5 @@ SECTIONS: dict[str, Callable[[Context], Fields]] = {
     "keyspace": _keyspace,
     **OWN_SECTIONS,
 }
-ONLY_ON_REQUEST = frozenset(("commandstats", "latencystats"))
+ONLY_ON_REQUEST = frozenset(("commandstats", "latencystats", "search"))
 """Sections that INFO returns only if they are named, or with `all`."""
