@@ -11,7 +11,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-ROW_S_MAX = 600
+ROW_S_MAX = 1800
+"""Writing ten million keys for a backup takes over ten minutes on two cores."""
 VERDICTS = {True: "met", False: "MISSED", None: ""}
 
 
