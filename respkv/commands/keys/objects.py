@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from respkv.commands.shared.elements import elements_of
 from respkv.databases import database_of
 from respkv.datatypes.kinds.sets import is_intset
 from respkv.datatypes.kinds.strings import encoding_of
@@ -29,7 +28,8 @@ def encoding(db: Keyspace, words: list[bytes]) -> bytes:
         view = strings.view(db, words[2])
         assert view is not None
         return bulk(encoding_of(view))
-    return bulk(KINDS.visible[kind].encoding(elements_of(db, words[2], KINDS.visible[kind])))
+    part = db.read(words[2], KINDS.visible[kind])
+    return db.nil if part is None else bulk(KINDS.visible[kind].encoding(part))
 
 
 @key_command("OBJECT|REFCOUNT key", flags="readonly", since="2.2.3", access=EITHER, tips="nondeterministic_output")
