@@ -186,7 +186,9 @@ class Indexes:
         for index in self._listened:
             if index.has_work() or not (index.is_built or self._is_building):
                 return self._turn.now
-        return self._turn.now if self._freeing else next(iter(self._kept.values()), math.inf)
+        if self._freeing or self._are_kept_in_the_way():
+            return self._turn.now
+        return next(iter(self._kept.values()), math.inf)
 
     def tick(self) -> None:
         self._begin_build()
@@ -208,6 +210,11 @@ class Indexes:
         dead_bytes = sum([index.rows.reclaimable_bytes for index in self._listened])
         return self._store.elements.is_full or dead_bytes > self._maxmemory // DEAD_PARTS
 
+    def _are_kept_in_the_way(self) -> bool:
+        """Return whether dropped indexes are kept while the node refuses writes, or is about to."""
+        elements = self._store.elements
+        return bool(self._kept) and (elements.is_full or 0 < self._maxmemory < elements.index_bytes)
+
     def _count_memory(self) -> int:
         used = sum([index.memory_bytes for index in self._listened])
         self._store.elements.count_indexes(used, is_indexed=self.covers if self._listened else None)
@@ -215,7 +222,7 @@ class Indexes:
 
     def _limit_memory(self) -> None:
         used, limit = self._count_memory(), self._maxmemory
-        if 0 < limit < used and self._kept:
+        if self._are_kept_in_the_way():
             self._kept = {}
             self._on_change()
         elif limit and used > limit + max(limit, EXCESS_BYTES_MIN):

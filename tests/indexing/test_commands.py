@@ -186,6 +186,25 @@ def test_a_node_that_indexes_fill_refuses_more_and_recovers():
     )
 
 
+@pytest.mark.parametrize("list_bytes", [0, 600_000], ids=["alone", "beside a large collection"])
+def test_a_dropped_index_is_not_kept_while_memory_is_full(list_bytes):
+    world = World(1, maxmemory="1mb")
+    client = world.connect()
+    assert client("RPUSH", "list", *[bytes(list_bytes // 300)] * 300) == 300
+    play(world, "0 FT.CREATE big PREFIX 1 v: SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 1024 DISTANCE_METRIC L2 -> OK")
+    world.run(0.2)
+    assert any(str(client("HSET", f"v:{number}", "v", bytes(4096))).startswith("OOM") for number in range(400))
+    play(
+        world,
+        """
+        wait 1
+        0 FT.DROPINDEX big -> OK
+        wait 1
+        0 HSET v:new a 1 | FT.CREATE small PREFIX 1 v: SCHEMA a TAG -> 1 OK
+        """,
+    )
+
+
 @pytest.mark.slow
 def test_a_cache_evicts_so_that_keys_and_indexes_fit_together():
     world = World(3, maxmemory="1mb", maxmemory_policy="allkeys-random")
