@@ -85,7 +85,9 @@ def field_named(definition: Definition, name: bytes, kind: str) -> Field:
     """Return a field that can be searched in this way."""
     field = definition.by_name.get(name)
     if field is None:
-        raise ClientError(f"Unknown field {quoted(name)}")
+        path = b"$." + name
+        advice = f". The index has {quoted(path)}: name it with AS in FT.CREATE" if path in definition.by_name else ""
+        raise ClientError(f"Unknown field {quoted(name)}{advice}")
     if kind and field.kind != kind:
         raise ClientError(f"Expected a {kind} field, but {quoted(name)} is a {field.kind} field")
     if b"NOINDEX" in field.flags:

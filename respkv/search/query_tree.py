@@ -154,6 +154,8 @@ class Search:
     returned: list[Loaded] | None = None
     """None stands for the whole document. With an empty list, the reply has only keys."""
     needs_documents: bool = True
+    is_aggregated: bool = False
+    """Whether its hits are the input of FT.AGGREGATE."""
 
     @property
     def is_ordered_after_knn(self) -> bool:

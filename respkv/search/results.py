@@ -76,10 +76,20 @@ class Order(Protocol):
     @property
     def is_ordered_after_knn(self) -> bool: ...
 
+    @property
+    def is_aggregated(self) -> bool: ...
+
 
 def too_many_hits() -> RefusalError:
     return RefusalError(
         f"a query can reach its first {HITS_MAX} hits. Narrow it, or page through a range of a NUMERIC field"
+    )
+
+
+def _too_many_documents() -> RefusalError:
+    return RefusalError(
+        f"an aggregation that loads what is not indexed is limited to {HITS_MAX} documents. "
+        "Narrow the query, or LOAD only fields of the index"
     )
 
 
@@ -93,7 +103,7 @@ def merge(search: Order, founds: Iterable[Found]) -> Found:
     if search.nearest is not None:
         total = min(total, search.nearest)
     if min(total, search.reach) > HITS_MAX:
-        raise too_many_hits()
+        raise _too_many_documents() if search.is_aggregated else too_many_hits()
     if search.is_ordered_after_knn:
         hits.sort(key=_nearness)
         del hits[total:]

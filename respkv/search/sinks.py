@@ -187,4 +187,7 @@ class Listing:
 
 
 def too_many_rows() -> RefusalError:
-    return RefusalError(f"an aggregation is limited to {HITS_MAX} rows. Narrow the query, or use GROUPBY or LIMIT")
+    return RefusalError(
+        f"an aggregation is limited to {HITS_MAX} rows, including those that LIMIT skips. Narrow the query, or ask for "
+        "fewer with LIMIT. Only a GROUPBY that is the last step can return more"
+    )

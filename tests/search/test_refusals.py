@@ -101,6 +101,29 @@ def test_a_result_over_a_limit_is_an_error_and_is_not_cut(monkeypatch, module, l
         shards.ask(command, words)
 
 
+@pytest.mark.parametrize(
+    ("module", "words", "cause"),
+    [
+        (results, "* LOAD 1 other GROUPBY 0 REDUCE COUNT 0", "loads what is not indexed is limited to 7 documents"),
+        (sinks, "* GROUPBY 1 n LIMIT 6 2", "limited to 7 rows, including those that LIMIT skips"),
+        (sinks, "* GROUPBY 1 n FILTER @n>=0", "Only a GROUPBY that is the last step can return more"),
+    ],
+)
+def test_an_aggregation_that_is_too_large_is_told_why(monkeypatch, module, words, cause):
+    shards = Shards(SCHEMA)
+    for number in range(8):
+        shards.put(b"%d" % number, {b"n": b"%d" % number})
+    monkeypatch.setattr(module, "HITS_MAX", 7)
+    with pytest.raises(ClientError, match=cause):
+        shards.ask(b"FT.AGGREGATE", words)
+    assert shards.ask(b"FT.AGGREGATE", "* GROUPBY 1 n")[0] == 8
+
+
+def test_a_query_is_told_that_a_path_lacks_a_name():
+    with pytest.raises(ClientError, match=re.escape("Unknown field `city`. The index has `$.city`: name it with AS")):
+        Shards("ON JSON SCHEMA $.city TAG").ask(b"FT.SEARCH", "@city:{x}")
+
+
 @pytest.mark.parametrize("query", ["*", "dog", "@n:[1 2]"])
 @pytest.mark.parametrize(
     "steps", ["LIMIT 0 0", "LIMIT 2 3", "SORTBY 1 n MAX 6", "SORTBY 2 n DESC LIMIT 1 5 FILTER '@n < 3'"]
