@@ -49,3 +49,26 @@ def test_copies_of_a_stream_deliver_its_late_entries(*, is_noted: bool) -> None:
         assert replies[0] == [1, b"5-0", b"5-0", [[b"c", b"1"]]], name
         assert [entry_id for entry_id, _ in replies[1][0][1]] == [b"2-0", b"3-0", b"6-0"], name
         assert len(replies[2]) == 1, name
+
+
+@pytest.mark.parametrize("claim", ["XAUTOCLAIM s g other 0 0", "XCLAIM s g other 0 1-1"])
+def test_a_claim_keeps_a_pending_entry_of_which_its_leader_has_only_the_delivery(claim):
+    scene = Scene(nodes=3, directives={"read-quorum": "1", "write-quorum": "1", "max-hints-size": "1"})
+    leader, second, last = scene.replicas("s", scene.process(0).region)
+    scene.ask(leader, "XGROUP CREATE s g 0 MKSTREAM")
+    scene.wait_for_rest()
+    scene.cut((leader, last), breaks=True)
+    scene.ask(leader, "XADD s 1-1 f v")
+    scene.mend((leader, last), breaks=True)
+    # By then the leader has given up sending the entry.
+    scene.run(1.0)
+    scene.ask(leader, "XREADGROUP GROUP g worker STREAMS s >")
+    scene.run(0.01)
+    for index in (leader, second):
+        scene.process(index).kill()
+    scene.run(5.0)
+    assert scene.ask(last, "XLEN s", "XPENDING s g", claim)[:2] == [0, [1, b"1-1", b"1-1", [[b"worker", b"1"]]]]
+    for index in (leader, second):
+        scene.process(index).start()
+    scene.wait_until(lambda: not scene.world.unrest() and not scene.differences())
+    assert scene.ask(leader, "XPENDING s g")[0][:3] == [1, b"1-1", b"1-1"]

@@ -292,8 +292,8 @@ def xclaim(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _forget_deleted(db: Keyspace, group: Group, entry_id: bytes) -> bool:
-    """Remove a pending entry that the stream lacks, unless it is on its way from another region. Says if it did."""
-    return not (db.rules.expects_late_writes and group.may_arrive(entry_id)) and group.acknowledge(entry_id)
+    """Remove a pending entry that the stream lacks, unless it may yet arrive. Says if it did."""
+    return not (db.rules.merges_writes and group.may_arrive(entry_id)) and group.acknowledge(entry_id)
 
 
 def _parse_count(word: bytes) -> int:

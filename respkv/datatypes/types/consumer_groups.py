@@ -285,11 +285,11 @@ class Group:
         self.stream.put(self._name(PENDING, pending.entry_id), value)
 
     def may_arrive(self, entry_id: bytes) -> bool:
-        """Return whether a missing entry may be on its way. Its delivery in another region can arrive before it."""
+        """Return whether a missing entry may be on its way. After a fault or from afar, its delivery can come first."""
         stream, state = self.stream, self.stream.state()
         if not all(position.seen.is_within(stream.context) for position in self._positions()):
             return True
-        # A later delivery in this region has replaced what the other one had seen.
+        # A later delivery by this leader has replaced what the other one had seen.
         is_trimmed = state.removed_count > 0 and entry_id < self._first_id()
         return entry_id > state.deleted_id and not is_trimmed
 
