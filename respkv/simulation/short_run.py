@@ -27,11 +27,12 @@ from respkv.simulation.network import Link
 from respkv.simulation.observer import Observer
 from respkv.simulation.operators import Operator
 from respkv.simulation.orderly_changes import OrderlyChanges
+from respkv.simulation.process import Process
 from respkv.simulation.programs import Programs
 from respkv.simulation.region_promises import LOCAL_KINDS, Comparisons, check_local_service, note_spreading
 from respkv.simulation.searches import Searches
 from respkv.simulation.subscribers import Subscribers
-from respkv.simulation.unique_keys import UniqueKeys
+from respkv.simulation.unique_keys import SPARE_DATABASE, UniqueKeys
 from respkv.simulation.workload import Workload
 from respkv.simulation.world import World
 from respkv.transport import frames
@@ -77,14 +78,19 @@ class ShortRun:
         self._comparisons = Comparisons(world)
 
     def _on_wide_frame(self, link: Link, frame: bytes) -> None:
-        features = self._world.scenario.features
         for kind, _, body in frames.messages(frame):
             if kind == frames.RELAY:
                 self._world.effects.note(Feature.REGIONS, self._world.schedule.now)
                 self._canaries.on_relayed(link.source, body)
-            elif kind in LOCAL_KINDS and self._linearizable is None and Feature.KIND_CHANGE not in features:
+            elif kind in LOCAL_KINDS and not self._may_span_regions(link.source):
                 ends = f"n{link.source.index} asks n{link.target.index}"
                 self._world.trace.problems.append(f"{ends}, in another region, for a quorum: {kind} {body[:60]!r}")
+
+    def _may_span_regions(self, process: Process) -> bool:
+        """The quorums of a linearizable database do. The last check of any mixed seed makes an empty one so."""
+        if self._linearizable is not None or Feature.KIND_CHANGE in self._world.scenario.features:
+            return True
+        return process.node is not None and SPARE_DATABASE in process.node.cluster.ring.linearizable
 
     def _fork(self) -> random.Random:
         return random.Random(self._rng.random())
