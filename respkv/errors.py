@@ -136,6 +136,10 @@ class OutOfMemoryError(RefusalError):
     text = "command not allowed when used memory > 'maxmemory'."
 
 
+INDEXES_TAKE = "Search indexes take"
+"""In an `OutOfMemoryError` for which they are to blame."""
+
+
 class ClockSkewError(ClientError):
     """This node's clock differs too much from those of its peers to stamp writes."""
 

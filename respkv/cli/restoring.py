@@ -10,7 +10,7 @@ import mmap
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import groupby
+from itertools import groupby, takewhile
 from pathlib import Path
 from typing import Annotated, cast
 
@@ -28,7 +28,7 @@ from respkv.cli.redis_source import BATCH_BYTES_MAX, Item
 from respkv.cli.redis_target import Bitmap, Writer
 from respkv.cli.tally import Tally
 from respkv.datatypes.rdb import files
-from respkv.errors import ClientError
+from respkv.errors import INDEXES_TAKE, ClientError
 
 
 def run_restore(
@@ -190,11 +190,33 @@ def _check_empty(cluster: RedisNode, numbers: Iterable[int]) -> None:
 def _restore(
     file: files.File, cluster: RedisNode, targets: dict[int, int], tally: Tally, *, has_libraries: bool = True
 ) -> Iterator[None]:
-    """Write the libraries of a file, and the indexes and keys of some databases. Yields after each batch."""
+    """Write the libraries of a file, and the indexes and keys of some databases. Yields after each batch.
+
+    Indexes come first, so that they are complete when the last key is. But a cluster can hold more keys than its
+    indexes let it accept. Then all begins again, and the indexes come last.
+    """
+
+    def wanted() -> Iterator[files.Record]:
+        return (each for each in file.records() if has_libraries or not isinstance(each, files.Library))
+
+    yield from takewhile(lambda _: not tally.has_reason(INDEXES_TAKE), _write(wanted(), cluster, targets, tally))
+    if not tally.has_reason(INDEXES_TAKE):
+        return
+    indexes = [each for each in file.records() if isinstance(each, files.Index) and each.database in targets]
+    if indexes:
+        say("the search indexes fill maxmemory, so they are dropped, and created again after the last key")
+    for index in indexes:
+        # One that is not there needs nothing. One that stays makes keys fail, which are named.
+        cluster.in_database(targets[index.database]).ask([b"FT.DROPINDEX", index.name])
+    tally.begin_again()
+    yield from _write((each for each in wanted() if not isinstance(each, files.Index)), cluster, targets, tally)
+    yield from _write(indexes, cluster, targets, tally)
+
+
+def _write(wanted: Iterable[files.Record], cluster: RedisNode, targets: dict[int, int], tally: Tally) -> Iterator[None]:
     writers = {
         number: Writer(cluster.in_database(number), tally, is_expiry_absolute=True) for number in {0, *targets.values()}
     }
-    wanted = (each for each in file.records() if has_libraries or not isinstance(each, files.Library))
     for number, records in groupby(wanted, _database_of):
         tally.enter(number or 0)
         if number is None or number in targets:

@@ -66,6 +66,9 @@ class Tally:
         """Whether anything is missing altogether."""
         return self.failed_count > self._partial_count
 
+    def has_reason(self, words: str) -> bool:
+        return any(words in reason for reason in self._counts)
+
     def summary(self, place: str) -> str:
         return f"{self.count} keys {self._verb} {place} in {show_duration(time.monotonic() - self._started)}"
 

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Mapping
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements import sections
 from respkv.datatypes.packed import SMALL_CELLS_MAX, packed_bytes_max
-from respkv.errors import OutOfMemoryError
+from respkv.errors import INDEXES_TAKE, OutOfMemoryError
 from respkv.storage.freeze import Row, in_tables
 from respkv.storage.garbage import Garbage
 from respkv.storage.section_rows import delete_sections, write_sections
@@ -174,7 +174,7 @@ class OpenCollections:
 
     def why_full(self) -> OutOfMemoryError:
         """Return the error for a command that would add to `pinned_bytes`. No key shows the size of indexes."""
-        cause = f" Search indexes take {self.index_bytes} bytes of it, and cannot move to the disk."
+        cause = f" {INDEXES_TAKE} {self.index_bytes} bytes of it, and cannot move to the disk."
         return OutOfMemoryError(OutOfMemoryError.text + (cause if self.index_bytes > self.large_bytes else ""))
 
     def pins(self, key: bytes) -> bool:

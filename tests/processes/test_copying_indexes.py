@@ -94,6 +94,21 @@ def test_an_index_that_is_refused_is_named_and_costs_nothing_else(source, tmp_pa
     assert indexes_of(source) == FILLED | {(0, b"shop"): 2}
 
 
+def test_indexes_that_fill_maxmemory_cost_a_restore_no_key(source, target, tmp_path, capsys):
+    creation = "FT.CREATE big PREFIX 1 v: SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 1024 DISTANCE_METRIC L2"
+    for node, count in ((source, 60), (target, 40)):
+        run(node, "FLUSHALL", creation, *[f"HSET v:{number} v {'x' * 4096}" for number in range(count)])
+        assert indexes_of(node) == {(0, b"big"): count}
+    assert respkv("backup", tmp_path / "dump.rdb", "-p", source.port) == 0
+    run(target, "CONFIG SET maxmemory 100kb")
+    try:
+        assert respkv("restore", tmp_path / "dump.rdb", "--replace", "-p", target.port) == 0
+    finally:
+        run(target, "CONFIG SET maxmemory 0")
+    assert "the search indexes fill maxmemory" in capsys.readouterr().out
+    assert indexes_of(target) == {(0, b"big"): 60}
+
+
 def test_the_archive_has_the_indexes_of_each_moment(pair, source, capsys):
     wait_archived([source])
     run(source, "BF.MADD seen a b")
