@@ -247,9 +247,12 @@ def internal_error_warnings(status: Status) -> list[Text]:
     return lines
 
 
-def index_warnings(status: Status) -> list[Text]:
+def memory_and_index_warnings(status: Status) -> list[Text]:
     running = [node for node in status.nodes if node.state != "down" and not node.has_left]
     lines = []
+    if names := ", ".join(node.name for node in running if node.memory_full):
+        advice = "writes that add to them get -OOM. Raise it, delete such keys, or drop an index"
+        lines.append(warning(f"search indexes and large collections fill maxmemory on {names}: {advice}"))
     if names := ", ".join(node.name for node in running if node.indexes_lacking):
         advice = "Queries fail where no other replica has it. The log says why: usually maxmemory is too low"
         lines.append(warning(f"a search index is missing on {names}. {advice}"))
@@ -310,7 +313,7 @@ def warnings(status: Status) -> list[Text]:
     if marked:
         lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))
     lines += dead_key_warnings(status, down) + refusal_warnings(status) + internal_error_warnings(status)
-    lines += archive_warnings(status) + index_warnings(status)
+    lines += archive_warnings(status) + memory_and_index_warnings(status)
     if status.cluster.problem:
         lines.append(warning(status.cluster.problem))
     if status.cluster.change is not None:

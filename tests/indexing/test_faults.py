@@ -157,3 +157,21 @@ def test_the_status_names_the_nodes_that_build_or_lack_an_index(monkeypatch):
     assert b"search_indexing:1\r" in scene.ask(0, "INFO search")[0]
     scene.run(2.0)
     assert seen() == []
+
+
+def test_the_status_names_a_node_that_refuses_writes_for_its_indexes():
+    scene = filled(nodes=1, directives={"replication-factor": "1", "maxmemory": "1mb"})
+
+    def seen():
+        scene.run(3.0)
+        status = msgspec.json.decode(scene.ask(0, "RESPKV STATUS")[0], type=Status)
+        return [line.plain.partition(": ")[0] for line in warnings(status)]
+
+    scene.ask(0, "FT.CREATE big PREFIX 1 v: SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 1024 DISTANCE_METRIC L2")
+    assert seen() == []
+    for number in range(300):
+        (reply,) = scene.ask(0, f"HSET v:{number} v {'x' * 4096}")
+    assert str(reply).startswith("OOM")
+    assert seen() == [f"[WARN] search indexes and large collections fill maxmemory on {scene.process(0).me[:8]}"]
+    assert scene.ask(0, "CONFIG SET maxmemory 2mb") == [b"OK"]
+    assert seen() == []

@@ -115,6 +115,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     indexes_building: int = 0
     indexes_lacking: int = 0
     """How many search indexes it has given up."""
+    memory_full: bool = False
+    """Whether indexes and large collections fill its `maxmemory`."""
     dead_keys: int = 0
     """How many tombstones and expired collections it keeps while it cannot reap."""
     disk_left_s: int | None = None

@@ -112,6 +112,7 @@ class Cron:
         figures = self._indexing.info()
         self._publish_unless_empty(published.INDEXES_BUILDING, figures["indexes_building"])
         self._publish_unless_empty(published.INDEXES_LACKING, figures["indexes_lacking"])
+        self._publish_unless_empty(published.MEMORY_FULL, 1 if self._store.elements.is_full else 0)
 
     def _publish_unless_empty(self, name: str, value: str | int) -> None:
         if value or self._membership.application_value(self._me, name):
