@@ -547,13 +547,14 @@ class Store:
 
         Records that were used since the last round stay as well. Returns how many were removed.
         """
-        unloaded, spared_until = 0, self.reference_bits.cleared_total
+        unloaded, spared_until, has_others = 0, self.reference_bits.cleared_total, True
         if self.used_bytes <= memory_bytes_max + memory_bytes_max // SPARING_SHARE:
             spared_until += FREED_PER_TURN
         for _ in range(partitions_max if self.prepare_unloading(partitions_max) else 0):
             if self.used_bytes <= memory_bytes_max or unloaded >= FREED_PER_TURN:
                 break
-            partition = self._victim = self.next_filled(self._victim)
+            partition = self.next_filled(self._victim) if has_others else self._victim
+            self._victim, has_others = partition, partition != self._victim
             unused = self._unused(partition, spared_until)
             unloaded += self.unload_keys(partition, unused, keep=keep, count_max=FREED_PER_TURN - unloaded)
         return unloaded
@@ -608,7 +609,10 @@ class Store:
         return len(absent) > 0
 
     def next_filled(self, partition: int) -> int:
-        """Return the next partition with records in memory, if there is one. Most databases are unused."""
+        """Return the next partition with records in memory. Most databases are unused.
+
+        Without another one it returns the same, and has looked at all. Indexes can leave no room for any record.
+        """
         shards = self.shards
         for _ in range(len(shards)):
             partition = (partition + 1) % len(shards)

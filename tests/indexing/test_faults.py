@@ -10,7 +10,9 @@ from respkv.datatypes.kinds.documents import dump_text
 from respkv.datatypes.rdb.encoding import sealed
 from respkv.indexing import indexes
 from respkv.indexing.building import Build
+from respkv.node.upkeep.unloading import Unloading
 from respkv.simulation.clients import Reader
+from respkv.storage.store import Store
 from respkv.transport.steps import Pause
 from tests.simulation.scene import Scene
 
@@ -175,3 +177,22 @@ def test_the_status_names_a_node_that_refuses_writes_for_its_indexes():
     assert seen() == [f"[WARN] search indexes and large collections fill maxmemory on {scene.process(0).me[:8]}"]
     assert scene.ask(0, "CONFIG SET maxmemory 2mb") == [b"OK"]
     assert seen() == []
+
+
+def test_a_node_whose_indexes_leave_no_room_for_records_does_not_search_for_them_again_and_again(monkeypatch):
+    scene = filled(nodes=1, memtable_bytes=2000, directives={"replication-factor": "1", "maxmemory": "1mb"})
+    assert scene.ask(0, "CONFIG SET maxmemory 1kb") == [b"OK"]
+    scene.run(10.0)
+    node, rounds = scene.node(0), []
+    store = node.context.store
+    assert store.elements.is_full
+    assert sum(map(bool, store.shards)) <= 1
+
+    def counted(store, partition, next_filled=Store.next_filled):
+        rounds.append(partition)
+        return next_filled(store, partition)
+
+    monkeypatch.setattr(Store, "next_filled", counted)
+    Unloading(node.coordinator, settings=node.context.settings, statistics=node.statistics).unload()
+    # Each goes through all partitions: once for tombstones, and once for records.
+    assert 2 <= len(rounds) <= 3

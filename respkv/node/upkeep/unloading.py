@@ -67,10 +67,11 @@ class Unloading:
         return self._load_queue.keys.keys() | self._reads.compared_keys()
 
     def _unload_tombstones(self) -> int:
-        store, keep, count = self._store, self._needed_keys(), 0
+        store, keep, count, has_others = self._store, self._needed_keys(), 0, True
         ripe_ms = self._turn.wall_ms - 1000 * self._settings.tombstone_grace
         for _ in range(PARTITIONS_PER_STEP):
-            partition = self._partition = store.next_filled(self._partition)
+            partition = store.next_filled(self._partition) if has_others else self._partition
+            self._partition, has_others = partition, partition != self._partition
             shard, newest = (
                 store.records(partition),
                 islice(reversed(store.key_counts.reapable[partition].items()), TOMBSTONES_PER_PARTITION),
