@@ -82,7 +82,7 @@ class ShortRun:
             if kind == frames.RELAY:
                 self._world.effects.note(Feature.REGIONS, self._world.schedule.now)
                 self._canaries.on_relayed(link.source, body)
-            elif kind in LOCAL_KINDS and not self._may_span_regions(link.source):
+            elif kind in LOCAL_KINDS and not self._may_span_regions(self._world.processes[link.source.index]):
                 ends = f"n{link.source.index} asks n{link.target.index}"
                 self._world.trace.problems.append(f"{ends}, in another region, for a quorum: {kind} {body[:60]!r}")
 
