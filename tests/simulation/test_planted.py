@@ -49,7 +49,7 @@ MIXED_SHOWN_BY = {
     "lagging replica is asked": (323,),
     "later piece of a filter wins": (72, 113, 156),
     "later score beats a better one": (13, 107, 147),
-    "long script knows no regions": (512, 1554, 2049),
+    "long script expects no merge": (2049,),
     "losing value of a document collected": (47, 16),
     "old hints enter as late writes": (498, 1074, 1214),
     "page is not checked": (1038, 784),

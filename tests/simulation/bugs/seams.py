@@ -60,10 +60,10 @@ def change_of_kind_waits_for_no_write() -> list[Patch]:
     return [(Closings, "_holding", without_commands), (Writes, "seal", lambda *_: None)]
 
 
-@bug("long script knows no regions", features={Feature.LONG_SCRIPTS, Feature.REGIONS}, kind="groups")
-def long_script_knows_no_regions() -> list[Patch]:
+@bug("long script expects no merge", features={Feature.LONG_SCRIPTS, Feature.REGIONS}, kind="groups")
+def long_script_expects_no_merge() -> list[Patch]:
     """The keyspace of a thread takes a missing entry of a stream for a deleted one."""
-    return [(scratch, "rules_for", lambda **facts: rules_for(**facts | {"has_regions": False}))]
+    return [(scratch, "rules_for", lambda **facts: rules_for(**facts | {"is_linearizable": True}))]
 
 
 @bug("later score beats a better one", features={Feature.REGIONS}, kind="scores")
