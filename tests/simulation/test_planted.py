@@ -39,7 +39,7 @@ SHOWN_BY = {
 SEEDS_MAX = 12
 """Every change of the node changes what a seed does, so the next seeds are tried as well."""
 MIXED_SHOWN_BY = {
-    "blank is not masked": (163, 60),
+    "blank is not masked": (21,),
     "change of kind waits for no write": (58, 28, 148, 347),
     "copies never vote": (555, 925, 1992),
     "copy passes for the original": (2, 28, 65),
