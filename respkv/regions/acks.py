@@ -5,6 +5,7 @@ The nodes are asked again and again how old their oldest write on the way is, so
 Rule 1: a node with hints for a region, or that owes it a comparison, confirms nothing. It cannot tell how old these
 writes are, because it may have restarted.
 Rule 2: all nodes must agree on who is away. Only then do they owe the comparisons for what that node had not sent yet.
+Rule 3: each partition needs a replica among the others. Otherwise nobody owes its comparison.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ from typing import Any, Final
 import msgspec
 
 from respkv.coordinator.coordinator import Coordinator
+from respkv.coordinator.route_table import RouteTable
+from respkv.ids import NodeId
 from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, RpcRequest, Step
 
@@ -51,6 +54,12 @@ def rpc_handler(coordinator: Coordinator) -> RpcHandler:
     return UNACKNOWLEDGED.served_by(serve)
 
 
+def _hold_all(nodes: list[NodeId], table: RouteTable) -> bool:
+    """Return whether some nodes have a replica of each partition of their region (rule 3)."""
+    away = (table.whole.holders & table.near).difference(nodes)
+    return not away or not any(each.present and away.issuperset(each.present) for each in table.ring.placements_of_sets)
+
+
 def wait_for_regions(coordinator: Coordinator, wanted: int, *, deadline: float) -> Generator[Step, Any, int]:
     """Wait until so many other regions have all earlier writes of this one, or until the deadline.
 
@@ -67,7 +76,8 @@ def wait_for_regions(coordinator: Coordinator, wanted: int, *, deadline: float) 
         nodes = sorted(table.near & table.reachable)
         timeout_s = min(max(deadline - turn.now, PAUSE_MIN_S), coordinator.request_timeout_s)
         answers = (yield UNACKNOWLEDGED.to(nodes, None, timeout_s=timeout_s)).values()
-        if nodes and all(isinstance(answer, Unacknowledged) and answer.reachable == nodes for answer in answers):
+        agree = all(isinstance(answer, Unacknowledged) and answer.reachable == nodes for answer in answers)
+        if nodes and agree and _hold_all(nodes, table):
             confirmed.update(
                 region
                 for region in table.far_regions

@@ -102,6 +102,17 @@ def test_wait_counts_a_region_only_when_w_of_its_replicas_have_the_writes_of_a_d
     assert scene.ask(1, "WAIT 3 5000") == [3]
 
 
+def test_wait_counts_no_region_while_all_replicas_that_could_compare_the_write_are_dead() -> None:
+    scene = Scene(regions="eu eu us", directives={**ONLY_OWED, "replication-factor": "1"})
+    scene.run(3.0)
+    key = scene.key_of(primary=0)
+    isolate_from_us(scene, 0)
+    assert scene.ask(1, f"SADD {key} a") == [1]
+    scene.process(0).kill()
+    (copies,) = scene.ask(1, "WAIT 1 9000")
+    assert (copies, held_record(scene.process(2), key.encode())) == (0, b"")
+
+
 def test_the_lag_of_a_dead_node_counts_until_the_others_have_compared() -> None:
     scene = Scene(regions=TWO)
     scene.cut(*scene.around("us"), breaks=True)
