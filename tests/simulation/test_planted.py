@@ -46,7 +46,7 @@ MIXED_SHOWN_BY = {
     "deleted document takes early cells": (207, 374),
     "early cells of a document collected": (207, 374),
     "filter has the layers of one side": (64, 85, 97),
-    "lagging replica is asked": (323,),
+    "lagging replica is asked": (3088, 3703),
     "later piece of a filter wins": (72, 113, 156),
     "later score beats a better one": (13, 107, 147),
     "long script expects no merge": (2049,),
