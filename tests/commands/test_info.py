@@ -110,7 +110,7 @@ def test_sections() -> None:
         "Keyspace",
     ]
     assert titles(client) == titles(client, "default") == default + ours
-    everything = [*default[:8], "Commandstats", "Errorstats", "Latencystats", "Cluster", "Keyspace", *ours]
+    everything = [*default[:8], "Search", "Commandstats", "Errorstats", "Latencystats", "Cluster", "Keyspace", *ours]
     assert titles(client, "all") == titles(client, "EVERYTHING") == everything
     assert titles(client, "memory", "Server") == ["Server", "Memory"]
     assert titles(client, "default", "commandstats") == [
