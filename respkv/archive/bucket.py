@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 _RETRIES: Final[RetryConfig] = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
 _DELETIONS_MAX: Final = 1000
+_PAGE_LEN: Final = 1000
 _TEXT_LEN_MAX: Final = 300
 _SECRET_NAME: Final = re.compile(r"AWS_.*(KEY|TOKEN|SECRET).*")
 _USER_IN_URL: Final = re.compile(r"(?<=://)[^/\s]*@")
@@ -77,17 +78,16 @@ class Bucket(Storage):
                     raise
         raise MissingError(name)
 
-    def objects(self, folder: str, *, after: str = "") -> list[Listed]:
+    def names(self, folder: str, after: str = "") -> Iterator[Listed]:
         with self._explained():
-            batches = self._store.list(folder, offset=f"{folder}/{after}" if after else None, chunk_size=1000)
-            found = (each for batch in batches for each in batch) if after else self._directly_in(folder)
-            return sorted(
-                Listed(each["path"].removeprefix(f"{folder}/"), each["size"], each["last_modified"].timestamp())
-                for each in found
-            )
+            for page in self._store.list(folder, offset=f"{folder}/{after}" if after else None, chunk_size=_PAGE_LEN):
+                yield from _directly_in(folder, page)
 
-    def _directly_in(self, folder: str) -> Sequence[ObjectMeta]:
-        return self._store.list_with_delimiter(folder)["objects"]
+    def objects(self, folder: str, *, after: str = "") -> list[Listed]:
+        if after:
+            return super().objects(folder, after=after)
+        with self._explained():
+            return sorted(_directly_in(folder, self._store.list_with_delimiter(folder)["objects"]))
 
     def folders(self, folder: str) -> list[str]:
         with self._explained():
@@ -98,6 +98,12 @@ class Bucket(Storage):
         for start in range(0, len(names), _DELETIONS_MAX):
             with self._explained(), suppress(FileNotFoundError, NotFoundError):
                 self._store.delete(list(names[start : start + _DELETIONS_MAX]))
+
+
+def _directly_in(folder: str, page: Sequence[ObjectMeta]) -> Iterator[Listed]:
+    for each in page:
+        if "/" not in (name := each["path"].removeprefix(f"{folder}/")):
+            yield Listed(name, each["size"], each["last_modified"].timestamp())
 
 
 def _check_variables(*, endpoint: str) -> None:

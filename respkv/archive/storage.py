@@ -54,8 +54,15 @@ class Storage(ABC):
     def _get(self, name: str) -> bytes: ...
 
     @abstractmethod
+    def names(self, folder: str, after: str = "") -> Iterator[Listed]:
+        """Yield the objects that are directly in a folder and sort behind `after`, in any order.
+
+        It holds one page in memory. A bucket also reads the folders below, so use `objects` for a folder that has some.
+        """
+
     def objects(self, folder: str, *, after: str = "") -> list[Listed]:
-        """Return the objects that are directly in a folder, sorted, and only those behind some name."""
+        """Return the same objects as `names`, sorted. This is for folders with few objects."""
+        return sorted(self.names(folder, after))
 
     @abstractmethod
     def folders(self, folder: str) -> list[str]:
@@ -94,6 +101,8 @@ class Folder(Storage):
     def _explained(self) -> Iterator[None]:
         try:
             yield
+        except StorageAwayError:
+            raise
         except FileNotFoundError as error:
             raise StorageAwayError(f"{Path(error.filename).parent} does not exist") from None
         except (OSError, RespkvError) as error:
@@ -135,20 +144,21 @@ class Folder(Storage):
         self._check_root()
         raise MissingError(name)
 
-    def _entries(self, folder: str) -> list[os.DirEntry[str]]:
+    def _entries(self, folder: str) -> Iterator[os.DirEntry[str]]:
         """Unfinished files, and the hidden ones that file managers and NFS leave, are no objects."""
         self._check_root()
         with self._explained(), suppress(FileNotFoundError), os.scandir(self._root / folder) as entries:
-            return [each for each in entries if not each.name.startswith(".") and not each.name.endswith(".tmp")]
-        return []
+            yield from (each for each in entries if not each.name.startswith(".") and not each.name.endswith(".tmp"))
 
-    def objects(self, folder: str, *, after: str = "") -> list[Listed]:
-        found = []
-        for entry in self._entries(folder):
-            with self._explained(), suppress(FileNotFoundError):
+    def names(self, folder: str, after: str = "") -> Iterator[Listed]:
+        with self._explained():
+            for entry in self._entries(folder):
                 if entry.name > after and not entry.is_dir():
-                    found.append(Listed(entry.name, entry.stat().st_size, entry.stat().st_mtime))
-        return sorted(found)
+                    try:
+                        status = entry.stat()
+                    except FileNotFoundError:
+                        continue
+                    yield Listed(entry.name, status.st_size, status.st_mtime)
 
     def folders(self, folder: str) -> list[str]:
         return sorted(entry.name for entry in self._entries(folder) if entry.is_dir())
