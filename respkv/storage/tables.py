@@ -10,6 +10,8 @@ a millisecond.
   `get_many` and `write_out` release the GIL and belong in a thread.
 - `key_may_exist` looks only into the write buffers, the filters and the block cache, so it never waits for the disk.
 Blocks enter the cache when `get_many` or a scan has read them and checked their checksums.
+- `key_may_exist(fetch=True)` leaks 32 bytes whenever it finds that a row is absent. With `fetch=False` it does the same
+look-up and leaks nothing. `tools/leaks.py` checks all calls of this file for leaks.
 - If RocksDB would delay or stop a write, it fails with "Result incomplete" and has changed nothing. The batch has to be
 built again.
 - `items()` ends silently at a damaged block. Only an iterator from `iter()` can be asked for its status.
@@ -93,8 +95,12 @@ class Tables:
 
     def get_cached(self, partition: int, key: bytes) -> bytes | None:
         """Return a record without waiting: ABSENT if there is no such row, or None if only `get_many` can tell."""
-        found = self._rocksdb.key_may_exist(row_key(in_tables(partition), key), fetch=True)
-        may_exist, record = cast("tuple[bool, bytes | None]", found)
+        row = row_key(in_tables(partition), key)
+        # Fetching an absent row leaks. This look-up also finds deleted rows, and false positives in cached blocks.
+        if not self._rocksdb.key_may_exist(row):
+            self.cached_reads_total += 1
+            return ABSENT
+        may_exist, record = cast("tuple[bool, bytes | None]", self._rocksdb.key_may_exist(row, fetch=True))
         # No record is empty. Some versions of RocksDB give an empty value if they would have to read an index.
         if may_exist and not record:
             return None
