@@ -13,7 +13,7 @@ from respkv.commands.shared.options import parse_options
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.datatypes.elements.names import sample
 from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.kinds.sets import SET_KIND
+from respkv.datatypes.kinds.sets import SET_KIND, is_intset
 from respkv.engine.context import Request
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.cross_partition import move_across
@@ -157,8 +157,8 @@ def smove(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command(f"SSCAN key cursor:integer {SCAN_OPTIONS}", flags="readonly", group="set", since="2.8.0")
 def sscan(db: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over members of a set."""
-    _, cursor, names, _ = scan_names(db, words, SET_KIND)
-    return scan_reply(cursor, in_order_of_redis(names))
+    members, cursor, names, _ = scan_names(db, words, SET_KIND)
+    return scan_reply(cursor, sorted(names, key=int) if is_intset(members.cells) else names)
 
 
 # --- several sets

@@ -100,7 +100,7 @@ START = [
 @given(commands=sequences(*writes, *reads), resp=st.sampled_from([2, 3]))
 @settings(max_examples=60)
 def test_replies_are_those_of_redis(stock: Path, commands: list[Command], resp: int) -> None:
-    compare(stock, [*START, *commands], resp=resp, unordered=frozenset((b"ZSCAN",)))
+    compare(stock, [*START, *commands], resp=resp)
 
 
 RANGES = {

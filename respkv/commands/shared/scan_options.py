@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.options import Options, Parsers, parse_options
-from respkv.datatypes.elements.names import scan
+from respkv.datatypes.elements.names import CURSOR_BITS, position_of, scan
 from respkv.datatypes.kinds.base import E, Kind
 from respkv.datatypes.kinds.table import KINDS
 from respkv.errors import SyntaxProblemError
@@ -18,8 +18,8 @@ from respkv.versions.records import HASH, SORTED_SET
 
 SCAN_OPTIONS: Final = "[MATCH pattern:pattern] [COUNT count:integer]"
 COUNT_DEFAULT: Final = 10
-WHOLE_MAX: Final = 128
-"""Collections up to this size are returned at once."""
+_COMPACT_ENCODINGS: Final = frozenset((b"listpack", b"listpackex", b"intset"))
+"""Redis returns a collection with such an encoding in one page, whatever COUNT says."""
 NO_KIND: Final = -1
 """A type that no key has."""
 _NAMES_ONLY: Final[dict[int, Parsers]] = {HASH: {b"NOVALUES": None}, SORTED_SET: {b"NOSCORES": None}}
@@ -64,7 +64,13 @@ def scan_names(db: Keyspace, words: list[bytes], kind: Kind[E, Any]) -> tuple[E,
     # Like Redis, do not check the options if the key does not exist.
     options = _parse_options(words[3:] if part else [], _NAMES_ONLY.get(kind.code, {}))
     pattern, count = options.get(b"MATCH"), options.get(b"COUNT", COUNT_DEFAULT)
-    cursor, names = (0, list(part.cells)) if len(part) <= WHOLE_MAX else scan(part.cells, cursor, count)
+    if kind.encoding(part) not in _COMPACT_ENCODINGS:
+        cursor, names = scan(part.cells, cursor, count)
+    elif cursor and not cursor >> CURSOR_BITS:
+        # The collection has shrunk during this scan. Its last page does not repeat the earlier ones.
+        cursor, names = 0, [name for name in part.cells if position_of(name) >= cursor]
+    else:
+        cursor, names = 0, list(part.cells)
     found = names if pattern is None else [name for name in names if matches(pattern, name)]
     return part, cursor, found, not _SCANS.keys().isdisjoint(options)
 

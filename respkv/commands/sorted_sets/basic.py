@@ -329,11 +329,11 @@ def zrandmember(db: Keyspace, words: list[bytes]) -> bytes:
 def zscan(db: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over members and scores of a sorted set."""
     members, cursor, names, wants_names = scan_names(db, words, SORTED_SET_KIND)
+    # Redis returns a small sorted set in the order of its scores.
+    page = sorted(_with_scores(members, names))
     if wants_names:
-        return scan_reply(cursor, names)
-    return scan_reply(
-        cursor, [word for score, name in _with_scores(members, names) for word in (name, format_double(score))]
-    )
+        return scan_reply(cursor, [name for _, name in page])
+    return scan_reply(cursor, [word for score, name in page for word in (name, format_double(score))])
 
 
 def _with_scores(members: Part, names: list[bytes]) -> list[tuple[float, bytes]]:

@@ -66,7 +66,7 @@ class HashKind(Kind[Part, dict[bytes, bytes]]):
     def encoding(self, part: Part) -> bytes:
         if not have_short_names(part.cells, count_max=LISTPACK_FIELDS_MAX):
             return b"hashtable"
-        if any(len(value) > LISTPACK_ELEMENT_BYTES_MAX for value in part.values().values()):
+        if any(len(part.get(name) or b"") > LISTPACK_ELEMENT_BYTES_MAX for name in part.cells):
             return b"hashtable"
         return b"listpackex" if isinstance(part, Fields) else b"listpack"
 
