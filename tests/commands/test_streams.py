@@ -101,7 +101,8 @@ group_words: dict[str, st.SearchStrategy[Any]] = words | {
     "consumer": st.sampled_from([b"c", b"d"]),
     "start": mostly([*ids, b"$", b"0", b"0"], *odd_ids),
     "start_or_new": mostly([b">"] * 5 + [b"0"] * 2 + ids[:5], b"$", *odd_ids[:9]),
-    "making": options("", "MKSTREAM", "ENTRIESREAD 3", odd=("ENTRIESREAD x", "ENTRIESREAD -2", "ENTRIESREAD", "x")),
+    # With a count that is too high, Redis 7 shows a negative lag. `test_group_lag.py` has such counts.
+    "making": options("", "MKSTREAM", "ENTRIESREAD 0", odd=("ENTRIESREAD x", "ENTRIESREAD -2", "ENTRIESREAD", "x")),
     "reading": options(
         "", "COUNT 2", "COUNT 1", "NOACK", "BLOCK 5", "COUNT 2 BLOCK 5 NOACK", odd=("COUNT x", "x", "COUNT -1")
     ),

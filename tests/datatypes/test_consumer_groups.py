@@ -90,6 +90,28 @@ def test_a_group_gets_every_entry(monkeypatch: pytest.MonkeyPatch, readers: int)
         assert max(history.delivered.values(), default=1) <= readers, seed
 
 
+def test_the_lag_is_not_negative_after_removals_on_both_sides_of_a_cut() -> None:
+    """Each side counts its own removals, and the merge keeps one of the two counts."""
+    history = History(random.Random(1), readers=1)
+    for _ in range(6):
+        history.add(0)
+    history.read(0, count=0)
+    history.copies = history.copies[:1] * 3
+    ids = sorted(history.added)
+    history.change(0, lambda stream: stream.remove_entries(ids[:2]))
+    history.change(1, lambda stream: stream.remove_entries(ids[2:4]))
+    history.copies[0] = merge(*history.copies[:2])
+    lags: list[int | None] = []
+    history.change(0, lambda stream: lags.append(Group(stream, b"g").lag()))
+    history.add(0)
+    history.change(0, lambda stream: lags.append(Group(stream, b"g").lag()))
+    history.read(0, count=0)
+    for _ in range(3):
+        history.add(0)
+    history.change(0, lambda stream: lags.append(Group(stream, b"g").lag()))
+    assert lags == [0, 1, 3]
+
+
 class Regions:
     """Leaders keep a stream open, and get each other's deltas later. So they remember where they have searched."""
 

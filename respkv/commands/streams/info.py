@@ -23,10 +23,10 @@ container("XINFO", group="stream", since="5.0.0")
 
 def _positions(group: Group) -> dict[str, object]:
     """Return what both forms of XINFO tell about the position of a group."""
-    position = group.position()
+    read_count = group.read_count()
     return {
-        "last-delivered-id": format_id(position.last_id),
-        "entries-read": None if position.read_count == UNKNOWN else position.read_count,
+        "last-delivered-id": format_id(group.position().last_id),
+        "entries-read": None if read_count == UNKNOWN else read_count,
         "lag": group.lag(),
     }
 
@@ -49,7 +49,7 @@ def stream(db: Keyspace, words: list[bytes]) -> bytes:
         "radix-tree-nodes": nodes_count + 1,
         "last-generated-id": format_id(entries.last_id()),
         "max-deleted-entry-id": format_id(state.deleted_id),
-        "entries-added": state.removed_count + length,
+        "entries-added": entries.added_count(),
         "recorded-first-entry-id": format_id(ends[0][0][0] if length else NO_ID),
     }
     groups = groups_of(entries)

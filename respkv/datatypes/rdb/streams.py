@@ -91,7 +91,7 @@ def _pack_group(group: Group, known: CausalContext) -> bytes:
     packed = [
         string(group.name),
         _pack_numbers(position.last_id),
-        length(position.read_count % _MODULUS),
+        length(group.read_count() % _MODULUS),
         length(len(pending)),
     ]
     packed += [each.entry_id + _pack_time(each.delivered_ms) + length(each.deliveries_count) for each in pending]

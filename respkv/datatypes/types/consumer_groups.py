@@ -16,6 +16,8 @@ Rule 2: A search for late entries begins at the lowest ID that has arrived since
 remembers that ID. Without it, as after a restart, the search covers all entries.
 Rule 3: A short search that finds nothing writes nothing. Otherwise the blocked consumers of two regions would wake each
 other for ever.
+Rule 4: A group has not read more entries than were added, or its lag would be negative. XSETID, a wrong ENTRIESREAD
+and removals on both sides of a cut can leave a higher count. Then all entries up to its last ID count as read.
 """
 
 from __future__ import annotations
@@ -111,16 +113,31 @@ class Group:
         *others, position = self._positions()
         return position._replace(read_count=UNKNOWN) if others else position
 
+    def read_count(self) -> int:
+        """Return how many entries were delivered, or UNKNOWN."""
+        position = self.position()
+        return self._checked(position.read_count, position.last_id)
+
+    def _checked(self, read_count: int, last_id: bytes) -> int:
+        """Apply rule 4."""
+        added_count, cells = self.stream.added_count(), self.stream.cells
+        if read_count <= added_count:
+            return read_count
+        return added_count - (len(cells) - cells.rank(max(last_id + b"\0", FIRST_ID)))
+
     def _positions(self) -> list[Position]:
         """Return the position, or one for each side of a cut, the furthest one last."""
         values = entries_of(self.stream.cells.get(GROUP + self.name))[0]
         return [_unpack_position(value) for value in sorted([value[VERSION_BYTES:] for value in values])]
 
     def start(self, last_id: bytes, read_count: int) -> None:
-        """Begin to read after an ID. The group is created if it does not exist."""
+        """Begin to read after an ID. The group is created if it does not exist.
+
+        As in Redis 8.2.2 and later, a count above the number of added entries is lowered to it.
+        """
         for name, _ in list(self._cells(LATE)):
             self.stream.remove(name)
-        self._move(last_id, read_count)
+        self._move(last_id, min(read_count, self.stream.added_count()))
 
     def skip_to(self, last_id: bytes) -> None:
         """Go on after an ID if the group has not come so far yet."""
@@ -199,7 +216,7 @@ class Group:
                 last_id = entry_id
                 found.append((entry_id, fields))
         if late or found:
-            self._move(last_id, read_count)
+            self._move(last_id, self._checked(read_count, last_id))
         if is_pending:
             for entry_id, _ in found:
                 self.put_pending(Pending(entry_id, consumer, now_ms, 1))
@@ -224,12 +241,9 @@ class Group:
         return state.removed_count + (entry_id == first_id)
 
     def lag(self) -> int | None:
-        """Return how many entries are still to be delivered, or None if that is not known.
-
-        XGROUP SETID can make it negative.
-        """
+        """Return how many entries are still to be delivered, or None if that is not known."""
         stream, position = self.stream, self.position()
-        state, length, read_count = stream.state(), stream.length(), position.read_count
+        state, length, read_count = stream.state(), stream.length(), self.read_count()
         if not length:
             return 0
         if (

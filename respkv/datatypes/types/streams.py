@@ -105,6 +105,10 @@ class Stream(Part):
     def length(self) -> int:
         return len(self.cells) - self.cells.rank(FIRST_ID)
 
+    def added_count(self) -> int:
+        """Return how many entries the stream has ever had. After a cut, the removals of only one side count."""
+        return self.state().removed_count + self.length()
+
     def last_id(self) -> bytes:
         """Return the greatest ID that the stream has ever had."""
         last = self.cells.last() if len(self.cells) else NO_ID
