@@ -190,6 +190,7 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
     if _peer_bind(settings) != settings.bind:
         logfile.write("notice", "the port for other nodes is only on 127.0.0.1: set cluster-secret to form a cluster")
     directory = DataDirectory(_usable(Path(settings.dir)))
+    startup_bytes = process_facts()["rss_bytes"]
     with contextlib.ExitStack() as stack:
         stack.callback(directory.close)
         client_listeners += stack.enter_context(unix_listeners(settings))
@@ -200,7 +201,7 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         node.store.cached_rows.connect(tables.get_cached)
         facts = node.context.facts
         facts.update(process_facts(), certificates=certificates, clients_max=clients_max)
-        facts["supervisor"] = supervision.supervisor
+        facts.update(supervisor=supervision.supervisor, rss_startup_bytes=startup_bytes)
         sockets = Sockets(node=node, settings=settings, on_event=logfile.write)
         disk = Disk(
             log=log,

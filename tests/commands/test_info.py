@@ -10,7 +10,7 @@ from respkv.commands.server.info import human
 from tests.support.beside_redis import decoded
 from tests.support.harness import Connection, World, packed
 from tests.support.stock import StockConnection
-from tools.cluster.harness import wait_until
+from tools.cluster.harness import running_cluster, wait_until
 
 REDIS_FIELDS = (
     "redis_version redis_mode os arch_bits process_id run_id tcp_port uptime_in_seconds "
@@ -135,7 +135,9 @@ def test_memory_of_the_process_and_of_the_records(maxmemory: str) -> None:
     world = World(1, maxmemory=maxmemory)
     client = world.connect()
     # The current value can exceed the peak, because it is read later.
-    world.processes[0].node.context.facts.update(rss_bytes=60 << 20, rss_peak_bytes=59 << 20)
+    world.processes[0].node.context.facts.update(
+        rss_bytes=60 << 20, rss_peak_bytes=59 << 20, rss_startup_bytes=40 << 20
+    )
     for number in range(50):
         client("SET", f"key:{number}", "x" * 100)
     world.run(2.0)
@@ -144,6 +146,23 @@ def test_memory_of_the_process_and_of_the_records(maxmemory: str) -> None:
     assert told["used_memory_rss"] == told["used_memory_rss_peak"] == str(60 << 20)
     assert told["used_memory"] == told["used_memory_dataset"]
     assert 25 * 200 < int(told["used_memory"]) < int(told["used_memory_peak"]) < 50 * 400
+    used = int(told["used_memory"])
+    assert (told["used_memory_startup"], told["used_memory_overhead"]) == (str(40 << 20), str((60 << 20) - used))
+    assert told["used_memory_dataset_perc"] == f"{100 * used / (60 << 20):.2f}%" != "0.00%"
+    assert told["mem_not_counted_for_evict"] == "0", "monitors subtract it from used_memory"
+    client("HELLO", "3")
+    stats = decoded(client.ask("MEMORY STATS"))
+    assert (stats[b"startup.allocated"], stats[b"overhead.total"] + stats[b"dataset.bytes"]) == (40 << 20, 60 << 20)
+    assert stats[b"dataset.percentage"] == pytest.approx(100 * used / (60 << 20))
+
+
+@pytest.mark.cluster
+def test_an_empty_process_reports_its_startup_memory(tmp_path: Path) -> None:
+    with running_cluster(tmp_path, count=1) as cluster:
+        told = cluster[0].info("memory")
+    assert 10 << 20 < int(told["used_memory_startup"]) <= int(told["used_memory_rss_peak"])
+    assert int(told["used_memory_overhead"]) + int(told["used_memory_dataset"]) == int(told["used_memory_rss"])
+    assert told["used_memory_peak_perc"] == "100.00%"
 
 
 def test_the_policy_is_that_of_the_selected_database() -> None:

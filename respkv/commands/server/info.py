@@ -166,11 +166,15 @@ def _clients(context: Context) -> Fields:
 def memory_fields(context: Context, database: int = 0) -> Fields:
     """As in Redis, `used_memory` is what `maxmemory` limits, and `used_memory_rss` the memory of the whole process.
 
+    The overhead is the resident memory beyond the dataset. It is no part of `used_memory`, and neither is
+    `mem_not_counted_for_evict`, which therefore is 0: monitors subtract it from `used_memory`.
+
     The policy is that of the selected database, because libraries for queues check that it evicts no jobs.
     """
     facts, limit = context.facts, context.settings.maxmemory
     used, peak = context.store.used_bytes, context.store.measure_peak()
     rss, total = facts.get("rss_bytes", 0), facts.get("total_system_memory", 0)
+    overhead = max(rss - used, 0)
     scripts = context.executor.host.scripts
     lua, libraries = scripts.used_bytes(), scripts.loaded_libraries()
     return {
@@ -181,10 +185,11 @@ def memory_fields(context: Context, database: int = 0) -> Fields:
         "used_memory_rss_peak": max(facts.get("rss_peak_bytes", 0), rss),
         "used_memory_peak": peak,
         "used_memory_peak_human": human(peak),
-        "used_memory_peak_perc": f"{used / peak * 100 if peak else 0:.2f}%",
-        **_zeros("used_memory_overhead used_memory_startup"),
+        "used_memory_peak_perc": f"{used / peak * 100 if peak else 100:.2f}%",
+        "used_memory_overhead": overhead,
+        "used_memory_startup": facts.get("rss_startup_bytes", 0),
         "used_memory_dataset": used,
-        "used_memory_dataset_perc": f"{100 if used else 0:.2f}%",
+        "used_memory_dataset_perc": f"{100 * used / max(used + overhead, 1):.2f}%",
         "total_system_memory": total,
         "total_system_memory_human": human(total),
         "used_memory_lua": lua,

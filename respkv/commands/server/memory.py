@@ -42,9 +42,9 @@ def memory_usage(db: Keyspace, words: list[bytes]) -> bytes:
 def memory_stats(request: Request) -> bytes:
     """Returns details about memory usage."""
     fields, keys_count = memory_fields(request.context), request.context.store.keys_count()
-    used, dataset = fields["used_memory"], fields["used_memory_dataset"]
+    used, peak, dataset = fields["used_memory"], fields["used_memory_peak"], fields["used_memory_dataset"]
     stats = {
-        "peak.allocated": fields["used_memory_peak"],
+        "peak.allocated": peak,
         "total.allocated": used,
         "startup.allocated": fields["used_memory_startup"],
         "clients.normal": fields["mem_clients_normal"],
@@ -57,8 +57,8 @@ def memory_stats(request: Request) -> bytes:
         "keys.count": keys_count,
         "keys.bytes-per-key": dataset // max(keys_count, 1),
         "dataset.bytes": dataset,
-        "dataset.percentage": 100 * dataset / max(used, 1),
-        "peak.percentage": 100 * used / max(fields["used_memory_peak"], 1),
+        "dataset.percentage": 100 * dataset / max(dataset + fields["used_memory_overhead"], 1),
+        "peak.percentage": 100 * used / peak if peak else 100.0,
         # The allocator tells nothing about itself, so all resident memory counts as allocated.
         **dict.fromkeys(("allocator.allocated", "allocator.active", "allocator.resident"), fields["used_memory_rss"]),
         **dict.fromkeys(("allocator-fragmentation.ratio", "allocator-rss.ratio", "rss-overhead.ratio"), 1.0),
