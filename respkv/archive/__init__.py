@@ -12,6 +12,10 @@ Only child processes of nodes and the command line run this code, so it may bloc
 `bases`      adds bases to it
 `retention`  deletes what is too old
 `chains`     lists a chain, and finds what is missing in it
-`times`      which moments can be restored, and which one belongs to a time. Pure
+`runs`       holds the names of its pieces in little memory, and divides them at the gaps. Pure
+`times`      which moments can be restored. Pure
+`wall_times` which moment belongs to a time. Pure
+`copies`     notices the chains of copied directories. Pure
+`choice`     chooses the cluster, the chains and the moment of a restore, or refuses. Pure
 `reading`    gives back the tables and the log of a node
 """

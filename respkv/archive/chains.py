@@ -1,16 +1,18 @@
-"""Lists the chains of an archive, and finds what is missing or foreign in them without reading their pieces."""
+"""Lists the chains of an archive, and finds what is missing or foreign in them. It reads only pieces that overlap."""
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Iterable, Iterator
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from collections.abc import Set as AbstractSet
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
 
 from respkv.archive import layout
-from respkv.archive.layout import BASE, DIGEST, ID, INDEX, LOG, Base, Index, PieceName, parse_piece_name
+from respkv.archive.layout import BASE, DIGEST, ID, INDEX, LOG, Base, Index, Piece, PieceName, parse_piece_name
+from respkv.archive.runs import Run, Sorted, row_of, sort_into_runs
 from respkv.archive.storage import Storage
 from respkv.errors import DamageError
 from respkv.ids import NodeId
@@ -33,20 +35,21 @@ class Span(NamedTuple):
 
     chain: Chain
     base: Base
-    run: list[PieceName]
+    run: Run
     """It can begin before the base."""
 
     @property
     def end(self) -> Clocks:
         """It has the moments before this stamp."""
-        return self.run[-1].clocks
+        return self.run.clocks(-1)
 
     def has(self, moment: int) -> bool:
-        return self.base.clocks.stamp <= moment < self.end.stamp
+        return self.base.clocks.stamp <= moment < self.run.stamps[-1]
 
-    def pieces(self) -> list[PieceName]:
-        """Return those behind the base."""
-        return self.run[bisect_left(self.run, self.base.position + 1, key=lambda name: name.end) :]
+    def pieces(self, moment: int) -> Iterator[PieceName]:
+        """Yield the pieces from the base up to the first note after a moment."""
+        first = bisect_left(self.run.ends, self.base.position + 1)
+        return self.run.names(first, bisect_right(self.run.stamps, moment, first) + 1)
 
 
 @dataclass(eq=False)
@@ -55,14 +58,26 @@ class Chain:
 
     path: str
     index: Index = field(default_factory=lambda: Index(0))
-    pieces: list[PieceName] = field(default_factory=list)
+    runs: list[Run] = field(default_factory=list)
     spans: list[Span] = field(default_factory=list)
     faults: list[Fault] = field(default_factory=list)
     size_bytes: int = 0
+    is_mixed: bool = False
+    """Whether a node and a copy of its directory have both written into it."""
 
     @property
     def node(self) -> NodeId:
         return self.path.split("/")[1]
+
+    @property
+    def id(self) -> str:
+        return self.path.split("/")[2]
+
+    @property
+    def reach(self) -> tuple[Clocks, Clocks] | None:
+        """The clocks of its first and its last piece. Pieces before the first clock note have none."""
+        noted = [run for run in self.runs if run.stamps[-1]]
+        return (noted[0].clocks(bisect_right(noted[0].stamps, 0)), noted[-1].clocks(-1)) if noted else None
 
     def standing_at(self, moment: int) -> NodeState | None:
         return next((each.state for each in reversed(self.index.standings) if each.clocks.stamp <= moment), None)
@@ -79,7 +94,7 @@ def chains_of(storage: Storage, cluster: str) -> Iterator[str]:
 
 
 def list_cluster(storage: Storage, cluster: str) -> tuple[list[Chain], list[Fault]]:
-    """Return the chains of a cluster, and all faults, which include those of the chains."""
+    """Return the chains of a cluster, and the faults that belong to no chain."""
     nodes = [f"{cluster}/{node}" for node in storage.folders(cluster) if ID.fullmatch(node)]
     faults = [
         _foreign(folder, name)
@@ -90,66 +105,100 @@ def list_cluster(storage: Storage, cluster: str) -> tuple[list[Chain], list[Faul
         )
     ]
     with ThreadPoolExecutor(THREADS) as threads:
-        chains = list(threads.map(partial(list_chain, storage), chains_of(storage, cluster)))
-    return chains, [*faults, *(fault for chain in chains for fault in chain.faults)]
-
-
-def list_chain(storage: Storage, path: str) -> Chain:
-    """The node may add and delete objects meanwhile, so a fault counts only if a second look finds one, too."""
-    chain = _list_chain(storage, path)
-    return _list_chain(storage, path) if chain.faults else chain
+        listings = list(threads.map(partial(_Listing, storage), chains_of(storage, cluster)))
+        # A long listing takes a while. Without this step, the nodes that were listed first would seem to have stopped.
+        list(threads.map(_Listing.add_new_pieces, listings))
+        chains = list(threads.map(_checked_twice, listings))
+    return chains, faults
 
 
 def _foreign(folder: str, name: str) -> Fault:
     return Fault(f"{folder}/{name} is foreign: respkv writes no such name")
 
 
-def _list_chain(storage: Storage, path: str) -> Chain:
-    chain, name = Chain(path), f"{path}/{INDEX}"
-    try:
-        chain.index = layout.unpack(name, storage.get(name), Index)
-    except DamageError as error:
-        chain.faults.append(Fault(str(error)))
-    own, log, chunks = (storage.objects(folder) for folder in (path, f"{path}/{LOG}", f"{path}/{BASE}"))
-    if not own and not log and not chunks:
-        # It is just being begun or deleted.
-        return Chain(path)
-    chain.size_bytes = sum(listed.size_bytes for listed in (*own, *log, *chunks))
-    names = {listed.name: parse_piece_name(listed.name) for listed in log}
-    chain.pieces = sorted(filter(None, names.values()))
-    chain.faults += [
-        *(_foreign(path, listed.name) for listed in own if listed.name != INDEX),
-        *(_foreign(f"{path}/{LOG}", name) for name, parsed in names.items() if parsed is None),
-        *(_foreign(f"{path}/{BASE}", listed.name) for listed in chunks if not DIGEST.fullmatch(listed.name)),
-    ]
-    _find_spans(chain, {listed.name for listed in chunks})
-    return chain
+class _Listing:
+    """The objects of one chain."""
+
+    def __init__(self, storage: Storage, path: str) -> None:
+        self.storage = storage
+        self.path = path
+        self._chain = chain = Chain(path)
+        self._rows: list[bytes] = []
+        self._last_piece = ""
+        try:
+            chain.index = layout.unpack(f"{path}/{INDEX}", storage.get(f"{path}/{INDEX}"), Index)
+        except DamageError as error:
+            chain.faults.append(Fault(str(error)))
+        self.add_new_pieces()
+        own, chunks = storage.objects(path), storage.objects(f"{path}/{BASE}")
+        self._chunks = {listed.name for listed in chunks}
+        self._has_others = bool(own or chunks)
+        chain.size_bytes += sum(listed.size_bytes for listed in (*own, *chunks))
+        chain.faults += [
+            *(_foreign(path, listed.name) for listed in own if listed.name != INDEX),
+            *(_foreign(f"{path}/{BASE}", listed.name) for listed in chunks if not DIGEST.fullmatch(listed.name)),
+        ]
+
+    def add_new_pieces(self) -> None:
+        folder, chain = f"{self.path}/{LOG}", self._chain
+        known = set(chain.faults)
+        for name, size_bytes, _ in self.storage.names(folder, self._last_piece):
+            if (parsed := parse_piece_name(name)) and (row := row_of(parsed)):
+                self._rows.append(row)
+                self._last_piece = max(self._last_piece, name)
+                chain.size_bytes += size_bytes
+            elif (fault := _foreign(folder, name)) not in known:
+                chain.faults.append(fault)
+
+    def finish(self) -> Chain:
+        if not self._has_others and not self._rows:
+            # It is just being begun or deleted.
+            return Chain(self.path)
+        rows, self._rows = self._rows, []
+        add_pieces(self._chain, sort_into_runs(rows, differ=self._differ), chunks=self._chunks)
+        return self._chain
+
+    def _differ(self, earlier: PieceName, later: PieceName) -> bool:
+        """A damaged piece proves nothing. The restore that needs it names it."""
+        try:
+            first, second = (get_piece(self.storage, f"{self.path}/{LOG}/{name}") for name in (earlier, later))
+        except DamageError:
+            return False
+        shared = first.data[second.start - first.start :][: len(second.data)]
+        return not second.data.startswith(shared)
 
 
-def _runs_in(pieces: Iterable[PieceName]) -> list[list[PieceName]]:
-    """Divide sorted pieces at the gaps, and leave out those that add nothing."""
-    runs: list[list[PieceName]] = []
-    for piece in pieces:
-        if not runs or piece.start > runs[-1][-1].end:
-            runs.append([piece])
-        elif piece.end > runs[-1][-1].end:
-            runs[-1].append(piece)
-    return runs
+def _checked_twice(listing: _Listing) -> Chain:
+    """The node may add and delete objects meanwhile, so a fault counts only if a second listing finds one, too."""
+    chain = listing.finish()
+    return _Listing(listing.storage, listing.path).finish() if chain.faults else chain
 
 
-def _find_spans(chain: Chain, chunks: set[str]) -> None:
-    runs, bases = _runs_in(chain.pieces), chain.index.bases
+def get_piece(storage: Storage, name: str) -> Piece:
+    return layout.unpack(name, storage.get(name), Piece)
+
+
+def add_pieces(chain: Chain, pieces: Sorted, *, chunks: AbstractSet[str]) -> None:
+    """Give a chain that has its index the runs, the spans, and the faults that follow from them. Pure."""
+    runs, bases = pieces.runs, chain.index.bases
+    chain.runs, chain.is_mixed = runs, pieces.mixed_at is not None
     for base, following in zip(bases, [*bases[1:], None], strict=False):
         last = following.clocks.stamp if following else 1 << 64
         lacking = [f"{chain.path}/{BASE}/{chunk} is missing" for chunk in sorted(base.chunks() - chunks)]
         chain.faults += [Fault(text, base.clocks.stamp, last) for text in lacking]
-        run = next((run for run in runs if run[0].start <= base.position <= run[-1].end), None)
+        run = next((run for run in runs if run.starts[0] <= base.position <= run.ends[-1]), None)
         if run and not lacking:
             chain.spans.append(Span(chain, base, run))
-        end, stamp = (run[-1].end, run[-1].clocks.stamp) if run else (base.position, base.clocks.stamp)
-        resumed = next((later[0].start for later in runs if later[0].start > end), None)
-        if run is None or (resumed is not None and (following is None or end < following.position)):
+        end, stamp = (run.ends[-1], run.stamps[-1]) if run else (base.position, base.clocks.stamp)
+        resumed = next((later.starts[0] for later in runs if later.starts[0] > end), None)
+        has_gap = run is None or (resumed is not None and (following is None or end < following.position))
+        if has_gap and not chain.is_mixed:
             until = "on" if resumed is None else f"to {resumed}"
             chain.faults.append(
                 Fault(f"{chain.path}/{LOG}: the pieces from position {end} {until} are missing", stamp, last)
             )
+    if pieces.mixed_at is not None:
+        first = max([run.stamps[-1] for run in runs if run.ends[-1] <= pieces.mixed_at], default=0)
+        last = min([span.base.clocks.stamp for span in chain.spans if span.base.clocks.stamp > first], default=1 << 64)
+        text = f"{chain.path}/{LOG}: the node and a copy of it have both written pieces from position {pieces.mixed_at}"
+        chain.faults.append(Fault(text, first, last - 1))

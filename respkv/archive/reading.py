@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from bisect import bisect_right
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -11,11 +11,13 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from respkv.archive import layout
-from respkv.archive.chains import THREADS, Chain, Span
+from respkv.archive.chains import THREADS, Chain, Span, get_piece
 from respkv.archive.layout import BASE, LOG, Piece, PieceName
 from respkv.archive.storage import Storage
+from respkv.archive.times import Notes
 from respkv.errors import DamageError
-from respkv.moments.notes import Clocks, clocks_in
+from respkv.moments.notes import Clocks, clocks_in, is_note
+from respkv.storage.log_format import LOG_HINTS, LOG_WRITES, SEGMENT_HEADER_BYTES
 
 _FILE_NAME: Final = re.compile(r"CURRENT|MANIFEST-\d+|\d+\.sst")
 T = TypeVar("T")
@@ -33,28 +35,35 @@ def read_ahead(read: Callable[[str], T], names: Iterable[str]) -> Iterator[T]:
             yield begun.popleft().result()
 
 
-def _get_piece(storage: Storage, name: str) -> Piece:
-    return layout.unpack(name, storage.get(name), Piece)
-
-
-def clocks_of(storage: Storage, chain: Chain, name: PieceName) -> list[Clocks]:
-    """Return the clock notes of a piece."""
-    piece = _get_piece(storage, f"{chain.path}/{LOG}/{name}")
-    return [clocks for kind, body, _ in piece.records() if (clocks := clocks_in(kind, body))]
+def notes_of(storage: Storage, chain: Chain, name: PieceName) -> Notes | None:
+    """Return the clock notes of a piece, or None if it is damaged. The restore names it, if it needs that piece."""
+    clocks: list[Clocks] = []
+    changes: set[int] = set()
+    try:
+        piece = get_piece(storage, f"{chain.path}/{LOG}/{name}")
+        for kind, body, _ in piece.records():
+            if found := clocks_in(kind, body):
+                clocks.append(found)
+            elif kind in {LOG_WRITES, LOG_HINTS} or is_note(kind, body):
+                changes.add(len(clocks) - 1)
+    except DamageError:
+        return None
+    return Notes(clocks, changes, begins_segment=piece.offset == SEGMENT_HEADER_BYTES)
 
 
 def log_names(span: Span, moment: int) -> list[str]:
     """Return the objects that have the log from a base up to the first note after a moment."""
-    pieces = span.pieces()
-    needed = pieces[: bisect_right(pieces, moment, key=lambda name: name.clocks.stamp) + 1]
     path = span.chain.path
-    return [*(f"{path}/{BASE}/{chunk}" for chunk in span.base.log), *(f"{path}/{LOG}/{name}" for name in needed)]
+    return [
+        *(f"{path}/{BASE}/{chunk}" for chunk in span.base.log),
+        *(f"{path}/{LOG}/{name}" for name in span.pieces(moment)),
+    ]
 
 
 def read_log(storage: Storage, names: Iterable[str], *, on_read: Callable[[], None]) -> Iterator[tuple[int, bytes]]:
     """Yield (kind, body) of the records in some objects."""
     position = None
-    for name, piece in read_ahead(lambda name: (name, _get_piece(storage, name)), names):
+    for name, piece in read_ahead(lambda name: (name, get_piece(storage, name)), names):
         position = piece.start if position is None else position
         if piece.start > position:
             raise DamageError(f"the log before {name} is missing")
@@ -77,12 +86,14 @@ def write_tables(storage: Storage, span: Span, folder: Path, *, on_read: Callabl
                 on_read()
 
 
-def object_names(chain: Chain) -> list[str]:
-    """Return all chunks and pieces that a restore can need."""
-    bases = chain.index.bases
-    chunks = sorted({chunk for base in bases for chunk in base.chunks()})
-    pieces = [name for name in chain.pieces if bases and name.end >= bases[0].position]
-    return [*(f"{chain.path}/{BASE}/{chunk}" for chunk in chunks), *(f"{chain.path}/{LOG}/{name}" for name in pieces)]
+def object_names(chains: Iterable[Chain]) -> Iterator[str]:
+    """Yield all chunks and pieces that a restore can need."""
+    for chain in chains:
+        bases = chain.index.bases
+        chunks = {chunk for base in bases for chunk in base.chunks()}
+        yield from (f"{chain.path}/{BASE}/{chunk}" for chunk in sorted(chunks))
+        for run in chain.runs if bases else ():
+            yield from (f"{chain.path}/{LOG}/{name}" for name in run.names(bisect_left(run.ends, bases[0].position)))
 
 
 def log_chunk_names(chain: Chain) -> set[str]:

@@ -1,20 +1,20 @@
-"""Which moments of an archive can be restored, and which one belongs to a time. Pure.
+"""Which moments of an archive can be restored, and which writes were logged after them. Pure.
 
 Rule 1: A node counts for a moment only if its chain reaches beyond it. One that ends earlier may have run on, and let
 tombstones be reaped.
-Rule 2: A time is turned into a moment by the wall times in the notes of most nodes. After one wrong clock, the hybrid
-clocks of all nodes can be hours ahead.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import enum
+from bisect import bisect_right
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from itertools import pairwise
-from statistics import median_high
 from typing import Final, NamedTuple
 
 from respkv.archive.chains import Chain, Span
 from respkv.archive.layout import Flush, PieceName
+from respkv.archive.runs import Run
 from respkv.ids import NodeId
 from respkv.moments.coverage import Coverage
 from respkv.moments.cut import Cut
@@ -23,8 +23,26 @@ from respkv.moments.shares import Summary
 from respkv.versions.clock import LOGIC_BITS
 
 TOGETHER_MS: Final = 5000
-"""Chains that end within this time have ended together. Notes that are further apart show that a node was away."""
+"""Notes that are further apart show that a node was away, or that its clock has jumped."""
+LAG_MS: Final = 7000
+"""How far apart the chains of running nodes can end: the intervals of notes, syncs and pieces, and a margin."""
+TAIL_PIECES_MAX: Final = 1200
+"""How many pieces of a chain are searched for writes. An idle node stores these in an hour."""
 _MILLISECOND: Final = 1 << LOGIC_BITS
+
+
+class Notes(NamedTuple):
+    """What a piece says about time."""
+
+    clocks: list[Clocks]
+    changes: Container[int]
+    """The indexes of the clock notes that are followed by a write or a state note. -1 is the note before the piece."""
+    begins_segment: bool
+    """True for the first piece after each start of the node, and for some others."""
+
+
+NotesOf = Callable[[Chain, PieceName], Notes | None]
+"""Returns None for a damaged piece."""
 
 
 class Stretch(NamedTuple):
@@ -51,72 +69,79 @@ def attendance_at(chains: Iterable[Chain], moment: int) -> Cut | None:
     return Cut(summaries, read=lambda _: []) if summaries else None
 
 
-def _coverage_at(chains: Sequence[Chain], moment: int) -> Coverage:
+def coverage_at(chains: Sequence[Chain], moment: int) -> Coverage:
     cut = attendance_at(chains, moment)
     return Coverage.NONE if cut is None else cut.coverage
 
 
-def _before(clocks: Clocks) -> Clocks:
+def just_before(clocks: Clocks) -> Clocks:
     """Return the last moment that does not include a note."""
     return Clocks(moment_of(clocks.stamp) - _MILLISECOND, clocks.wall_ms - 1)
 
 
-def _ends(chains: Iterable[Chain]) -> set[Clocks]:
-    return {span.end for chain in chains for span in chain.spans}
-
-
 def stretches_of(chains: Sequence[Chain]) -> list[Stretch]:
     """Return what can be restored, in the order of time."""
-    changes = _ends(chains) | {each.clocks for chain in chains for each in chain.index.standings}
+    changes = {span.end for chain in chains for span in chain.spans}
+    changes |= {each.clocks for chain in chains for each in chain.index.standings}
     for chain in chains:
         # Later bases of the same run change nothing.
         changes.update({span.end: span.base.clocks for span in reversed(chain.spans)}.values())
     moments = {moment_of(clocks.stamp): clocks.wall_ms for clocks in sorted(changes)}
     found: list[Stretch] = []
     for first, following in pairwise(Clocks(*each) for each in moments.items()):
-        stretch = Stretch(first, _before(following), _coverage_at(chains, first.stamp))
+        stretch = Stretch(first, just_before(following), coverage_at(chains, first.stamp))
         if found and found[-1].coverage == stretch.coverage:
             stretch = stretch._replace(first=found.pop().first)
         found.append(stretch)
     return [stretch for stretch in found if stretch.coverage != Coverage.NONE]
 
 
-def latest_moment(chains: Sequence[Chain], stretches: Sequence[Stretch]) -> Clocks | None:
-    """Return the last moment with all acknowledged writes. It goes back a few seconds if more nodes have that one."""
-    whole = [stretch for stretch in stretches if stretch.coverage == Coverage.WHOLE]
-    if not whole:
-        return None
-    first, last, _ = whole[-1]
-    ends = [_before(end) for end in _ends(chains)]
-    return min([last, *(end for end in ends if end >= first and end.wall_ms >= last.wall_ms - TOGETHER_MS)])
+class Tail(enum.IntEnum):
+    """What the chains have behind a moment."""
+
+    NO_WRITES = 0
+    RAGGED = 1
+    """Writes of the next `LAG_MS`. If all nodes are lost at once, some have always shipped more than others."""
+    LATER_WRITES = 2
+    """Writes after that, or a part of a log that may have some."""
 
 
-def moment_at(
-    chains: Iterable[Chain], wall_ms: int, *, clocks_of: Callable[[Chain, PieceName], Iterable[Clocks]]
-) -> int | None:
-    """Return the moment that has all that was logged up to a time, or None if no chain has that time."""
-    wanted = moment_of(wall_ms << LOGIC_BITS)
-    found = [pair for chain in chains for pair in _notes_around(chain, wall_ms, clocks_of)]
-    running = [(before, after) for before, after in found if after.wall_ms - before.wall_ms <= TOGETHER_MS]
-    # For one node, all moments between two of its notes are the same.
-    moments = [max(min(wanted, _before(after).stamp), moment_of(before.stamp)) for before, after in running or found]
-    return median_high(moments) if moments else None
+def tail_of(chains: Iterable[Chain], moment: Clocks, notes_of: NotesOf) -> Tail:
+    runs = [(chain, run) for chain in chains for run in chain.runs if run.stamps[-1] > moment.stamp]
+    return max([_tail_of(chain, run, moment, notes_of) for chain, run in runs], default=Tail.NO_WRITES)
 
 
-def _notes_around(
-    chain: Chain, wall_ms: int, clocks_of: Callable[[Chain, PieceName], Iterable[Clocks]]
-) -> Iterator[tuple[Clocks, Clocks]]:
-    """Yield the last note up to a time with the one that follows, if the chain has both."""
-    earlier: PieceName | None = None
-    for piece in chain.pieces:
-        if piece.clocks.wall_ms > wall_ms:
-            notes = [earlier.clocks] if earlier and earlier.end >= piece.start else []
-            for before, after in pairwise([*notes, *clocks_of(chain, piece)]):
-                if 0 < before.wall_ms <= wall_ms < after.wall_ms:
-                    yield before, after
-                    return
-            return
-        earlier = piece
+def _tail_of(chain: Chain, run: Run, moment: Clocks, notes_of: NotesOf) -> Tail:
+    first = bisect_right(run.stamps, moment.stamp)
+    if len(run) - first > TAIL_PIECES_MAX:
+        return Tail.LATER_WRITES
+    # The steps of one node's wall clock are added up, because it may differ from the others, or be set back.
+    elapsed_ms, wall_ms = 0, moment.wall_ms
+    found, has_moment = Tail.NO_WRITES, False
+    for clocks, has_changes in _notes_from(chain, run, first, notes_of):
+        if clocks.stamp <= moment.stamp:
+            has_moment = True
+        else:
+            elapsed_ms += abs(clocks.wall_ms - wall_ms)
+            # The writes before a run that begins after the moment are unknown.
+            if has_changes or not has_moment:
+                if elapsed_ms > LAG_MS:
+                    return Tail.LATER_WRITES
+                found = Tail.RAGGED
+        wall_ms = clocks.wall_ms
+    return found
+
+
+def _notes_from(chain: Chain, run: Run, first: int, notes_of: NotesOf) -> Iterator[tuple[Clocks, bool]]:
+    """Yield the clock notes from a piece on, each with whether changes may follow it."""
+    for index in range(first, len(run)):
+        notes = notes_of(chain, run[index])
+        if index:
+            yield run.clocks(index - 1), notes is None or -1 in notes.changes
+        if notes is None:
+            yield run.clocks(index), True
+        else:
+            yield from ((clocks, number in notes.changes) for number, clocks in enumerate(notes.clocks))
 
 
 def flushes_in(chains: Iterable[Chain]) -> list[Flush]:

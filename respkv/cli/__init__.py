@@ -34,6 +34,7 @@
 `importing`, `backups` and `restoring` copy keys. Their parts:
 `moments`        reads the data of one moment from the cluster
 `archived`       reads it from an archive
+`archive_words`  the options that choose data in an archive, and the words for its times and refusals
 `going_back`     asks and deletes before such data is restored
 `cut_file`       writes such data into a file
 `redis_masters`  finds the servers that hold all keys together, and follows slots that move

@@ -2,26 +2,32 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 from rich.text import Text
 
 from respkv.archive import reading, times
 from respkv.archive.chains import Chain
+from respkv.archive.choice import Choice, Reason, Refusal, Request
 from respkv.archive.layout import Flush
-from respkv.cli.archived import (
+from respkv.archive.storage import Storage
+from respkv.cli.archive_words import (
     LATEST,
-    Archived,
-    ArchivedMoment,
     AtOption,
+    ChainsOption,
     ClusterOption,
-    find_moment,
-    open_archive,
+    OccurrenceOption,
+    explain,
+    parse_request,
+    show_stretches,
     show_time,
 )
+from respkv.cli.archived import Archived, ArchivedMoment, open_archive, readable
 from respkv.cli.cut_file import write_cut
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, complain, new_table, print_parts, progress_bar
 from respkv.cli.tally import Tally
@@ -33,7 +39,9 @@ from respkv.config.directives import SHARED
 from respkv.config.settings import Settings
 from respkv.databases import DATABASES
 from respkv.engine.users import read_user
-from respkv.moments.coverage import Coverage
+
+AGE_MAX_S: Final = 300
+"""The default of --max-age."""
 
 
 def run_archive(
@@ -48,42 +56,85 @@ def run_archive(
     ] = False,
     at: AtOption = None,
     cluster: ClusterOption = None,
+    chains: ChainsOption = None,
+    occurrence: OccurrenceOption = None,
+    age_max_s: Annotated[
+        int | None,
+        typer.Option(
+            "--max-age",
+            min=0,
+            metavar="SECONDS",
+            show_default=str(AGE_MAX_S),
+            help="With --verify: how old the latest time may be. 0 allows any age, for a cluster that was stopped.",
+        ),
+    ] = None,
 ) -> int:
     """Show which times can be restored from an archive, and when databases were flushed. No node has to run.
 
     `respkv restore URL --at TIME` brings such a time back. --rdb and --conf take the latest one, unless --at is given.
 
     Exit code 0: all is well; 1: nothing can be restored, or something is damaged, missing or foreign, and was named.
+    With --verify also if `--at latest` would be refused, or is too old.
     """
     if verify + conf + (rdb is not None) > 1 or (at is not None and not conf and rdb is None):
         raise RefusedError("give only one of --verify, --rdb and --conf. --at is for the last two")
+    if age_max_s is not None and not verify:
+        raise RefusedError("--max-age needs --verify")
     if rdb is not None and rdb.exists() and not rdb.is_file():
         raise RefusedError(f"cannot write {rdb}: it exists, and is not a regular file")
-    archives, at = open_archive(url, cluster=cluster), LATEST if at is None else at
+    request = parse_request(LATEST if at is None else at, cluster=cluster, chains=chains, occurrence=occurrence)
+    archived = open_archive(url, cluster=cluster)
     if rdb is not None:
-        return _write_file(find_moment(archives, at), rdb.resolve())
+        return _write_file(archived.demand(request), rdb.resolve())
     if conf:
-        return _print_configuration(find_moment(archives, at))
-    codes = [_show(archived, verify=verify) for archived in archives]
-    return max(codes) if any(archived.stretches for archived in archives) else EXIT_PROBLEM
+        return _print_configuration(archived.demand(request))
+    if request.chains and len(archived.chains) > 1:
+        raise RefusedError("the archive has several clusters, so --chains needs --cluster")
+    now_ms, age_max_s = time.time_ns() // 1_000_000, AGE_MAX_S if age_max_s is None else age_max_s
+    with readable():
+        codes = [
+            _show(archived, request._replace(cluster=each), verify=verify, now_ms=now_ms, age_max_s=age_max_s)
+            for each in archived.chains
+        ]
+        return max(codes) if any(map(times.stretches_of, archived.chains.values())) else EXIT_PROBLEM
 
 
-def _show(archived: Archived, *, verify: bool) -> int:
-    chains = archived.chains
-    table = new_table(("Node", "From", "To"), ("Bases", "Size"))
+def _show(archived: Archived, request: Request, *, verify: bool, now_ms: int, age_max_s: int) -> int:
+    """Print what the archive has of the cluster that a request for `latest` names."""
+    latest = archived.choose(request)
+    cluster, chains = latest.cluster, latest.chains
+    table = new_table(("Node", "Chain", "From", "To"), ("Bases", "Size"))
     for chain in sorted(chains, key=lambda chain: (chain.node, [base.clocks for base in chain.index.bases])):
-        table.add_row(chain.node[:8], *_reach_of(chain), str(len(chain.index.bases)), show_bytes(chain.size_bytes))
-    lines = [f"can be restored {text}" for text in archived.show_stretches()] or ["nothing can be restored"]
+        sizes = str(len(chain.index.bases)), show_bytes(chain.size_bytes)
+        table.add_row(chain.node[:8], chain.id[:8], *_reach_of(chain), *sizes)
+    lines = [f"can be restored {text}" for text in show_stretches(chains)] or ["nothing can be restored"]
     lines += map(_show_flush, times.flushes_in(chains))
-    faults = [*(fault.text for fault in archived.faults), *_members_without_chain(archived)]
+    faults = [each.text for each in archived.faults_of(cluster, chains)]
+    faults += _members_without_chain(archived.chains[cluster])
     if verify:
-        names = [name for chain in chains for name in reading.object_names(chain)]
-        faults += _verify(archived, names)
-        lines.append(f"{len(names)} objects were read")
-    heading = f"Cluster {archived.cluster[:8]}   {show_bytes(sum(chain.size_bytes for chain in chains))}"
+        count, damage = _verify(archived.storage, cluster, chains)
+        lines.append(f"{count} objects were read")
+        faults += damage
+    if isinstance(latest, Choice) and verify and age_max_s:
+        faults += _check_age(latest.clocks.wall_ms, now_ms=now_ms, age_max_s=age_max_s)
+    choices = []
+    if isinstance(latest, Refusal) and (verify or latest.reason in {Reason.WHICH_CHAINS, Reason.UNKNOWN_CHAIN}):
+        reason, *rest = explain(latest, request, archived.chains)
+        choices = [line for line in rest if line.strip() not in faults]
+        faults.append(f"`--at latest` is refused: {reason}")
+    heading = f"Cluster {cluster[:8]}   {show_bytes(sum(chain.size_bytes for chain in chains))}"
     problems = [Text(f"[FAULT] {fault}", style="red") for fault in dict.fromkeys(faults)]
-    print_parts(Text(heading), table, *map(Text, lines), *problems)
+    print_parts(Text(heading), table, *map(Text, lines), *problems, *map(Text, choices))
     return EXIT_PROBLEM if faults else EXIT_OK
+
+
+def _check_age(wall_ms: int, *, now_ms: int, age_max_s: int) -> list[str]:
+    latest, age_s = f"the latest time that can be restored, {show_time(wall_ms)},", (now_ms - wall_ms) // 1000
+    if age_s > age_max_s:
+        return [f"{latest} is {age_s} seconds old. If the cluster was stopped on purpose, pass --max-age 0"]
+    if -age_s > age_max_s:
+        return [f"{latest} is in the future. The clock of this machine is wrong, or those of the nodes"]
+    return []
 
 
 def _show_flush(flush: Flush) -> str:
@@ -97,27 +148,29 @@ def _reach_of(chain: Chain) -> tuple[str, str]:
     return show_time(chain.spans[0].base.clocks.wall_ms), show_time(chain.spans[-1].end.wall_ms)
 
 
-def _members_without_chain(archived: Archived) -> list[str]:
-    last = [each.last.stamp for each in archived.stretches if each.coverage == Coverage.WHOLE][-1:]
-    cut = times.attendance_at(archived.chains, last[0]) if last else None
-    absent = sorted(set(cut.missing if cut else ()) - {chain.node for chain in archived.chains})
+def _members_without_chain(chains: Sequence[Chain]) -> list[str]:
+    last = max([span.end.stamp - 1 for chain in chains for span in chain.spans], default=0)
+    cut = times.attendance_at(chains, last)
+    absent = sorted(set(cut.missing if cut else ()) - {chain.node for chain in chains})
     return [f"the archive of node {node[:8]} is missing. Has that node an archive-url?" for node in absent]
 
 
-def _verify(archived: Archived, names: list[str]) -> list[str]:
-    faults = {}
-    log_chunks = {name for chain in archived.chains for name in reading.log_chunk_names(chain)}
-    with progress_bar("reading", total=len(names)) as show:
-        for name, fault in reading.read_ahead(partial(reading.fault_of, archived.storage, log_chunks), names):
+def _verify(storage: Storage, cluster: str, chains: Sequence[Chain]) -> tuple[int, list[str]]:
+    """Read all objects of some chains. Returns their number, and the faults."""
+    faults, count = {}, sum(1 for _ in reading.object_names(chains))
+    fault_of = partial(reading.fault_of, storage, {name for chain in chains for name in reading.log_chunk_names(chain)})
+    with progress_bar("reading", total=count) as show:
+        for name, fault in reading.read_ahead(fault_of, reading.object_names(chains)):
             if fault:
                 faults[name] = fault
             show(advance=1)
-    if faults:
-        # The nodes may have deleted old objects meanwhile.
-        now = Archived(archived.storage, archived.cluster)
-        needed = {name for chain in now.chains for name in reading.object_names(chain)}
-        return [*(fault for name, fault in faults.items() if name in needed), *(fault.text for fault in now.faults)]
-    return []
+    if not faults:
+        return count, []
+    # The nodes may have deleted old objects meanwhile.
+    now, paths = Archived(storage, cluster), {chain.path for chain in chains}
+    chains = [chain for chain in now.chains[cluster] if chain.path in paths]
+    found = [faults[name] for name in reading.object_names(chains) if name in faults]
+    return count, [*found, *(fault.text for fault in now.faults_of(cluster, chains))]
 
 
 def _write_file(moment: ArchivedMoment, path: Path) -> int:

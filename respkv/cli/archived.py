@@ -2,25 +2,24 @@
 
 from __future__ import annotations
 
-import datetime as dt
 import struct
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from functools import cached_property, partial
+from functools import lru_cache, partial
 from pathlib import Path
 from shutil import rmtree
-from typing import Annotated, BinaryIO, Final
+from typing import BinaryIO, Final
 
 import msgspec
-import typer
 
 from respkv.archive import reading, times
-from respkv.archive.chains import Chain, Span, clusters_in, list_cluster
-from respkv.archive.layout import PieceName
+from respkv.archive.chains import Chain, Fault, Span, clusters_in, list_cluster
+from respkv.archive.choice import Choice, Refusal, Request, choose
 from respkv.archive.storage import Storage
 from respkv.archive.urls import open_storage
+from respkv.cli.archive_words import explain, show_time
 from respkv.cli.extras import install_command
 from respkv.cli.interruptions import signals_as_interrupts
 from respkv.cli.output import RefusedError, progress_bar
@@ -29,107 +28,60 @@ from respkv.errors import DamageError, PeerProtocolError, StorageError
 from respkv.ids import NodeId
 from respkv.moments.coverage import Coverage
 from respkv.moments.cut import Cut, Piece, summary_of
-from respkv.moments.notes import Clocks
 from respkv.moments.replay import Place, find_place
 from respkv.moments.shares import Summary
 
-LATEST: Final = "latest"
-STRETCHES_SHOWN_MAX: Final = 5
+NOTES_CACHED_MAX: Final = 32
+RAGGED: Final = (
+    "warning: too few nodes have shipped the writes of the last seconds after that time, so these are left out. "
+    "`respkv archive URL` shows how far each node has come"
+)
 _RECORD: Final = struct.Struct(">BI")
-
-AtOption = Annotated[
-    str | None,
-    typer.Option(
-        metavar="TIME",
-        show_default=False,
-        help="`latest`, or a time in ISO 8601 such as 2026-03-01T14:05:00Z. Without a zone it is local time.",
-    ),
-]
-ClusterOption = Annotated[
-    str | None,
-    typer.Option("--cluster", metavar="ID", show_default=False, help="Whose data, if the archive has several."),
-]
-
-
-def parse_time(text: str) -> int | None:
-    """Return unix milliseconds, or None for `latest`."""
-    if text.lower() == LATEST:
-        return None
-    try:
-        time = dt.datetime.fromisoformat(text.strip().upper()).astimezone()
-    except (ValueError, OverflowError):
-        raise RefusedError(f"--at takes `latest`, or a time such as 2026-03-01T14:05:00Z, not '{text}'") from None
-    return (time - dt.datetime.fromtimestamp(0, dt.UTC)) // dt.timedelta(milliseconds=1)
-
-
-def show_time(wall_ms: int) -> str:
-    """Return a local time in the form that `--at` takes."""
-    time = dt.datetime.fromtimestamp(0, dt.UTC) + dt.timedelta(milliseconds=wall_ms)
-    return time.astimezone().isoformat(timespec="milliseconds").replace("+00:00", "Z")
-
-
-def _show_stretch(stretch: times.Stretch) -> str:
-    doubt = "" if stretch.coverage == Coverage.WHOLE else ", perhaps without some writes: too many nodes are missing"
-    return f"from {show_time(stretch.first.wall_ms)} to {show_time(stretch.last.wall_ms)}{doubt}"
 
 
 class Archived:
-    """What an archive has of one cluster."""
+    """The listing of some clusters in a storage."""
 
-    def __init__(self, storage: Storage, cluster: str) -> None:
+    def __init__(self, storage: Storage, *clusters: str) -> None:
         self.storage = storage
-        self.cluster = cluster
-        self.chains, self.faults = list_cluster(storage, cluster)
+        self.chains: dict[str, list[Chain]] = {}
+        self._strays: dict[str, list[Fault]] = {}
+        for cluster in clusters:
+            self.chains[cluster], self._strays[cluster] = list_cluster(storage, cluster)
+        self._notes_of = lru_cache(NOTES_CACHED_MAX)(partial(reading.notes_of, storage))
 
-    @cached_property
-    def stretches(self) -> list[times.Stretch]:
-        with _readable():
-            return times.stretches_of(self.chains)
+    def faults_of(self, cluster: str, chains: Iterable[Chain]) -> list[Fault]:
+        """Return the faults of some chains of a cluster, and those that belong to no chain."""
+        return [*self._strays[cluster], *(fault for chain in chains for fault in chain.faults)]
+
+    def choose(self, request: Request) -> Choice | Refusal:
+        with readable():
+            return choose(self.chains, request, self._notes_of)
 
     def find(self, wall_ms: int | None) -> ArchivedMoment | None:
-        """Return the moment of a time, or the latest one, unless it cannot be restored."""
-        if wall_ms is None:
-            return self._latest()
-        moment = times.moment_at(self.chains, wall_ms, clocks_of=self._clocks_of)
-        is_there = moment is not None and any(each.first.stamp <= moment <= each.last.stamp for each in self.stretches)
-        return ArchivedMoment(self, Clocks(moment, wall_ms)) if moment is not None and is_there else None
+        """Return the moment of a time, or the latest one, unless that needs a choice or cannot be restored."""
+        choice = self.choose(request := Request(wall_ms))
+        return None if isinstance(choice, Refusal) else self._moment_of(choice, request)
 
-    def _latest(self) -> ArchivedMoment | None:
-        """Later faults count, too: without them, it might be a later moment."""
-        if (clocks := times.latest_moment(self.chains, self.stretches)) is None:
-            return None
-        found = ArchivedMoment(self, clocks, [fault.text for fault in self.faults if fault.first > clocks.stamp])
-        end_ms = max(chain.pieces[-1].clocks.wall_ms for chain in self.chains if chain.pieces)
-        if end_ms > clocks.wall_ms + 2 * times.TOGETHER_MS:
-            found.warnings.append(
-                f"warning: some nodes have shipped their logs until {show_time(end_ms)}, but too few for a later time "
-                "with all writes. `respkv archive URL` shows the times that --at takes"
-            )
-        return found
+    def demand(self, request: Request) -> ArchivedMoment:
+        """Raises RefusedError, with the choices."""
+        choice = self.choose(request)
+        if isinstance(choice, Refusal):
+            with readable():
+                raise RefusedError("\n".join(explain(choice, request, self.chains)))
+        return self._moment_of(choice, request)
 
-    def _clocks_of(self, chain: Chain, name: PieceName) -> list[Clocks]:
-        """The restore names a damaged piece, if it needs that one."""
-        try:
-            return reading.clocks_of(self.storage, chain, name)
-        except DamageError:
-            return []
-
-    def show_stretches(self) -> list[str]:
-        """The chains of nodes never begin or end in the same instant. Those few seconds are left out."""
-        worth = [
-            each
-            for each in self.stretches
-            if each.coverage == Coverage.WHOLE or each.last.wall_ms - each.first.wall_ms > times.TOGETHER_MS
+    def _moment_of(self, choice: Choice, request: Request) -> ArchivedMoment:
+        # Later faults count for `latest`, too: without them, it might be a later moment.
+        stamp, faults = choice.clocks.stamp, self.faults_of(choice.cluster, choice.chains)
+        texts = [
+            each.text for each in faults if stamp <= each.last and (each.first <= stamp or request.wall_ms is None)
         ]
-        return [_show_stretch(each) for each in worth or self.stretches]
-
-    def describe(self) -> str:
-        shown = "; ".join(self.show_stretches()[-STRETCHES_SHOWN_MAX:]) or "nothing"
-        return "\n".join([f"cluster {self.cluster[:8]}: {shown}", *(f"  {fault.text}" for fault in self.faults)])
+        return ArchivedMoment(self, request, choice, texts, [RAGGED] if choice.is_ragged else [])
 
 
 @contextmanager
-def _readable() -> Iterator[None]:
+def readable() -> Iterator[None]:
     try:
         yield
     except (msgspec.DecodeError, PeerProtocolError) as error:
@@ -138,7 +90,7 @@ def _readable() -> Iterator[None]:
         ) from None
 
 
-def open_archive(url: str, *, cluster: str | None) -> list[Archived]:
+def open_archive(url: str, *, cluster: str | None) -> Archived:
     """List the clusters in an archive, or the one whose id begins in some way."""
     try:
         storage = open_storage(url)
@@ -151,17 +103,7 @@ def open_archive(url: str, *, cluster: str | None) -> list[Archived]:
     if not chosen:
         raise RefusedError(f"the archive has no cluster {cluster}, but {', '.join(each[:8] for each in clusters)}")
     with progress_bar("listing the archive"):
-        return [Archived(storage, each) for each in chosen]
-
-
-def find_moment(archives: Sequence[Archived], at: str) -> ArchivedMoment:
-    wall_ms = parse_time(at)
-    found = [moment for each in archives if (moment := each.find(wall_ms))]
-    if len(found) == 1:
-        return found[0]
-    wanted = "no time with all acknowledged writes" if wall_ms is None else f"no data of {show_time(wall_ms)}"
-    problem = "several clusters: choose one with --cluster" if found else f"{wanted}. These times can be restored"
-    raise RefusedError("\n".join([f"the archive has {problem}:", *(each.describe() for each in archives)]))
+        return Archived(storage, *chosen)
 
 
 @dataclass
@@ -169,24 +111,24 @@ class ArchivedMoment:
     """One moment of a cluster, and what was noticed while it was read."""
 
     archived: Archived
-    clocks: Clocks
+    request: Request
+    choice: Choice
     faults: list[str] = field(default_factory=list)
     """Each of them makes the exit code 1."""
     warnings: list[str] = field(default_factory=list)
 
     def __str__(self) -> str:
-        return f"cluster {self.archived.cluster[:8]} at {show_time(self.clocks.wall_ms)}"
+        return f"cluster {self.choice.cluster[:8]} at {show_time(self.choice.clocks.wall_ms)}"
 
     @contextmanager
     def merged(self, *, has_rows: bool = True) -> Iterator[tuple[Cut, Path]]:
         """Yield the cut, and a temporary folder. Without rows, it only has the ring and the config."""
         try:
-            with signals_as_interrupts(), tempfile.TemporaryDirectory(prefix="respkv-") as name, _readable():
-                folder, moment = Path(name), self.clocks.stamp
-                self.faults += [fault.text for fault in self.archived.faults if fault.first <= moment <= fault.last]
+            with signals_as_interrupts(), tempfile.TemporaryDirectory(prefix="respkv-") as name, readable():
+                folder, moment = Path(name), self.choice.clocks.stamp
                 summaries = {
                     node: summary
-                    for node, spans in sorted(times.spans_at(self.archived.chains, moment).items())
+                    for node, spans in sorted(times.spans_at(self.choice.chains, moment).items())
                     if (summary := self._share_of(spans, folder, has_rows=has_rows))
                 }
                 yield self._checked(summaries, folder), folder
@@ -212,12 +154,12 @@ class ArchivedMoment:
     def _build_share(
         self, span: Span, path: Path, log: BinaryIO, show: Callable[..., None], *, has_rows: bool
     ) -> Summary:
-        storage, names = self.archived.storage, reading.log_names(span, self.clocks.stamp)
+        storage, names = self.archived.storage, reading.log_names(span, self.choice.clocks.stamp)
         show(total=len(names) + sum(map(len, span.base.files.values())) * has_rows, said="downloading")
         on_read = partial(show, advance=1)
         for kind, body in reading.read_log(storage, names, on_read=on_read):
             log.writelines([_RECORD.pack(kind, len(body)), body])
-        place: Place = find_place(partial(_records_in, log), self.clocks.stamp)
+        place: Place = find_place(partial(_records_in, log), self.choice.clocks.stamp)
         if not has_rows:
             return Summary(place.state, place.wall_ms, {})
         reading.write_tables(storage, span, path.with_name("tables"), on_read=on_read)
@@ -229,11 +171,18 @@ class ArchivedMoment:
         cut = Cut(summaries, read=partial(_read_shares, folder)) if summaries else None
         if cut is None or cut.coverage == Coverage.NONE:
             raise RefusedError("\n".join([f"too little of {self} can be read:", *self.faults]))
-        known = {chain.node for chain in self.archived.chains}
+        known = {chain.node for chain in self.archived.chains[self.choice.cluster]}
+        # Chains never end in the same instant, so `latest` usually lacks a node that has done nothing wrong.
+        since_ms = self.choice.clocks.wall_ms - times.LAG_MS
+        recent = {
+            chain.node
+            for chain in self.choice.chains
+            if self.request.wall_ms is None and chain.spans and chain.spans[-1].end.wall_ms >= since_ms
+        }
         for node in cut.missing:
             if node not in known:
                 self.faults.append(f"the archive of node {node[:8]} is missing. Has that node an archive-url?")
-            else:
+            elif node in cut.left_out or node not in recent:
                 reason = cut.left_out.get(node, "its archive lacks that time")
                 self.warnings.append(f"warning: made without node {node[:8]}: {reason}")
         if cut.coverage < Coverage.WHOLE:

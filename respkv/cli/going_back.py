@@ -6,13 +6,16 @@ Rule 1: Nothing is deleted before the whole moment was read, checked and written
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
 from redis.exceptions import NoPermissionError
 
-from respkv.cli.archived import ArchivedMoment, find_moment, open_archive, parse_time, show_time
+from respkv.archive.choice import Request, Target
+from respkv.cli.archive_words import parse_request, show_time
+from respkv.cli.archived import ArchivedMoment, open_archive
 from respkv.cli.output import RefusedError, say
 from respkv.cli.redis_databases import find_databases, show_databases
 from respkv.cli.redis_indexes import find_indexes
@@ -27,25 +30,28 @@ FENCING: Final = (
 )
 
 
-def check_source(source: str, *, at: str | None) -> None:
-    """Raise RefusedError unless an archive comes with a time, and a file without one."""
-    if at is not None:
-        parse_time(at)
+def request_for(
+    source: str, *, at: str | None, cluster: str | None, chains: str | None, occurrence: int | None
+) -> Request | None:
+    """Return None for a file. Raises RefusedError unless an archive comes with a time, and a file without one."""
     if at is None and (is_bucket(source) or Path(source).is_dir()):
         raise RefusedError("an archive needs --at, with a time or `latest`. `respkv archive URL` shows its times")
     if at is not None and not is_bucket(source) and Path(source).is_file():
         raise RefusedError(f"--at is for an archive, and {source} is a file")
+    if at is None and (chains is not None or occurrence is not None):
+        raise RefusedError("--chains and --occurrence are for an archive, and need --at")
+    return None if at is None else parse_request(at, cluster=cluster, chains=chains, occurrence=occurrence)
 
 
-def choose_moment(url: str, target: RedisNode, *, at: str, cluster: str | None) -> ArchivedMoment:
-    """A new cluster may already ship to the archive of the one that it replaces. Its latest moment is not meant."""
-    archives = open_archive(url, cluster=cluster)
-    if len(archives) > 1 and not any((find_databases([target]) or {}).values()):
-        own = target.info().get("respkv_cluster_id")
-        others = [each for each in archives if each.cluster != own]
-        if any(each.find(parse_time(at)) for each in others):
-            archives = others
-    return find_moment(archives, at)
+def choose_moment(url: str, target: RedisNode, request: Request) -> ArchivedMoment:
+    """The running cluster may ship to the same archive, beside another one or beside the one that it replaces."""
+    archived = open_archive(url, cluster=request.cluster)
+    if len(archived.chains) > 1:
+        databases = find_databases([target])
+        is_empty = databases is not None and not any(databases.values())
+        own = Target(str(target.info().get("respkv_cluster_id")), is_empty, now_ms=time.time_ns() // 1_000_000)
+        request = request._replace(target=own)
+    return archived.demand(request)
 
 
 def ask(target: RedisNode, numbers: Collection[int] | None, *, is_confirmed: bool) -> list[RedisNode]:
@@ -85,7 +91,10 @@ def _check_rights(target: RedisNode) -> None:
 
 def half_done(moment: ArchivedMoment) -> str:
     """`latest` is not repeated: the archive goes on, so by now it may be the half that is done."""
-    options = f"--at {show_time(moment.clocks.wall_ms)} --cluster {moment.archived.cluster[:8]}"
+    request, choice = moment.request, moment.choice
+    options = f"--at {show_time(choice.clocks.wall_ms)} --cluster {choice.cluster[:8]}"
+    options += f" --chains {','.join(request.chains)}" if request.chains else ""
+    options += f" --occurrence {request.occurrence}" if request.occurrence else ""
     return f"the restore is half done. Run it again with {options}"
 
 

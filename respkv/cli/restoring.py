@@ -17,7 +17,8 @@ from typing import Annotated, cast
 import typer
 
 from respkv.cli import going_back
-from respkv.cli.archived import ArchivedMoment, AtOption, ClusterOption
+from respkv.cli.archive_words import AtOption, ChainsOption, ClusterOption, OccurrenceOption
+from respkv.cli.archived import ArchivedMoment
 from respkv.cli.connection import Address, UnreachableError
 from respkv.cli.cut_file import write_cut
 from respkv.cli.output import EXIT_PROBLEM, RefusedError, complain, progress_bar, say
@@ -50,6 +51,8 @@ def run_restore(
     into: IntoOption = None,
     is_confirmed: Annotated[bool, typer.Option("--yes", help="With --at: delete without asking.")] = False,
     cluster: ClusterOption = None,
+    chains: ChainsOption = None,
+    occurrence: OccurrenceOption = None,
 ) -> int:
     """Write the keys of a file, or of one time in an archive, into the running cluster.
 
@@ -63,13 +66,13 @@ def run_restore(
     Exit code 0: everything was restored, whole; 1: something was not, or the archive has a fault, and the reason was
     shown; 2: the node did not answer.
     """
-    going_back.check_source(str(source), at=at)
+    request = going_back.request_for(str(source), at=at, cluster=cluster, chains=chains, occurrence=occurrence)
     target = RedisNode(address)
     target.demand(b"DBSIZE")  # A wrong address is noticed before a long file is read.
     restore = partial(_restore_file, target, database=database, into=into)
-    if at is None:
+    if request is None:
         return restore(Path(source), name=str(source), prepare=None if may_replace else partial(_check_empty, target))
-    moment = going_back.choose_moment(source, target, at=at, cluster=cluster)
+    moment = going_back.choose_moment(source, target, request)
     is_whole = database is None and into is None
     return _restore_moment(
         moment, target, restore, is_whole=is_whole, may_replace=may_replace, is_confirmed=is_confirmed

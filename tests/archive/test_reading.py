@@ -6,17 +6,25 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
+import tracemalloc
 
 import pytest
 from msgspec.structs import replace
 
 from respkv.archive import layout
-from respkv.cli.archived import parse_time, show_time
+from respkv.archive.chains import list_cluster
+from respkv.archive.layout import PieceName
+from respkv.archive.shipping import give_up_chain
+from respkv.archive.storage import Folder, Listed
+from respkv.archive.times import stretches_of
+from respkv.cli.archive_words import parse_time, show_time
+from respkv.cli.archived import RAGGED
 from respkv.cli.output import RefusedError
 from respkv.config import shared_config
 from respkv.config.settings import Settings
-from respkv.moments.notes import state_note
-from tests.archive.nodes import keys_at, keys_in, moment_of
+from respkv.moments.notes import Clocks, state_note
+from tests.archive.nodes import CLUSTER, Disk, keys_at, keys_in, moment_of
 from tests.cli.running import respkv
 from tests.storage.logs import flip, last_segment
 
@@ -41,17 +49,21 @@ def test_a_time_is_found_by_the_wall_clocks_of_most_nodes_although_all_hybrid_cl
     assert keys_at(tmp_path, 1250) == [1000, 1100, 1200]
 
 
-def test_latest_is_what_all_nodes_have_unless_one_has_ended_long_before(three, tmp_path):
+def test_latest_is_the_last_moment_with_all_acknowledged_writes(three, tmp_path):
     play(three, [100, 200])
     play(three[1:], [300])
-    assert (keys_at(tmp_path, None), moment_of(tmp_path, None).warnings) == ([100], [])
+    latest = moment_of(tmp_path, None)
+    assert (keys_in(latest), latest.remarks()) == ([100, 200], [RAGGED])
     play(three[1:], [9000, 9100])
-    play(three[2:], [20000, 20100])
+    # The last node of a cluster that is stopped one by one logs no writes.
+    three[2].ship(20000)
     latest = moment_of(tmp_path, None)
     assert (keys_in(latest), latest.faults) == ([100, 200, 300, 9000], [])
     assert "made without node 11111111" in latest.warnings[-1]
-    doubtful = moment_of(tmp_path, 20000)
-    assert keys_in(doubtful)[-1] == 20000
+    play(three[2:], [20050, 20100])
+    assert moment_of(tmp_path, None) is None
+    doubtful = moment_of(tmp_path, 20050)
+    assert keys_in(doubtful)[-1] == 20050
     assert "acknowledged writes may be missing" in doubtful.faults[0]
 
 
@@ -135,21 +147,142 @@ def test_latest_names_the_missing_piece_because_of_which_it_is_an_earlier_time(t
     assert capsys.readouterr().out.count("are missing") == lost
 
 
-def test_latest_warns_if_too_few_nodes_have_shipped_later_writes(three, tmp_path):
+def said_by(capsys, tmp_path, *options):
+    """Return the exit code and the output of `respkv archive`."""
+    code = respkv("archive", tmp_path / "archive", *options)
+    return code, "".join(capsys.readouterr())
+
+
+def saved_by(capsys, tmp_path, *options):
+    return said_by(capsys, tmp_path, "--rdb", tmp_path / "dump.rdb", *options)
+
+
+def test_latest_is_refused_with_both_times_if_too_few_nodes_have_shipped_later_writes(three, tmp_path, capsys):
     play(three, [100, 200])
-    play(three[2:], [HOUR_MS])
-    latest = moment_of(tmp_path, None)
-    assert keys_in(latest) == [100]
-    assert show_time(HOUR_MS) in " ".join(latest.remarks())
+    play(three[2:], [HOUR_MS, HOUR_MS + 100])
+    whole, later = show_time(199), show_time(HOUR_MS + 99)
+    for code, said in (saved_by(capsys, tmp_path), said_by(capsys, tmp_path, "--verify", "--max-age", 0)):
+        assert (code, f"--at {whole}: " in said, f"--at {later}: " in said) == (1, True, True)
+    assert not (tmp_path / "dump.rdb").exists()
+    assert keys_at(tmp_path, 199) == [100]
+    code, said = saved_by(capsys, tmp_path, "--at", later)
+    assert (code, "3 keys saved" in said) == (1, True)
+
+
+def test_verify_fails_for_one_node_of_three(three, tmp_path, capsys):
+    play(three, [100, 200])
+    for each in three[1:]:
+        shutil.rmtree(tmp_path / "archive" / CLUSTER / each.id)
+    code, said = said_by(capsys, tmp_path, "--verify", "--max-age", 0)
+    assert (code, "`--at latest` is refused" in said, said.count("Has that node an archive-url?")) == (1, True, 2)
+
+
+def test_verify_fails_for_an_archive_that_is_too_old_or_from_the_future(disk, tmp_path, capsys):
+    now_ms = time.time_ns() // 1_000_000
+    play([disk], [now_ms - HOUR_MS, now_ms - HOUR_MS + 1])
+    assert "seconds old" in said_by(capsys, tmp_path, "--verify")[1]
+    ages = [[], ["--max-age", 3000], ["--max-age", 5000], ["--max-age", 0]]
+    assert [said_by(capsys, tmp_path, "--verify", *age)[0] for age in ages] == [1, 1, 0, 0]
+    play([disk], [now_ms, now_ms + 1])
+    assert said_by(capsys, tmp_path, "--verify")[0] == 0
+    play([disk], [now_ms + HOUR_MS, now_ms + HOUR_MS + 1])
+    assert "in the future" in said_by(capsys, tmp_path, "--verify")[1]
+
+
+def test_a_time_that_the_clock_has_shown_twice_needs_a_choice_and_later_times_do_not(disk, tmp_path, capsys):
+    play([disk], [100, 200])
+    disk.wall_ahead_ms = disk.clock_ahead_ms = 20_000
+    disk.start(300)
+    play([disk], [400, 500])
+    disk.wall_ahead_ms = 0
+    play([disk], [600, 1000])
+    assert [keys_at(tmp_path, at) for at in (800, 9000, 20_450)] == [[100, 200, 400, 500, 600], None, None]
+    play([disk], [20_000, 21_000, 22_000])
+    assert len(keys_at(tmp_path, 21_500)) == 8
+    at = "--at", show_time(20_450)
+    code, said = saved_by(capsys, tmp_path, *at)
+    assert (code, said.count("  --occurrence ")) == (1, 2)
+    for number, count in ((1, 3), (2, 7)):
+        code, said = saved_by(capsys, tmp_path, *at, "--occurrence", number)
+        assert (code, f"{count} keys saved" in said) == (0, True)
+
+
+@pytest.fixture
+def copy(disk, tmp_path):
+    """A copy of the directory of `disk`, which has one key. Both have started again."""
+    play([disk], [100])
+    found = Disk(tmp_path / "trial", 1, disk.state)
+    shutil.rmtree(found.directory)
+    shutil.copytree(disk.directory, found.directory)
+    found.storage = disk.storage
+    for each, at in ((disk, 150), (found, 160)):
+        each.start(at)
+    yield found
+    found.log.close()
+
+
+def test_the_chain_of_a_copy_is_noticed_also_after_the_original_has_ended(disk, copy, tmp_path, capsys):
+    play([disk], [200, 300, 400])
+    give_up_chain(copy.directory)
+    copy.connect()
+    copy.add_base(250)
+    play([copy], [350, 450, 550, 650])
+    ids = [each.shipper.chain.rpartition("/")[2][:8] for each in (disk, copy)]
+    for options in (["--verify"], [], ["--conf"], ["--conf", "--at", show_time(500)], ["--chains", ",".join(ids)]):
+        code, said = said_by(capsys, tmp_path, *options)
+        assert (code, [f"chain {each}: " in said for each in ids]) == (1, [True, True])
+    for chain, count in zip(ids, (3, 4), strict=True):
+        code, said = saved_by(capsys, tmp_path, "--chains", chain)
+        assert (code, f"{count} keys saved" in said) == (0, True)
+    assert said_by(capsys, tmp_path, "--verify", "--max-age", 0, "--chains", ids[0])[0] == 0
+    assert "has to name one of the chains" in saved_by(capsys, tmp_path, "--chains", "none")[1]
+
+
+def test_what_a_node_and_its_copy_have_written_into_one_chain_is_never_restored(disk, copy, tmp_path, capsys):
+    copy.connect()
+    for at in (200, 300):
+        play([disk], [at])
+        play([copy], [at + 50])
+    play([disk], [400, 500, 600])
+    disk.add_base(700)
+    play([disk], [800, 900])
+    assert "a copy of it have both written" in said_by(capsys, tmp_path, "--verify", "--max-age", 0)[1]
+    assert [keys_at(tmp_path, at) for at in (50, 320, None)] == [None] * 3
+    chosen = "--chains", disk.shipper.chain.rpartition("/")[2]
+    assert [saved_by(capsys, tmp_path, *chosen, "--at", show_time(at))[0] for at in (50, 320, 750)] == [0, 1, 0]
+    assert "7 keys saved" in saved_by(capsys, tmp_path, *chosen)[1]
+
+
+@pytest.mark.slow
+def test_a_listing_holds_little_memory_for_each_piece(disk, tmp_path):
+    count = 28_800
+    disk.ship(20)
+    end = disk.shipper.progress.position
+
+    class Day(Folder):
+        def names(self, folder, after=""):
+            yield from super().names(folder, after)
+            for number in range(count if folder.endswith("/log") and not after else 0):
+                name = PieceName(end + number, end + number + 1, Clocks(disk.stamp(30 + number), 30 + number), "0" * 16)
+                yield Listed(str(name), 1, 0)
+
+    tracemalloc.start()
+    try:
+        (chain,), _ = list_cluster(Day(tmp_path / "archive"), CLUSTER)
+        held, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert chain.spans[-1].end.wall_ms == 29 + count
+    assert (held // count < 60, peak // count < 200) == (True, True)
 
 
 def test_the_ends_of_a_stretch_can_be_restored_as_they_are_shown(three, tmp_path):
     for each, ahead_ms in zip(three, (-30, -20, 0), strict=True):
         each.wall_ahead_ms = ahead_ms
     play(three, [100, 200, 300])
-    (stretch,) = moment_of(tmp_path, None).archived.stretches
+    (stretch,) = stretches_of(moment_of(tmp_path, None).choice.chains)
     assert [keys_at(tmp_path, each.wall_ms) for each in stretch[:2]] == [[], [100, 200]]
-    assert keys_at(tmp_path, moment_of(tmp_path, None).clocks.wall_ms) == [100, 200]
+    assert keys_at(tmp_path, moment_of(tmp_path, None).choice.clocks.wall_ms) == [100, 200]
 
 
 def test_verify_finds_a_record_that_was_damaged_before_a_base_took_it(disk, tmp_path, capsys):

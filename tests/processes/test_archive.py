@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from respkv.cli.archived import show_time
+from respkv.cli.archive_words import show_time
 from respkv.cli.redis_target import Writer
 from respkv.storage.files import free_disk_bytes
 from tests.cli.running import respkv

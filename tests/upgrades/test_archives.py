@@ -28,7 +28,7 @@ FOLDER = Path(__file__).parent / "archives"
 @pytest.mark.parametrize("number", range(1, FORMAT + 1))
 def test_an_archive_gives_back_all_types_the_users_and_the_directives(number, tmp_path, capsys):
     expected, url = extract_from(FOLDER / f"{number}.tar.xz", tmp_path)["replies"], tmp_path / "archive"
-    assert respkv("archive", url, "--verify") == 0
+    assert respkv("archive", url, "--verify", "--max-age", 0) == 0
     capsys.readouterr()
     assert respkv("archive", url, "--conf") == 0
     (tmp_path / "respkv.conf").write_text(capsys.readouterr().out)
