@@ -8,6 +8,8 @@ Rule 4: A linearizable database has no hints, so nothing tells which writes anot
 passed over only if it gives no answer, lacks the index, or has returned while another replica is known to lack nothing.
 Rule 5: If all replicas lack hinted writes, the query waits a little for the hints, and then takes what they have. Later
 queries do not wait again while that lasts.
+Rule 6: A node of release 0.6.0 refuses a query that it may answer wrongly, because that has the option `UPGRADED_ONLY`.
+Another replica is then asked, except in a linearizable database (rule 4).
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from msgspec.structs import replace
 
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.rpc import is_error
-from respkv.errors import ClientError, NoQuorumError, QuorumTimeoutError, error_from
+from respkv.errors import ClientError, NoQuorumError, QuorumTimeoutError, RefusalError, error_from
 from respkv.ids import NodeId
 from respkv.indexing.catalog import Catalog, NoIndexError
 from respkv.indexing.questions import (
@@ -33,6 +35,7 @@ from respkv.indexing.questions import (
     unpack_partitions,
 )
 from respkv.repair.local_node import LocalNode
+from respkv.search.results import UPGRADED_ONLY, Upgrade
 from respkv.transport.backoff import Backoff
 from respkv.transport.rpc_methods import RpcMethod
 from respkv.transport.steps import Pause, Step
@@ -45,6 +48,13 @@ PATIENCE_TIMEOUTS: Final = 4
 HINTS_TIMEOUTS: Final = 0.5
 """How long a query waits under rule 5, in the same unit."""
 PLANS_MAX: Final = 64
+
+
+class OutdatedError(RefusalError):
+    """A node runs release 0.6.0, and the query asks for a later one."""
+
+    def __init__(self, node: NodeId) -> None:
+        super().__init__(f"node {node[:8]} runs respkv 0.6.0, which answers this query wrongly. Upgrade that node")
 
 
 def choose(
@@ -84,9 +94,25 @@ class Coverage:
         """When a query has last given up waiting for hints, and one of a linearizable database for a comparison."""
 
     def ask(
-        self, method: RpcMethod[Question, Answer], question: Question, partitions: range
+        self,
+        method: RpcMethod[Question, Answer],
+        question: Question,
+        partitions: range,
+        upgrade: Upgrade = Upgrade.NEEDLESS,
     ) -> Generator[Step, Any, list[Answer]]:
         """Return answers that cover the partitions. Raises ClientError."""
+        if upgrade is not Upgrade.NEEDLESS:
+            try:
+                marked = replace(question, words=[*question.words, UPGRADED_ONLY])
+                return (yield from self._ask(method, marked, partitions))
+            except OutdatedError:
+                if upgrade is Upgrade.REQUIRED:
+                    raise
+        return (yield from self._ask(method, question, partitions))
+
+    def _ask(
+        self, method: RpcMethod[Question, Answer], question: Question, partitions: range
+    ) -> Generator[Step, Any, list[Answer]]:
         local, timeout_s = self._local, self._local.coordinator.request_timeout_s
         give_up_at, backoff = local.turn.now + PATIENCE_TIMEOUTS * timeout_s, Backoff(first_s=0.005, longest_s=0.1)
         answers: list[Answer] = []
@@ -131,7 +157,14 @@ class Coverage:
         """A node refuses with NOQUORUM while it has another ring or definition, which lasts only for a moment."""
         last = [node for node, error in refused.items() if not (is_decided and error.code == NoQuorumError.code)]
         table, behind = self._local.table, self._behind(is_decided=is_decided)
+        outdated = [node for node, error in refused.items() if isinstance(error, OutdatedError)]
+        if is_decided and outdated:
+            raise refused[outdated[0]]
+        last.sort(key=outdated.__contains__)
         shares = choose(table, sorted(missing), behind=behind, refused=last)
+        for node in outdated:
+            if node in shares:
+                raise refused[node]
         if is_decided and all(node in refused and refused[node].code == BEHIND for node in shares):
             last = [node for node in last if refused[node].code != BEHIND]
             shares = choose(table, sorted(missing), behind=behind, refused=last)
@@ -150,6 +183,8 @@ class Coverage:
 def _why(node: NodeId, answer: bytes | None) -> ClientError:
     if answer is None:
         return QuorumTimeoutError(f"node {node[:8]} did not answer in time")
+    if answer.startswith(b"-ERR Unknown argument `%b`" % UPGRADED_ONLY):
+        return OutdatedError(node)
     return error_from(answer)
 
 

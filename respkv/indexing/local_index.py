@@ -7,6 +7,7 @@ Rule 2: Keys are read in the order in which they were noted. A query waits for t
 from __future__ import annotations
 
 import heapq
+import math
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
@@ -14,6 +15,7 @@ from itertools import islice
 from typing import Final
 
 from respkv.config.index_definitions import Words
+from respkv.errors import as_text
 from respkv.indexing import documents
 from respkv.indexing.questions import digest_of
 from respkv.search.definitions import TEXT, parse_definition
@@ -34,6 +36,8 @@ LOADED_MAX: Final = 100
 TIMERS_PER_SLICE: Final = 2000
 NOTE_BYTES: Final = 120
 """About the memory of a noted key or a timer."""
+WARNING_INTERVAL_S: Final = 3600.0
+"""Between two warnings about documents that one index leaves out."""
 
 
 class LocalIndex:
@@ -69,6 +73,7 @@ class LocalIndex:
         """A heap: when an indexed field of a hash expires. The feed does not tell."""
         self._timer_of: dict[bytes, int] = {}
         self._is_loading = False
+        self._warned_at = -math.inf
         self.has_changed = False
         """Since the last slice of work, which looks for rows to compact."""
         self.built_share = 0.0
@@ -151,16 +156,27 @@ class LocalIndex:
             self._timer_of.pop(key, None)
             return 0
         expires_ms = hidden_from_ms(record)
-        self.rows.put(
+        problem = self.rows.put(
             key,
             held.source,
             partition=partition,
             identity=documents.identity_of(record),
             expires_ms=0 if expires_ms == FOREVER else expires_ms,
         )
+        if problem:
+            self._warn(problem)
         if held.changes_at_ms < self._timer_of.get(key, FOREVER):
             self._set_timer(key, held.changes_at_ms)
         return held.size
+
+    def _warn(self, problem: str) -> None:
+        if self._turn.now >= self._warned_at + WARNING_INTERVAL_S:
+            self._warned_at = self._turn.now
+            index = f"the index {as_text(self.definition.name)!r} of database {self.database}"
+            text = (
+                f"{index} leaves out a document, so no query finds it: {problem!r}. FT.INFO has the key and the count"
+            )
+            self._turn.events.append(("warning", text))
 
     def _set_timer(self, key: bytes, at_ms: int) -> None:
         self._timer_of[key] = at_ms

@@ -60,7 +60,8 @@ class Queries:
             total, page = yield from self._page(GATHER, target, request.search, words)
             reply = replies.aggregate_documents_reply(request, total, page, is_resp3=resp == 3)
             return (yield from self._slices.run(reply))
-        partials = yield from self._coverage.ask(REDUCE, target.question(words), target.partitions)
+        upgrade = request.search.query.upgrade
+        partials = yield from self._coverage.ask(REDUCE, target.question(words), target.partitions, upgrade)
         return (yield from self._slices.run(replies.aggregate_reply(request, partials, is_resp3=resp == 3)))
 
     def info(self, target: Target, *, resp: int) -> Steps:
@@ -82,7 +83,7 @@ class Queries:
         checks = _Checks(target, search, self._slices)
         for spare in SPARES if search.limit else (0,):
             question = target.question(words, count=min(search.reach, 2**31) + spare, spare=spare)
-            founds = yield from self._coverage.ask(method, question, target.partitions)
+            founds = yield from self._coverage.ask(method, question, target.partitions, search.query.upgrade)
             total, hits = yield from checks.settle(founds)
             if not any(checks.has_run_short(found, spare) for found in founds):
                 return total, [(hit, shown(hit.key), checks.sources[hit.key]) for hit in hits]

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from respkv.databases import shown
-from respkv.search.documents import Loaded, Reader, Source, shown_value
+from respkv.search.documents import Loaded, Reader, Source, shown_value, whole_value
 from respkv.search.effort import Effort, Sliced, consumed
 from respkv.search.expressions import Row
 from respkv.search.functions import is_true
@@ -175,7 +175,7 @@ def _start_rows(
             if position is None:
                 _load_own(row, item, key)
                 continue
-            value: Any = shown_value(values[number][position])
+            value: Any = (whole_value if item.is_whole else shown_value)(values[number][position])
             if value is not None:
                 row[item.name] = value
         return row

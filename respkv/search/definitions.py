@@ -73,6 +73,10 @@ class Field:
     weight: float
     space: Space | None
 
+    @property
+    def is_sorted_in_lower_case(self) -> bool:
+        return b"SORTABLE" in self.flags and b"UNF" not in self.flags
+
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Definition:

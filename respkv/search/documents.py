@@ -11,7 +11,7 @@ from respkv.datatypes.json.texts import Json, decode_stored, encode
 from respkv.errors import ClientError, as_text
 from respkv.resp.numbers import parse_double
 from respkv.search.arguments import Arguments
-from respkv.search.definitions import NUMERIC, TAG, Definition, Field
+from respkv.search.definitions import NUMERIC, TAG, Definition, Field, Space
 from respkv.search.vectors import Vector, vector_from_bytes, vector_from_numbers
 
 Source: TypeAlias = dict[bytes, bytes] | bytes | Json
@@ -20,12 +20,12 @@ Values = tuple[Any, ...]
 """One for each field: None if it is missing, bytes for a tag or a text, a float for a number, and a tuple of these for
 several values in JSON. A vector is True here, and travels apart."""
 Vectors = list[Vector | None]
-"""One for each vector field."""
+"""One for each vector field. Several vectors in JSON are one matrix."""
 
 TEXT_BYTES_MAX: Final = 1 << 20
 """Of all tags and texts of a document."""
 VALUES_MAX: Final = 4096
-"""Of all tags and all elements of arrays in a document."""
+"""Of all tags and all elements of arrays in a document. The vectors of one field have the same limit."""
 LOADED_BYTES_MAX: Final = 16 * 1024
 """Of the words of RETURN or LOAD."""
 TRUE: Final = bytes(bytearray(b"true"))
@@ -92,10 +92,25 @@ def _indexed(field: Field, found: list[Json]) -> Any:
     elif not found:
         return None
     if field.space:
-        return vector_from_numbers(field.space, found)
-    if len(found) > VALUES_MAX:
-        raise ValueError(f"a document is limited to {VALUES_MAX} indexed values")
-    return tuple([_scalar(field, each) for each in found if each is not None])
+        return _vectors(field.space, found)
+    elements: list[Json] = []
+    for match in found:
+        elements += match if isinstance(match, list) else [match]
+        if len(elements) > VALUES_MAX:
+            raise ValueError(f"a document is limited to {VALUES_MAX} indexed values")
+    return tuple([_scalar(field, each) for each in elements if each is not None])
+
+
+def _vectors(space: Space, found: list[Json]) -> Vector | None:
+    """Convert the numbers of one vector, or several vectors. A null in place of a vector is skipped."""
+    if found and (found[0] is None or isinstance(found[0], list)):
+        if all(each is None or isinstance(each, list) for each in found):
+            found = [each for each in found if each is not None]
+        if not found:
+            return None
+        if len(found) > VALUES_MAX:
+            raise ValueError(f"a field is limited to {VALUES_MAX} vectors")
+    return vector_from_numbers(space, found)
 
 
 def _scalar(field: Field, value: Json) -> bytes | float:
@@ -127,6 +142,19 @@ def shown_value(value: Any) -> Any:
     return b"1" if value is TRUE else b"0" if value is FALSE else value
 
 
+def whole_value(value: Any) -> Any:
+    """The same, but the values of an array become its JSON text."""
+    if type(value) is not tuple:
+        return shown_value(value)
+    return encode([_json_of(each) for each in value])
+
+
+def _json_of(value: Any) -> Json:
+    if isinstance(value, float):
+        return int(value) if value.is_integer() and abs(value) < 2**63 else value
+    return True if value is TRUE else False if value is FALSE else as_text(value)
+
+
 class Loaded(NamedTuple):
     """One item of RETURN or LOAD."""
 
@@ -136,6 +164,8 @@ class Loaded(NamedTuple):
     """As the client has written it, without `@`."""
     field: Field | None
     path: Path | None
+    is_whole: bool = False
+    """Whether an aggregation gets all values of an array, and not only the first."""
 
 
 def parse_loaded(definition: Definition, words: Sequence[bytes], option: str) -> list[Loaded]:
@@ -200,14 +230,14 @@ class Reader:
         return [text]
 
     def load_as_indexed(self, item: Loaded) -> list[Any]:
-        """The same, but a field has the value that an index has for it: a number, and of several values the first."""
+        """The same, but a field has the value that an index has for it."""
         field = item.field
         if field is None or field.space:
             return [float(value) if type(value) is int else value for value in self.load(item)]
         self.cost_ns = 2000
         value = _indexed(field, self._values(field.path)) if field.path else _from_hash(field, self._source)
         self.cost_ns += 300 * len(value) if type(value) is tuple else 0
-        value = shown_value(value)
+        value = whole_value(value) if item.is_whole else shown_value(value)
         return [] if value is None else [value]
 
     def _values(self, path: Path) -> list[Json]:

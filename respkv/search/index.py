@@ -73,15 +73,18 @@ class Index:
     def __contains__(self, key: bytes) -> bool:
         return key in self._places[hash(key) & _SHARD_MASK]
 
-    def put(self, key: bytes, source: Source, *, partition: int, identity: bytes, expires_ms: int) -> None:
-        """Add or replace a document. One that cannot be indexed is counted and removed. `expires_ms` 0 is never."""
+    def put(self, key: bytes, source: Source, *, partition: int, identity: bytes, expires_ms: int) -> str:
+        """Add or replace a document. `expires_ms` 0 is never.
+
+        One that cannot be indexed is counted and removed. Returns why, or else an empty text.
+        """
         try:
             values, vectors = extract(self.definition, source)
         except UnfitDocumentError as error:
             self._failures[partition] = self._failures.get(partition, 0) + 1
             self._last_failure = str(error).encode("utf-8", "surrogateescape"), key[:1024]
             self.remove(key)
-            return
+            return str(error)
         expires_ms = min(expires_ms or NEVER, NEVER)
         places = self._places[hash(key) & _SHARD_MASK]
         place = places.get(key)
@@ -96,10 +99,11 @@ class Index:
                 )
             ):
                 segment.renew(row, identity=identity, expires_ms=expires_ms)
-                return
+                return ""
             # Otherwise the dictionary would keep its own copy of the key.
             self._kill(places.pop(key))
         self._append(key, values, vectors, partition=partition, identity=identity, expires_ms=expires_ms)
+        return ""
 
     def remove(self, key: bytes) -> None:
         place = self._places[hash(key) & _SHARD_MASK].pop(key, None)

@@ -7,7 +7,11 @@
     atom   = "(" union ")" | "*" | word | phrase | $name | "ismissing(" @field ")" | @field comparison number
            | @field ":" ( "{" tags "}" | "[" range "]" | unary )
 
-A stop word parses as None, and its parent leaves it out. Punctuation without a meaning separates words.
+Punctuation without a meaning separates words.
+
+Rule 1: Only a bare stop word parses as None, which its parent leaves out. A phrase, a parameter or the filter of a
+field never does: if it has only stop words, these are looked for as a `Literal`.
+Rule 2: A query with DIALECT 1 is refused if that dialect would group its terms differently.
 """
 
 from __future__ import annotations
@@ -25,6 +29,7 @@ from respkv.search.query_tree import (
     AllOf,
     AnyOf,
     Everything,
+    Literal,
     Maybe,
     Missing,
     Near,
@@ -39,8 +44,9 @@ from respkv.search.query_tree import (
     Weighted,
     Word,
 )
-from respkv.search.vectors import vector_from_bytes
-from respkv.search.words import WORD, folded, stem_of, tag_of, unescaped, words_of
+from respkv.search.results import Upgrade
+from respkv.search.vectors import is_finite, vector_from_bytes
+from respkv.search.words import WORD, folded, stem_of, tag_of, unescaped, without_escapes, words_of
 
 QUERY_BYTES_MAX: Final = 256 * 1024
 """Including the parameters that stand for words and tags, each time that they are used."""
@@ -65,6 +71,9 @@ _bounds: Final = re.compile(rb"\(\s*+[^\s,(]*+|[^\s,(]++").findall
 _attributes: Final = re.compile(rb"\s*+=>\s*+\{([^}]*+)\}").match
 _knn: Final = re.compile(rb"=>\s*+\[([^\]]*+)\]").match
 _PARAMETER: Final = re.compile(rb"\$\w+")
+_parameters_in: Final = re.compile(rb"(?<!\\)\$(\w++)").findall
+_plain_word: Final = re.compile(rb"(?!ismissing\s*+\()%b(?!\*)" % WORD).match
+_special: Final = re.compile(rb"""[-~@"'(*$]""").search
 
 
 def parse_query(
@@ -74,10 +83,13 @@ def parse_query(
     *,
     is_verbatim: bool = False,
     has_stop_words: bool = True,
+    is_dialect_1: bool = False,
     fields: tuple[Field, ...] | None = None,
 ) -> Query:
     """Parse a query. `fields` are those in which words are looked for, if not in all texts."""
-    parser = _Parser(definition, text, parameters, is_verbatim=is_verbatim, has_stop_words=has_stop_words)
+    parser = _Parser(
+        definition, text, parameters, is_verbatim=is_verbatim, has_stop_words=has_stop_words, is_dialect_1=is_dialect_1
+    )
     return parser.query(fields)
 
 
@@ -117,6 +129,19 @@ def _parameter(parameters: Mapping[bytes, bytes], name: bytes) -> bytes:
     return parameters[name]
 
 
+def _is_costly(node: Node) -> bool:
+    """Return whether a node reads the vector or the text of each row."""
+    if isinstance(node, (AllOf, AnyOf)):
+        return any(_is_costly(child) for child in node.children)
+    if isinstance(node, (Not, Weighted)):
+        return _is_costly(node.child)
+    return isinstance(node, (Near, Literal))
+
+
+def _any_of(choices: list[Node]) -> Node:
+    return choices[0] if len(choices) == 1 else AnyOf(choices)
+
+
 class _Parser:
     def __init__(
         self,
@@ -126,17 +151,25 @@ class _Parser:
         *,
         is_verbatim: bool,
         has_stop_words: bool,
+        is_dialect_1: bool,
     ) -> None:
         self._definition = definition
         self._text = text
         self._parameters = parameters
         self._is_verbatim = is_verbatim
-        self._stop_words = definition.stop_words if has_stop_words else frozenset()
+        self._skips_stop_words = has_stop_words
+        self._is_dialect_1 = is_dialect_1
+        self._in_fields: tuple[Field, ...] | None = None
+        """Those of INFIELDS."""
+        self._field_depth = 0
+        """How many filters of text fields enclose the present position."""
+        self._upgrade = Upgrade.NEEDLESS
         self._position = self._terms = self._tags = self._bytes = 0
         self._ranges: list[Near] = []
         self._count(size=len(text))
 
     def query(self, fields: tuple[Field, ...] | None) -> Query:
+        self._in_fields = fields
         root = self._union(fields, 0) if self._next() else None
         distances = [near for near in self._ranges if near.name]
         nearest = None
@@ -152,7 +185,11 @@ class _Parser:
         for name in names:
             if name in self._definition.by_name or names.count(name) > 1:
                 raise ClientError(f"Property {quoted(name)} already exists in the schema or in the query")
-        return Query(root or AnyOf([]), distances, nearest)
+        query = Query(root or AnyOf([]), distances, nearest, self._upgrade)
+        # 0.6.0 does not index a document with several vectors.
+        if any(field.space and field.path and not field.path.is_static for field in self._definition.fields):
+            query.ask_for(Upgrade.PREFERRED)
+        return query
 
     def _next(self) -> bytes:
         """Skip blanks, and return the next byte."""
@@ -164,6 +201,12 @@ class _Parser:
     def _error(self, reason: str = "") -> ClientError:
         near = as_text(self._text[self._position : self._position + 20]) or "the end"
         return ClientError(f"Syntax error at offset {self._position} near {near}{reason and ': '}{reason}")
+
+    def _dialect_error(self, construct: str) -> ClientError:
+        return ClientError(
+            f"DIALECT 1 is not supported for {construct} (offset {self._position}), which it reads differently from "
+            "dialect 2. Add parentheses, or send DIALECT 2"
+        )
 
     def _count(self, *, terms: int = 0, size: int = 0) -> None:
         self._terms += terms
@@ -188,18 +231,23 @@ class _Parser:
 
     def _union(self, fields: tuple[Field, ...] | None, depth: int) -> Node | None:
         choices: list[Node] = []
+        has_bar = False
         while True:
+            start = self._position
             children = [self._unary(fields, depth)]
             while (sign := self._next()) not in b"|)=":
                 children.append(self._unary(fields, depth))
+            has_bar = has_bar or sign == b"|"
+            if self._is_dialect_1 and has_bar and len(children) > 1 and _special(self._text, start, self._position):
+                raise self._dialect_error("several terms on one side of `|`")
             kept = [child for child in children if child is not None]
             if len(kept) > 1:
-                # Distances cost most, so they are measured for the rows that the others have left.
-                choices.append(AllOf(sorted(kept, key=lambda child: isinstance(child, Near))))
+                # Costly nodes come last, so that they read only the rows that the others have left.
+                choices.append(AllOf(sorted(kept, key=_is_costly)))
             else:
                 choices += kept
             if sign != b"|":
-                return AnyOf(choices) if len(choices) > 1 else choices[0] if choices else None
+                return _any_of(choices) if choices else None
             self._position += 1
 
     def _unary(self, fields: tuple[Field, ...] | None, depth: int) -> Node | None:
@@ -210,6 +258,8 @@ class _Parser:
             self._position += 1
             self._count(terms=1)
             child = self._unary(fields, depth + 1)
+            if self._is_dialect_1 and self._next() not in {b"", b")", b"=", b"~", sign}:
+                raise self._dialect_error(f"a term behind one with {quoted(sign)}")
             return child and (Not(child) if sign == b"-" else Maybe(child))
         if sign == b"(":
             self._position += 1
@@ -219,7 +269,7 @@ class _Parser:
             self._position += 1
             self._count(size=64)
         elif sign == b"@":
-            node = self._in_field(depth)
+            node = self._in_field(fields, depth)
         else:
             node = self._text_atom(fields, sign)
         return self._with_attributes(node)
@@ -237,7 +287,7 @@ class _Parser:
             if name == b"$WEIGHT":
                 weight = Arguments([value]).number("$weight")
             elif name == b"$YIELD_DISTANCE_AS" and isinstance(node, Near) and value:
-                node.name = value
+                self._name_distance(node, value)
             elif name in {b"$SLOP", b"$INORDER", b"$PHONETIC"}:
                 raise unsupported(b"the attribute " + name.lower())
             elif name in {b"$EPSILON", b"$EF_RUNTIME", b"$BATCH_SIZE", b"$SHARD_K_RATIO"} and isinstance(node, Near):
@@ -245,6 +295,15 @@ class _Parser:
             elif name != b"$HYBRID_POLICY" or not isinstance(node, Near):
                 raise ClientError(f"Invalid attribute {quoted(attribute.strip())}")
         return node if node is None or weight is None else Weighted(node, weight)
+
+    def _name_distance(self, near: Near, name: bytes) -> None:
+        if near.name and near.name != name:
+            raise ClientError(f"A distance is named twice, as {quoted(near.name)} and as {quoted(name)}")
+        near.name = name
+
+    def _text_fields(self) -> tuple[Field, ...]:
+        fields = self._definition.fields
+        return tuple([field for field in fields if field.kind == TEXT and b"NOINDEX" not in field.flags])
 
     def _text_atom(self, fields: tuple[Field, ...] | None, sign: bytes) -> Node | None:
         self._count(terms=1)
@@ -260,12 +319,12 @@ class _Parser:
                 raise ClientError(f"ismissing requires field {quoted(field.name)} to be defined with INDEXMISSING")
             return Missing(field)
         if sign == b"*" and not _word(text, start):
+            if self._field_depth:
+                raise self._error("a star needs some characters beside it")
             self._position += 1
             return Everything()
         if fields is None:
-            fields = tuple(
-                [field for field in self._definition.fields if field.kind == TEXT and b"NOINDEX" not in field.flags]
-            )
+            fields = self._text_fields()
         if found := _phrase(text, start):
             self._position = found.end()
             return self._phrase(fields, self._clause(found[0][1:-1]))
@@ -274,14 +333,40 @@ class _Parser:
             raise self._error()
         # An apostrophe behind a word separates, as in a document.
         self._position = found.end() + text.startswith(b"'", found.end())
-        word = folded(self._value(b"$" + found[3]) if found[2] else unescaped(found[3]))
-        if word and (found[1] or found[4]):
-            return PartOfWord(fields, Part(word, is_start=not found[1], is_end=not found[4]))
-        if word in self._stop_words:
-            return None
-        return Word(fields, word, None if self._is_verbatim else stem_of(word))
+        return self._word_node(fields, found)
 
-    def _phrase(self, fields: tuple[Field, ...], text: bytes) -> Node | None:
+    def _word_node(self, fields: tuple[Field, ...], found: re.Match[bytes]) -> Node | None:
+        """The groups of the match are a star, a dollar sign, the word, and a star."""
+        choices: list[Node] = []
+        for reading in self._readings(b"$" + found[3]) if found[2] else [unescaped(found[3])]:
+            word = folded(reading)
+            if word and (found[1] or found[4]):
+                choices.append(PartOfWord(fields, Part(word, is_start=not found[1], is_end=not found[4])))
+            elif word not in self._definition.stop_words:
+                choices.append(Word(fields, word, None if self._is_verbatim else stem_of(word)))
+                if not (self._is_verbatim or word.isascii()):
+                    self._upgrade = max(self._upgrade, Upgrade.PREFERRED)
+            elif found[2] or not self._skips_stop_words:
+                choices.append(self._literal(fields, [word]))
+        return _any_of(choices) if choices else None
+
+    def _readings(self, parameter: bytes) -> list[bytes]:
+        """Return the value of a parameter that stands for a word or a tag, with and without its escapes.
+
+        Redis removes them. Clients also pass values that they have not escaped, and whose backslashes are meant.
+        """
+        value = self._value(parameter)
+        plain = without_escapes(value)
+        if plain == value:
+            return [value]
+        self._upgrade = Upgrade.REQUIRED
+        return [value, plain]
+
+    def _literal(self, fields: tuple[Field, ...], words: list[bytes]) -> Node:
+        self._upgrade = Upgrade.REQUIRED
+        return Literal(fields, words) if words else AnyOf([])
+
+    def _phrase(self, fields: tuple[Field, ...], text: bytes) -> Node:
         if not text:
             if not any(b"INDEXEMPTY" in field.flags for field in fields):
                 raise ClientError("Use `INDEXEMPTY` in field creation in order to index and query for empty strings")
@@ -289,13 +374,17 @@ class _Parser:
         choices: list[Node] = []
         # Libraries escape the punctuation in a phrase, but not in the text that they store.
         for reading in dict.fromkeys((text, unescaped(text))):
-            words = words_of(reading, self._stop_words)
-            self._count(terms=max(len(words) - 1, 0))
-            if words:
+            written = words_of(reading, frozenset())
+            words = [word for word in written if word not in self._definition.stop_words]
+            if words and (self._skips_stop_words or words == written):
                 choices.append(Phrase(fields, words) if len(words) > 1 else Word(fields, words[0], None))
-        return AnyOf(choices) if len(choices) > 1 else choices[0] if choices else None
+            elif written or not choices:
+                words = written
+                choices.append(self._literal(fields, words))
+            self._count(terms=max(len(words) - 1, 0))
+        return _any_of(choices)
 
-    def _in_field(self, depth: int) -> Node | None:
+    def _in_field(self, outer: tuple[Field, ...] | None, depth: int) -> Node | None:
         found = _fields(self._text, self._position)
         if not found:
             raise self._error("expected @field: here")
@@ -303,11 +392,9 @@ class _Parser:
         names = [unescaped(name) for name in _names(self._clause(found[1]))]
         sign = self._text[self._position : self._position + 1]
         if found[2] == b":" and sign not in {b"{", b"["}:
-            if sign == b"*" and not _word(self._text, self._position):
-                raise self._error("a star needs some characters beside it")
             self._count(terms=len(names) - 1, size=64)
             fields = [field_named(self._definition, name, TEXT) for name in names]
-            return self._unary(tuple(dict.fromkeys(fields)), depth + 1)
+            return self._in_texts(tuple(dict.fromkeys(fields)), outer, depth)
         self._count(terms=1)
         if len(names) > 1:
             raise self._error("only words can be looked for in several fields at once")
@@ -316,6 +403,37 @@ class _Parser:
         if sign == b"{":
             return self._tag_list(field_named(self._definition, names[0], TAG))
         return self._in_brackets(names[0])
+
+    def _in_texts(self, fields: tuple[Field, ...], outer: tuple[Field, ...] | None, depth: int) -> Node | None:
+        """Parse what follows `@field:`. The words around it are looked for in the `outer` fields."""
+        if self._in_fields is not None and not set(fields) <= set(self._in_fields):
+            self._upgrade = Upgrade.REQUIRED
+            fields = tuple([field for field in fields if field in self._in_fields])
+        if self._next() == b"@":
+            raise self._error("expected a word for the field before")
+        start, terms, size = self._position, self._terms, self._bytes
+        self._field_depth += 1
+        node = self._unary(fields, depth + 1)
+        if node is None:
+            self._position, self._terms, self._bytes, self._skips_stop_words = start, terms, size, False
+            node = self._unary(fields, depth + 1)
+            self._skips_stop_words = True
+        self._field_depth -= 1
+        if self._is_dialect_1 and set(fields) != set(self._text_fields() if outer is None else outer):
+            self._check_reach_of_field(start)
+        return node
+
+    def _check_reach_of_field(self, start: int) -> None:
+        """In dialect 1, `@field:` also covers the next word behind a word, and whatever follows `|`."""
+        if self._next() == b"|":
+            position = self._position
+            self._position += 1
+            is_covered = self._next() != b"@"
+            self._position = position
+        else:
+            is_covered = bool(_plain_word(self._text, start) and _plain_word(self._text, self._position))
+        if is_covered:
+            raise self._dialect_error("a further word behind `@field:word`")
 
     def _comparison(self, field: Field, sign: bytes) -> Node:
         found = _operand(self._text, self._position)
@@ -359,14 +477,17 @@ class _Parser:
             is_end = (len(text) - len(text[:-1].rstrip(b"\\"))) % 2 == 0
         text = text[not is_start : len(text) - (not is_end)]
         is_parameter = text.startswith(b"$") and _PARAMETER.fullmatch(text)
-        tag = tag_of(node.field, self._value(text) if is_parameter else unescaped(text))
-        if is_start and is_end:
-            node.tags.append(tag)
-        elif tag:
-            self._count(terms=1)
-            node.parts.append(Part(tag, is_start, is_end))
-        else:
-            raise self._error("a star needs some characters beside it")
+        if not is_parameter and b"$" in text and any(name in self._parameters for name in _parameters_in(text)):
+            raise unsupported(f"a parameter as a part of the tag {quoted(text)}")
+        for reading in self._readings(text) if is_parameter else [unescaped(text)]:
+            tag = tag_of(node.field, reading)
+            if is_start and is_end:
+                node.tags.append(tag)
+            elif tag:
+                self._count(terms=1)
+                node.parts.append(Part(tag, is_start, is_end))
+            else:
+                raise self._error("a star needs some characters beside it")
 
     def _in_brackets(self, name: bytes) -> Node:
         found = _bracket(self._text, self._position)
@@ -397,23 +518,26 @@ class _Parser:
         if not word.startswith(b"$"):
             raise self._error("a vector must be a parameter, such as $vector")
         try:
-            return Near(field, vector_from_bytes(field.space, _parameter(self._parameters, word[1:])), radius)
+            vector = vector_from_bytes(field.space, _parameter(self._parameters, word[1:]))
         except ValueError as error:
             raise ClientError(f"Error parsing vector similarity query: query {error}") from None
+        if not is_finite(vector):
+            raise ClientError(f"Error parsing vector similarity query: the vector {quoted(word)} has NaN or infinity")
+        return Near(field, vector, radius)
 
     def _nearest(self, words: list[bytes]) -> tuple[int, Near]:
         if len(words) < 4 or len(words) % 2 or words[0].upper() != b"KNN" or not words[2].startswith(b"@"):
             raise self._error("expected =>[KNN k @field $vector]")
         count = Arguments([self._value(words[1])]).integer("KNN")
         near = self._near(unescaped(words[2][1:]), words[3], None)
-        near.name = b"__%b_score" % near.field.name
         for option, word in zip(words[4::2], words[5::2], strict=True):
             value = self._value(word)
             if option.upper() in {b"AS", b"YIELD_DISTANCE_AS"} and value:
-                near.name = unescaped(value)
+                self._name_distance(near, unescaped(value))
             elif option.upper() in {b"EF_RUNTIME", b"EPSILON", b"BATCH_SIZE"}:
                 Arguments([value]).number(option.decode())
             elif option.upper() != b"HYBRID_POLICY":
                 raise ClientError(f"Error parsing vector similarity parameters: Invalid option {quoted(option)}")
         self._with_attributes(near)
+        near.name = near.name or b"__%b_score" % near.field.name
         return count, near

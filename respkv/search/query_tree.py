@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from respkv.search.definitions import Definition, Field
 from respkv.search.documents import Loaded
+from respkv.search.results import Upgrade
 from respkv.search.vectors import Vector
 
 
@@ -68,6 +69,14 @@ class Phrase:
 
 
 @dataclass(slots=True)
+class Literal:
+    """Words that follow each other in one field, including stop words. No posting has these, so the texts are read."""
+
+    fields: tuple[Field, ...]
+    words: list[bytes]
+
+
+@dataclass(slots=True)
 class Missing:
     """`ismissing(@field)`."""
 
@@ -122,7 +131,7 @@ class AnyOf:
 
 
 TextNode = Word | PartOfWord | Phrase
-Node = Everything | Tags | Range | TextNode | Missing | Near | Not | Maybe | Weighted | AllOf | AnyOf
+Node = Everything | Tags | Range | TextNode | Literal | Missing | Near | Not | Maybe | Weighted | AllOf | AnyOf
 
 
 @dataclass(slots=True)
@@ -134,6 +143,10 @@ class Query:
     """Those that have a name. The one of a KNN clause is the first."""
     nearest: int | None
     """The K of a KNN clause."""
+    upgrade: Upgrade = Upgrade.NEEDLESS
+
+    def ask_for(self, upgrade: Upgrade) -> None:
+        self.upgrade = max(self.upgrade, upgrade)
 
 
 @dataclass(slots=True)

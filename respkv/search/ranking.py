@@ -80,7 +80,7 @@ def _text_rank(field: Field, value: Any, *, is_descending: bool) -> tuple[bool, 
     if text is None:
         return True, b""
     text = text[:SORT_BYTES_MAX]
-    if b"SORTABLE" in field.flags and b"UNF" not in field.flags:
+    if field.is_sorted_in_lower_case:
         text = lowered(text)
     # In descending order, a text comes behind those that begin with it.
     return False, text.translate(_INVERTED).replace(b"\xff", b"\xff\x00") + b"\xff\xff" if is_descending else text

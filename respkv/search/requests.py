@@ -13,7 +13,7 @@ from respkv.search.definitions import NUMERIC, TEXT, VECTOR, Definition, Field, 
 from respkv.search.documents import Loaded, parse_loaded
 from respkv.search.query_parser import TERMS_MAX, field_named, parse_query, parse_range
 from respkv.search.query_tree import AllOf, Query, Search
-from respkv.search.results import HITS_MAX, too_many_hits
+from respkv.search.results import HITS_MAX, UPGRADED_ONLY, too_many_hits
 from respkv.search.steps import Arrange, Pipeline, parse_step, plan
 
 __all__ = ["Aggregation", "Search", "parse_aggregate", "parse_search"]
@@ -49,14 +49,15 @@ class _QueryOptions:
     parameters: dict[bytes, bytes] = dataclasses.field(default_factory=dict)
     is_verbatim: bool = False
     has_stop_words: bool = True
+    is_dialect_1: bool = False
     fields: tuple[Field, ...] | None = None
     count: int = 0
 
     def next_option(self, arguments: Arguments) -> bytes:
-        self.count += 1
-        if self.count > OPTIONS_MAX:
-            raise ClientError(f"a query is limited to {OPTIONS_MAX} options and steps")
         option = arguments.peek()
+        self.count += 1
+        if self.count > OPTIONS_MAX + (option == UPGRADED_ONLY):
+            raise ClientError(f"a query is limited to {OPTIONS_MAX} options and steps")
         arguments.position += 1
         return option
 
@@ -65,6 +66,7 @@ class _QueryOptions:
             dialect = arguments.integer("DIALECT", least=1, most=4)
             if dialect > 2:
                 raise unsupported(f"DIALECT {dialect}")
+            self.is_dialect_1 = dialect == 1
         elif option == b"PARAMS":
             self._take_parameters(arguments.counted("PARAMS", most=2 * PARAMETERS_MAX))
         elif option == b"SCORER":
@@ -81,7 +83,7 @@ class _QueryOptions:
             arguments.integer("TIMEOUT")
         elif option in _LEFT_OUT:
             raise unsupported(option)
-        elif option not in {b"WITHCOUNT", b"WITHOUTCOUNT"}:
+        elif option not in {b"WITHCOUNT", b"WITHOUTCOUNT", UPGRADED_ONLY}:
             arguments.position -= 1
             position = arguments.position
             raise ClientError(f"Unknown argument {quoted(arguments.word(''))} at position {position}")
@@ -102,6 +104,7 @@ class _QueryOptions:
             self.parameters,
             is_verbatim=self.is_verbatim,
             has_stop_words=self.has_stop_words,
+            is_dialect_1=self.is_dialect_1,
             fields=self.fields,
         )
 
@@ -109,7 +112,8 @@ class _QueryOptions:
 def parse_search(definition: Definition, words: Sequence[bytes]) -> Search:
     arguments, options = Arguments(words), _QueryOptions()
     text = arguments.word("FT.SEARCH")
-    offset, limit, sort_name = 0, 10, None
+    offset, limit = 0, 10
+    sort_name: bytes | None = None
     has_content, has_scores, is_descending = True, False, False
     returned: Sequence[bytes] | None = None
     filters = []
@@ -120,10 +124,13 @@ def parse_search(definition: Definition, words: Sequence[bytes]) -> Search:
             if limit > LIMIT_MAX:
                 raise ClientError(f"LIMIT exceeds maximum of {LIMIT_MAX}")
         elif option == b"RETURN":
-            returned = arguments.counted("RETURN", most=TERMS_MAX)
+            earlier = returned or ()
+            returned = [*earlier, *arguments.counted("RETURN", most=TERMS_MAX - len(earlier))]
         elif option == b"SORTBY":
-            sort_name = arguments.word("SORTBY")
-            is_descending = not arguments.skip(b"ASC") and arguments.skip(b"DESC")
+            order = arguments.word("SORTBY"), not arguments.skip(b"ASC") and arguments.skip(b"DESC")
+            if sort_name is not None and order != (sort_name, is_descending):
+                raise ClientError("Multiple SORTBY steps are not allowed. FT.AGGREGATE can sort by several fields")
+            sort_name, is_descending = order
         elif option == b"NOCONTENT":
             has_content = False
         elif option == b"WITHSCORES":

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from enum import IntEnum
 from operator import attrgetter
 from typing import Any, Final, Protocol
 
@@ -18,6 +19,19 @@ HITS_MAX: Final = 10_000
 """How far a search can reach into its hits, and how many rows an aggregation can collect."""
 SPARE_MAX: Final = 2000
 """How many more hits a node can be asked for, to replace those that no longer match."""
+
+UPGRADED_ONLY: Final = b"_NOT_FOR_0.6.0"
+"""An option that one node adds to a query for another. It has no effect, but release 0.6.0 refuses it as unknown."""
+
+
+class Upgrade(IntEnum):
+    """Whether a query needs replicas that run a later release than 0.6.0. Each replica parses the query itself."""
+
+    NEEDLESS = 0
+    PREFERRED = 1
+    """0.6.0 gives another answer for some documents. It is asked only if no later release can answer."""
+    REQUIRED = 2
+    """0.6.0 misreads the query, and is never asked."""
 
 
 class Hit(msgspec.Struct, array_like=True, order=True, gc=False):

@@ -60,6 +60,8 @@ class Segment:
         """The count of running queries that may still look at this segment."""
         self.memory_bytes = 1500 + 400 * len(definition.fields)
         self._searchable_bytes = 0
+        self._further_vectors = 0
+        """Those behind the first of a row. They count as rows, which bounds what a compaction copies."""
         self._stop_words = definition.stop_words
         self._key_start = b""
         """What all keys begin with."""
@@ -73,7 +75,7 @@ class Segment:
 
     @property
     def is_full(self) -> bool:
-        return len(self.keys) >= ROWS_MAX or self._searchable_bytes >= SEARCHABLE_BYTES_MAX
+        return len(self.keys) + self._further_vectors >= ROWS_MAX or self._searchable_bytes >= SEARCHABLE_BYTES_MAX
 
     def append(
         self, key: bytes, values: Values, vectors: Vectors, *, partition: int, identity: bytes, expires_ms: int
@@ -102,6 +104,8 @@ class Segment:
         self._searchable_bytes += size
         for column, vector in zip(self.vectors.values(), vectors, strict=True):
             size += column.add(vector)
+            if vector is not None and vector.ndim > 1:
+                self._further_vectors += len(vector) - 1
         self._grow(row, size + _ROW_BYTES + len(key) + len(identity) + _size_of(values))
         for field in self.texts:
             value = values[field.position]

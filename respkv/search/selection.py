@@ -19,6 +19,7 @@ from respkv.search.query_tree import (
     AllOf,
     AnyOf,
     Everything,
+    Literal,
     Maybe,
     Missing,
     Near,
@@ -36,10 +37,13 @@ from respkv.search.query_tree import (
 )
 from respkv.search.segments import View
 from respkv.search.vectors import Floats, Rows
+from respkv.search.words import pieces_of, words_of
 
 NO_ROWS: Final[Rows] = np.zeros(0, np.intp)
 _TERMS_AT_ONCE: Final = 2048
 _NODE_NS: Final = 15_000
+_PIECE_BYTES: Final = 8192
+_NO_WORDS: Final[frozenset[bytes]] = frozenset()
 
 
 def select(view: View, query: Query, effort: Effort) -> Sliced[Rows]:
@@ -108,6 +112,8 @@ def _mask(view: View, node: Node, within: Mask | None, effort: Effort) -> Sliced
             return (yield from _mask(view, node.child, within, effort))
         case Missing():
             return (yield from view.missing(node.field, effort))
+        case Literal():
+            return (yield from _literal_mask(view, node, within, effort))
         case Near():
             rows = view.visible(np.arange(view.count) if within is None else within.nonzero()[0])
             _, is_near = yield from distances_of(view, node, rows, effort)
@@ -137,6 +143,29 @@ def _any_mask(view: View, node: TextNode | AnyOf, within: Mask | None, effort: E
         if mask is not None:
             union = mask if union is None else union | mask
     return union
+
+
+def _literal_mask(view: View, node: Literal, within: Mask | None, effort: Effort) -> Sliced[Mask | None]:
+    """Read the texts of the rows that the rest of the query has left."""
+    mask = np.zeros(view.count, np.bool_)
+    wanted = b"\xff%b\xff" % b"\xff".join(node.words)
+    for row in view.visible(np.arange(view.count) if within is None else within.nonzero()[0]).tolist():
+        for field in node.fields:
+            value = view.segment.values[row][field.position]
+            for text in (value,) if type(value) is bytes else value or ():
+                words: list[bytes] = []
+                for piece in pieces_of(text, _PIECE_BYTES):
+                    words = words[-len(node.words) :] + words_of(piece, _NO_WORDS)
+                    if wanted in b"\xff%b\xff" % b"\xff".join(words):
+                        mask[row] = True
+                        break
+                    if effort.spend(2000 + 40 * len(piece)):
+                        yield
+                if effort.spend(2000 + 40 * min(len(text), _PIECE_BYTES) * bool(mask[row])):
+                    yield
+        if effort.spend(200 * len(node.fields)):
+            yield
+    return mask
 
 
 def _tags_mask(view: View, node: Tags, effort: Effort) -> Sliced[Mask | None]:

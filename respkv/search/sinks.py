@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from respkv.errors import RefusalError
+from respkv.search.definitions import lowered
 from respkv.search.effort import Effort, Sliced, consumed, sort_in_slices
 from respkv.search.expressions import Row
 from respkv.search.functions import PARTS_MAX, Value, order_of, size_of
@@ -29,6 +30,10 @@ _NAN: Final = math.nan
 """Dictionaries find this one NaN by its identity."""
 
 
+def _folded(value: Value) -> Value:
+    return lowered(value) if isinstance(value, bytes) else value
+
+
 class Groups:
     """The states of the reducers, for each combination of values."""
 
@@ -39,6 +44,8 @@ class Groups:
 
     def add(self, row: Row) -> int:
         """Returns an estimate of the nanoseconds that it has taken. A list counts in the group of each element."""
+        for name in self._step.folded:
+            row[name] = _folded(row.get(name))
         values = tuple(map(row.get, self._step.names))
         keys: Any = (values,)
         if list in map(type, values):
@@ -50,8 +57,12 @@ class Groups:
 
     def add_exported(self, parts: list[bytes], effort: Effort) -> Sliced[None]:
         count = len(self._step.names)
+        folded = [place for place, name in enumerate(self._step.names) if name in self._step.folded]
         for part in parts:
             for group in msgspec.msgpack.decode(part):
+                # A node of release 0.6.0 sends these values as they are stored.
+                for place in folded:
+                    group[place] = _folded(group[place])
                 if effort.spend(1000 + self._join(tuple(group[:count]), group[count:])):
                     yield
 
@@ -141,6 +152,7 @@ class Listing:
 
     def __init__(self, step: Arrange | None) -> None:
         self._keys = step.keys if step else []
+        self._folded = step.folded if step else frozenset()
         self._reach = HITS_MAX + 1
         if step and step.limit is not None:
             self._reach = min(self._reach, step.offset + step.limit if step.limit else 0)
@@ -160,7 +172,7 @@ class Listing:
             raise too_many_rows()
         order: list[Any] = []
         for name, is_descending in self._keys:
-            kind, value = order_of(row.get(name))
+            kind, value = order_of(_folded(row.get(name)) if name in self._folded else row.get(name))
             order += kind, value if not is_descending else -value if kind == 0 else _Descending(value)
         order.append(row[TIE])
         if self._reach and (self._worst is None or order < self._worst):

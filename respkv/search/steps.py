@@ -9,11 +9,12 @@ from typing import Final
 
 from respkv.errors import ClientError
 from respkv.search.arguments import Arguments, quoted
-from respkv.search.definitions import VECTOR, Definition
+from respkv.search.definitions import NUMERIC, VECTOR, Definition
 from respkv.search.documents import Loaded, parse_loaded
 from respkv.search.expressions import EXPRESSION_BYTES_MAX, TOKENS_MAX, Expression
 from respkv.search.query_tree import Query
 from respkv.search.reducers import Reducer, parse_reducer
+from respkv.search.results import Upgrade
 
 KEY: Final = b"__key"
 SCORE: Final = b"__score"
@@ -39,6 +40,8 @@ class Group:
 
     names: list[bytes]
     reducers: list[Reducer]
+    folded: frozenset[bytes] = frozenset()
+    """The properties that it reads in lower case. Set by `plan`."""
 
 
 @dataclass(slots=True)
@@ -50,6 +53,9 @@ class Arrange:
     offset: int
     limit: int | None
     has_limit: bool = False
+    has_max: bool = False
+    folded: frozenset[bytes] = frozenset()
+    """The properties that it compares in lower case. Set by `plan`."""
 
 
 Step = Compute | Group | Arrange
@@ -67,6 +73,8 @@ class Pipeline:
     loads_all: bool = False
     has_scores: bool = False
     needs_documents: bool = False
+    is_reordered: bool = False
+    """Whether a SORTBY and a LIMIT have become one step, though the LIMIT does not directly follow the SORTBY."""
 
 
 def parse_step(pipeline: Pipeline, option: bytes, arguments: Arguments) -> bool:
@@ -92,17 +100,58 @@ def parse_step(pipeline: Pipeline, option: bytes, arguments: Arguments) -> bool:
         count = sum(len(step.reducers) for step in steps if isinstance(step, Group))
         steps.append(_parse_group(arguments, earlier_reducers=count))
     elif option == b"SORTBY":
-        steps.append(_parse_sort(arguments))
+        _add_sort(pipeline, _parse_sort(arguments))
     elif option == b"LIMIT":
-        last = steps[-1] if steps else None
-        if not isinstance(last, Arrange) or last.has_limit:
-            steps.append(last := Arrange([], 0, None))
-        last.offset, last.limit, last.has_limit = arguments.integer("LIMIT"), arguments.integer("LIMIT"), True
-        if last.offset and not last.limit:
-            raise ClientError("The `offset` of the LIMIT must be 0 when `num` is 0")
+        _add_limit(pipeline, offset=arguments.integer("LIMIT"), limit=arguments.integer("LIMIT"))
     else:
         return False
     return True
+
+
+def _last_arrange(steps: list[Step]) -> tuple[Arrange | None, int]:
+    """Return the SORTBY or LIMIT that only APPLY and FILTER steps follow, if there is one, and its place."""
+    place = max((place for place, step in enumerate(steps) if not isinstance(step, Compute)), default=-1)
+    last = steps[place] if place >= 0 else None
+    return last if isinstance(last, Arrange) else None, place
+
+
+def _names_computed(steps: list[Step]) -> set[bytes | None]:
+    """Return the names that APPLY steps set, and None if there is a FILTER."""
+    return {step.name for step in steps if isinstance(step, Compute)}
+
+
+def _add_limit(pipeline: Pipeline, *, offset: int, limit: int) -> None:
+    """A LIMIT joins the SORTBY before it, as in Redis. Otherwise the SORTBY would pass on only ten rows."""
+    if offset and not limit:
+        raise ClientError("The `offset` of the LIMIT must be 0 when `num` is 0")
+    steps = pipeline.steps
+    last, place = _last_arrange(steps)
+    between = _names_computed(steps[place + 1 :])
+    if last is None or last.has_limit or (last.has_max and between):
+        steps.append(last := Arrange([], 0, None))
+    elif between:
+        pipeline.is_reordered = True
+        if None in between and any(name in between for name, _ in last.keys):
+            last.limit = None
+            steps.append(last := Arrange([], 0, None))
+        elif None in between:
+            # The page is cut from the rows that pass the FILTER, so sorting waits for those too.
+            steps.append(steps.pop(place))
+    last.offset, last.limit, last.has_limit = offset, limit, True
+
+
+def _add_sort(pipeline: Pipeline, sort: Arrange) -> None:
+    """A SORTBY joins the LIMIT before it, as in Redis. Otherwise it would sort a page of arbitrary rows."""
+    steps = pipeline.steps
+    last, place = _last_arrange(steps)
+    if last is None or last.keys or not last.has_limit:
+        steps.append(sort)
+        return
+    pipeline.is_reordered = True
+    sort.offset, sort.limit, sort.has_limit = last.offset, sort.limit if sort.has_max else last.limit, True
+    del steps[place]
+    computed = _names_computed(steps[place:])
+    steps.insert(len(steps) if any(name in computed for name, _ in sort.keys) else place, sort)
 
 
 def _too_many_loaded() -> ClientError:
@@ -129,7 +178,8 @@ def _parse_sort(arguments: Arguments) -> Arrange:
         name = words.word("SORTBY").removeprefix(b"@")
         keys.append((name, not words.skip(b"ASC") and words.skip(b"DESC")))
     # Redis returns ten rows if neither MAX nor LIMIT says otherwise.
-    return Arrange(keys, 0, (arguments.integer("MAX") if arguments.skip(b"MAX") else 0) or 10)
+    most = arguments.integer("MAX") if arguments.skip(b"MAX") else 0
+    return Arrange(keys, 0, most or 10, has_max=bool(most))
 
 
 def plan(pipeline: Pipeline, definition: Definition, query: Query, parameters: Mapping[bytes, bytes]) -> None:
@@ -142,9 +192,12 @@ def plan(pipeline: Pipeline, definition: Definition, query: Query, parameters: M
         raise ClientError(f"the expressions of a query are limited to {EXPRESSION_BYTES_MAX} bytes")
     measured = {near.name for near in query.distances} | ({SCORE} if pipeline.has_scores else set())
     known, is_grouped, tokens = measured | pipeline.loaded.keys(), False, 0
+    explicit = list(pipeline.loaded.values())
+    read: set[bytes] = set()
 
     def need(names: Iterable[bytes]) -> None:
         for name in names:
+            read.add(name)
             if name in known:
                 continue
             field = definition.by_name.get(name)
@@ -166,7 +219,41 @@ def plan(pipeline: Pipeline, definition: Definition, query: Query, parameters: M
         else:
             need([*step.names, *(name for reducer in step.reducers for name in reducer.reads)])
             known, is_grouped = {*step.names, *(reducer.name for reducer in step.reducers)}, True
+    _keep_arrays_whole(pipeline, explicit, read, query)
+    _fold_sortable_fields(pipeline, explicit, query)
+    if pipeline.is_reordered:
+        query.ask_for(Upgrade.REQUIRED)
     pipeline.needs_documents = pipeline.loads_all or any(
         item.field.kind == VECTOR if item.field else item.identifier != KEY and item.identifier not in measured
         for item in pipeline.loaded.values()
     )
+
+
+def _keep_arrays_whole(pipeline: Pipeline, explicit: list[Loaded], read: set[bytes], query: Query) -> None:
+    """LOAD gives the JSON text of an array, as in Redis. A step that reads an array of numbers gets the first one."""
+    for item in explicit:
+        field = item.field
+        if field and field.path and field.path.is_static and not (field.kind == NUMERIC and item.name in read):
+            pipeline.loaded[item.name] = item._replace(is_whole=True)
+            query.ask_for(Upgrade.PREFERRED)
+
+
+def _fold_sortable_fields(pipeline: Pipeline, explicit: list[Loaded], query: Query) -> None:
+    """SORTBY and GROUPBY read a SORTABLE field in lower case, as in Redis, unless LOAD or APPLY has set it."""
+    if pipeline.loads_all:
+        return
+    names = frozenset(
+        name for name, item in pipeline.loaded.items() if item.field and item.field.is_sorted_in_lower_case
+    )
+    names -= {item.name for item in explicit}
+    for step in pipeline.steps:
+        if isinstance(step, Compute):
+            names -= {step.name}
+            continue
+        if isinstance(step, Arrange):
+            step.folded = names & {name for name, _ in step.keys}
+        else:
+            step.folded = names & {*step.names, *(name for reducer in step.reducers for name in reducer.reads)}
+            names = frozenset()
+        if step.folded:
+            query.ask_for(Upgrade.PREFERRED)

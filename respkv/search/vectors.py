@@ -6,6 +6,8 @@ matrices does not: its rounding depends on the position of the row.
 
 from __future__ import annotations
 
+from array import array
+from bisect import bisect_left
 from typing import Any, Final
 
 import numpy as np
@@ -15,12 +17,15 @@ from respkv.search.definitions import NUMBER_BYTES, Space
 from respkv.search.effort import Effort, Sliced
 
 Vector = NDArray[np.floating[Any]]
+"""One vector, or a matrix with several in its rows."""
 Floats = NDArray[np.float64]
 Rows = NDArray[np.intp]
 
 BLOCK_ROWS = 4096
 _BLOCK_BYTES_MAX: Final = 8 << 20
 _CACHED_BYTES: Final = 96 << 10
+_SQUARES: Final = (1e-18, 1e18)
+"""The squared lengths with which no step of a cosine overflows or underflows in 32 bits."""
 _SENT_AS: Final = {"FLOAT32": "<f4", "FLOAT64": "<f8", "FLOAT16": "<f2", "INT8": "i1", "UINT8": "u1"}
 
 
@@ -44,17 +49,98 @@ def vector_from_bytes(space: Space, blob: bytes) -> Vector:
 
 
 def vector_from_numbers(space: Space, numbers: list[Any]) -> Vector:
-    """Raises ValueError unless the list has the right count of numbers."""
-    if len(numbers) != space.dimensions or not set(map(type, numbers)) <= {float, int}:
-        raise ValueError(f"expected an array of {space.dimensions} numbers")
+    """Convert a list of numbers, or a list of such lists. Raises ValueError unless each has the right count."""
+    is_nested = bool(numbers) and type(numbers[0]) is list
+    for each in numbers if is_nested else (numbers,):
+        if type(each) is not list or len(each) != space.dimensions or not set(map(type, each)) <= {float, int}:
+            raise ValueError(f"expected an array of {space.dimensions} numbers")
     with np.errstate(all="ignore"):
-        return np.array(numbers, held_as(space))
+        return _rounded(space, np.array(numbers[0] if is_nested and len(numbers) == 1 else numbers, np.float64))
+
+
+def _rounded(space: Space, exact: Floats) -> Vector:
+    """Round as a client does when it packs the same vector for a query. A number too large for 16 bits keeps 32."""
+    held = exact.astype(held_as(space))
+    if space.number_type == "FLOAT16":
+        narrow = exact.astype(np.float16).astype(np.float32)
+    elif space.number_type == "BFLOAT16":
+        bits = held.view(np.uint32)
+        narrow = ((bits + 0x7FFF + (bits >> 16 & 1)) >> 16 << 16).view(np.float32)
+    else:
+        return held
+    return np.where(np.isfinite(narrow), narrow, held)
+
+
+def is_finite(vector: Vector) -> bool:
+    return bool(np.isfinite(vector).all())
+
+
+def _rescaled(vectors: Vector) -> Vector:
+    """Multiply each vector by the power of two that brings its greatest number near 1. That keeps its cosines."""
+    _, exponents = np.frexp(np.abs(vectors).max(axis=-1, keepdims=True))
+    scaled: Vector = np.ldexp(vectors, -exponents)
+    return scaled
 
 
 class VectorColumn:
-    """Vectors in blocks, by row. Only the first block grows by copying, so that a small index stays small."""
+    """The vectors of each row. A row with several has the distance of its nearest one, as in Redis."""
 
-    __slots__ = ("_block_rows", "_blocks", "_metric", "_row_bytes", "_squares", "_squares_known", "present")
+    __slots__ = ("_first", "_further", "_further_ends", "_several", "present")
+
+    def __init__(self, space: Space) -> None:
+        self._first = _Blocks(space)
+        self._further = _Blocks(space)
+        self._several = array("q")
+        """The rows that have more than one vector."""
+        self._further_ends = array("q", [0])
+        """The further vectors of `_several[i]` lie between the entries i and i + 1."""
+        self.present = bytearray()
+
+    def add(self, vector: Vector | None) -> int:
+        """Append a row, and return the bytes that it takes."""
+        self.present.append(vector is not None)
+        if vector is None or vector.ndim == 1:
+            return self._first.add(vector)
+        size = self._first.add(vector[0]) + sum([self._further.add(each) for each in vector[1:]])
+        self._several.append(len(self.present) - 1)
+        self._further_ends.append(self._further.count)
+        return size + 16
+
+    def get(self, row: int) -> Vector | None:
+        if not self.present[row]:
+            return None
+        place = bisect_left(self._several, row)
+        if place == len(self._several) or self._several[place] != row:
+            return self._first.get(row)
+        further = range(self._further_ends[place], self._further_ends[place + 1])
+        return np.array([self._first.get(row), *map(self._further.get, further)])
+
+    def release(self) -> bool:
+        """Free one block. Returns whether there was one."""
+        return self._first.release() or self._further.release()
+
+    def distances(self, target: Vector, rows: Rows, effort: Effort) -> Sliced[Floats]:
+        """Return the distances of some rows, which are in ascending order and have vectors."""
+        distances = yield from self._first.distances(target, rows, effort)
+        if not self._several:
+            return distances
+        _, places, entries = np.intersect1d(rows, np.array(self._several), assume_unique=True, return_indices=True)
+        if len(places):
+            ends = np.array(self._further_ends)
+            counts = ends[entries + 1] - ends[entries]
+            starts = counts.cumsum() - counts
+            further_rows = np.arange(counts.sum()) + (ends[entries] - starts).repeat(counts)
+            further = yield from self._further.distances(target, further_rows, effort)
+            distances[places] = np.fmin(distances[places], np.fmin.reduceat(further, starts))
+        if effort.spend(30_000 + 50 * (len(rows) + len(self._several))):
+            yield
+        return distances
+
+
+class _Blocks:
+    """One vector in each row. Only the first block grows by copying, so that a small index stays small."""
+
+    __slots__ = ("_block_rows", "_blocks", "_metric", "_row_bytes", "_squares", "_squares_known", "count")
 
     def __init__(self, space: Space) -> None:
         self._metric = space.metric
@@ -64,11 +150,11 @@ class VectorColumn:
         self._squares: Vector = np.zeros(0, held_as(space))
         """The squared length of each vector. A query computes those that are missing, many at a time."""
         self._squares_known = 0
-        self.present = bytearray()
+        self.count = 0
 
     def add(self, vector: Vector | None) -> int:
         """Append a row, and return the bytes that it takes."""
-        number, place = divmod(len(self.present), self._block_rows)
+        number, place = divmod(self.count, self._block_rows)
         blocks = self._blocks
         if number == len(blocks):
             blocks.append(np.zeros((self._block_rows, blocks[0].shape[1]), blocks[0].dtype))
@@ -78,19 +164,25 @@ class VectorColumn:
             blocks[0] = grown
         if vector is not None:
             blocks[number][place] = vector
-        self.present.append(vector is not None)
+        self.count += 1
         return self._row_bytes + 5
 
-    def get(self, row: int) -> Vector | None:
+    def get(self, row: int) -> Vector:
         number, place = divmod(row, self._block_rows)
-        return self._blocks[number][place] if self.present[row] else None
+        vector: Vector = self._blocks[number][place]
+        return vector
 
     def release(self) -> bool:
         """Free one block. Returns whether there was one."""
         return bool(self._blocks) and self._blocks.pop() is not None
 
     def distances(self, target: Vector, rows: Rows, effort: Effort) -> Sliced[Floats]:
-        """Return the distances of some rows, which are in ascending order and have vectors."""
+        """Return the distances of some rows, which are in ascending order."""
+        if self._metric == "COSINE" and len(rows):
+            yield from self._learn_squares(int(rows[-1]) + 1, effort)
+            with np.errstate(all="ignore"):
+                if not _SQUARES[0] < np.vecdot(target, target) < _SQUARES[1]:
+                    target = _rescaled(target)
         sums = np.empty(len(rows), self._squares.dtype)
         size = self._block_rows
         ends = rows.searchsorted(np.arange(size, size * len(self._blocks) + 1, size)).tolist()
@@ -110,11 +202,11 @@ class VectorColumn:
             start = end
             if effort.spend(10_000 + cost):
                 yield
-        if self._metric == "COSINE" and len(rows):
-            yield from self._learn_squares(int(rows[-1]) + 1, effort)
         with np.errstate(all="ignore"):
             if self._metric == "COSINE":
                 sums /= np.sqrt(self._squares[rows]) * np.sqrt(np.vecdot(target, target))
+                # Rounding can give a cosine just beyond 1 or -1.
+                sums = np.maximum(np.minimum(sums, 1), -1)
             return (sums if self._metric == "L2" else 1 - sums).astype(np.float64)
 
     def _sums(self, vectors: Vector, target: Vector) -> Vector:
@@ -136,11 +228,17 @@ class VectorColumn:
             return sums
 
     def _learn_squares(self, count: int, effort: Effort) -> Sliced[None]:
+        """Vectors whose squared length is outside `_SQUARES` are rescaled in place."""
         while self._squares_known < count:
             number, place = divmod(self._squares_known, self._block_rows)
-            vectors = self._blocks[number][place : len(self.present) - number * self._block_rows]
+            vectors = self._blocks[number][place : self.count - number * self._block_rows]
             with np.errstate(all="ignore"):
-                self._squares = np.concatenate((self._squares, np.vecdot(vectors, vectors)))
+                squares = np.vecdot(vectors, vectors)
+                extreme = ((squares <= _SQUARES[0]) | (squares >= _SQUARES[1])).nonzero()[0]
+                if len(extreme):
+                    vectors[extreme] = scaled = _rescaled(vectors[extreme])
+                    squares[extreme] = np.vecdot(scaled, scaled)
+            self._squares = np.concatenate((self._squares, squares))
             self._squares_known = len(self._squares)
-            if effort.spend(10_000 + vectors.nbytes // 8):
+            if effort.spend(10_000 + vectors.nbytes // 8 + len(extreme) * self._row_bytes):
                 yield

@@ -23,6 +23,7 @@ STEM_BYTES: Final = range(4, 65)
 _TO_BLANKS: Final = bytes.maketrans(SEPARATORS, b" " * len(SEPARATORS))
 _find_words: Final = re.compile(WORD).findall
 _find_end: Final = re.compile(rb"(?<!\\)[%b]" % re.escape(SEPARATORS)).search
+_ESCAPE: Final = re.compile(rb"\\([\s!-/:-@\[-`{-~])")
 _stemmer: Final = Stemmer.Stemmer("english", 0)
 
 
@@ -35,6 +36,11 @@ def unescaped(text: bytes) -> bytes:
     if b"\\\\" not in text:
         return text.replace(b"\\", b"")
     return b"\\".join([part.replace(b"\\", b"") for part in text.split(b"\\\\")])
+
+
+def without_escapes(parameter: bytes) -> bytes:
+    """Remove each backslash before punctuation or a blank, as Redis does in a parameter. Other backslashes stay."""
+    return _ESCAPE.sub(rb"\1", parameter) if b"\\" in parameter else parameter
 
 
 def words_of(text: bytes, stop_words: frozenset[bytes]) -> list[bytes]:
@@ -55,10 +61,14 @@ def pieces_of(text: bytes, size: int) -> Iterator[bytes]:
 
 
 def stem_of(word: bytes) -> bytes:
-    if len(word) not in STEM_BYTES or not word.isascii():
+    if len(word) not in STEM_BYTES or not (word.isascii() or _is_utf8(word)):
         return word
     stem: bytes = _stemmer.stemWord(word)
     return stem
+
+
+def _is_utf8(word: bytes) -> bool:
+    return word.decode(errors="ignore").encode() == word
 
 
 def tag_of(field: Field, text: bytes) -> bytes:

@@ -9,6 +9,7 @@ A document is what HGETALL gives, as a dictionary of bytes, or a decoded JSON ob
 
 Rule 1: This file imports nothing of `respkv.search`, which it checks.
 Rule 2: Numbers are halves and the lengths of vectors are powers of two, so that no sum or distance is rounded.
+Rule 3: Tests pin seeds. So a new kind of case is drawn from `_forked(rng)`, which leaves all other draws as they were.
 """
 
 from __future__ import annotations
@@ -30,9 +31,11 @@ Row = dict[str, Any]
 Answer = tuple[int, list[Any]]
 """The total, and the hits or rows. A hit is a key with a dictionary, and a row is a dictionary."""
 
-FAMILIES: Final = (("run", "runs", "running"), ("dog", "dogs"), ("jump", "jumped"), ("rung",), ("\u00e9t\u00e9",))
+FAMILIES: Final = (("run", "runs", "running"), ("dog", "dogs"), ("jump", "jumped"), ("rung",), ("caf\u00e9",))
 """The words of each have one stem."""
 WORDS: Final = tuple(word for family in FAMILIES for word in family)
+PLURAL: Final = "caf\u00e9s"
+"""Another form of the last word."""
 STOP_WORDS: Final = ("the", "and")
 TAGS: Final = ("red", "Red", "reed", "dark red", "a-b", "c++", "blue")
 KINDS: Final = {"g": "TAG", "h": "TAG", "n": "NUMERIC", "m": "NUMERIC", "t": "TEXT", "u": "TEXT", "v": "VECTOR"}
@@ -51,7 +54,8 @@ class Schema:
         """Return the words of FT.CREATE after the name."""
         words = ["SCHEMA"]
         for name, flags in self.flags.items():
-            words += [f"$.{name}", "AS", name] if self.is_json else [name]
+            path = "$.v[*]" if name == "v" and self.metric == "L2" else f"$.{name}"
+            words += [path, "AS", name] if self.is_json else [name]
             space = f"FLAT 6 TYPE FLOAT32 DIM 4 DISTANCE_METRIC {self.metric}".split() * (name == "v")
             words += [KINDS[name], *space, *["SEPARATOR", ","] * (KINDS[name] == "TAG"), *flags]
         return [b"ON", b"JSON" if self.is_json else b"HASH", b"PREFIX", b"1", prefix, *map(str.encode, words)]
@@ -74,9 +78,9 @@ class Schema:
                 continue
             if name == "v":
                 vector = value if self.is_json else struct.unpack(f"<{len(value) // 4}f", value)
-                if len(vector) != 4:
+                values[name] = list(vector) if isinstance(vector[0], list) else [vector]
+                if any(len(each) != 4 for each in values[name]):
                     return None
-                values[name] = [vector]
                 continue
             values[name] = (value if isinstance(value, list) else [value]) if self.is_json else [value.decode()]
             if KINDS[name] == "NUMERIC":
@@ -87,10 +91,14 @@ class Schema:
         return values
 
     def distance(self, values: Values, target: list[float]) -> float:
-        pairs = list(zip(values["v"][0], target, strict=True))
+        """Return that of the nearest vector."""
+        return min(self._distance(vector, target) for vector in values["v"])
+
+    def _distance(self, vector: list[float], target: list[float]) -> float:
+        pairs = list(zip(vector, target, strict=True))
         if self.metric == "L2":
             return float(sum((left - right) ** 2 for left, right in pairs))
-        lengths = math.hypot(*values["v"][0]) * math.hypot(*target) if self.metric == "COSINE" else 1
+        lengths = math.hypot(*vector) * math.hypot(*target) if self.metric == "COSINE" else 1
         return float(1 - sum(left * right for left, right in pairs) / lengths)
 
 
@@ -106,6 +114,11 @@ class Question:
     """Turns a reply into the form of `expected`."""
     matches: Callable[[Document], bool]
     """Whether a document passes the filter. With KNN, it is then a candidate."""
+
+
+def _forked(rng: random.Random) -> random.Random:
+    """Return a generator that depends on the state of another one, and does not advance it."""
+    return random.Random(hash(rng.getstate()[1]))
 
 
 def draw_schema(rng: random.Random) -> Schema:
@@ -126,6 +139,8 @@ def draw_document(rng: random.Random, schema: Schema) -> Document:
             is_list = schema.is_json and name != "v" and rng.random() < 0.3
             several = [_draw_value(rng, KINDS[name]) for _ in range(rng.randint(1, 3) if is_list else 1)]
             document[name] = several if is_list else several[0]
+    if schema.is_json and "v" in document and (fork := _forked(rng)).random() < 0.4:
+        document["v"] = [document["v"], *(_draw_value(fork, "VECTOR") for _ in range(fork.randrange(4)))]
     if rng.random() < 0.04:
         document |= rng.choice(({"n": "many"}, {"v": [1.0]}))
     if schema.is_json:
@@ -140,6 +155,8 @@ def _draw_value(rng: random.Random, kind: str) -> Any:
         return rng.choice((rng.randint(-3, 6), rng.randint(-3, 6) + 0.5))
     if kind == "TEXT":
         words = rng.choices(WORDS + STOP_WORDS, k=rng.randint(1, 7))
+        if WORDS[-1] in words and _forked(rng).random() < 0.5:
+            words[words.index(WORDS[-1])] = PLURAL
         return "".join(rng.choice((word, word.upper())) + rng.choice((" ", " ", ", ", "-")) for word in words)
     length, axis = rng.choice((0.5, 1.0, 2.0)), rng.choice((None, None, None, 0, 1, 2, 3))
     return [rng.choice((-length, length)) if axis in {None, place} else 0.0 for place in range(4)]
@@ -171,7 +188,8 @@ def _draw_term(rng: random.Random, schema: Schema, target: list[float]) -> tuple
     if "INDEXMISSING" in schema.flags[name] and rng.random() < 0.2:
         return f"ismissing(@{name})", lambda values: name not in values
     if KINDS[name] == "TEXT":
-        return _draw_words(rng, schema, name)
+        fork, usual = _forked(rng), _draw_words(rng, schema, name)
+        return _draw_stop_words(fork, name) if fork.random() < 0.3 else usual
     if KINDS[name] == "VECTOR":
         radius = rng.choice((0, 0.5, 1, 4, 9))
         text = f"@v:[VECTOR_RANGE {radius} $vector]"
@@ -186,6 +204,8 @@ def _draw_term(rng: random.Random, schema: Schema, target: list[float]) -> tuple
     fold: Callable[[str], str] = str if "CASESENSITIVE" in schema.flags[name] else str.lower
     tags, is_prefix = rng.sample(TAGS, rng.randint(1, 2)), rng.random() < 0.2
     listed = "re*" if is_prefix else " | ".join(re.sub(r"(\W)", r"\\\1", tag) for tag in tags)
+    if _forked(rng).random() < 0.5:
+        listed = listed.replace("a\\-b", "$escaped")
 
     def has_tag(values: Values) -> bool:
         held = [fold(tag.strip()) for value in values.get(name, ()) for tag in value.split(",")]
@@ -197,7 +217,7 @@ def _draw_term(rng: random.Random, schema: Schema, target: list[float]) -> tuple
 def _draw_words(rng: random.Random, schema: Schema, name: str) -> tuple[str, Test]:
     names, start = rng.choice((([name], f"@{name}:"), (schema.named("TEXT"), "")))
     word, second, form = rng.choice(WORDS), rng.choice(WORDS), rng.choice(("word", "word", "prefix", "phrase"))
-    family = next(family for family in FAMILIES if word in family)
+    family = next(family for family in FAMILIES if word in family) + (PLURAL,) * (word == WORDS[-1])
 
     def is_in(field: str, text: str) -> bool:
         words = [each for each in re.findall(r"\w+", text.lower()) if each not in STOP_WORDS]
@@ -211,6 +231,16 @@ def _draw_words(rng: random.Random, schema: Schema, name: str) -> tuple[str, Tes
     return f"{start}({text})", lambda values: any(is_in(each, text) for each in names for text in values.get(each, ()))
 
 
+def _draw_stop_words(rng: random.Random, name: str) -> tuple[str, Test]:
+    """Return a filter that has nothing but stop words."""
+    text, wanted = rng.choice((('("THE")', "the"), ('"and the"', "and the"), ("(and)", "and"), ("($stop)", "the")))
+
+    def is_in(value: str) -> bool:
+        return f" {wanted} " in f" {' '.join(re.split(r'[ ,-]+', value.lower()))} "
+
+    return f"@{name}:{text}", lambda values: any(map(is_in, values.get(name, ())))
+
+
 class _Query:
     """A filter, perhaps with a KNN clause whose distance is `d`."""
 
@@ -222,7 +252,9 @@ class _Query:
         self.nearest = rng.choice((1, 3, 10, 100)) if rng.random() < 0.3 else None
         if self.nearest:
             text = f"({text})=>[KNN {self.nearest} @v $vector AS d]"
-        self.words = [text.encode(), b"PARAMS", b"2", b"vector", _packed(target), b"DIALECT", b"2"]
+        parameters = [b"vector", _packed(target)]
+        parameters += [b"stop", b"The"] * ("$stop" in text) + [b"escaped", b"a\\-b"] * ("$escaped" in text)
+        self.words = [text.encode(), b"PARAMS", b"%d" % len(parameters), *parameters, b"DIALECT", b"2"]
 
     def matches(self, document: Document) -> bool:
         values = self._schema.values(document)
@@ -247,6 +279,12 @@ def _sorted(rows: list[Row], name: str, *, is_descending: bool = False, is_folde
     return having + [row for row in rows if row.get(name) is None]
 
 
+def _is_folded(schema: Schema, name: str) -> bool:
+    """Return whether a field is sorted and grouped in lower case. Only those of hashes are."""
+    flags = schema.flags.get(name, [])
+    return "SORTABLE" in flags and KINDS[name] != "NUMERIC" and "CASESENSITIVE" not in flags and not schema.is_json
+
+
 def _pairs(flat: list[Any]) -> dict[bytes, Any]:
     pairs = dict(zip(flat[::2], flat[1::2], strict=True))
     return pairs | {b"$": json.loads(pairs[b"$"])} if b"$" in pairs else pairs
@@ -260,9 +298,7 @@ def draw_search(rng: random.Random, schema: Schema) -> Question:
     offset, limit = (rng.choice((0, 0, 2, 9)), rng.choice((0, 1, 3, 10, 70))) if by else (0, ALL)
     options = f"LIMIT {offset} {limit} " + (f"SORTBY {by} {'DESC' if is_descending else 'ASC'} " if by else "")
     options += f"RETURN 4 {'$.x' if schema.is_json else 'x'} AS y d" if content == "RETURN" else content
-    flags = schema.flags.get(by, [])
-    # Only the sort keys of hashes are folded to lower case.
-    is_folded = "SORTABLE" in flags and KINDS[by] != "NUMERIC" and "CASESENSITIVE" not in flags and not schema.is_json
+    is_folded = _is_folded(schema, by)
 
     def contents(row: Row, document: Document) -> dict[bytes, Any]:
         shown = {b"d": _text(row["d"])} if query.nearest else {}
@@ -314,7 +350,9 @@ def draw_aggregation(rng: random.Random, schema: Schema) -> Question:
         for reducer in ("sum", "avg", "min", "max", "count_distinct"):
             words += ["REDUCE", reducer, "1", "@k", "AS", reducer]
     first, second = ("c", by) if by else ("k", "__key")
-    words += f"SORTBY 4 @{first} {'DESC' if is_descending else 'ASC'} @{second} ASC LIMIT {offset} {limit}".split()
+    sort, page = f"SORTBY 4 @{first} {'DESC' if is_descending else 'ASC'} @{second} ASC", f"LIMIT {offset} {limit}"
+    orders = (f"{sort} {page}", f"{page} {sort}", f"{sort} APPLY @{first} AS {first} {page}")
+    words += _forked(rng).choice(orders).split()
 
     def expected(documents: Mapping[bytes, Document]) -> Answer:
         rows = []
@@ -325,6 +363,8 @@ def draw_aggregation(rng: random.Random, schema: Schema) -> Question:
             computed |= {} if other is None else {"x": other if schema.is_json else other.decode()}
             if least is None or (value is not None and least <= computed["k"] != 7):
                 rows.append({name: row[name] for name in (number, by) if name in row} | computed)
+                if by in row and _is_folded(schema, by):
+                    rows[-1][by] = row[by].lower()
         rows = _sorted(_grouped(rows, by) if by else rows, first, is_descending=is_descending)
         return len(rows), [{name.encode(): _text(each) for name, each in row.items()} for row in rows[offset:][:limit]]
 

@@ -107,7 +107,9 @@ def _check_rows(world: World, story: Story, process: Process, rng: random.Random
     records = {key: held_record(process, stored(prefix, key)) for key in [*story.old, *story.changes]}
     held = {key: found for key, record in records.items() if (found := _document(story, record, now_ms))}
     questions = [draw_search(rng, story.schema) for _ in range(LOCAL_QUESTIONS)]
-    tests = [(each.words[:7], each.matches) for each in questions if b"KNN" not in each.words[0]]
+    tests = [
+        (each.words[: each.words.index(b"DIALECT")], each.matches) for each in questions if b"KNN" not in each.words[0]
+    ]
     tests.append(([b"*"], lambda each: story.schema.values(each) is not None))
     for words, matches in tests:
         search = parse_search(index.definition, [*words, b"LIMIT", b"0", b"%d" % ALL])

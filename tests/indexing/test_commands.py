@@ -268,3 +268,19 @@ def test_only_the_indexes_of_its_start_keep_a_node_from_being_ready():
 def test_a_node_without_an_index_imports_neither_numpy_nor_the_stemmer():
     program = "import sys, respkv.server.main, respkv.commands.registry; print({'numpy', 'Stemmer'} & {*sys.modules})"
     assert subprocess.run([sys.executable, "-c", program], capture_output=True, check=True).stdout == b"set()\n"
+
+
+def test_a_node_warns_once_that_an_index_leaves_out_documents():
+    world = World(1)
+    play(
+        world,
+        """
+        0 FT.CREATE i SCHEMA n NUMERIC -> OK
+        0 HSET a n many | HSET b n few | HSET c n 1 -> 1 1 1
+        0 FT.SEARCH i * NOCONTENT -> [1 c]
+        """,
+    )
+    ((level, text),) = [event for event in world.events if "leaves out" in event[1]]
+    assert level == "warning"
+    assert text.startswith("the index 'i' of database 0 leaves out a document")
+    assert "field n: Invalid numeric value" in text

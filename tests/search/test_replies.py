@@ -8,17 +8,13 @@ import struct
 import pytest
 
 from respkv.search.replies import info_reply
-from tests.support.search import Shards, parsed, words_in
+from tests.support.search import Shards, parsed, text_of, vector, words_in
 
 HASHES = (
     "SCHEMA t TEXT u TEXT NOSTEM SORTABLE g TAG n NUMERIC SORTABLE "
     "v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE"
 )
 DOCUMENTS = "ON JSON SCHEMA $.t AS t TEXT $.g[*] AS g TAG $.b AS b TAG $.n AS n NUMERIC"
-
-
-def vector(*numbers):
-    return struct.pack(f"<{len(numbers)}f", *numbers)
 
 
 PARAMETERS = [b"PARAMS", b"6", b"p", b"dog", b"one", b"1", b"v", vector(1, 0.2)]
@@ -39,14 +35,6 @@ def documents():
     shards = Shards(DOCUMENTS)
     shards.put(b"a", {"t": "cats", "g": ["x", "y,z"], "b": True, "n": 2.5, "o": {"a": [1, None]}, "z": None})
     return shards
-
-
-def text_of(reply):
-    return (
-        f"[{' '.join(map(text_of, reply))}]"
-        if isinstance(reply, list)
-        else (reply.decode() if isinstance(reply, bytes) else str(reply))
-    )
 
 
 MATCHES = {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import struct
 
 import hiredis
 import msgspec
@@ -20,6 +21,18 @@ PARTITIONS = 6
 
 def words_in(text):
     return [word.encode() for word in shlex.split(text)]
+
+
+def text_of(reply):
+    return (
+        f"[{' '.join(map(text_of, reply))}]"
+        if isinstance(reply, list)
+        else (reply.decode() if isinstance(reply, bytes) else str(reply))
+    )
+
+
+def vector(*numbers):
+    return struct.pack(f"<{len(numbers)}f", *numbers)
 
 
 def carried(value, kind):

@@ -14,6 +14,7 @@ FORMAT_3 = "e233f3e8"
 FORMAT_4 = "63374665"
 FORMAT_5 = "57dd2b3f"
 FORMAT_6 = "7f6c948d"
+FORMAT_7 = "71d0f787"
 
 
 def has_commit(commit: str) -> bool:
