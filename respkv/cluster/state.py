@@ -13,16 +13,17 @@ Rule 6: a node uses no ring of a newer format before its directory is marked. Th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
 from respkv.cluster.saved_file import SavedFile
-from respkv.config import shared_config
+from respkv.config import earlier_policies, origins, shared_config
 from respkv.config.changes import Staged
 from respkv.config.checks import replicas_problem
 from respkv.config.database_directives import AVAILABLE, LINEARIZABLE, Databases
+from respkv.config.origins import USER, Origin, Traced
 from respkv.config.settings import Settings
 from respkv.config.shared_config import SharedConfig
 from respkv.errors import ClientError, PeerProtocolError
@@ -56,9 +57,7 @@ RING_PEERS_MAX = 32
 FLUSH_LEAD_MS = 20
 """How far ahead of the clock FLUSHALL sets its flush stamp. Most nodes learn of it in time, so that all drop their data
 together."""
-SPREAD_CONFIG: Final = RpcMethod(
-    "value", argument=Codec(encode=shared_config.encode, decode=shared_config.decode), answer=RAW
-)
+SPREAD_CONFIG: Final = RpcMethod("value", argument=Codec(encode=origins.encode, decode=origins.decode), answer=RAW)
 
 
 class ClusterState:
@@ -89,14 +88,14 @@ class ClusterState:
         ring.
         """
         self.me, self.actor = me, actor
-        self.settings = settings
-        self.turn = turn
-        self.clock = clock
+        self.settings, self.turn, self.clock = settings, turn, clock
         self.ring = ring
         self.directory_format = max(directory_format, ring.format)
         """The format that a release must read to open this node's directory."""
         self._save = save
         self.config = config
+        self._origins: Mapping[str, Origin] = {}
+        self._offered_users: Mapping[str, bytes] = {}
         # This node's next timestamps are later, even if its wall clock was set back.
         clock.absorb(shared_config.newest_stamp(config))
         self.config_hash = shared_config.fingerprint(config)
@@ -191,21 +190,58 @@ class ClusterState:
 
     # --- the shared config
 
-    def adopt(self, config: SharedConfig) -> bool:
-        """Merge a shared config into the present one, and return whether that changed it."""
-        merged = shared_config.merge(self.config, config)
-        if merged == self.config:
-            return False
-        self.config = merged
-        self.config_hash = shared_config.fingerprint(merged)
+    @property
+    def _traced(self) -> Traced:
+        return Traced(self.config, self._origins)
+
+    def restore_origins(self, saved: bytes | None) -> None:
+        """Read the origins from the file of the shared config."""
+        if saved is not None:
+            self._origins = origins.decode(saved).origins
+
+    def adopt(self, config: SharedConfig) -> None:
+        """Merge a shared config into the present one."""
+        self._adopt(Traced(config, {}))
+
+    def _adopt(self, other: Traced, *, peer: NodeId = "") -> None:
+        before = self._traced
+        merged = origins.merge(before, other)
+        if merged == before:
+            return
+        config, self._origins = merged
+        self._config_file.write(origins.encode(merged))
+        if config == self.config:
+            return
+        if not self.config.settings and config.settings:
+            # Until now, the directives of this node's own configuration were in force.
+            own = {name: self.settings.show(name) for name in shared_config.shared_settings(config)}
+            before = Traced(msgspec.structs.replace(self.config, settings=own, users={} if peer else config.users), {})
+        self.turn.events += origins.events(before, merged, me=self.me, peer=peer)
+        self.config = config
+        self.config_hash = shared_config.fingerprint(config)
         # The stamp of FLUSHALL is ahead of the clock. Writes after it must not lie below it.
-        self.clock.absorb(shared_config.newest_stamp(merged))
-        if merged.settings:
-            self.settings.update(shared_config.shared_settings(merged))
-        self._config_file.write(shared_config.encode(merged))
+        self.clock.absorb(shared_config.newest_stamp(config))
+        if config.settings:
+            self.settings.update(shared_config.shared_settings(config))
         self._check_replicas()
         self._on_change()
-        return True
+        self._add_offered_users()
+
+    def offer_users(self, users: Mapping[str, bytes]) -> None:
+        """Give these users to a cluster that this node helps to found, if it is founded without any.
+
+        Only one founder's configuration counts, and its aclfile may be empty by mistake.
+        """
+        self._offered_users = {} if self.is_founded else users
+
+    def _add_offered_users(self) -> None:
+        if not (self._offered_users and self.is_founded and self.config.settings):
+            return
+        users, self._offered_users = self._offered_users, {}
+        if self.is_member_since(self.me, 0) and not self.config.users:
+            config = msgspec.structs.replace(self.config, users={name: (0, rules) for name, rules in users.items()})
+            cause = "the first configuration"
+            self._adopt(origins.changed(self._traced, config, node=self.me, cause=cause, wall_ms=self.turn.wall_ms))
 
     def on_saved(self, name: str) -> None:
         if name in self._files:
@@ -221,29 +257,25 @@ class ClusterState:
     def on_other_config(self, peer: NodeId) -> None:
         """Send the shared config to a peer whose frames carry another hash of it."""
         if self._may_send(frames.SHARED_CONFIG, peer):
-            self.turn.post(peer, frames.SHARED_CONFIG, 0, shared_config.encode(self.config))
+            self.turn.post(peer, frames.SHARED_CONFIG, 0, origins.encode(self._traced))
 
     def on_config(self, peer: NodeId, sequence: int, body: bytes) -> None:
-        before, config = self.settings.copy(), self._checked(shared_config.decode(body))
+        other = self._checked(origins.decode(body))
         self.config_senders.add(peer)
-        if self.adopt(config):
-            for name, text in shared_config.shared_settings(self.config).items():
-                if text != before.show(name):
-                    said = f"{name} is now {text or 'unset'}, as set by the cluster (learnt from {peer[:8]})"
-                    self.turn.events.append(("notice", said))
+        self._adopt(other, peer=peer)
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [SPREAD_CONFIG.served_by(self._serve_config)]
 
-    def _serve_config(self, request: RpcRequest, config: SharedConfig) -> None:
+    def _serve_config(self, request: RpcRequest, other: Traced) -> None:
         """Merge a shared config, and answer once it is saved."""
-        self.adopt(self._checked(config))
+        self._adopt(self._checked(other), peer=request.source)
         self._config_file.when_saved(lambda: request.answer(OK))
 
-    def _checked(self, config: SharedConfig) -> SharedConfig:
-        if shared_config.newest_stamp(config) > highest_credible(self.turn.wall_ms):
+    def _checked(self, other: Traced) -> Traced:
+        if shared_config.newest_stamp(other.config) > highest_credible(self.turn.wall_ms):
             raise PeerProtocolError("cluster value of the far future")
-        return config
+        return other
 
     def wait_for_cluster(self) -> Generator[Step, Any, None]:
         """Wait until this node has the ring and the shared config of a cluster, or raise ClientError."""
@@ -255,19 +287,27 @@ class ClusterState:
         if not has_both() and not (yield Until(has_both, deadline)):
             raise ClientError("this node belongs to no cluster yet; nothing was done")
 
-    def spread(self, change: Callable[[SharedConfig], SharedConfig], *, needs_cluster: bool = True) -> Steps:
+    def spread(
+        self, change: Callable[[SharedConfig], SharedConfig], *, needs_cluster: bool = True, cause: str = ""
+    ) -> Steps:
         """Change the shared config and send it to all live nodes.
 
         Return OK, or an error that names the nodes that did not confirm it. A node without a cluster waits until it has
-        one: the config of the cluster would replace what it changes.
+        one: the config of the cluster would replace what it changes. `cause` names the command that changes users or
+        directives, for the logs of all nodes.
         """
         if needs_cluster:
             yield from self.wait_for_cluster()
-        self.adopt(change(self.config))
+        changed = Traced(change(self.config), self._origins)
+        if cause:
+            changed = origins.changed(
+                self._traced, changed.config, node=self.me, cause=cause, wall_ms=self.turn.wall_ms
+            )
+        self._adopt(changed)
         saved: Result[None] = Result(timeout_s=SAVE_S)
         self._config_file.when_saved(lambda: saved.set(None))
         peers = self.live_others()
-        answers = (yield SPREAD_CONFIG.to(peers, self.config)) if peers else {}
+        answers = (yield SPREAD_CONFIG.to(peers, self._traced)) if peers else {}
         if not (yield saved):
             return b"-TIMEOUT the change is in force, but not yet saved on this node's disk\r\n"
         # A region from which no answer comes is away, although its nodes are not down yet.
@@ -285,8 +325,9 @@ class ClusterState:
         if staged.cluster:
             reply = yield from self.spread(
                 lambda config: shared_config.successor(
-                    config, staged.cluster, stamp=self.clock.next(), actor=self.actor
-                )
+                    config, staged.cluster, stamp=self._command_stamp(staged.cluster), actor=self.actor
+                ),
+                cause="CONFIG SET",
             )
             if reply == OK and self.config.transition:
                 reply = yield from self.end_transition()
@@ -296,6 +337,9 @@ class ClusterState:
             self.settings.update(staged.node)
             self._on_change()
         return OK
+
+    def _command_stamp(self, lines: Iterable[str]) -> int:
+        return origins.command_stamp(self.config, lines, now=self.clock.next())
 
     def end_transition(self) -> Steps:
         """End a change of quorums, because all live nodes have the new config.
@@ -348,9 +392,14 @@ class ClusterState:
             )
         )
 
-    def change_users(self, changed: Mapping[str, bytes]) -> Steps:
-        """Change users, given their rules. Those without any are deleted."""
-        return (yield from self.spread(lambda config: shared_config.with_users(config, changed, self.clock.next())))
+    def change_users(self, changed: Mapping[str, bytes], *, cause: str) -> Steps:
+        """Change users, given their rules. Those without any are deleted. `cause` names the command."""
+        lines = [USER + name for name in changed]
+        return (
+            yield from self.spread(
+                lambda config: shared_config.with_users(config, changed, self._command_stamp(lines)), cause=cause
+            )
+        )
 
     # --- the ring
 
@@ -483,6 +532,10 @@ class ClusterState:
             # It gets partitions only when no copies are left, except those of partitions whose replicas are all lost.
             self.has_old_copies = False
         self.was_removed = False
+        if self.is_founded and ring.format > self.ring.format:
+            self.adopt(
+                earlier_policies.after_switch(self.config, former_format=self.ring.format, next_format=ring.format)
+            )
         self._save_ring(ring, directory_format=ring.format)
         news = ring.news(self.ring) if self.is_founded else ""
         self.turn.events.append(("notice", f"the ring is now of epoch {ring.epoch}, {source}{news and f': {news}'}"))
@@ -492,6 +545,7 @@ class ClusterState:
             self.ring = ring
             self._check_replicas()
             self._on_change()
+            self._add_offered_users()
 
 
 def _member_of(ring: Ring, node: NodeId) -> Member | None:

@@ -9,6 +9,8 @@
 `quorums` is the arithmetic of N, R and W. `eviction` names the policies of caches.
 `shared_config` is the versioned config that all nodes share. `founders` reads the addresses in `cluster-nodes`.
 `index_definitions` is its part with the search indexes.
+`origins` knows which node has changed a user or a shared directive, and decides between concurrent edits.
+`earlier_policies` finds the databases that keep their keys because their policy is older than release 0.6.0.
 `last_start` remembers the configuration, so that the next start can tell which lines were edited.
 `quoting` splits lines into words. `conf_file` reads redis.conf and the command line, and does CONFIG REWRITE.
 `includes` finds the files that a configuration includes, and reads single directives from them.

@@ -19,11 +19,12 @@ from respkv.config.checks import culprit, start_problems
 from respkv.config.directive import AnyDirective, InvalidArgumentError, RenamedCommands
 from respkv.config.directives import ACCEPTED, STORED, lookup
 from respkv.config.includes import INCLUDE_DEPTH_MAX, STANDARD_INPUT, TEXT_BYTES_MAX, Reader, find_files
+from respkv.config.last_start import COMMAND_LINE, CONF_FILE
+from respkv.config.origins import USER
 from respkv.config.quoting import in_quotes, split_words
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
 
-COMMAND_LINE = "the command line"
 FAULTS_MAX = 100
 """Reading ends after this many bad lines."""
 _SHOWN_CHARACTERS_MAX = 1000
@@ -114,6 +115,8 @@ class Start:
     """The last line that set each directive, by the directive's name."""
     values: dict[str, str] = field(default_factory=dict)
     """What these lines mean, as CONFIG GET prints it. Unlike `settings`, it does not change while the node runs."""
+    sources: dict[str, list[str]] = field(default_factory=dict)
+    """The lines of each file and of the command line, as `user NAME` or the name of a directive."""
     characters_count: int = 0
     """The length of all files so far. One that is included twice counts twice."""
     faults: list[str] = field(default_factory=list)
@@ -257,6 +260,8 @@ def _load_text(start: Start, text: str, *, source: str, read: Reader, depth: int
 
 
 def _load_line(start: Start, line: Line, *, read: Reader, depth: int) -> None:
+    source = CONF_FILE if line.source == start.conf_file else line.source
+    start.sources.setdefault(source, []).append(_subject(line))
     if line.name == "user":
         start.user_lines.append(line)
     elif line.name != "include":
@@ -267,6 +272,14 @@ def _load_line(start: Start, line: Line, *, read: Reader, depth: int) -> None:
         start.note(line.fault("argument must not contain control characters"))
     else:
         _load_files(start, line.arguments[0], read=read, depth=depth + 1, include=line)
+
+
+def _subject(line: Line) -> str:
+    """Return what a line is about: a user, or a directive under its present name."""
+    if line.name == "user":
+        return USER + "".join(line.arguments[:1])
+    name = directive.name if (directive := lookup(line.name)) else line.name
+    return legacy.SUCCESSORS.get(name, name)
 
 
 def _load_directive(start: Start, line: Line) -> None:

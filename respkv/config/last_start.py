@@ -5,17 +5,21 @@ Rule 2: Of `requirepass` and of users there are only digests.
 Rule 3: What CONFIG REWRITE or ACL SAVE has written, or ACL LOAD has read, was in force already, and is no edit. It
 could undo a later change in the cluster. What the file said at the start is no edit either, because an option may hide
 the rewritten line, and a container may get its original file back.
+Rule 4: What is missing as a whole is no edit (see `_missing_from`). Its lines are remembered until it is back, so that
+its return is no edit either.
+Rule 5: A `requirepass` whose line is gone stays in force. Only an empty password opens the node.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
 
 from respkv.config.directives import SHARED
+from respkv.config.origins import USER
 from respkv.config.settings import Settings
 from respkv.ids import NodeId
 
@@ -23,6 +27,14 @@ LAST_START_FILE: Final = "last-start"
 PASSWORD: Final = "requirepass"
 """It belongs to a node, but an edit also replaces a password that the cluster has for the default user."""
 WATCHED: Final = (*(directive.name for directive in SHARED), PASSWORD)
+CHANNELS: Final = "acl-pubsub-default"
+"""It belongs to a node, but decides what the lines of users mean."""
+COMMAND_LINE: Final = "the command line"
+CONF_FILE: Final = "the configuration file"
+ACL_FILE: Final = "the aclfile"
+ALL_SOURCES: Final = "the configuration"
+"""The source of a line whose file is not known. Release 0.6.0 has remembered none."""
+_SHARED_NAMES: Final = frozenset(directive.name for directive in SHARED)
 
 
 def watched_in(settings: Settings) -> dict[str, str]:
@@ -48,11 +60,32 @@ class LastStart(msgspec.Struct):
     """All watched directives at the last CONFIG REWRITE since."""
     saved_users: dict[str, str] | None = None
     """The users at the last ACL SAVE or ACL LOAD since."""
+    sources: dict[str, list[str]] = {}
+    """The lines of each file and of the command line, as `user NAME` or the name of a directive."""
+    missing: dict[str, list[str]] = {}
+    """The lines that each source has lost as a whole."""
+    edited_ms: int = 0
+    """The time of the last start at which a watched line was different."""
 
     @classmethod
-    def of(cls, node: NodeId, *, directives: Mapping[str, str], users: Mapping[str, bytes]) -> LastStart:
-        start = cls(node)
+    def of(
+        cls,
+        node: NodeId,
+        *,
+        directives: Mapping[str, str],
+        users: Mapping[str, bytes],
+        sources: Mapping[str, Sequence[str]] | None = None,
+        wall_ms: int = 0,
+    ) -> LastStart:
+        """Users that no source names are those of the aclfile. By default, one file has all directives."""
+        start = cls(node, edited_ms=wall_ms)
         start.directives, start.users = start._without_password(directives), start._digests(users)
+        named = {CONF_FILE: list(directives)} if sources is None else sources
+        others = {USER + name for name in users}.difference(*named.values())
+        start.sources = {
+            source.encode("utf-8", "backslashreplace").decode(): sorted(set(lines))
+            for source, lines in {**named, ACL_FILE: others}.items()
+        }
         return start
 
     @classmethod
@@ -66,8 +99,11 @@ class LastStart(msgspec.Struct):
     def encode(self) -> bytes:
         return msgspec.json.encode(self, order="deterministic")
 
-    def note_rewrite(self, settings: Settings) -> None:
-        self.rewritten = self._without_password(watched_in(settings))
+    def note_rewrite(self, settings: Settings, *, is_password_kept: bool = False) -> None:
+        """`is_password_kept` tells that the `requirepass` in force is not that of `settings` (rule 5)."""
+        former, self.rewritten = self.rewritten, self._without_password(watched_in(settings))
+        if is_password_kept:
+            copy_line(PASSWORD, source=former, target=self.rewritten)
 
     def note_saved_users(self, users: Mapping[str, bytes]) -> None:
         self.saved_users = self._digests(users)
@@ -92,7 +128,75 @@ class LastStart(msgspec.Struct):
 
     def had_user(self, name: str, rules: bytes) -> bool:
         """Return whether the line of a user had these rules."""
-        return self.users.get(name) == self._digest(rules)
+        return self.users.get(name) == (self._digest(rules) if rules else None)
+
+    def kept_password(self, now: LastStart) -> str:
+        """Return the digest of the `requirepass` that stays in force without a line (rule 5), or an empty string."""
+        digest = self.rewritten.get(PASSWORD, self.directives.get(PASSWORD, ""))
+        return "" if PASSWORD in now.directives or digest == self._digest(b"") else digest
+
+    def follow(self, last: LastStart, *, keeps_password: bool) -> None:
+        """Take over from the last start what is missing at this one (rules 4 and 5)."""
+        self.missing = {
+            source: lines
+            for source in sorted({*last._sources(), *last.missing})
+            if (lines := self._missing_from(source, last))
+        }
+        missing = {line for lines in self.missing.values() for line in lines}
+        # The lines that CONFIG REWRITE and ACL SAVE have added since the last start may be missing too.
+        if missing or not _SHARED_NAMES & self.directives.keys():
+            self.rewritten = {
+                name: text
+                for name, text in last.rewritten.items()
+                if name in _SHARED_NAMES and (name in missing or name not in self.directives)
+            }
+        if last.saved_users is not None and (not self.users or any(line.startswith(USER) for line in missing)):
+            self.saved_users = last.saved_users | self.users
+        if keeps_password:
+            copy_line(PASSWORD, source=last.directives, target=self.directives)
+            copy_line(PASSWORD, source=last.rewritten, target=self.rewritten)
+        if CHANNELS in missing:
+            self.users, self.saved_users = dict(last.users), last.saved_users
+        for line in sorted(missing):
+            if line.startswith(USER):
+                copy_line(line.removeprefix(USER), source=last.users, target=self.users)
+            elif line not in self.directives:
+                copy_line(line, source=last.directives, target=self.directives)
+            elif line in last.directives:
+                # The missing file had overridden this line, and will do so again.
+                self.rewritten.setdefault(line, last.directives[line])
+        if (self.directives, self.users) == (last.directives, last.users):
+            self.edited_ms = last.edited_ms
+
+    def is_missing(self, line: str) -> bool:
+        return any(line in lines for lines in self.missing.values())
+
+    def _missing_from(self, source: str, last: LastStart) -> list[str]:
+        """Return the lines that a source has lost as a whole. A single line that is gone is an edit.
+
+        That is so if a file is empty or not given. It is also so if a source has lost several lines and has none of
+        their kind left, like a file that a package has replaced.
+        """
+        present = set(self._lines() if source == ALL_SOURCES else self.sources.get(source, ()))
+        was_missing = set(last.missing.get(source, ()))
+        added = {line for name, lines in self.sources.items() for line in set(lines) - set(last._lines(name))}
+        gone = ({*last._sources().get(source, ())} | was_missing) - present - added
+        is_bare = len(gone) > 1 and not any(map(_kind, present))
+        is_whole = source == ALL_SOURCES or is_bare or not (present or source == COMMAND_LINE)
+        missing: list[str] = []
+        for kind in {_kind(line) for line in gone} - {"", *map(_kind, present)}:
+            lines = [line for line in gone if _kind(line) == kind]
+            if is_whole or len(lines) > 1 or was_missing.intersection(lines):
+                missing += lines
+        return sorted(missing)
+
+    def _sources(self) -> dict[str, list[str]]:
+        return self.sources or {ALL_SOURCES: self._lines()}
+
+    def _lines(self, source: str = ALL_SOURCES) -> list[str]:
+        if source == ALL_SOURCES:
+            return [*self.directives, *(USER + name for name in self.users)]
+        return self.sources.get(source, [])
 
     def _without_password(self, directives: Mapping[str, str]) -> dict[str, str]:
         return {
@@ -106,3 +210,17 @@ class LastStart(msgspec.Struct):
 
     def _digest(self, secret: bytes) -> str:
         return hashlib.sha256(self.node.encode() + secret).hexdigest()
+
+
+def _kind(line: str) -> str:
+    """Return the kind of a line that concerns the cluster, and otherwise an empty string."""
+    if line == CHANNELS:
+        return CHANNELS
+    return "user" if line.startswith(USER) else "directive" if line in _SHARED_NAMES else ""
+
+
+def copy_line(name: str, *, source: Mapping[str, str], target: dict[str, str]) -> None:
+    """Make one mapping say the same about a line as another one, also if that lacks it."""
+    target.pop(name, None)
+    if name in source:
+        target[name] = source[name]

@@ -71,7 +71,7 @@ class SharedConfig(msgspec.Struct, frozen=True, array_like=True):
     flush_stamps: tuple[int, ...] = ()
     """The flush stamps of databases 1, 2 and so on. It is left out while it is empty, as in earlier formats."""
     indexes: IndexDefinitions = NO_INDEXES
-    """It is left out until the first index is defined."""
+    """It is left out until the first index is defined. `origins` appends its own field behind this one."""
 
 
 _Versions = dict[str, tuple[int, bytes]]
@@ -204,6 +204,17 @@ def _stamps_of_directives(config: SharedConfig) -> dict[str, int]:
     return {name[1:]: int(text) for name, text in config.settings.items() if name.startswith(_SET_AT)}
 
 
+def directive_in(config: SharedConfig, name: str) -> tuple[int, str]:
+    """Return the stamp and the value of a directive. The stamp is 0 if it was never set under 0.6.0 or later."""
+    return int(config.settings.get(_SET_AT + name, 0)), config.settings.get(name, _DEFAULTS.get(name, ""))
+
+
+def with_directive_of(config: SharedConfig, name: str, *, source: SharedConfig, stamp: int) -> SharedConfig:
+    """Take one directive from another config with a later stamp, unless the combination is impossible."""
+    settings = _carried_over({}, source=source.settings, stamps={name: stamp})
+    return _with_later_directives(config, lesser=msgspec.structs.replace(source, settings=settings))
+
+
 def newest_stamp(config: SharedConfig) -> int:
     """Return the stamp that the next change has to exceed."""
     stamps = [stamp for marks in config.rebuilds.values() for stamp in marks]
@@ -239,6 +250,12 @@ def with_users(config: SharedConfig, changed: Mapping[str, bytes], stamp: int) -
     """Change the rules of users, or delete users. Raises `OverloadedError` if there are too many."""
     changes = {name: (stamp, rules) for name, rules in changed.items()}
     return _bounded(merge(config, msgspec.structs.replace(config, users=changes)))
+
+
+def with_edited_users(config: SharedConfig, changed: Mapping[str, bytes]) -> SharedConfig:
+    """Like `with_users`, for a node that starts and may have missed changes. Each stamp is only just greater."""
+    changes = {name: (config.users.get(name, (0, b""))[0] + 1, rules) for name, rules in changed.items()}
+    return _bounded(msgspec.structs.replace(config, users=config.users | changes))
 
 
 def with_indexes(config: SharedConfig, indexes: IndexDefinitions) -> SharedConfig:
@@ -296,10 +313,11 @@ def successor(config: SharedConfig, changed: Mapping[str, str], *, stamp: int, a
     return msgspec.structs.replace(edited(config, changed, stamp=stamp), stamp=stamp, actor=actor)
 
 
-def edited(config: SharedConfig, changed: Mapping[str, str], *, stamp: int) -> SharedConfig:
+def edited(config: SharedConfig, changed: Mapping[str, str], *, stamp: int = 0) -> SharedConfig:
     """Like `successor`, for a node that starts and may have missed changes.
 
-    The config itself is only just greater, so that it does not replace a CONFIG SET on release 0.5.0.
+    Without `stamp` each directive is only just later, and loses against those changes. The config itself is only just
+    greater, so that it does not replace a CONFIG SET on release 0.5.0.
     """
     held = _stamps_of_directives(config)
     stamps = {_SET_AT + name: str(max(stamp, held.get(name, 0) + 1)) for name in changed}

@@ -303,6 +303,17 @@ class Selector:
         return may_run and (self.keys is None or READ in self.keys.get(_ALL, ""))
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeptPassword:
+    """A password of which only a salted hash is known."""
+
+    salt: bytes
+    hashed: bytes
+
+    def accepts(self, password: bytes) -> bool:
+        return hmac.compare_digest(hash_of(self.salt + password), self.hashed)
+
+
 @dataclass(slots=True)
 class User:
     """A user. The first selector has the rules outside of parentheses."""
@@ -312,6 +323,8 @@ class User:
     needs_password: bool = True
     passwords: dict[bytes, None] = field(default_factory=dict)
     """SHA-256 in hexadecimal digits."""
+    kept_password: KeptPassword | None = None
+    """A further password, on this node only. See `Users.kept_password`."""
     payload_flag: bytes = b"sanitize-payload"
     """Redis's flag about RESTORE. It has no effect, because payloads are always checked."""
     selectors: list[Selector] = field(default_factory=lambda: [Selector()])
@@ -340,7 +353,7 @@ class User:
             case b"on" | b"off" as word:
                 self.is_on = word == b"on"
             case b"nopass" | b"resetpass" as word:
-                self.needs_password, self.passwords = word == b"resetpass", {}
+                self.needs_password, self.passwords, self.kept_password = word == b"resetpass", {}, None
             case b"sanitize-payload" | b"skip-sanitize-payload" as flag:
                 self.payload_flag = flag
             case b"clearselectors":
@@ -392,6 +405,7 @@ class User:
     def accepts(self, password: bytes) -> bool:
         hashed = hash_of(password)
         is_right = any(hmac.compare_digest(hashed, each) for each in self.passwords)
+        is_right |= self.kept_password is not None and self.kept_password.accepts(password)
         return self.is_on and (is_right or not self.needs_password)
 
     @property
@@ -508,6 +522,8 @@ class Users:
         self.default = DEFAULT_USER
         self.configured: Mapping[str, bytes] = {}
         """The rules in the configuration of this node. They count until it knows the users of its cluster."""
+        self.kept_password: KeptPassword | None = None
+        """The `requirepass` of an earlier start whose line is missing now. It counts until `requirepass` is set."""
         self.is_open = True
         """Whether new connections need no password."""
 
@@ -522,6 +538,8 @@ class Users:
         self._requirepass = hash_of(requirepass.encode("utf-8", "surrogateescape")) if requirepass else b""
         if requirepass and not by_name[DEFAULT].needs_password:
             by_name[DEFAULT] = replace(by_name[DEFAULT], needs_password=True, passwords={self._requirepass: None})
+        elif self.kept_password and not by_name[DEFAULT].needs_password:
+            by_name[DEFAULT] = replace(by_name[DEFAULT], needs_password=True, kept_password=self.kept_password)
         has_changed = by_name != self._by_name
         default = self.default = by_name[DEFAULT]
         self._by_name, self.is_open = by_name, default.is_on and not default.needs_password
@@ -532,7 +550,8 @@ class Users:
 
         The password of this node's configuration is not one of them.
         """
-        if user.name == DEFAULT and user.passwords == {self._requirepass: None}:
+        has_only_kept = user.kept_password is not None and not user.passwords
+        if user.name == DEFAULT and (user.passwords == {self._requirepass: None} or has_only_kept):
             user = replace(user, needs_password=False, passwords={})
         return user.rules()
 

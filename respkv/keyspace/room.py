@@ -3,7 +3,7 @@
 The leader of a key decides whether its database has room (`node.upkeep.eviction`), and tells all nodes, because any of
 them may coordinate a SET. Sets of databases are bit masks.
 
-Rule 1: Only `may_evict` decides whether a database can lose keys.
+Rule 1: Only `may_evict` decides whether a database can lose keys. `poolable` decides whether `maxmemory` takes them.
 Rule 2: While `is_active` is false, no command calls this class.
 """
 
@@ -44,6 +44,7 @@ class DatabaseLimits:
         self.usage = Usage(store, settings=settings, rng=rng)
         self.limits: list[int] = [0] * DATABASES
         """The `dbN-maxmemory` of each database, or 0."""
+        self._spared: list[int] = []
         self.pooled = 0
         """The databases that this node's `maxmemory` limits together."""
         self.pools: dict[str, int] = {}
@@ -57,8 +58,9 @@ class DatabaseLimits:
 
     # --- Limits and policies.
 
-    def follow_settings(self) -> None:
-        settings = self._settings
+    def follow_settings(self, *, spared: list[int]) -> None:
+        """The `spared` databases lose no keys to `maxmemory` (see `config.earlier_policies`)."""
+        settings, self._spared = self._settings, spared
         self.limits = [settings.of_database(Databases.maxmemory, database) or 0 for database in range(DATABASES)]
         poolable = self.poolable() if settings.maxmemory else 0
         self.pools, self.pooled, self.sample.databases = {}, 0, 0
@@ -83,7 +85,8 @@ class DatabaseLimits:
         settings, found = self._settings, 0
         for database in range(DATABASES):
             has_policy = settings.of_database(Databases.maxmemory_policy, database) is not None
-            if may_evict(settings, database) and not (has_policy and self.limits[database]):
+            is_left_out = (has_policy and self.limits[database] > 0) or database in self._spared
+            if may_evict(settings, database) and not is_left_out:
                 found |= 1 << database
         return found
 

@@ -1,9 +1,11 @@
 """Gives the cluster the lines of a member's configuration that were edited since its last start. Pure.
 
-Rule 1: Edits become a part of the shared config before the node runs, each with a stamp of its own. So they need no
-other node, and replace no change of another directive or user that this node has missed.
-Rule 2: Unchanged lines never override the cluster. Without a last start, no line counts as changed.
-Rule 3: An edit that is refused is not remembered, so the next start tries it again.
+Rule 1: Edits become a part of the shared config before the node runs, so they need no other node.
+Rule 2: An edit loses against every change of its line that this node has missed (see `config.origins`). It replaces no
+change of another line.
+Rule 3: Unchanged lines never override the cluster. Without a last start, no line counts as changed.
+Rule 4: What is missing as a whole is no edit (see `config.last_start`), and no absent line opens the default user.
+Rule 5: An edit that is impossible is not remembered, so the next start tries it again.
 """
 
 from __future__ import annotations
@@ -11,77 +13,114 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from respkv.config import changes, shared_config
+from respkv.config import changes, origins, shared_config
 from respkv.config.directives import BY_NAME
-from respkv.config.last_start import PASSWORD, LastStart
+from respkv.config.last_start import CHANNELS, PASSWORD, LastStart, copy_line
+from respkv.config.origins import USER, Traced
 from respkv.config.settings import Settings
-from respkv.config.shared_config import SharedConfig
-from respkv.engine.users import DEFAULT, Users, read_user
+from respkv.engine.users import DEFAULT, KeptPassword, Users, read_user
 from respkv.errors import ClientError, OverloadedError
 from respkv.placement.ring import Ring
 
 NAMED_MAX: Final = 10
-"""How many users a line of the log names."""
+"""How many users or directives a line of the log names."""
 FACTOR: Final = "replication-factor"
 _DEFAULT: Final = DEFAULT.decode()
 EDITED: Final = "the configuration was edited"
+_OUTDATED: Final = "because the line is outdated: the cluster had that value from another node, and has replaced it"
+_DEFAULTS: Final = Settings()
 
 
 class Edits:
-    """The edits of one start. `config` is the result, `remembered` is for the next start, and `events` for the log."""
+    """The edits of one start. `traced` is the result, `remembered` is for the next start, and `events` for the log."""
 
     def __init__(
         self,
-        config: SharedConfig,
+        saved: Traced,
         *,
         ring: Ring,
         settings: Settings,
         given: Mapping[str, str],
         users: Mapping[str, bytes],
         remembered: LastStart,
-        stamp: int,
+        wall_ms: int,
     ) -> None:
         """`given` and `users` are what the configuration says now, and `remembered` is made of them."""
-        self.config = config
+        self.traced = origins.restarted(saved, node=remembered.node, wall_ms=wall_ms)
         self.remembered = remembered
         self.events: list[tuple[str, str]] = []
+        self.kept_password: KeptPassword | None = None
+        """The `requirepass` that stays in force although its line is gone."""
+        self._config = saved.config
         self._ring = ring
         self._settings = settings
         self._given = given
         self._users = users
-        self._stamp = stamp
+        self._wall_ms = wall_ms
+
+    def restore_users(self) -> None:
+        """Replace all users by those of the configuration. Raises ConfigurationError."""
+        before, self._config = self.traced, shared_config.with_other_users(self._config, self._users)
+        self._note_origins("restore-users")
+        self.events += origins.events(before, self.traced, me=self.remembered.node, peer="")
 
     def apply(self, last: LastStart | None) -> None:
         """Apply what has changed since the last start, and say where other lines differ from the cluster."""
-        directives = last.directives_edited_in(self.remembered) if last else []
-        if last:
-            self._apply_directives([name for name in directives if name not in {FACTOR, PASSWORD}], last)
-        if last and not self._settings.restore_users:
-            self._apply_users(last.users_edited_in(self.remembered), last)
-        if PASSWORD in directives:
-            self._apply_password()
+        directives = self._apply_since(last) if last else []
+        self._note_origins(origins.BY_EDIT)
         self._report_factor(is_edited=FACTOR in directives)
         self._report_unchanged(directives, has_last_start=last is not None)
+
+    def _apply_since(self, last: LastStart) -> list[str]:
+        """Return the directives whose lines differ from those of the last start."""
+        now = self.remembered
+        if not self._settings.restore_users:
+            self._keep_password(last)
+        now.follow(last, keeps_password=self.kept_password is not None)
+        self._report_missing()
+        directives = last.directives_edited_in(now)
+        # A line that a missing file had overridden looks edited at the first start without that file.
+        edited = [name for name in directives if last.is_missing(name) or not now.is_missing(name)]
+        self._apply_directives([name for name in edited if name not in {FACTOR, PASSWORD}], last)
+        if not self._settings.restore_users:
+            self._apply_users(last.users_edited_in(now), last)
+        if PASSWORD in edited:
+            self._apply_password(last)
+        return directives
+
+    def _note_origins(self, cause: str) -> None:
+        node = self.remembered.node
+        self.traced = origins.changed(self.traced, self._config, node=node, cause=cause, wall_ms=self._wall_ms)
+
+    def _is_outdated(self, line: str, value: bytes, last: LastStart) -> bool:
+        """Return whether the cluster has taken this value from another node's file, and has replaced it since."""
+        return origins.was_edited_to(self.traced, line, value, since_ms=last.edited_ms, besides=last.node)
 
     # --- Directives.
 
     def _apply_directives(self, names: list[str], last: LastStart) -> None:
-        before = shared_config.shared_settings(self.config)
+        before = shared_config.shared_settings(self._config)
         wanted = {name: self._given.get(name, self._settings.show(name)) for name in names}
         for name in names:
-            if name not in self._given and before[name] != last.directives[name]:
+            old, was_in_force = before[name] or "unset", before[name] == last.directives.get(name, _DEFAULTS.show(name))
+            if name not in self._given and not was_in_force:
                 # Tidying up a line that was not in force must not weaken a quorum.
                 del wanted[name]
-                self._say(f"{name} stays {before[name] or 'unset'}, because the line that is gone was not in force")
+                self._say(f"{name} stays {old}, because the line that is gone was not in force")
+            elif wanted[name] == before[name]:
+                # A new stamp could beat a change that this node has missed.
+                del wanted[name]
+                self._say(f"{name} is {old}, as it was in the cluster")
+            elif not was_in_force and self._is_outdated(name, wanted[name].encode("utf-8", "surrogateescape"), last):
+                del wanted[name]
+                self._say(f"{name} stays {old}, {_OUTDATED}. To go back, use CONFIG SET", level="warning")
         refusals = self._set_possible(wanted)
-        after = shared_config.shared_settings(self.config)
+        after = shared_config.shared_settings(self._config)
         for name, text in (wanted | {name: after[name] for name in after if after[name] != before[name]}).items():
             new, old = text or "unset", before[name] or "unset"
             if name in refusals:
-                _keep(name, former=last.directives, present=self.remembered.directives)
+                copy_line(name, source=last.directives, target=self.remembered.directives)
                 self._say(f"{name} stays {old}, and cannot be {new}: {refusals[name]}", level="warning")
-            elif new == old:
-                self._say(f"{name} is {new}, as it was in the cluster")
             else:
                 self._say(f"{name} is now {new} in the whole cluster (was {old})")
 
@@ -106,11 +145,11 @@ class Edits:
                 f"{feature.needs('it')}, and the cluster uses format {ring.format}. "
                 f"Upgrade all nodes, send RESPKV FORMAT {feature.format}, and start this node again"
             )
-        trial.update(shared_config.shared_settings(self.config))
+        trial.update(shared_config.shared_settings(self._config))
         pairs = [(name.encode(), text.encode()) for name, text in wanted.items()]
         try:
             staged = changes.stage(trial, pairs, members=len(ring.members))
-            self.config = shared_config.edited(self.config, staged.cluster, stamp=self._stamp)
+            self._config = shared_config.edited(self._config, staged.cluster)
         except changes.WrongValueError as error:
             return error.reason
         except ClientError as error:
@@ -119,7 +158,7 @@ class Edits:
 
     def _report_factor(self, *, is_edited: bool) -> None:
         held, text = (
-            shared_config.shared_settings(self.config)[FACTOR],
+            shared_config.shared_settings(self._config)[FACTOR],
             self._given.get(FACTOR, BY_NAME[FACTOR].default),
         )
         if held != text and (is_edited or FACTOR in self._given):
@@ -129,37 +168,53 @@ class Edits:
     # --- Users.
 
     def _apply_users(self, names: list[str], last: LastStart) -> None:
-        before = shared_config.users_in(self.config)
-        is_default_gone = _DEFAULT in names and _DEFAULT not in self._users
-        if is_default_gone and not last.had_user(_DEFAULT, before.get(_DEFAULT, b"")):
-            # Tidying up a line that was not in force must not open the cluster.
-            names = [name for name in names if name != _DEFAULT]
-            self._say("user default stays as it is, because the line that is gone was not in force")
-        if refusal := self._set_users({name: self._users.get(name, b"") for name in names}):
-            for name in names:
-                _keep(name, former=last.users, present=self.remembered.users)
-            self._say(f"the users {_some(names)} stay as they are: {refusal}", level="warning")
-            return
+        before = shared_config.users_in(self._config)
+        wanted: dict[str, bytes] = {}
         for name in names:
-            if name in self._users:
-                is_new = self._users[name] != before.get(name)
-                self._say(f"user {name} {'now has' if is_new else 'already had'} these rules in the whole cluster")
-            elif name == _DEFAULT:
-                self._say("user default may now do everything, and only requirepass protects it", level="warning")
+            rules, held = self._users.get(name, b""), before.get(name, b"")
+            if rules == held:
+                # A new stamp could beat a change that this node has missed.
+                self._say(
+                    f"user {name} {'already had these rules in' if rules else 'was already deleted from'} the cluster"
+                )
+            elif name == _DEFAULT and not rules:
+                advice = "To let anybody in, write `user default on nopass ~* &* +@all`"
+                self._say(f"user default keeps its rules, although its line is gone. {advice}", level="warning")
+            elif not last.had_user(name, held) and self._is_outdated(USER + name, rules, last):
+                self._say(f"user {name} stays as it is, {_OUTDATED}. To go back, use ACL SETUSER", level="warning")
             else:
-                self._say(f"user {name} is deleted from the whole cluster")
+                wanted[name] = rules
+        if refusal := self._set_users(wanted):
+            for name in wanted:
+                copy_line(name, source=last.users, target=self.remembered.users)
+            self._say(f"the users {_some(list(wanted))} stay as they are: {refusal}", level="warning")
+            return
+        for name, rules in wanted.items():
+            self._say(f"user {name} {'now has these rules in' if rules else 'is deleted from'} the whole cluster")
 
-    def _apply_password(self) -> None:
+    def _keep_password(self, last: LastStart) -> None:
+        if digest := last.kept_password(self.remembered):
+            self.kept_password = KeptPassword(salt=last.node.encode(), hashed=digest.encode())
+            said = f"{PASSWORD} is missing from the configuration, so this node keeps its former password"
+            self.events.append(("warning", f'{said}. To do without one, write `{PASSWORD} ""`'))
+
+    def _apply_password(self, last: LastStart) -> None:
         """If the cluster has passwords for the default user, the `requirepass` of a node alone has no effect."""
-        password, rules = self._given.get(PASSWORD), shared_config.users_in(self.config).get(_DEFAULT)
+        password, rules = self._given.get(PASSWORD), shared_config.users_in(self._config).get(_DEFAULT)
         if not rules or not (user := read_user(DEFAULT, rules)).needs_password:
             self._say(f"{PASSWORD} has changed on this node")
         elif not password or (_DEFAULT in self._users and read_user(DEFAULT, self._users[_DEFAULT]).needs_password):
             self._say(f"{PASSWORD} has no effect, because user default has passwords of its own", level="warning")
         else:
             user = user.with_rules([b"resetpass", b">" + password.encode("utf-8", "surrogateescape")])
-            if refusal := self._set_users({_DEFAULT: user.rules()}):
-                self.remembered.directives.pop(PASSWORD)
+            if user.rules() == rules:
+                self._say(f"{PASSWORD} already was the password of user default in the cluster")
+            elif self._is_outdated(USER + _DEFAULT, user.rules(), last):
+                self._say(
+                    f"user default keeps its passwords, {_OUTDATED}. To go back, use ACL SETUSER", level="warning"
+                )
+            elif refusal := self._set_users({_DEFAULT: user.rules()}):
+                copy_line(PASSWORD, source=last.directives, target=self.remembered.directives)
                 self._say(f"user default keeps its passwords: {refusal}", level="warning")
             else:
                 self._say(f"{PASSWORD} is now the password of user default in the whole cluster")
@@ -168,36 +223,44 @@ class Edits:
         """Replace or delete users. Return why that is impossible, or an empty string."""
         try:
             if changed:
-                stamp = max(self._stamp, shared_config.newest_stamp(self.config) + 1)
-                self.config = shared_config.with_users(self.config, changed, stamp)
+                self._config = shared_config.with_edited_users(self._config, changed)
         except OverloadedError as error:
             return str(error)
         return ""
 
     # --- The log.
 
+    def _report_missing(self) -> None:
+        """Name the missing lines, except those that would change nothing any more."""
+        users, directives = shared_config.users_in(self._config), shared_config.shared_settings(self._config)
+        differing = {USER + name for name in users}
+        differing |= {name for name, text in directives.items() if text != self._settings.show(name)}
+        for source, lines in self.remembered.missing.items():
+            if names := [line for line in lines if line in differing]:
+                said = f"{source} is empty, is not given, or has lost all lines of a kind. That is no edit"
+                advice = "To change them, use ACL DELUSER, ACL SETUSER or CONFIG SET"
+                self.events.append(("warning", f"{said}, so the cluster keeps {_some(names)}. {advice}"))
+            if CHANNELS in lines:
+                said = (
+                    f"{CHANNELS} is missing with {source}, so no user's line counts as edited until it is given again"
+                )
+                self.events.append(("warning", said))
+
     def _report_unchanged(self, edited: list[str], *, has_last_start: bool) -> None:
         why = "has not changed since the last start" if has_last_start else "counts once edited"
-        for name, held in shared_config.shared_settings(self.config).items():
+        for name, held in shared_config.shared_settings(self._config).items():
             if (text := self._given.get(name, held)) != held and name not in {*edited, FACTOR}:
                 said = f"{name} is {held or 'unset'} in the cluster, not {text or 'unset'} as the file says"
                 self.events.append(("notice", f"{said}: that line {why}"))
         configured, in_force = Users(), Users()
         configured.use(self._users, requirepass=self._settings.requirepass)
-        in_force.use(shared_config.users_in(self.config), requirepass=self._settings.requirepass)
+        in_force.use(shared_config.users_in(self._config), requirepass=self._settings.requirepass)
         if names := [name for name in self._users if configured.get(name.encode()) != in_force.get(name.encode())]:
             said = f"the users {_some(names)} keep the rules that they have in the cluster, which differ from the file"
             self.events.append(("notice", f"{said}: a line takes effect only at the first start after it was edited"))
 
     def _say(self, text: str, *, level: str = "notice") -> None:
         self.events.append((level, f"{EDITED}: {text}"))
-
-
-def _keep(name: str, *, former: Mapping[str, str], present: dict[str, str]) -> None:
-    """Remember a line as it was before its edit."""
-    present.pop(name, None)
-    if name in former:
-        present[name] = former[name]
 
 
 def _some(names: list[str]) -> str:

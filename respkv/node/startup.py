@@ -17,12 +17,13 @@ from typing import Any, Final
 from respkv import formats
 from respkv.cluster.published import DISK
 from respkv.cluster.state import NODE_FILE, RING_FILE, SEALS_FILE, SHARED_CONFIG_FILE, VOTES_FILE
-from respkv.config import shared_config
+from respkv.config import origins, shared_config
 from respkv.config.checks import replicas_problem
 from respkv.config.founders import MemberAddress
 from respkv.config.last_start import LAST_START_FILE, LastStart, changed_in
 from respkv.config.settings import Settings
 from respkv.engine.acl import follow_users
+from respkv.engine.users import KeptPassword
 from respkv.errors import ConfigurationError, DamageError
 from respkv.ids import NodeId, new_actor
 from respkv.leader.script_cache import SCRIPTS_FILE
@@ -46,7 +47,6 @@ from respkv.storage.small_files import (
     encode_format,
 )
 from respkv.storage.store import Store
-from respkv.versions.clock import LOGIC_BITS
 
 FILES_ABOUT_DATA = (COMPLETE_NAME, COPIED_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE, DEAD_KEYS_FILE)
 """Small files that are wrong without the data beside them."""
@@ -69,13 +69,14 @@ class Startup:
         files: Mapping[str, bytes],
         given: Mapping[str, str] | None = None,
         users: Mapping[str, bytes] | None = None,
+        sources: Mapping[str, Sequence[str]] | None = None,
         wall_ms: int = 0,
         newest_format: int = formats.NEWEST,
     ) -> None:
         """The id in `address` is for a new directory.
 
         `given` has the value of each directive that the configuration names; by default, of those in `settings` that
-        are not at their default. `users` has the rules of each. Edits of both count as made at `wall_ms`. With a lower
+        are not at their default. `users` has the rules of each, and `sources` the lines of each file. With a lower
         `newest_format`, the node acts like an earlier release. Raises ConfigurationError if the directory is newer.
         """
         self.new_files: dict[str, bytes] = {}
@@ -99,7 +100,8 @@ class Startup:
         self._users = users or {}
         self._ring = self._find_ring(files, unfounded_ring(Member(self.me, address.zone), ring_size=settings.ring_size))
         given = changed_in(settings) if given is None else given
-        self._last_start = LastStart.of(self.me, directives=given, users=self._users)
+        self._last_start = LastStart.of(self.me, directives=given, users=self._users, sources=sources, wall_ms=wall_ms)
+        self._kept_password: KeptPassword | None = None
         self._config = self._find_config(files)
         self._apply_edits(files, given, wall_ms=wall_ms)
         self._check_replicas()
@@ -180,23 +182,24 @@ class Startup:
 
     def _apply_edits(self, files: Mapping[str, bytes], given: Mapping[str, str], *, wall_ms: int) -> None:
         settings = self._settings
-        if settings.restore_users and self._config.settings and SHARED_CONFIG_FILE in files:
-            self._config = shared_config.with_other_users(self._config, self._users)
+        saved = files.get(SHARED_CONFIG_FILE)
         last = LastStart.decode(files.get(LAST_START_FILE, b""))
         if self._ring.epoch and self._config.settings:
             edits = Edits(
-                self._config,
+                origins.Traced(self._config, {} if saved is None else origins.decode(saved).origins),
                 ring=self._ring,
                 settings=settings,
                 given=given,
                 users=self._users,
                 remembered=self._last_start,
-                stamp=wall_ms << LOGIC_BITS,
+                wall_ms=wall_ms,
             )
+            if settings.restore_users and saved is not None:
+                edits.restore_users()
             edits.apply(last)
-            self._config = edits.config
+            self._config, self._kept_password = edits.traced.config, edits.kept_password
             self._events += edits.events
-            if (encoded := shared_config.encode(self._config)) != files.get(SHARED_CONFIG_FILE):
+            if (encoded := origins.encode(edits.traced)) != saved:
                 self.new_files[SHARED_CONFIG_FILE] = encoded
         # It comes after the config. If the process dies in between, the next start applies the edits again.
         if self._last_start != last:
@@ -292,6 +295,8 @@ class Startup:
         if not ring.epoch and not listed:
             node.schedule.founded_by = node.founding.not_before
         node.context.users.configured = self._users
+        node.cluster.offer_users(self._users)
+        node.context.users.kept_password = self._kept_password
         node.context.last_start = self._last_start
         follow_users(node.context)
         node.persistence.count_replayed(restoration.log_bytes)
@@ -302,6 +307,7 @@ class Startup:
         return node
 
     def _restore_files(self, node: Node, files: Mapping[str, bytes], damages: list[str]) -> None:
+        node.cluster.restore_origins(files.get(SHARED_CONFIG_FILE))
         node.ring_paxos.restore(files.get(VOTES_FILE, b""))
         node.membership.publish(DISK, node.ring_paxos.votes.disk)
         self._note_missing_data(node, files, damages)

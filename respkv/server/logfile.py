@@ -8,6 +8,7 @@ import os
 import sys
 import time
 
+from respkv.config.origins import CHANGED
 from respkv.config.quoting import printable
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
@@ -71,8 +72,8 @@ class LogFile:
         count = self._seen[kind] = (
             self._seen.get(kind, 0) + 1 if len(self._seen) < KINDS_MAX else SAME_LINES_PER_WINDOW + 1
         )
-        # The edits of a start are logged once, and those of db1 and db2 differ only in digits.
-        if count > SAME_LINES_PER_WINDOW and not text.startswith(EDITED):
+        # Each change of a user or a shared directive is logged. Those of db1 and db2 differ only in digits.
+        if count > SAME_LINES_PER_WINDOW and not text.startswith((EDITED, CHANGED)):
             self._held_back += 1
             return
         self._line(level, text)

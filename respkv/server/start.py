@@ -41,6 +41,7 @@ from respkv.storage.tables import Tables, TablesOptions
 
 DAMAGES_KEPT_MAX = 1000
 REDIS_FILE = "dump.rdb"
+_SET_ASIDE = "the data of this node is now in log.set-aside and tables.set-aside, is no longer used, and may be deleted"
 
 
 def build(
@@ -61,6 +62,7 @@ def build(
             files=directory.small_files,
             given=start.values,
             users=users,
+            sources=start.sources,
             wall_ms=time.time_ns() // 1_000_000,
         )
     except (PeerProtocolError, msgspec.DecodeError) as error:
@@ -70,10 +72,7 @@ def build(
         ) from None
     if startup.set_aside_reason:
         directory.set_aside_data(*startup.obsolete_files)
-        text = (
-            "the data of this node is now in log.set-aside and tables.set-aside, is no longer used, and may be deleted"
-        )
-        logfile.write("warning", f"{text}: {startup.set_aside_reason}")
+        logfile.write("warning", f"{_SET_ASIDE}: {startup.set_aside_reason}")
     _mention_redis_files(settings, logfile, me, saved=directory.small_files.get(SNAPSHOT_FILE))
     for name, content in startup.new_files.items():
         directory.keep(name, content)

@@ -1,6 +1,8 @@
 """An operator edits the files of nodes and restarts them, while another one sends CONFIG SET.
 
-Rule: in the end all nodes have the same value of a directive, and no later change that was certain has replaced it.
+Rule 1: In the end all nodes have the same value of a directive.
+Rule 2: An edit replaces the value that its node had saved.
+Rule 3: CONFIG SET replaces all earlier values, and all edits of them, however late those are made.
 """
 
 from __future__ import annotations
@@ -11,6 +13,8 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from respkv.cluster.state import SHARED_CONFIG_FILE
+from respkv.config import shared_config
 from respkv.simulation.features import Feature
 from respkv.simulation.history import NEVER, Outcome
 from respkv.simulation.process import Process
@@ -33,6 +37,8 @@ class _Change(NamedTuple):
     began: float
     ended: float
     process: Process | None
+    saved: str | None = None
+    """For an edit: the value that its node had saved, if that is known."""
 
 
 class Edits(Programs):
@@ -65,10 +71,13 @@ class Edits(Programs):
             else:
                 process.kill()
                 world.schedule.after(down_s, process.start)
+            saved = None
             while process.incarnation == incarnation:
+                if process.node is None and (file := process.disk.files.get(SHARED_CONFIG_FILE)):
+                    saved = shared_config.decode(file).settings.get(name)
                 yield DOWN_S[0]
             world.effects.note(Feature.EDITS, world.schedule.now)
-            self._changes[name].append(_Change(value, began, world.schedule.now, process))
+            self._changes[name].append(_Change(value, began, world.schedule.now, process, saved))
 
     def _send(self) -> Program:
         while (yield self.pause(CHANGES)) is None and not self.is_over:
@@ -87,8 +96,14 @@ class Edits(Programs):
         for name in DIRECTIVES:
             changes = [_Change(world.settings.show(name), -NEVER, -NEVER, None), *self._changes[name]]
             certain = [each for each in changes if each.ended < NEVER and self._is_certain(each)]
-            newest_s = max((each.began for each in certain), default=-NEVER) - world.skew_s() - SLACK_S
-            possible = {each.value for each in changes if each.ended >= newest_s}
+            commands_s = [each.began for each in certain if not each.process]
+            newest_s = max(commands_s, default=-NEVER) - world.skew_s() - SLACK_S
+            ended_s: dict[str | None, float] = {}
+            for each in sorted(changes, key=lambda each: each.began):
+                # An edit counts as made just after the value that it replaces.
+                ended_s[each.value] = ended_s.get(each.saved, each.ended)
+            possible = {each.value for each in changes if ended_s[each.value] >= newest_s}
+            possible -= {each.saved for each in certain}
             possible |= {each.value for each in changes if each.process and not self._is_certain(each)}
             values = {node.settings.show(name) for _, node in world.nodes()}
             if len(values) > 1 or not values <= possible:

@@ -275,6 +275,29 @@ def test_clients_that_give_no_password_in_time_are_closed(guarded: NodeProcess) 
         assert known.ask("CONFIG", "SET", "unauthenticated-timeout", 60) == b"OK"
 
 
+def test_a_node_whose_requirepass_is_missing_keeps_it_until_it_is_set(tmp_path: Path) -> None:
+    with running_cluster(tmp_path, count=1, start=False) as cluster:
+        node = cluster[0]
+
+        def restart(*directives: str) -> None:
+            if node.is_running:
+                node.kill()
+            node.start(*directives)
+            wait_until("it answers", lambda: node.ask("AUTH", "secret") == b"OK")
+            assert is_error(node.ask("PING"), "NOAUTH")
+            with node.connect() as wire:
+                # This waits until the node has its cluster.
+                assert wire.ask_all([("AUTH", "secret"), ("ACL", "SETUSER", "default", "-debug")]) == [b"OK", b"OK"]
+
+        restart("--requirepass", "secret")
+        restart()
+        restart()
+        assert is_error(node.ask("AUTH", "other"), "WRONGPASS")
+        with node.connect() as wire:
+            assert wire.ask_all([("AUTH", "secret"), ("CONFIG", "SET", "requirepass", "")]) == [b"OK", b"OK"]
+        assert node.ask("PING") == b"PONG"
+
+
 def test_users_come_from_a_file_when_it_is_loaded_or_edited(tmp_path: Path) -> None:
     users = tmp_path / "users.acl"
     password = "sesame"
@@ -305,6 +328,11 @@ def test_users_come_from_a_file_when_it_is_loaded_or_edited(tmp_path: Path) -> N
             assert wire.ask("ACL", "SETUSER", "bob") == b"OK"
             users.write_text("user admin on nosuch")
             assert is_error(wire.ask("ACL", "LOAD"), "ERR users.acl:1: ")
+            users.write_text("# No users\n")
+            assert is_error(wire.ask("ACL", "LOAD"), "ERR The ACL file users.acl has no users, so nothing was changed")
+            users.write_text(f"user admin on >{password} ~* &* +@all\n")
+            assert wire.ask_all([("ACL", "LOAD"), ("ACL", "SETUSER", "bob")]) == [b"OK", b"OK"]
+            assert is_error(node.ask("PING"), "NOAUTH")
         node.kill()
         users.write_text(f"user admin on >{password} +@all\nuser carol\nuser default off\n")
         node.start()

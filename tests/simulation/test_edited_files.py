@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
+import pytest
+
+from respkv.config.origins import CHANGED
 from tests.simulation.scene import Scene, both_ways
 
 
@@ -42,17 +47,61 @@ def test_edits_of_two_nodes_and_a_change_that_both_have_missed_all_stay() -> Non
     assert_everywhere(scene, {"read-repair": "async", "max-siblings": "7", "read-quorum": "one"})
 
 
-def test_the_later_of_an_edit_and_a_missed_change_of_one_directive_wins() -> None:
+def test_an_edit_loses_against_a_command_that_its_node_has_missed() -> None:
     scene = Scene(nodes=3)
     scene.process(2).kill()
     scene.run(5.0)
     assert scene.ask(0, "CONFIG SET max-siblings 5") == [b"OK"]
     scene.run(1.0)
+    for _ in range(2):
+        restart(scene, 2, {"max-siblings": "7"})
+        assert_everywhere(scene, {"max-siblings": "5"})
+    assert len([line for _, line in scene.world.trace.lines if "its own edit is undone" in line]) == 1
+    restart(scene, 2, {"max-siblings": "8"})
+    assert_everywhere(scene, {"max-siblings": "8"})
+
+
+@pytest.mark.parametrize(("missed", "outdated"), [("5", "7"), ("7", "5")])
+def test_an_edit_loses_against_an_edit_that_its_node_has_missed(missed: str, outdated: str) -> None:
+    scene = Scene(nodes=3)
+    scene.process(2).kill()
+    for index in (0, 1):
+        restart(scene, index, {"max-siblings": missed})
+        scene.run(2.0)
+    restart(scene, 2, {"max-siblings": outdated})
+    assert_everywhere(scene, {"max-siblings": missed})
+
+
+def test_every_node_logs_each_change_with_its_origin_and_without_secrets() -> None:
+    scene = Scene(nodes=3)
+    scene.process(2).kill()
+    scene.run(5.0)
+    assert scene.ask(0, "ACL SETUSER app on >secret", "CONFIG SET read-repair async") == [b"OK", b"OK"]
     restart(scene, 2, {"max-siblings": "7"})
-    assert_everywhere(scene, {"max-siblings": "7"})
-    assert scene.ask(0, "CONFIG SET max-siblings 9") == [b"OK"]
-    restart(scene, 2, {})
-    assert_everywhere(scene, {"max-siblings": "9"})
+    assert_everywhere(scene, {"max-siblings": "7", "read-repair": "async"})
+    assert scene.ask(1, "ACL DELUSER app") == [1]
+    lines = [line for _, line in scene.world.trace.lines if CHANGED in line]
+    first, second, third = (f"node {scene.node(index).me[:8]}" for index in range(3))
+    assert Counter(line.partition(f"{CHANGED}: ")[2] for line in lines) == {
+        "user app is defined, by ACL SETUSER on this node": 1,
+        f"user app is defined, by ACL SETUSER on {first}": 2,
+        "read-repair is now async (was blocking), by CONFIG SET on this node": 1,
+        f"read-repair is now async (was blocking), by CONFIG SET on {first}": 2,
+        f"max-siblings is now 7 (was 100), by an edit of the configuration on {third}": 2,
+        "user app is deleted, by ACL DELUSER on this node": 1,
+        f"user app is deleted, by ACL DELUSER on {second}": 2,
+    }
+
+
+def test_a_founder_without_users_gets_those_of_the_other_founders() -> None:
+    scene = Scene(nodes=3)
+    for process in scene.world.processes:
+        process.kill(wiped=True)
+    for process in scene.world.processes:
+        process.start()
+    _, last = max(scene.world.nodes(), key=lambda pair: pair[1].me)
+    last.cluster.offer_users({"default": b"off"})
+    scene.wait_until(lambda: not any(node.context.users.is_open for _, node in scene.world.nodes()))
 
 
 def test_an_edit_of_a_node_that_is_cut_off_counts_at_once_and_outlasts_what_the_others_do() -> None:

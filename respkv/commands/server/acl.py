@@ -22,7 +22,6 @@ from respkv.engine.table import all_entries, wrong_subcommand
 from respkv.engine.users import (
     CATEGORIES,
     DEFAULT,
-    DEFAULT_USER,
     Selector,
     User,
     categories_of,
@@ -55,7 +54,7 @@ def _change(request: Request, changed: Mapping[str, User | None]) -> Steps:
         # The caller still gets its reply.
         client.begin_closing()
     rules = {name: b"" if user is None else context.users.rules_for_all(user) for name, user in changed.items()}
-    return (yield from context.cluster.change_users(rules))
+    return (yield from context.cluster.change_users(rules, cause=f"ACL {request.words[1].decode().upper()}"))
 
 
 @command("ACL|SETUSER username [rule ...]", flags=_ADMIN, since="6.0.0")
@@ -209,8 +208,18 @@ def acl_load(request: Request) -> Steps:
     except ClientError as error:
         text = "WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
         raise ClientError(" ".join([*str(error).split("\n"), text])) from None
-    former: dict[str, User | None] = dict.fromkeys(users_in(context.cluster.config))
-    reply = yield from _change(request, {**former, DEFAULT.decode(): DEFAULT_USER, **users})
+    if not users:
+        raise ClientError(
+            f"The ACL file {file.path.name} has no users, so nothing was changed. To delete users, use ACL DELUSER. "
+            "To write the present users to the file, use ACL SAVE"
+        )
+    # Without a line, the default user keeps its rules. Deleting them would let anybody in.
+    former: dict[str, User | None] = {
+        name: None for name in users_in(context.cluster.config) if name != DEFAULT.decode()
+    }
+    if DEFAULT.decode() not in users and DEFAULT.decode() in users_in(context.cluster.config):
+        context.turn.events.append(("warning", "user default keeps its rules, because the ACL file has no line for it"))
+    reply = yield from _change(request, {**former, **users})
     _note_file(context, users.values())
     return reply
 

@@ -12,11 +12,12 @@ from respkv.config.changes import Staged
 from respkv.config.conf_file import rewrite
 from respkv.config.database_directives import LINEARIZABLE, OF_DATABASES, Databases
 from respkv.config.directives import BY_NAME, lookup
-from respkv.config.last_start import LAST_START_FILE
+from respkv.config.last_start import LAST_START_FILE, PASSWORD
 from respkv.config.redis_directives import WITHOUT_EFFECT, WITHOUT_MEANING
 from respkv.config.shared_config import features_lacking
 from respkv.coordinator.refusals import in_part
 from respkv.coordinator.request_stats import CoordinatorStatistics
+from respkv.engine.acl import follow_users
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container
 from respkv.engine.spec import CommandStatistics
@@ -104,6 +105,9 @@ def config_set(request: Request) -> Steps:
         return in_part(error.reply())
     if reply == OK:
         context.changed_directives.update(staged.cluster, staged.node)
+        if PASSWORD in staged.node and context.users.kept_password:
+            context.users.kept_password = None
+            follow_users(context)
         context.turn.events += [("warning", text) for text in staged.warnings]
         note_ignored(context, staged.node)
         note_without_meaning(context, staged.node)
@@ -156,7 +160,7 @@ def config_rewrite(request: Request) -> bytes:
         file.replace(rewrite(file.read(), context.settings, overridden=frozenset(context.changed_directives)))
     except OSError as error:
         raise ClientError(f"Rewriting config file: {error.strerror}") from None
-    context.last_start.note_rewrite(context.settings)
+    context.last_start.note_rewrite(context.settings, is_password_kept=context.users.kept_password is not None)
     context.save_file(LAST_START_FILE, context.last_start.encode())
     context.turn.events.append(("notice", "CONFIG REWRITE executed with success"))
     return OK

@@ -20,6 +20,7 @@ from collections.abc import Callable
 from typing import Final
 
 from respkv import formats
+from respkv.config import earlier_policies
 from respkv.config.database_directives import Databases
 from respkv.config.eviction import EVICTION_POLICIES, NO_EVICTION
 from respkv.coordinator.route_table import RouteTable
@@ -115,6 +116,7 @@ class Caches:
         self._on_tick = on_tick
         self._table: RouteTable | None = None
         """The routes from which the quotas were made. None if the settings have changed since."""
+        self._warned_about: set[int] = set()
         self._led: list[int] = []
         self._pooled: dict[_Pool, list[int]] = {}
         """The partitions that this node's `maxmemory` limits, by leader and policy."""
@@ -134,10 +136,21 @@ class Caches:
 
     def follow_settings(self) -> None:
         was_active = self._room.is_active
-        self._room.follow_settings()
+        self._room.follow_settings(spared=self._find_spared())
         self._table = None
         if was_active or self._room.is_active:
             self._wake()
+
+    def _find_spared(self) -> list[int]:
+        """Return the databases that keep their keys because their policy is old, and warn once about each."""
+        cluster = self._local.cluster
+        spared = earlier_policies.spared_databases(cluster.config, format_in_use=cluster.ring.format)
+        # A node that joins may get the config before the ring, which tells the format.
+        for database in spared if cluster.is_founded else ():
+            if database not in self._warned_about:
+                self._warned_about.add(database)
+                self._turn.events.append(("warning", earlier_policies.warning_about(database)))
+        return spared
 
     def _wake(self) -> None:
         self._is_needed, self._ticked_at = True, -math.inf
