@@ -101,6 +101,15 @@ class LiveNodes:
             mark_of(self._cluster.config, node)
         )
 
+    def has_missed_reaping(self, node: NodeId) -> bool:
+        """Return whether a node may hold values whose tombstones were reaped: it was removed, or it is outdated.
+
+        This asks the present ring, because the routes may follow it a little later.
+        """
+        return self._cluster.ring.is_outsider(node) or bool(
+            self._membership.application_value(node, published.OUTDATED)
+        )
+
     def may_have_old_copies(self, node: NodeId) -> bool:
         """Return whether a member may hold copies from before it was removed from the ring.
 

@@ -133,6 +133,11 @@ class RingPaxos:
         else:
             self._cluster.votes_file.write(_VOTES.encode(self.votes))
 
+    def forget_votes(self) -> None:
+        """Vote as another directory from now on, because this one may lack votes (rule 3)."""
+        self.votes = Votes(f"{self._rng.getrandbits(64):016x}")
+        self._cluster.votes_file.write(_VOTES.encode(self.votes))
+
     # --- Voting.
 
     def rpc_handlers(self) -> list[RpcHandler]:

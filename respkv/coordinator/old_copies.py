@@ -1,7 +1,8 @@
-"""Judges the copies of a node that was removed from the ring, and may hold values that were deleted since. Pure.
+"""Judges the copies of a node that was removed from the ring, or whose directory is outdated. Pure.
 
-Tombstones are reaped without such a node, and their keys may be used again. So its copy is dropped if it has any write
-below the reaped stamp that the replica has not seen, whether the key exists there or not.
+Such a node may hold values that were deleted since. Their tombstones may be reaped, and their keys may be in use again.
+So its copy is dropped if it has any write below the reaped stamp that the replica has not seen, whether the key exists
+there or not.
 """
 
 from __future__ import annotations

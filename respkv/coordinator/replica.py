@@ -76,11 +76,11 @@ class Replica:
         hints: HintBook,
         load_queue: LoadQueue,
         statistics: CoordinatorStatistics,
-        is_outsider: Callable[[NodeId], bool],
+        has_missed_reaping: Callable[[NodeId], bool],
     ) -> None:
-        """`is_outsider` asks the present ring, because the routes may follow it a little later."""
+        """`has_missed_reaping` tells whether a node may hold values whose tombstones were reaped."""
         self._statistics = statistics
-        self._is_outsider = is_outsider
+        self._has_missed_reaping = has_missed_reaping
         self._store = store
         self._turn = turn
         self._hints = hints
@@ -302,7 +302,7 @@ class Replica:
         check_pairs(pairs, wall_ms=self._turn.wall_ms)
         if self.refusal(request.source, pairs[::2]):
             request.answer(b"-ERR this node cannot keep these records\r\n")
-        elif self._is_outsider(request.source):
+        elif self._has_missed_reaping(request.source):
             self._load_queue.when_loaded(pairs[::2], lambda: self._keep_unreaped(request, pairs))
         else:
             self.keep(pairs, lambda: request.answer(OK))

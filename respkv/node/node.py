@@ -60,6 +60,7 @@ class Node(Wiring):
             self.upgrades,
             self.regions.joining,
             self.lowest_quorums,
+            self.positions,
             self.dead_keys,
             self.downtime,
             self.anti_entropy,
@@ -81,6 +82,7 @@ class Node(Wiring):
             self.joining,
             self.ring_changes,
             self.lowest_quorums,
+            self.positions,
             self.dead_keys,
             self.downtime,
             self.anti_entropy,
@@ -186,6 +188,8 @@ class Node(Wiring):
             case _:
                 assert kind == turns.SAVED
                 self.cluster.on_saved(arrival[1])
+                if arrival[1] == self.positions_file.name:
+                    self.positions_file.saved()
 
     def _give_way(self) -> None:
         """Do not use the id of this node any longer, because another running process has it, and precedes this one."""
@@ -213,6 +217,7 @@ class Node(Wiring):
             pass
 
     def _link_opened(self, peer: NodeId) -> None:
+        self.positions.link_opened(peer)
         self.topology.link_opened(peer)
         self.joining.ask_soon()
         self.subscriptions.link_opened(peer)

@@ -29,6 +29,7 @@ from respkv.ids import NodeId, new_actor
 from respkv.leader.script_cache import SCRIPTS_FILE
 from respkv.node.edits import FACTOR, Edits
 from respkv.node.membership.addresses import ADDRESSES_FILE
+from respkv.node.membership.positions import POSITIONS_FILE
 from respkv.node.node import Node
 from respkv.node.restore import LogRecord, Restoration, Row
 from respkv.node.start_state import StartState
@@ -43,6 +44,7 @@ from respkv.storage.small_files import (
     COPIED_NAME,
     DAMAGE_KNOWN_NAME,
     FORMAT_NAME,
+    OUTDATED_COPY,
     decode_format,
     encode_format,
 )
@@ -50,7 +52,15 @@ from respkv.storage.store import Store
 
 FILES_ABOUT_DATA = (COMPLETE_NAME, COPIED_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE, DEAD_KEYS_FILE)
 """Small files that are wrong without the data beside them."""
-FILES_ABOUT_CLUSTER = (SHARED_CONFIG_FILE, VOTES_FILE, SEALS_FILE, SCRIPTS_FILE, SET_ASIDE_FILE, LOWEST_QUORUMS_FILE)
+FILES_ABOUT_CLUSTER = (
+    SHARED_CONFIG_FILE,
+    VOTES_FILE,
+    SEALS_FILE,
+    SCRIPTS_FILE,
+    SET_ASIDE_FILE,
+    LOWEST_QUORUMS_FILE,
+    POSITIONS_FILE,
+)
 """Small files that are wrong in another cluster."""
 _PROMISE_ENDS: Final = (
     "accept-data-loss: linearizable databases may have lost acknowledged writes. A lock may get a second holder, and a "
@@ -313,6 +323,7 @@ class Startup:
         self._note_missing_data(node, files, damages)
         node.lowest_quorums.restore(files.get(LOWEST_QUORUMS_FILE, b""))
         node.linearizable.closings.restore(files.get(SEALS_FILE, b""))
+        node.positions.restore(files.get(POSITIONS_FILE, b""))
         node.downtime.restore(files.get(SEEN_FILE, b""))
         node.scripts.texts.restore(files.get(SCRIPTS_FILE, b""))
 
@@ -336,7 +347,9 @@ class Startup:
             node.rebuild.begin("; ".join(damages) or self._why_incomplete(is_damaged=is_damaged), is_damaged=is_damaged)
         elif not is_complete and ring.linearizable:
             node.context.turn.events.append(("warning", _PROMISE_ENDS))
-        if files.get(COPIED_NAME):
+        if files.get(COPIED_NAME) == OUTDATED_COPY:
+            node.rebuild.note_outdated("an earlier start was told so")
+        elif files.get(COPIED_NAME):
             node.rebuild.note_copy(is_accepted=settings.accept_data_loss)
 
     def _why_incomplete(self, *, is_damaged: bool) -> str:

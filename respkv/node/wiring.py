@@ -12,6 +12,7 @@ from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.ring_paxos import RingPaxos
+from respkv.cluster.saved_file import SavedFile
 from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
 from respkv.commands.cluster.masters import MasterSwitches
@@ -37,6 +38,7 @@ from respkv.engine.renames import Renames
 from respkv.engine.snapshots import Snapshots
 from respkv.engine.syncs import Syncs
 from respkv.engine.table import COMMANDS, events_of
+from respkv.ids import NodeId
 from respkv.indexing.indexing import Indexing
 from respkv.keyspace.resets import Resets
 from respkv.leader.executor import Executor, OtherWays
@@ -62,6 +64,7 @@ from respkv.node.membership.clock_watch import ClockWatch
 from respkv.node.membership.founding import Founding
 from respkv.node.membership.handover import Handover
 from respkv.node.membership.joining import Joining
+from respkv.node.membership.positions import POSITIONS_FILE, Positions
 from respkv.node.membership.topology import Topology
 from respkv.node.peers.frame_handlers import FrameHandlers, Framing
 from respkv.node.peers.rpc_server import RpcServer
@@ -190,7 +193,7 @@ class Wiring:
             hints=hints,
             load_queue=self.load_queue,
             statistics=self.coordinator.statistics,
-            is_outsider=lambda node: self.cluster.ring.is_outsider(node),  # noqa: PLW0108 - the ring changes
+            has_missed_reaping=self.live.has_missed_reaping,
         )
         self.recorder = Recorder(self.cluster, distrust=self._distrust, find_text=self._find_text)
         self.shares = Shares(self.cluster, self.recorder, order=self._order_share)
@@ -364,8 +367,15 @@ class Wiring:
             on_change=self._on_rebuild_change,
             on_complete=self._on_rebuilt,
             restart=self._start_again,
-            has_handed_over=LoneWrites(local, quorums).are_handed_over,
+            lone_writes=LoneWrites(local, quorums),
             save_file=self._save,
+        )
+        self.positions_file = SavedFile(POSITIONS_FILE, self._save)
+        self.positions = Positions(
+            local,
+            self.positions_file,
+            changes=lambda: (self.persistence.appends_count, self.ring_paxos.votes),
+            on_outdated=self._on_outdated,
         )
         self.early_marks = EarlyMarks(
             local, rebuild=self.rebuild, anti_entropy=anti_entropy, quorums=quorums, returns=self.topology.returns
@@ -609,6 +619,7 @@ class Wiring:
             *self.subscriptions.rpc_handlers(),
             *self.topology.survey.rpc_handlers(),
             *self.downtime.rpc_handlers(),
+            *self.positions.rpc_handlers(),
             *self.anti_entropy.rpc_handlers(),
             *Scans(local, rng=self.context.rng).rpc_handlers(),
             *self.regions.rpc_handlers(),
@@ -683,6 +694,11 @@ class Wiring:
     def _on_removed(self) -> None:
         self.handoff.release()
         self.coordinator.relay.release()
+
+    def _on_outdated(self, witness: NodeId) -> None:
+        self.ring_paxos.forget_votes()
+        self.membership.publish(published.DISK, self.ring_paxos.votes.disk)
+        self.rebuild.note_outdated(f"node {witness[:8]} remembers a later one")
 
     def _start_again(self) -> None:
         self.stopping.abandon(turns.START_AGAIN)

@@ -22,7 +22,7 @@ Refilling a node:
 `downtime`            marks nodes that were away for too long, so that they are rebuilt.
 `early_marks`         decides whether one is marked sooner, because too many dead keys are kept for it.
 `lowest_quorums`      keeps track of the lowest W with which each member may have acknowledged writes.
-`lone_writes`         hands over what a marked node may have acknowledged alone.
+`lone_writes`         hands over what only a marked or outdated node may have.
 
 Deleting tombstones:
 `reaper`         deletes them once all replicas have them.

@@ -130,7 +130,7 @@ class LocalNode:
     def may_merge_from(self, source: NodeId) -> bool:
         """Return whether this node has all its data, and may merge what another one holds."""
         replica = self.replica
-        return not (replica.rebuilding or source in replica.distrusted or self.cluster.ring.is_outsider(source))
+        return not (replica.rebuilding or source in replica.distrusted or self.live.has_missed_reaping(source))
 
     def side_by_side(self, works: Iterable[Steps]) -> Generator[Step, Any, bool]:
         """Run a few works at a time, so that they wait for their round trips together.

@@ -17,6 +17,9 @@ database. The ring in the copy may be old too, so this applies to each ring unti
 Rule 7: only the replicas in a node's own region can show that it may be marked. The others may lack its last writes.
 Rule 8: if the other replicas were compared before the mark, each acknowledged write is on W of them, and not on W - 1.
 So one source fewer is enough, and a second node that is away does not keep this one from counting.
+Rule 9: an outdated directory is a copy that the original has gone beyond (see `node.membership.positions`). It counts
+as damaged. If rule 3 does not let it mark itself, it first gives the other replicas what cannot have been deleted. Only
+if some partition has no complete replica does it keep its records and merge, and then deleted keys can return.
 """
 
 from __future__ import annotations
@@ -29,8 +32,9 @@ from respkv.cluster import published
 from respkv.config.shared_config import is_marked_after_comparison, mark_of, marked_nodes
 from respkv.ids import NodeId
 from respkv.repair.local_node import LocalNode
+from respkv.repair.lone_writes import LoneWrites
 from respkv.repair.partition_transfer import PartitionTransfer, sources_needed
-from respkv.storage.small_files import COPIED_NAME
+from respkv.storage.small_files import COPIED_NAME, COPY, OUTDATED_COPY
 
 SET_ASIDE_FILE = "set-aside"
 REPORT_S = 2.0
@@ -48,28 +52,30 @@ class Rebuild:
         on_change: Callable[[], None],
         on_complete: Callable[[], None],
         restart: Callable[[], None],
-        has_handed_over: Callable[[], bool],
+        lone_writes: LoneWrites,
         save_file: Callable[[str, bytes], None],
     ) -> None:
         """Start with a node that has all its data.
 
-        `on_change` is called when `lacks_data` or `is_held` may have changed. `has_handed_over` tells whether the
-        others have the writes that this node may have acknowledged alone (see `lone_writes`).
+        `on_change` is called when `lacks_data` or `is_held` may have changed.
         """
         self._local = local
         self._on_change = on_change
         self._on_complete = on_complete
         self._restart = restart
-        self._has_handed_over = has_handed_over
+        self._lone_writes = lone_writes
         self._save_file = save_file
         self._is_copy = False
         """Whether the directory is a copy that rule 6 still applies to."""
+        self._is_outdated = False
+        """Whether the directory is outdated, and rule 9 has not decided yet what becomes of its records."""
         self._transfer: PartitionTransfer | None = None
         self._epoch = 0
         """The epoch of the ring for which it copies."""
         self._is_restarting = self._is_finishing = False
         self._look_at = 0.0
-        self._others_are_whole_since: float | None = None
+        self._waiting_since: float | None = None
+        """Since when the other replicas that a decision of rule 3 or 9 needs are up."""
         self.needed = False
         self.is_damaged = False
         """Whether this node may have old records from before a damage."""
@@ -91,7 +97,7 @@ class Rebuild:
     @property
     def may_set_aside(self) -> bool:
         """Whether no other node may copy from this one, because its data may have to be set aside."""
-        return self.is_held or self._mark() > self.set_aside
+        return self.is_held or self._is_outdated or self._mark() > self.set_aside
 
     def _mark(self) -> int:
         return mark_of(self._local.cluster.config, self._local.me)
@@ -100,7 +106,7 @@ class Rebuild:
         """Begin to rebuild. This node does not count until it is complete."""
         self.needed = True
         self.is_damaged = is_damaged
-        self._others_are_whole_since = None
+        self._waiting_since = None
         self._cancel()
         self._on_change()
         self._local.turn.events.append(
@@ -120,6 +126,19 @@ class Rebuild:
         if is_accepted:
             self._trust_copy()
         self.follow_ring()
+
+    def note_outdated(self, evidence: str) -> None:
+        """Note that the directory is outdated (rule 9). With `accept-data-loss`, it is used as it is."""
+        local, reason = self._local, f"its directory is an old copy or snapshot, and {evidence}"
+        if local.cluster.settings.accept_data_loss:
+            self.note_copy(is_accepted=True)
+            text = f"accept-data-loss: this node counts although {reason}. Deleted keys may return, and writes be lost"
+            local.turn.events.append(("warning", text))
+            return
+        self._is_copy = self._is_outdated = True
+        self._save_file(COPIED_NAME, OUTDATED_COPY)
+        local.membership.publish(published.OUTDATED, 1)
+        self.begin(reason, is_damaged=True)
 
     def follow_ring(self) -> None:
         """Apply rule 6, before this node answers anything by a new ring."""
@@ -152,7 +171,9 @@ class Rebuild:
             self._judge()
         if self._is_copy and not self.needed and self._all_have_this_ring():
             self._trust_copy()
-        if self.needed and self._local.cluster.ring.epoch:
+        if self._is_outdated:
+            self._settle_outdated()
+        elif self.needed and self._local.cluster.ring.epoch:
             self._copy(may_finish=not self.is_damaged or bool(mark) or not self._marks_itself())
         elif mark and not self.is_held:
             self._look_at = now + REPORT_S
@@ -166,7 +187,7 @@ class Rebuild:
         if not self.lacks_data:
             self.is_held = True
             self._on_change()
-        if self._local.cluster.is_saved() and not self._is_restarting and self._has_handed_over():
+        if self._local.cluster.is_saved() and not self._is_restarting and self._lone_writes.are_handed_over():
             self._is_restarting = True
             self._local.turn.events.append(
                 ("warning", "this node must be rebuilt, so it restarts and sets aside its data")
@@ -195,18 +216,52 @@ class Rebuild:
 
         If they do for a while, mark this node.
         """
-        now = self._local.turn.now
-        if self.objection(self._local.me, among=self._local.live.usable()):
-            self._others_are_whole_since = None
-            return False
-        if self._others_are_whole_since is None:
-            self._others_are_whole_since = now
-        # Others that lack data as well need some time to publish that.
-        elif now - self._others_are_whole_since >= max(
-            DAMAGE_PATIENCE_S, 5 * self._local.cluster.settings.gossip_interval / 1000
-        ):
+        is_dispensable = not self.objection(self._local.me, among=self._local.live.usable())
+        if self._has_lasted(is_met=is_dispensable):
             self._local.operations.start(self._local.cluster.mark(self._local.me))
-        return True
+        return is_dispensable
+
+    def _has_lasted(self, *, is_met: bool) -> bool:
+        """Return whether a condition has held for long enough that other nodes have published what they lack."""
+        now, interval_s = self._local.turn.now, self._local.cluster.settings.gossip_interval / 1000
+        if not is_met:
+            self._waiting_since = None
+            return False
+        if self._waiting_since is None:
+            self._waiting_since = now
+        return now - self._waiting_since >= max(DAMAGE_PATIENCE_S, 5 * interval_s)
+
+    def _settle_outdated(self) -> None:
+        """Apply rule 9, once the other replicas are up. The copy that follows would have to wait for them anyway."""
+        local, usable = self._local, self._local.live.usable()
+        held = [partition for partition in local.table.ring.partitions if local.me in local.table.primaries(partition)]
+        is_dispensable = not self.objection(local.me, among=usable)
+        awaited = {node for partition in held for node in self._other_replicas(partition)}
+        if not self._has_lasted(is_met=is_dispensable or awaited <= usable):
+            return
+        if not is_dispensable and not all(map(self._takers, held)):
+            self._is_outdated = False
+            text = "no other node has a complete copy of some keys, so this node keeps its old records and merges them"
+            local.turn.events.append(("warning", f"{text}. Keys that were deleted since its copy was made may return"))
+        elif is_dispensable or self._lone_writes.is_all_handed_over(self._takers):
+            local.operations.start(local.cluster.mark(local.me))
+
+    def _other_replicas(self, partition: int) -> list[NodeId]:
+        """Return those of this region, or of the other regions if this one has no other complete replica."""
+        local = self._local
+        near = [node for node in local.table.primaries(partition) if node != local.me and node not in local.live.lost]
+        if not all(map(local.live.lacks_data, near)):
+            return near
+        return near + [node for node in local.far_replicas(partition) if node not in local.live.lost]
+
+    def _takers(self, partition: int) -> list[NodeId]:
+        """Return the complete replicas that can judge outdated records. Releases up to 0.6.0 would take all of them."""
+        live, published_by = self._local.live, self._local.membership.application_value
+        return [
+            node
+            for node in self._other_replicas(partition)
+            if node in live.usable() and not live.lacks_data(node) and published_by(node, published.POSITION)
+        ]
 
     def objection(self, member: NodeId, *, among: frozenset[NodeId] | None = None) -> str:
         """Return why a node must not be marked, or "".
@@ -282,6 +337,9 @@ class Rebuild:
             return
         if self._is_copy and self._shares_linearizable():
             self._trust_copy()
+        if self._local.membership.application_value(self._local.me, published.OUTDATED):
+            self._local.membership.publish(published.OUTDATED, 0)
+            self._save_file(COPIED_NAME, COPY if self._is_copy else b"")
         assert self.needed  # Rule 1: this node has not counted during the copy.
         self.needed = self.is_damaged = False
         self._on_change()

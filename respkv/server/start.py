@@ -36,7 +36,7 @@ from respkv.server.snapshots import SNAPSHOT_FILE, fingerprint_of
 from respkv.storage.directory import DataDirectory, Recovery
 from respkv.storage.holds import ARCHIVE_HOLD, hold_path
 from respkv.storage.log import CommitLog
-from respkv.storage.small_files import COPIED_NAME
+from respkv.storage.small_files import COPIED_NAME, COPY
 from respkv.storage.tables import Tables, TablesOptions
 
 DAMAGES_KEPT_MAX = 1000
@@ -107,7 +107,7 @@ def build(
 def _note_copy(directory: DataDirectory, logfile: LogFile) -> None:
     """Since it was copied, the original may have voted for another ring, or for writes."""
     directory.forget(VOTES_FILE)
-    directory.keep(COPIED_NAME, b"1")
+    directory.keep(COPIED_NAME, directory.small_files.get(COPIED_NAME) or COPY)
     logfile.write("notice", "this directory is a copy, so the node votes for the ring again once the others know it")
 
 

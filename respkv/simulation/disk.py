@@ -23,7 +23,7 @@ from respkv.simulation.schedule import Schedule
 from respkv.storage import copies
 from respkv.storage.copies import DirectoryIdentity
 from respkv.storage.freeze import PARTITIONS_MAX, Row
-from respkv.storage.small_files import COPIED_NAME
+from respkv.storage.small_files import COPIED_NAME, COPY
 from respkv.versions.records import ABSENT, STAMP_BYTES
 
 RowKey = tuple[int, bytes]
@@ -154,10 +154,11 @@ class Disk:
             tuple(self.log), self.log_start, dict(self.tables), dict(self.files), tuple(self.damages), self._identity
         )
 
-    def put_back(self, copy: DirectoryCopy, *, reuses_inode: bool = True) -> None:
+    def put_back(self, copy: DirectoryCopy, *, reuses_inode: bool = True, is_snapshot: bool = False) -> None:
         """Replace the directory of a stopped node by a copy, and do what the next start does if it notices that.
 
-        With `reuses_inode`, the lock gets the same inode number again, as it often does on ext4.
+        With `reuses_inode`, the lock gets the same inode number again, as it often does on ext4. A snapshot of the
+        volume keeps all that the file system says about the files, so the start notices nothing.
         """
         self.holds.clear()
         self.log, self.log_start, self.damages = list(copy.log), copy.log_start, list(copy.damages)
@@ -166,10 +167,12 @@ class Disk:
         self._incarnation += 1
         self._saves.clear()
         inode = copy.identity.lock_inode + (not reuses_inode)
-        self._identity = DirectoryIdentity(lock_inode=inode, birth_ns=self._incarnation)
+        self._identity = (
+            copy.identity if is_snapshot else DirectoryIdentity(lock_inode=inode, birth_ns=self._incarnation)
+        )
         if self.files and copies.is_copy(saved=copy.identity, present=self._identity):
             self.files.pop(VOTES_FILE, None)
-            self.files[COPIED_NAME] = b"1"
+            self.files[COPIED_NAME] = self.files.get(COPIED_NAME) or COPY
 
     # --- Holds.
 

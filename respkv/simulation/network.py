@@ -103,7 +103,11 @@ class Link:
         if control:
             self.control_arrival = max(earliest, self.control_arrival + TINY_S)
             return self.control_arrival
+        is_first = not self._last_arrival
         self._last_arrival = max(earliest, self._last_arrival + TINY_S)
+        if is_first:
+            # As on a real link, a control frame does not overtake the frame at the head of the queue.
+            self.control_arrival = max(self.control_arrival, self._last_arrival)
         return self._last_arrival
 
 

@@ -1,10 +1,12 @@
-"""An operator who replaces directories by copies during the load."""
+"""An operator who replaces directories by copies and snapshots during the load."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from respkv.node.membership.positions import POSITIONS_FILE, has_reached, read_positions
 from respkv.repair.reaper import REST_S
+from respkv.simulation.disk import DirectoryCopy
 from respkv.simulation.features import Feature
 from respkv.simulation.process import Process
 from respkv.simulation.programs import Program, Programs
@@ -13,7 +15,8 @@ ACTIONS: Final = 2
 """The load has room for about so many."""
 DOWN_S: Final = (0.05, 0.6)
 COPY_AGE_S: Final = (0.3, REST_S / 2)
-"""A copy that is older than a pass of the reaper can bring back deleted keys, as the manual says."""
+"""The load ends before a copy gets much older. Scenes play those that are older than a pass of the reaper."""
+SNAPSHOT_RATIO: Final = 0.5
 
 
 class Operator(Programs):
@@ -50,9 +53,17 @@ class Operator(Programs):
         if self.is_over or process.node is None or any(node and node.rebuild.lacks_data for node in others):
             return
         process.kill()
-        process.disk.put_back(copy, reuses_inode=self.rng.random() < 0.7)
+        is_snapshot = self.rng.random() < SNAPSHOT_RATIO and self._is_known_to_be_old(process, copy)
+        process.disk.put_back(copy, reuses_inode=self.rng.random() < 0.7, is_snapshot=is_snapshot)
         process.wipes.append(self.world.schedule.now)
         yield from self._start_copy(process)
+
+    def _is_known_to_be_old(self, process: Process, copy: DirectoryCopy) -> bool:
+        """Return whether each other node has saved a position that the copy lacks. Only that exposes a snapshot."""
+        runs = read_positions(copy.files.get(POSITIONS_FILE, b"")).runs
+        files = [other.disk.files.get(POSITIONS_FILE, b"") for other in self.world.processes if other is not process]
+        remembered = [read_positions(content).members.get(process.me) for content in files]
+        return all(position is not None and not has_reached(runs, position) for position in remembered)
 
     def _start_copy(self, process: Process) -> Program:
         self.world.trace.note(f"the directory of n{process.index} is replaced by a copy")

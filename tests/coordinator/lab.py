@@ -206,7 +206,7 @@ class Bench:
             hints=self.hints,
             load_queue=self.load_queue,
             statistics=self.coordinator.statistics,
-            is_outsider=lambda _: False,
+            has_missed_reaping=lambda _: False,
         )
         self.executor = Executor(
             self.coordinator,

@@ -62,7 +62,7 @@ class Replica:
             hints=cast("Any", None),
             load_queue=load_queue,
             statistics=CoordinatorStatistics(),
-            is_outsider=lambda _: False,
+            has_missed_reaping=lambda _: False,
         )
         copies.holds = [True] * 16
         self.bytes_answered = self.longest_answer_bytes = 0

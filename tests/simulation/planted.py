@@ -47,6 +47,7 @@ from tests.simulation import (
     test_ring_changes,
     test_settling,
     test_shortening,
+    test_snapshots,
     test_unions,
 )
 from tests.simulation import test_rare_ring_changes as rare_rings
@@ -116,6 +117,9 @@ SCENES: dict[str, Callable[[], None]] = {
     ),
     "both of two vote": test_ring_changes.test_of_two_nodes_a_dead_one_leaves,
     "copied directory votes": rare_rings.test_the_votes_of_a_copied_directory_do_not_count,
+    "snapshot passes for the original": test_snapshots.test_a_snapshot_loses_no_linearizable_write,
+    "outdated records taken": partial(test_snapshots.test_a_snapshot_brings_no_deleted_key_back, {}, {}, [1, 2]),
+    "returning node answers alone": test_snapshots.test_a_snapshot_answers_no_read_alone,
     "empty node counts": test_rare_orders.test_a_node_that_has_lost_its_data_does_not_say_that_a_key_is_missing,
     "unloaded key confirms a version": test_unloaded_keys.test_only_a_key_in_memory_has_a_version_to_forward,
     "evicted key returns": partial(test_caches.test_an_evicted_key_does_not_return_with_a_replica_that_was_away, "cut"),

@@ -133,12 +133,10 @@ def test_copies_change_no_ring_while_a_member_is_away_that_may_know_a_later_one(
     scene = Scene()
     assert scene.ask(0, f"RESPKV WEIGHT {scene.process(0).me} 1") == [b"OK"]
     scene.run(5.0)
-    copies = [Copy(process) for process in scene.world.processes[:copied]]
-    scene.wait_for_rest()
     epoch, away = scene.node(0).cluster.ring.epoch, scene.process(2)
     away.kill()
-    for copy in copies:
-        copy.put_back()
+    for process in scene.world.processes[:copied]:
+        Copy(process).put_back()
     scene.run(10.0)
     reason = f"the ring cannot change while {away.me[:8]} is away"
     assert sum(reason in line for _, line in scene.world.trace.lines) == 1
@@ -180,3 +178,17 @@ def test_a_rebuilt_node_counts_as_soon_as_the_others_have_heard_of_it():
     scene.mend((1, 2))
     scene.wait_until(lambda: not scene.node(0).live.lacks_data(scene.process(2).me), step_s=0.005)
     assert scene.ask(0, "GET k") == [None]
+
+
+def test_an_old_copy_answers_no_read_alone_before_it_has_caught_up():
+    """The original has acknowledged the write, so no other node keeps a hint for it."""
+    scene = Scene(nodes=2, directives={"read-quorum": "one", "write-quorum": "all", "appendfsync": "always"})
+    key, copy = scene.key_of(primary=1), Copy(scene.process(1))
+    scene.wait_for_rest()
+    scene.run(0.5)
+    assert scene.ask(0, f"SET {key} new") == [b"OK"]
+    copy.put_back()
+    assert scene.ask(1, f"GET {key}") == [b"new"]
+    scene.wait_until(lambda: scene.process(1).wipes)
+    scene.wait_for_rest()
+    assert held_record(scene.process(1), key.encode()).endswith(b"new")

@@ -16,6 +16,7 @@ from functools import cache, partial
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
+from respkv.cluster.members import MemberState
 from respkv.cluster.state import ClusterState
 from respkv.config.shared_config import effective_sloppy, marked_nodes, quorums_among
 from respkv.coordinator.operations import Operations
@@ -74,6 +75,8 @@ class Topology:
         """Whether the hints of this node must not be delivered, because its data may be outdated."""
         self._serves_since = math.inf
         """While the node starts: since when some keys have a quorum."""
+        self._first_asked_at = math.inf
+        """When `has_met_enough` was first called."""
         self._is_returning = cluster.is_founded
         self._is_recompute_due = True
         self._looked_at = turn.now
@@ -193,6 +196,8 @@ class Topology:
         near = self._live.near()
         if any(self._membership.application_value(node, published.CONFIG_HASH) is None for node in near):
             return False
+        if self._expects_first_answers():
+            return False
         # Clients wait for this, and the next regular update may be a second away.
         self.recompute()
         now, routes = self._turn.now, self._coordinator.table.placed_routes
@@ -204,6 +209,21 @@ class Topology:
         self._serves_since = min(self._serves_since, now)
         is_late = now - self._serves_since >= self._coordinator.request_timeout_s
         return is_late or (self._knows_config(near) and all(route.has_quorum(of_primaries=True) for route in routes))
+
+    def _expects_first_answers(self) -> bool:
+        """Return whether a returning node may be about to hear that it was removed, or that its directory is outdated.
+
+        It may have a quorum alone, or with other removed nodes. So it waits up to `request-timeout` for a first member,
+        and in its region for a majority and for each member that has accepted a link.
+        """
+        now, live = self._turn.now, self._live
+        self._first_asked_at = min(self._first_asked_at, now)
+        if not self._is_returning or now >= self._first_asked_at + self._coordinator.request_timeout_s:
+            return False
+        unheard = {node for node in self._cluster.members if self._membership.state_of(node) is MemberState.UNKNOWN}
+        if len(live.usable()) > 1:
+            unheard -= live.far_members()
+        return bool(unheard & live.links if len(live.usable()) > 1 and live.has_majority() else unheard)
 
     def _knows_config(self, peers: frozenset[NodeId]) -> bool:
         """Return whether a returning node has learnt the flushes, users and indexes of its absence, or else ask.
@@ -251,6 +271,9 @@ class Topology:
         rebuilding = {node for node in usable if node != me and self._live.lacks_data(node)} | outdated
         if self._replica.rebuilding:
             rebuilding.add(me)
+        if self._cluster.was_removed:
+            # The only nodes that still answer by its old ring are those that were removed as well.
+            rebuilding.update(usable)
         suspects = usable - membership.prompt()
         return View(
             me=me,

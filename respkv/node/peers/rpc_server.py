@@ -12,13 +12,14 @@ from respkv.leader.summaries import SUMMARIES
 from respkv.metrics import NodeStatistics
 from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.dispatch import DISK_OVERLOADED
+from respkv.node.membership.positions import POSITION
 from respkv.node.peers.late_calls import WAITS, LateCalls
 from respkv.node.peers.lost_answers import ANSWERED, LostAnswers
 from respkv.pubsub.subscriptions import SUBSCRIPTIONS
 from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import RpcRequest
 
-AT_ONCE = frozenset((SPREAD_CONFIG.name, WAITS.name, ANSWERED.name, SUBSCRIPTIONS.name, SUMMARIES.name))
+AT_ONCE = frozenset((SPREAD_CONFIG.name, WAITS.name, ANSWERED.name, SUBSCRIPTIONS.name, SUMMARIES.name, POSITION.name))
 """RPCs that do not wait for earlier requests, even if those need the disk."""
 
 

@@ -68,6 +68,8 @@ class Persistence:
         self._checkpoints = Checkpoints(coordinator.turn.now)
         self._log_bytes = 0
         """Bytes that were logged since the last freeze."""
+        self.appends_count = 0
+        """How many turns have written to the log."""
         self._is_unsynced = False
         self._next_sync = coordinator.turn.now
         self._pack_at = coordinator.turn.now
@@ -115,6 +117,7 @@ class Persistence:
             out.log, turn.log = turn.log, []
             self._log_bytes += _size(out.log)
             self._is_unsynced = True
+            self.appends_count += 1
         self._sync(out)
         self._freeze(out)
         self._unload()

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from respkv.cluster.live_nodes import LiveNodes
 from respkv.coordinator.replica import Replica
+from respkv.node.membership import positions
+from respkv.node.membership.topology import Topology
 from respkv.repair.handoff import Handoff
 from respkv.storage.hints import HintBook
 from respkv.storage.store import Store
@@ -119,3 +122,21 @@ def fallback_copy_stays() -> list[Patch]:
             forget(self, partition, key, by_all=True)
 
     return [(Store, "forget", keep)]
+
+
+@bug("snapshot passes for the original")
+def snapshot_passes_for_the_original() -> list[Patch]:
+    """A node does not compare its directory with the position that another member remembers."""
+    return [(positions, "has_reached", lambda _runs, _position: True)]
+
+
+@bug("outdated records taken")
+def outdated_records_taken() -> list[Patch]:
+    """A replica takes all records that an outdated node hands over, also those that may have been deleted."""
+    return [(LiveNodes, "has_missed_reaping", lambda self, node: self._cluster.ring.is_outsider(node))]
+
+
+@bug("returning node answers alone")
+def returning_node_answers_alone() -> list[Patch]:
+    """With R=1, a node serves reads before any member has checked its directory."""
+    return [(Topology, "_expects_first_answers", lambda _: False)]

@@ -15,6 +15,7 @@ from respkv.engine.plans.script import ScriptRun
 from respkv.errors import RefusalError
 from respkv.keyspace.rules import rules_for
 from respkv.linearizable.closings import Closings, Holding
+from respkv.node.membership import positions
 from respkv.repair.handoff import Handoff
 from respkv.simulation.features import Feature
 from respkv.storage import copies
@@ -39,8 +40,11 @@ def transaction_refused_midway() -> list[Patch]:
 
 @bug("copy passes for the original", features={Feature.COPIES, Feature.LINEARIZABLE})
 def copy_passes_for_the_original() -> list[Patch]:
-    """Only the inode number of the lock tells a copied directory."""
-    return [(copies, "is_copy", lambda *, saved, present: saved.lock_inode != present.lock_inode)]
+    """Only the inode number of the lock tells a copied directory, and not what the other members remember."""
+    return [
+        (copies, "is_copy", lambda *, saved, present: saved.lock_inode != present.lock_inode),
+        (positions, "has_reached", lambda _runs, _position: True),
+    ]
 
 
 @bug("copies never vote", features={Feature.COPIES, Feature.KIND_CHANGE})
