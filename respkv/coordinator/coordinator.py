@@ -98,7 +98,7 @@ class Coordinator:
     def use_routes(self, table: RouteTable) -> None:
         """Use new routes. Call `seal` before: the open batches of a turn belong to the old routes."""
         self.table = self.repairs.table = table
-        self.reads.routes = table.routes
+        self.reads.use_routes(table)
         self.local_actor.is_written_here = [route.local_write for route in table.routes]
         self.writes.use_routes(table)
         self.quorum = table.cluster_quorums

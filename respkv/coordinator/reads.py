@@ -21,6 +21,7 @@ from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.replica import check_records, decode_keys
 from respkv.coordinator.request_stats import RequestStats
+from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import Route
 from respkv.coordinator.tallies import NO_REPLICA, refusal
 from respkv.datatypes.collection import merge
@@ -78,11 +79,18 @@ class Reads:
         self._told_bytes = 0
         """The part of `RequestStats.long_bytes` that was answered at once. It is on its way when the turn ends."""
         self.routes: list[Route] = []
+        self._suspects: frozenset[NodeId] = frozenset()
+        self._silent: frozenset[NodeId] = frozenset()
+        """The suspects that have let a version check time out since they became suspects."""
         self.unequal: dict[bytes, Inequality] = {}
         """Large collections, and the replicas that hold something else than this node."""
 
     def __len__(self) -> int:
         return len(self._in_flight)
+
+    def use_routes(self, table: RouteTable) -> None:
+        self.routes, self._suspects = table.routes, table.suspects
+        self._silent &= table.suspects
 
     # --- What clients ask for.
 
@@ -258,8 +266,22 @@ class Reads:
         batch = self._comparing[route, quorum] = self._open_alone(route, quorum)
         batch.compares = True
         if route.consulted:
-            batch.need, batch.asks_all = len(route.consulted), True
+            batch.need, batch.asks_all = len(self._consulted(route, quorum)), True
         return batch
+
+    def _consulted(self, route: Route, quorum: Quorums) -> tuple[NodeId, ...]:
+        """Return the nodes that a version check asks while replicas may lack hinted writes.
+
+        Silent nodes are left out unless the quorum needs them. Otherwise each check would take `request-timeout` until
+        they are down, and the commands that queue up behind the checks would time out.
+        """
+        if not self._silent:
+            return route.consulted
+        readers = {node for node in route.read_peers if node not in self._silent}
+        primaries_count = len(readers & route.primary_set) + route.local_confirms
+        if len(readers) + route.local_read < quorum.r or primaries_count < max(quorum.pr, 1):
+            return route.consulted
+        return tuple([node for node in route.consulted if node not in self._silent])
 
     def _open_again(self, batch: ReadBatch, route: Route, quorum: Quorums) -> ReadBatch:
         """Open a batch that takes over keys of another one. Raises NoQuorumError."""
@@ -368,7 +390,7 @@ class Reads:
         if batch.route.spare and batch.route.is_linearizable:
             # Its quorum is a majority of both replica sets only among the nodes that were live when it began.
             return tuple([node for node in route.read_peers if node in batch.route.counting])
-        return (batch.asks_all and route.consulted) or route.read_peers
+        return (batch.asks_all and self._consulted(route, batch.quorum)) or route.read_peers
 
     def speculate(self, batch: ReadBatch) -> None:
         for peer in [peer for peer in self._candidates(batch) if peer not in batch.asked][:1]:
@@ -505,6 +527,8 @@ class Reads:
 
     def give_up(self, batch: ReadBatch) -> None:
         if batch.open:
+            if batch.asks_all:
+                self._silent |= self._suspects.intersection(batch.waiting)
             self._decide(batch)
         # Nobody is asked about a withdrawn batch any more, but its keys are still needed (`_ask_again`).
         if batch.waiting:

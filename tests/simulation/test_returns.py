@@ -40,3 +40,34 @@ def test_incr_append_and_del_see_writes_that_two_returned_replicas_lack(*, are_c
         (third,) = {process.index for process in scene.world.primaries(name.encode())} - {0, 1}
         scene.process(third).stop(0.1)
         assert scene.ask(index % 2, f"INCR {name}", f"APPEND a{{{name}}} 1", f"DEL d{{{name}}}") == [1001, 5, 1]
+
+
+def return_beside_a_silent_replica() -> tuple[Scene, str]:
+    """Cut off n0 silently, and reset the link between n1 and n2. Returns the scene, and a key that n1 leads."""
+    scene = Scene(nodes=3)
+    key = scene.key_of(primary=1)
+    scene.cut(*both_ways(0, 1, 2))
+    scene.world.network.reset(scene.process(1), scene.process(2))
+    scene.run(0.01)
+    scene.wait_until(lambda: scene.process(2).me in scene.node(1).coordinator.table.usable, step_s=0.01)
+    return scene, key
+
+
+def test_a_leader_waits_only_once_for_a_silent_node_that_may_hold_hints() -> None:
+    # Each version check waited `request-timeout` for it until it was down. Commands that queued up behind these checks
+    # got -TIMEOUT, although two of three replicas were healthy.
+    scene, key = return_beside_a_silent_replica()
+    assert scene.timed(1, f"INCR {key}") == ([1], pytest.approx(1.0, abs=0.1))
+    assert scene.timed(1, f"INCR {key}") == ([2], pytest.approx(0.0, abs=0.1))
+    assert scene.process(0).me in scene.node(1).coordinator.table.suspects
+
+
+def test_a_leader_waits_again_for_a_node_that_is_no_longer_suspected() -> None:
+    scene, key = return_beside_a_silent_replica()
+    assert scene.ask(1, f"INCR {key}") == [1]
+    scene.mend(*both_ways(0, 1, 2))
+    scene.wait_until(lambda: not scene.node(1).coordinator.table.suspects, step_s=0.01)
+    scene.process(0).stop(0.2)
+    replies, took_s = scene.timed(1, f"INCR {key}")
+    assert replies == [2]
+    assert 0.2 <= took_s < 1.0
