@@ -38,8 +38,7 @@ BLOCK_S = b"5"
 LOOK_S = 0.2
 WAKING_S = 1.0
 """A leader that has just started first collects the waits that are older than itself."""
-LAG_ERROR_S = 0.5
-"""A node measures the lag in its turns, which are rare while it is idle."""
+LAG_ERROR_S = 0.05
 
 
 @dataclass(slots=True, eq=False)
@@ -60,6 +59,17 @@ class _Canary:
         """Return for how many regions its connection has asked, if it has, and with success."""
         first = self.writer.history.requests[0]
         return first.words[-1].decode() if first is not self.write and first.outcome is Outcome.DONE else None
+
+
+def _lag_s(process: Process, region: str, *, now: float) -> float:
+    """Return the most that a node would report as its lag to a region if a client asked now.
+
+    Outside a turn, the clock of a node still shows the time of its last turn. An idle node has few turns.
+    """
+    assert process.node is not None
+    coordinator = process.node.coordinator
+    idle_s = now + process.monotonic_offset - coordinator.turn.now
+    return coordinator.relay.lags().get(region, 0.0) + idle_s
 
 
 class Canaries:
@@ -182,7 +192,7 @@ class Canaries:
             return
         if any(self._has_died(canary, each) or each.stopped_between(write.invoked, now) for each in near):
             return
-        lags = [each.node.coordinator.relay.lags().get(region, 0.0) for each in near if each.node is not None]
+        lags = [_lag_s(each, region, now=now) for each in near if each.node is not None]
         if max(lags) < now - write.replied - LAG_ERROR_S:
             yield f"at {now:.3f} s the lag to {region} is {max(lags):.3f} s, although it lacks {write}"
 

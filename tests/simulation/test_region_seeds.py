@@ -1,9 +1,14 @@
 """Seeds of `tools/simulate.py --regions`."""
 
+import random
+
 import pytest
 
+from respkv.coordinator.relay import Relay
+from respkv.simulation.canaries import Canaries
 from respkv.simulation.region_scenario import draw_regions
 from respkv.simulation.verdict import play
+from tests.simulation.scene import Scene
 
 FEATURES = {
     "a region is added": lambda scenario: scenario.regions.count(scenario.regions[-1]) == scenario.newcomers,
@@ -93,3 +98,16 @@ def test_a_third_region_gets_the_removals_that_a_copy_forgot_when_it_gave_way():
 
 def test_a_removed_string_that_arrives_during_a_comparison_stays_removed():
     played(1105459)
+
+
+@pytest.mark.parametrize("is_lag_shown", [True, False])
+def test_the_check_of_the_lag_allows_for_idle_nodes_and_finds_a_wrong_lag(is_lag_shown, monkeypatch):
+    """It read the lag as of a node's last turn, and took that for the lag that a client would be told now."""
+    if not is_lag_shown:
+        monkeypatch.setattr(Relay, "lags", lambda self: {})
+    scene = Scene(regions="eu us", look_s=0.75)
+    scene.kill_region("us")
+    scene.run(10.0)
+    Canaries(scene.world, random.Random(1)).start(0.1)
+    scene.run(5.0)
+    assert {"the lag to us" in problem for problem in scene.world.trace.problems} == (set() if is_lag_shown else {True})
