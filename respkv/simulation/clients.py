@@ -83,6 +83,7 @@ class Connection:
                 prefix=self.prefix,
             )
             request.region = self.process.region
+            request.is_node_starting = self.process.node is not None and self.process.node.schedule.is_starting
             if self.uses_scripts and transaction is None:
                 sent.append(maybe_in_script(words, rng, is_together=bool(self.prefix)))
             elif world.scenario.undeclared and transaction is None and words[0] not in {b"SET", b"MSET"}:

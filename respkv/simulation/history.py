@@ -85,6 +85,8 @@ class Request:
     """Whether it was sent inside a script that does nothing else."""
     is_calm: bool = False
     """For INCR and APPEND: whether all nodes could reach each other when it was sent."""
+    is_node_starting: bool = False
+    """Whether its node had not met enough others since its start when it was sent."""
     transaction: list[Request] | None = None
     """The requests that an EXEC answers."""
     region: str = ""

@@ -439,8 +439,9 @@ def check_patience(world: World) -> Iterator[str]:
             # It may wait for another switch of the format, and then for the marks and votes of its own.
             allowed_s += UNUSED_MARK_S + SAVE_S + 2 * ANSWER_S_MAX
         begun = max(request.invoked, request.expected_after)
-        if any(0 <= begun - start < STARTING_S for start in process.starts):
-            # A node that starts keeps each command for up to `request-timeout` before it begins.
+        if request.is_node_starting or any(0 <= begun - start < STARTING_S for start in process.starts):
+            # A node that starts holds each command for up to `request-timeout`: until it has met enough other nodes,
+            # however long that takes, and then while it takes over its partitions.
             allowed_s += world.settings.request_timeout / 1000
         waited = request.replied - begun
         allowed_s += world.scripts_between(begun, request.replied)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import cast
 
 import pytest
 
 from respkv.simulation.clients import Reader
+from respkv.simulation.promises import STARTING_S, check_patience
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.world import World
 from tests.simulation.scene import Scene
@@ -107,3 +109,20 @@ def test_a_slow_start_with_a_clock_that_is_ahead_expires_nothing() -> None:
     scene.process(0).stop(3.0)
     scene.run(6.0)
     assert scene.node(0).statistics.expired_keys == 0
+
+
+def test_a_node_that_has_never_met_enough_others_delays_commands_long_after_its_start() -> None:
+    """The check of reply times allowed for this delay only in the first five seconds of a process."""
+    scene = Scene(nodes=3, directives={"sloppy-quorum": "no"})
+    scene.kill_region("")
+    scene.process(0).start()
+    scene.run(2 * STARTING_S)
+    reader = scene.send(0, "INCR n")
+    scene.wait_until(lambda: not reader.waiting, step_s=0.05)
+    (request,) = reader.history.requests
+    assert request.replied - request.invoked == pytest.approx(1.0, abs=0.2)
+    # If it then has to wait for a silent leader, that takes up to 2.5 seconds more.
+    scene.world.history.requests[:] = [replace(request, replied=request.replied + 2.9)]
+    assert list(check_patience(scene.world)) == []
+    scene.world.history.requests[0].is_node_starting = False
+    assert len(list(check_patience(scene.world))) == 1
