@@ -8,6 +8,8 @@ Only child processes of nodes and the command line run this code, so it may bloc
 `bucket`     stores them in S3
 `urls`       opens the one that a URL names
 `local_log`  reads the synced bytes of a running node's log
+`claims`     remembers which pieces a directory has written
+`ownership`  finds out whether another directory has written the chains of this node
 `shipping`   adds that log to a chain
 `bases`      adds bases to it
 `retention`  deletes what is too old

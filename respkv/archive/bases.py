@@ -3,6 +3,8 @@
 Rule 1: A base serves only the moments after it was complete. So it names a note that was logged later.
 Rule 2: A base has its own copy of the log up to that note. An idle node keeps a segment for days, and a restore would
 otherwise need all pieces of that time.
+Rule 3: A listing may still show a chunk that was deleted. So a chunk is used again only if the index names it, too, or
+this process has stored it.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from respkv.archive import layout
 from respkv.archive.layout import BASE, OBJECT_BYTES, Base, Index, name_chunk
 from respkv.archive.local_log import LocalLog
 from respkv.archive.shipping import Shipper, StateNoted
+from respkv.errors import DamageError
 from respkv.storage.holds import ARCHIVE_BASE_HOLD, hold_path, make_base
 from respkv.storage.mark import read_marks
 
@@ -63,7 +66,10 @@ def add_base(shipper: Shipper, *, wait_for_state: Callable[[int], StateNoted]) -
     finally:
         shutil.rmtree(hold, ignore_errors=True)
     base = Base(noted.clocks, end, files, head, chunks.size_bytes)
-    shipper.change_index(lambda index: replace(index, bases=[*index.bases, base]))
+    kept = [each for each in shipper.index.bases if not shipper.was_index_missing or not chunks.is_lost(each)]
+    shipper.change_index(lambda index: replace(index, bases=[*kept, base]))
+    shipper.unnamed_chunks.clear()
+    shipper.trust_bases()
 
 
 class _Chunks:
@@ -72,7 +78,9 @@ class _Chunks:
     def __init__(self, shipper: Shipper) -> None:
         self._storage = shipper.storage
         self._folder = f"{shipper.chain}/{BASE}"
-        self._stored = {listed.name for listed in self._storage.objects(self._folder)}
+        self._unnamed = shipper.unnamed_chunks
+        known = self._unnamed.union(*map(Base.chunks, shipper.index.bases))
+        self._stored = {listed.name for listed in self._storage.names(self._folder) if listed.name in known}
         self.size_bytes = 0
 
     def store(self, contents: Iterable[bytes]) -> list[str]:
@@ -83,4 +91,14 @@ class _Chunks:
             if name not in self._stored:
                 self._storage.put(f"{self._folder}/{name}", content)
                 self._stored.add(name)
+                self._unnamed.add(name)
         return names
+
+    def is_lost(self, base: Base) -> bool:
+        """Return whether a base has a chunk that the storage neither lists nor returns."""
+        try:
+            for name in sorted(base.chunks() - self._stored)[:1]:
+                self._storage.get(f"{self._folder}/{name}")
+        except DamageError:
+            return True
+        return False

@@ -1,10 +1,14 @@
 """Stores the objects of an archive in S3, with obstore, which is an extra.
 
 Rule 1: Credentials come from the environment, and no error shows them.
+Rule 2: Any answer may come from a proxy. obstore takes each 404 for a missing object, and a page of HTML for an empty
+listing or a stored object. So an object counts as stored only if the answer has its MD5 or it can be read back, and as
+missing or damaged only if a listing agrees.
 """
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 from collections.abc import Iterator, Sequence
@@ -15,7 +19,9 @@ from typing import TYPE_CHECKING, Final
 from obstore.exceptions import BaseError, NotFoundError
 from obstore.store import S3Store
 
-from respkv.archive.storage import Listed, MissingError, Storage, StorageAwayError
+from respkv.archive.layout import unseal
+from respkv.archive.storage import Listed, MissingError, Storage, StorageAwayError, StorageFullError
+from respkv.errors import DamageError
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta
@@ -26,8 +32,11 @@ _DELETIONS_MAX: Final = 1000
 _PAGE_LEN: Final = 1000
 _TEXT_LEN_MAX: Final = 300
 _SECRET_NAME: Final = re.compile(r"AWS_.*(KEY|TOKEN|SECRET).*")
+_URL: Final = re.compile(r"\S+://\S+")
 _USER_IN_URL: Final = re.compile(r"(?<=://)[^/\s]*@")
 _S3_ERROR: Final = re.compile(r"<Code>(.*?)</Code>\s*(?:<Message>(.*?)</Message>)?", re.DOTALL)
+_NO_SUCH_KEY: Final = "<Code>NoSuchKey</Code>"
+_FULL: Final = re.compile(r"quota|storage ?full|insufficient ?storage|cap.exceeded|no space left", re.IGNORECASE)
 _WORD: Final = re.compile(r"[!-~]*")
 _ENDPOINT: Final = re.compile(r"https?://[\w.:@%\[\]~+=-]+(/[\w./%~+=-]*)?", re.ASCII)
 _REQUEST_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION")
@@ -63,20 +72,48 @@ class Bucket(Storage):
         try:
             yield
         except (BaseError, OSError, ValueError) as error:
-            raise StorageAwayError(f"cannot use {self._url}: {_reason_in(str(error))}") from None
+            reason = _reason_in(str(error))
+            kind = StorageFullError if _FULL.search(_URL.sub("", reason)) else StorageAwayError
+            raise kind(f"cannot use {self._url}: {reason}") from None
 
     def _put(self, name: str, data: bytes) -> None:
         with self._explained():
-            self._store.put(name, data, use_multipart=False)
+            tag = self._store.put(name, data, use_multipart=False)["e_tag"] or ""
+        # With encryption by KMS, the tag is no MD5.
+        if tag.strip('"') != hashlib.md5(data, usedforsecurity=False).hexdigest():
+            with suppress(MissingError):
+                if self._get(name) == data:
+                    return
+            raise StorageAwayError(f"cannot use {self._url}: it accepts an object, but does not return it")
 
     def _get(self, name: str) -> bytes:
         with self._explained():
             try:
                 return bytes(self._store.get(name).bytes())
             except (FileNotFoundError, NotFoundError) as error:
-                if "NoSuchBucket" in str(error):
-                    raise
+                if _NO_SUCH_KEY not in str(error):
+                    if "<Code>" in str(error):
+                        raise
+                    raise StorageAwayError(f"cannot use {self._url}: it answers 404, but not as S3 does") from None
         raise MissingError(name)
+
+    def get(self, name: str) -> bytes:
+        data = None
+        try:
+            data = self._get(name)
+            return unseal(name, data)
+        except DamageError:
+            if self._listed_size(name) == (None if data is None else len(data)):
+                raise
+        raise StorageAwayError(f"cannot use {self._url}: an object that it returns differs from its listing")
+
+    def _listed_size(self, name: str) -> int | None:
+        with self._explained():
+            for page in self._store.list(name.rpartition("/")[0], offset=name[:-1], chunk_size=1):
+                for each in page:
+                    if each["path"] >= name:
+                        return each["size"] if each["path"] == name else None
+        return None
 
     def names(self, folder: str, after: str = "") -> Iterator[Listed]:
         with self._explained():

@@ -1,49 +1,282 @@
 """Deletes from an archive what is older than `archive-retention`.
 
-Rule 1: Ages come from the clock of the storage. A node with a wrong clock must not delete the archives of the others.
-Rule 2: The index stops naming an object before that is deleted.
+Rule 1: An object is old only if the clock of the storage and that of the node agree. One wrong clock deletes nothing.
+Rule 2: The index stops naming an object before that is deleted, unless the storage refuses the new index.
 Rule 3: A node keeps its newest base, and never touches the archive of another cluster.
+Rule 4: A listing may lack objects. Nothing is deleted only because something else is not listed.
 """
 
 from __future__ import annotations
+
+import math
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from respkv.archive import layout
 from respkv.archive.chains import chains_of
-from respkv.archive.layout import BASE, DIGEST, INDEX, LOG, Base, Index, LaterFormatError, parse_piece_name
-from respkv.archive.shipping import Shipper
-from respkv.archive.storage import Storage
+from respkv.archive.layout import BASE, DIGEST, INDEX, LOG, Base, Index, LaterFormatError, PieceName, parse_piece_name
+from respkv.archive.shipping import Place, Shipper, give_up_chain
+from respkv.archive.storage import Listed, Storage, StorageAwayError
 from respkv.errors import DamageError
+from respkv.placement.decoding import decode_ring
+
+DELETIONS_MAX: Final = 1000
+"""How many names are in memory."""
 
 
-def delete_old(shipper: Shipper, *, is_base_begun: bool) -> None:
-    """Shorten the node's own chain, and delete those that have ended long ago.
+class NodeClocks(NamedTuple):
+    """The present time on this machine."""
 
-    After a base has failed, its chunks stay for the next try. No other thread may add one meanwhile.
-    """
-    storage, chain, retention_s = shipper.storage, shipper.chain, shipper.index.retention_s
-    pieces = {name: each for each in storage.objects(f"{chain}/{LOG}") if (name := parse_piece_name(each.name))}
-    if not pieces:
-        return
-    now_s = max(each.modified_s for each in pieces.values())
-    old_end = max([name.end for name, each in pieces.items() if each.modified_s <= now_s - retention_s], default=0)
-    if not shipper.index.bases:
-        storage.delete([f"{chain}/{LOG}/{name}" for name in pieces if name.end <= old_end])
-        return
-    first = [shipper.index.bases[0], *(base for base in shipper.index.bases if base.position < old_end)][-1]
-    named = {chunk for base in shipper.index.bases for chunk in base.chunks()}
-    if first is not shipper.index.bases[0]:
-        shipper.change_index(lambda index: _beginning_with(first, index))
-    # The piece that ends at the base tells how far its copy of the log reaches.
-    storage.delete([f"{chain}/{LOG}/{name}" for name in pieces if name.end < first.position])
-    needed = {chunk for base in shipper.index.bases for chunk in base.chunks()}
-    stored = [each.name for each in storage.objects(f"{chain}/{BASE}") if DIGEST.fullmatch(each.name)]
-    unneeded = (named if is_base_begun else set(stored)) - needed
-    storage.delete([f"{chain}/{BASE}/{name}" for name in sorted(unneeded)])
-    for other in chains_of(storage, shipper.progress.place.cluster):
-        if other != chain:
-            _delete_if_ended(storage, other, now_s=now_s, retention_s=retention_s)
+    monotonic_s: float
+    wall_s: float
+
+
+class _Survey:
+    """What one pass over the pieces of a chain tells. Its size does not depend on their number."""
+
+    def __init__(self, storage: Storage, chain: str, index: Index) -> None:
+        positions = [base.position for base in index.bases]
+        self.newest_s = -math.inf
+        self.end = 0
+        self.first_end = math.inf
+        self.oldest_s = [math.inf] * (len(positions) + 1)
+        """The time of the oldest piece before the first base, and of the oldest one behind each base."""
+        self.tail_bytes = 0
+        """The size of the pieces that the newest base does not need."""
+        for name, listed in _pieces(storage, chain):
+            self.newest_s, self.end = max(self.newest_s, listed.modified_s), max(self.end, name.end)
+            self.first_end = min(self.first_end, name.end)
+            slot = bisect_left(positions, name.end)
+            self.oldest_s[slot] = min(self.oldest_s[slot], _time_of(name, listed))
+            if positions and name.start > positions[-1]:
+                self.tail_bytes += listed.size_bytes
+
+
+class Retention:
+    """Deletes for one node. Methods raise StorageAwayError. No other thread may add a base meanwhile."""
+
+    def __init__(self, storage: Storage, place: Place, *, retention_s: int, clocks: Callable[[], NodeClocks]) -> None:
+        self._storage = storage
+        self._place = place
+        self._retention_s = retention_s
+        self._clocks = clocks
+        self._storage_ahead_s = -math.inf
+        """The clock of the storage is at least this far ahead of the monotonic one."""
+
+    def delete_old(self, shipper: Shipper) -> None:
+        """Shorten the node's own chain, and delete those that have ended long ago."""
+        survey, _ = self._shorten_own(shipper, is_full=False)
+        if shipper.index.bases:
+            # While this node cannot write, the others may be in the same state. So their chains age only with its own.
+            now_s = min(survey.newest_s, self._clocks().wall_s)
+            for chain in chains_of(self._storage, self._place.cluster):
+                if chain != shipper.chain:
+                    self._delete_if_ended(chain, now_s=self._now_s() if self._is_own(chain) else now_s)
+
+    def make_room(self, shipper: Shipper | None) -> None:
+        """Delete all that is due in a storage that is full. Without a shipper, it had no room for a new chain.
+
+        Raises DamageError if the chain of the shipper had to end.
+        """
+        chains = [
+            each for each in chains_of(self._storage, self._place.cluster) if not shipper or each != shipper.chain
+        ]
+        indexes = {chain: index for chain in filter(self._is_own, chains) if (index := self._last_index_of(chain))}
+        deleted_count = sum(self._shorten_ended(chain, index) for chain, index in indexes.items())
+        survey = None
+        if shipper:
+            survey, count = self._shorten_own(shipper, is_full=True)
+            deleted_count, indexes[shipper.chain] = deleted_count + count, shipper.index
+        with_bases = [chain for chain, index in indexes.items() if index.bases]
+        newest = max(with_bases, key=lambda chain: indexes[chain].bases[-1].clocks, default=None)
+        rings = [decode_ring(each.state.ring) for each in indexes[newest].standings[-1:]] if newest else []
+        members = {member.node for ring in rings for member in ring.members}
+        for chain in chains:
+            if chain != newest and (chain in indexes or (members and chain.split("/")[1] not in members)):
+                deleted_count += self._delete_if_ended(chain, now_s=self._now_s())
+        if shipper and survey and not deleted_count:
+            self._end_if_stuck(shipper, survey)
+
+    def _is_own(self, chain: str) -> bool:
+        return chain.split("/")[1] == self._place.node
+
+    def _survey(self, chain: str, index: Index) -> _Survey:
+        survey = _Survey(self._storage, chain, index)
+        self._storage_ahead_s = max(self._storage_ahead_s, survey.newest_s - self._clocks().monotonic_s)
+        return survey
+
+    def _now_s(self) -> float:
+        """The newest object shows the clock of the storage, which also runs while nothing can be stored."""
+        clocks = self._clocks()
+        return min(clocks.monotonic_s + self._storage_ahead_s, clocks.wall_s)
+
+    def _is_old(self, time_s: float) -> bool:
+        return time_s <= self._now_s() - self._retention_s
+
+    def _shorten_own(self, shipper: Shipper, *, is_full: bool) -> tuple[_Survey, int]:
+        """Return the survey, and how many objects were deleted. A failed base stays unless `is_full`."""
+        chain, before = shipper.chain, shipper.index
+        survey = self._survey(chain, before)
+        if (first := self._first_base(before, survey)) and first is not before.bases[0]:
+            shipper.shorten_index(partial(_beginning_with, first))
+        if is_refused := shipper.index.bases != before.bases:
+            with suppress(StorageAwayError):
+                shipper.change_index(lambda index: index)
+                is_refused = False
+        needed = _chunks_of(shipper.index)
+
+        def is_unneeded(chunk: Listed) -> bool:
+            is_begun = not is_full and chunk.name in shipper.unnamed_chunks and not self._is_old(chunk.modified_s)
+            if chunk.name in needed or is_begun:
+                return False
+            shipper.unnamed_chunks.discard(chunk.name)
+            return True
+
+        count = self._delete_before(chain, first, survey) + self._delete_chunks(chain, is_unneeded)
+        if is_full and first is None:
+            # No restore can use the log before the first base, and it takes the room of that base.
+            count += self._delete(f"{chain}/{LOG}/{each.name}" for _, each in _pieces(self._storage, chain))
+        if is_refused:
+            shipper.change_index(lambda index: index)
+        return survey, count
+
+    def _shorten_ended(self, chain: str, index: Index) -> int:
+        """Shorten an earlier chain of this node, and return how many objects were deleted."""
+        survey = self._survey(chain, index)
+        first = self._first_base(index, survey)
+        if first is None:
+            return 0
+        shorter, name = _beginning_with(first, index), f"{chain}/{INDEX}"
+        if is_refused := shorter.bases != index.bases:
+            with suppress(StorageAwayError):
+                self._storage.put(name, layout.pack(shorter))
+                is_refused = False
+        unneeded = _chunks_of(index) - _chunks_of(shorter)
+        count = self._delete_before(chain, first, survey)
+        count += self._delete_chunks(chain, lambda chunk: chunk.name in unneeded)
+        if not count and self._is_tail_in_the_way(chain, index, survey):
+            count = self._delete_tail(chain, index)
+        if is_refused:
+            self._storage.put(name, layout.pack(shorter))
+        return count
+
+    def _first_base(self, index: Index, survey: _Survey) -> Base | None:
+        """Return the base that the first second of the retention needs."""
+        old = [base for base, time_s in zip(index.bases, survey.oldest_s[1:], strict=True) if self._is_old(time_s)]
+        return [None, *index.bases[:1], *old][-1]
+
+    def _delete_before(self, chain: str, first: Base | None, survey: _Survey) -> int:
+        """Delete the pieces before a base, or the old ones of a chain without one."""
+        if first and survey.first_end >= first.position:
+            return 0
+        # The piece that ends at the base tells how far its copy of the log reaches.
+        return self._delete(
+            f"{chain}/{LOG}/{listed.name}"
+            for name, listed in _pieces(self._storage, chain)
+            if (name.end < first.position if first else self._is_old(_time_of(name, listed)))
+        )
+
+    def _delete_chunks(self, chain: str, is_unneeded: Callable[[Listed], bool]) -> int:
+        chunks = (each for each in self._storage.names(f"{chain}/{BASE}") if DIGEST.fullmatch(each.name))
+        return self._delete(f"{chain}/{BASE}/{each.name}" for each in chunks if is_unneeded(each))
+
+    def _end_if_stuck(self, shipper: Shipper, survey: _Survey) -> None:
+        """A new base needs the log that waits, and that needs room which only a new base would free."""
+        with shipper.paused():
+            if survey.end >= shipper.progress.position and self._is_tail_in_the_way(
+                shipper.chain, shipper.index, survey
+            ):
+                give_up_chain(shipper.directory)
+                with suppress(StorageAwayError):
+                    self._delete_tail(shipper.chain, shipper.index)
+                raise DamageError("the storage has been full for longer than archive-retention")
+
+    def _is_tail_in_the_way(self, chain: str, index: Index, survey: _Survey) -> bool:
+        """Return whether all pieces behind the newest base are old, and take the room of a base."""
+        if not index.bases or not self._is_old(survey.newest_s) or self._has_later_piece(chain, survey.end):
+            return False
+        needed = index.bases[-1].chunks()
+        sizes = {each.name: each.size_bytes for each in self._storage.names(f"{chain}/{BASE}") if each.name in needed}
+        return len(sizes) == len(needed) and survey.tail_bytes >= sum(sizes.values())
+
+    def _delete_tail(self, chain: str, index: Index) -> int:
+        position = index.bases[-1].position
+        tail = (listed for name, listed in _pieces(self._storage, chain) if name.start > position)
+        return self._delete(f"{chain}/{LOG}/{each.name}" for each in tail if self._is_old(each.modified_s))
+
+    def _has_later_piece(self, chain: str, position: int) -> bool:
+        """Ask again, in case a listing has ended too early."""
+        return any(parse_piece_name(each.name) for each in self._storage.names(f"{chain}/{LOG}", f"{position:020d}"))
+
+    def _last_index_of(self, chain: str) -> Index | None:
+        """An outdated index would lack the newest bases, and their objects would seem unneeded."""
+        with suppress(DamageError):
+            return layout.unpack(INDEX, self._storage.get_newest(f"{chain}/{INDEX}"), Index)
+        return None
+
+    def _index_of(self, chain: str) -> Index | None:
+        """Return None for the chain of a later release."""
+        try:
+            return layout.unpack(INDEX, self._storage.get(f"{chain}/{INDEX}"), Index)
+        except LaterFormatError:
+            return None
+        except DamageError:
+            # Nothing can be restored from such a chain, and each restore would name it for ever.
+            return Index(self._retention_s)
+
+    def _delete_if_ended(self, chain: str, *, now_s: float) -> int:
+        """Delete a chain whose last object is too old. For that of another node, the longer retention counts."""
+        index, name = self._index_of(chain), f"{chain}/{INDEX}"
+        if index is None:
+            return 0
+        limit_s = now_s - max(self._retention_s, 0 if self._is_own(chain) else index.retention_s)
+        own = self._storage.objects(chain)
+        is_index_old = bool(own) and all(each.modified_s < limit_s for each in own)
+        # A running node replaces its index with each base, so most chains need not be listed.
+        if index.bases and not is_index_old and not (own and self._is_own(chain)):
+            return 0
+        count, end = 0, 0
+        for part in (BASE, LOG):
+            for each in self._storage.names(f"{chain}/{part}"):
+                if each.modified_s >= limit_s:
+                    return 0
+                count, end = count + 1, max(end, piece.end if (piece := parse_piece_name(each.name)) else 0)
+        if not (count or is_index_old) or self._has_later_piece(chain, end):
+            return 0
+        if index.bases and not is_index_old and end < index.bases[-1].position:
+            return 0
+        with suppress(StorageAwayError):
+            self._storage.put(name, layout.pack(Index(index.retention_s)))
+        for folder in (f"{chain}/{BASE}", f"{chain}/{LOG}"):
+            self._delete(f"{folder}/{each.name}" for each in self._storage.names(folder) if each.modified_s < limit_s)
+        self._storage.delete([name])
+        self._storage.end_chain(chain)
+        return count + 1
+
+    def _delete(self, names: Iterable[str]) -> int:
+        count, rest = 0, iter(names)
+        while batch := list(islice(rest, DELETIONS_MAX)):
+            self._storage.delete(batch)
+            count += len(batch)
+        return count
+
+
+def _pieces(storage: Storage, chain: str) -> Iterator[tuple[PieceName, Listed]]:
+    return ((name, each) for each in storage.names(f"{chain}/{LOG}") if (name := parse_piece_name(each.name)))
+
+
+def _time_of(name: PieceName, listed: Listed) -> float:
+    return max(listed.modified_s, name.clocks.wall_ms / 1000)
+
+
+def _chunks_of(index: Index) -> set[str]:
+    return {chunk for base in index.bases for chunk in base.chunks()}
 
 
 def _beginning_with(first: Base, index: Index) -> Index:
@@ -55,29 +288,3 @@ def _beginning_with(first: Base, index: Index) -> Index:
         standings=index.standings[max(outdated, 0) :],
         flushes=[flush for flush in index.flushes if flush.stamp > stamp],
     )
-
-
-def _delete_if_ended(storage: Storage, chain: str, *, now_s: float, retention_s: int) -> None:
-    """Delete a chain whose last object is older than the retention of both nodes."""
-    name = f"{chain}/{INDEX}"
-    try:
-        index = layout.unpack(name, storage.get(name), Index)
-    except LaterFormatError:
-        return
-    except DamageError:
-        # Nothing can be restored from such a chain, and each restore would name it for ever.
-        index = Index(retention_s)
-    limit_s = now_s - max(retention_s, index.retention_s)
-    own = storage.objects(chain)
-    is_index_old = all(each.modified_s < limit_s for each in own)
-    # A running node replaces its index with each base, so most chains need not be listed.
-    if index.bases and not is_index_old:
-        return
-    objects = {
-        f"{chain}/{part}/{each.name}": each for part in (BASE, LOG) for each in storage.objects(f"{chain}/{part}")
-    }
-    if all(each.modified_s < limit_s for each in objects.values()) and (objects or (own and is_index_old)):
-        storage.put(name, layout.pack(Index(index.retention_s)))
-        storage.delete(list(objects))
-        storage.delete([name])
-        storage.end_chain(chain)

@@ -6,14 +6,18 @@ Rule 2: A chain goes on only with the log that it was made from. A machine that 
 records at the same positions.
 Rule 3: The index has a standing before the piece with its note is stored, and the chunks of a base before that base.
 Rule 4: Storing a piece again is harmless, also with another end. Readers skip what they have had.
+Rule 5: No answer of the storage ends a chain, because the log that waits for it would be lost. The hold has a copy of
+the index, and the stored one is replaced if it differs.
 """
 
 from __future__ import annotations
 
-import secrets
 import shutil
 import threading
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -21,9 +25,10 @@ import msgspec
 from msgspec.structs import replace
 
 from respkv.archive import layout
-from respkv.archive.layout import INDEX, LOG, Flush, Index, Piece, Standing, name_piece, parse_piece_name
+from respkv.archive.claims import Claims
+from respkv.archive.layout import INDEX, LOG, Flush, Index, Piece, PieceName, Standing, name_piece, parse_piece_name
 from respkv.archive.local_log import LocalLog
-from respkv.archive.storage import Storage
+from respkv.archive.storage import MissingError, Storage
 from respkv.config import shared_config
 from respkv.config.index_definitions import NO_INDEXES
 from respkv.errors import DamageError
@@ -34,6 +39,12 @@ from respkv.storage.log_format import LOG_CONFIRMED, SEGMENT_HEADER_BYTES
 
 FLUSHES_MAX: Final = 20
 """How many of the last flushes the index names."""
+CHECKED_PIECES_MAX: Final = 200
+"""Among how many of its last pieces a shipper looks for those of another process."""
+
+
+class SecondWriterError(DamageError):
+    """Another process adds pieces to the same chain."""
 
 
 class Place(NamedTuple):
@@ -55,6 +66,17 @@ class Progress(msgspec.Struct, frozen=True):
     """The one that has the last byte before `position`."""
     clocks: Clocks = Clocks(0, 0)
     has_base: bool = False
+    """Whether a piece follows a base. Until then, no moment can be restored."""
+    is_claimed: bool = False
+    """Whether the directory has a claim on the chain and a copy of its index. Release 0.6.0 keeps neither."""
+
+
+class _SavedIndex(msgspec.Struct, frozen=True):
+    """The copy of the index in the hold."""
+
+    index: Index
+    was_missing: bool = False
+    """Whether the storage has lost the index, and so perhaps the bases."""
 
 
 class StateNoted(NamedTuple):
@@ -68,13 +90,34 @@ def _progress_path(directory: Path) -> Path:
     return hold_path(directory, ARCHIVE_HOLD) / "progress"
 
 
-def saved_progress(directory: Path, place: Place) -> Progress | None:
-    """Return how far an earlier process has come, if it has shipped to the same place."""
+def _index_path(directory: Path) -> Path:
+    return hold_path(directory, ARCHIVE_HOLD) / INDEX
+
+
+def last_progress(directory: Path) -> Progress | None:
+    """Return how far an earlier process has come, wherever it has shipped to."""
     try:
-        progress = msgspec.msgpack.decode(read_checked(_progress_path(directory)) or b"", type=Progress)
+        return msgspec.msgpack.decode(read_checked(_progress_path(directory)) or b"", type=Progress)
     except (DamageError, msgspec.DecodeError):
         return None
-    return progress if progress.place == place else None
+
+
+def saved_progress(directory: Path, place: Place) -> Progress | None:
+    """Return how far an earlier process has come, if it has shipped to the same place."""
+    progress = last_progress(directory)
+    return progress if progress and progress.place == place else None
+
+
+def pieces_in(storage: Storage, chain: str, *, start: int = 0) -> Iterator[PieceName]:
+    """Yield the pieces of a chain that begin at a position or later, in any order."""
+    listing = storage.names(f"{chain}/{LOG}", f"{start:020d}")
+    return filter(None, (parse_piece_name(listed.name) for listed in listing))
+
+
+def is_in_log(name: PieceName, log: LocalLog) -> bool:
+    """Return whether a piece was made from this log."""
+    own = next(log.pieces(name.start, min(name.end, log.mark().position)), None)
+    return own is not None and name_piece(own, name.clocks) == name
 
 
 def give_up_chain(directory: Path) -> None:
@@ -85,7 +128,7 @@ def give_up_chain(directory: Path) -> None:
 class Shipper:
     """The chain of one node. Methods raise StorageAwayError, and DamageError if the chain cannot go on.
 
-    One thread calls `ship`. Another one may read the attributes, and change the index.
+    One thread calls `ship`. Another one may read the attributes, and call the other methods.
     """
 
     def __init__(self, storage: Storage, directory: Path, place: Place, *, retention_s: int) -> None:
@@ -93,8 +136,14 @@ class Shipper:
         self.storage = storage
         self.directory = directory
         self._log = LocalLog(directory, hold_path(directory, ARCHIVE_HOLD))
-        self._index_lock = threading.Lock()
+        self._claims = Claims(directory)
+        self._index_lock, self._ship_lock = threading.Lock(), threading.Lock()
+        self._tried: deque[PieceName] = deque(maxlen=CHECKED_PIECES_MAX)
         self.index = Index(retention_s)
+        self.was_index_missing = False
+        """If so, the next base is due, and the earlier ones may be gone."""
+        self.unnamed_chunks: set[str] = set()
+        """Those that this process has stored for a base that is not complete yet."""
         self.state_noted = StateNoted(-1, Clocks(0, 0))
         """The last state note that was shipped."""
         self._flush_stamps: dict[int, bytes] | None = None
@@ -107,48 +156,97 @@ class Shipper:
 
     def _begin(self, place: Place) -> Progress:
         give_up_chain(self.directory)
-        chain = f"{place.cluster}/{place.node}/{secrets.token_hex(8)}"
+        chain = self._claims.next_chain(f"{place.cluster}/{place.node}")
         self.storage.begin_chain(chain)
         self.storage.put(f"{chain}/{INDEX}", layout.pack(self.index))
         # Segments are only kept from here on, when the storage has answered once.
         make_directory(hold_path(self.directory, ARCHIVE_HOLD) / "log")
+        self._save_index(self.index)
+        self._claims.add(chain, None)
         position = self._log.mark().position
-        return self._save(Progress(place, chain, self._log.salt, position, self._log.segment_before(position)))
+        segment = self._log.segment_before(position)
+        return self._save(Progress(place, chain, self._log.salt, position, segment, is_claimed=True))
 
     def _resume(self, saved: Progress) -> Progress:
-        name = f"{saved.chain}/{INDEX}"
-        stored = layout.unpack(name, self.storage.get(name), Index)
-        self.index = replace(stored, retention_s=self.index.retention_s)
+        if saved.is_claimed:
+            kept = layout.unpack(INDEX, read_checked(_index_path(self.directory)) or b"", _SavedIndex)
+        else:
+            name = f"{saved.chain}/{INDEX}"
+            kept = _SavedIndex(layout.unpack(name, self.storage.get(name), Index))
         if saved.salt != self._log.salt or not self._is_of_this_log(saved):
             raise DamageError("the node has another log than the one that was shipped")
-        return saved
+        self.was_index_missing = kept.was_missing
+        self._save_index(replace(kept.index, retention_s=self.index.retention_s))
+        return self._save(replace(saved, is_claimed=True))
 
     def _is_of_this_log(self, saved: Progress) -> bool:
         """Rule 2. The last process may have stored a piece, and been killed before it had saved that."""
         synced = self._log.mark().position
         if saved.position > synced or self._log.segment_before(saved.position) not in {0, saved.segment}:
             return False
-        for listed in self.storage.objects(f"{saved.chain}/{LOG}", after=f"{saved.position:020d}"):
-            if (name := parse_piece_name(listed.name)) is not None:
-                own = next(self._log.pieces(name.start, min(name.end, synced)), None)
-                if own is None or name_piece(own, name.clocks) != name:
-                    return False
-        return True
+        return all(is_in_log(name, self._log) for name in pieces_in(self.storage, saved.chain, start=saved.position))
 
     def _save(self, progress: Progress) -> Progress:
         write_atomic(_progress_path(self.directory), msgspec.msgpack.encode(progress))
         return progress
 
+    def _save_index(self, index: Index) -> None:
+        write_atomic(_index_path(self.directory), msgspec.msgpack.encode(_SavedIndex(index, self.was_index_missing)))
+        self.index = index
+
     def ship(self, on_stored: Callable[[], None] = lambda: None) -> None:
         """Store all that is synced now."""
-        for piece in self._log.pieces(self.progress.position, self._log.mark().position):
-            clocks, state_noted = self._read_notes(piece)
-            self.storage.put(f"{self.chain}/{LOG}/{name_piece(piece, clocks)}", layout.pack(piece))
-            further = {"position": piece.end, "segment": piece.segment, "clocks": clocks}
-            self.progress = self._save(replace(self.progress, **further, has_base=bool(self.index.bases)))
-            self.state_noted = state_noted
-            self._log.release_below(piece.segment)
-            on_stored()
+        with self._ship_lock:
+            for piece in self._log.pieces(self.progress.position, self._log.mark().position):
+                self._ship_piece(piece)
+                on_stored()
+
+    def _ship_piece(self, piece: Piece) -> None:
+        clocks, state_noted = self._read_notes(piece)
+        name = name_piece(piece, clocks)
+        self._claims.add(self.chain, name)
+        self._tried.append(name)
+        self.storage.put(f"{self.chain}/{LOG}/{name}", layout.pack(piece))
+        has_base = any(base.clocks.stamp < clocks.stamp for base in self.index.bases)
+        further = {"position": piece.end, "segment": piece.segment, "clocks": clocks}
+        self.progress = self._save(replace(self.progress, **further, has_base=has_base))
+        self.state_noted = state_noted
+        self._log.release_below(piece.segment)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Ship nothing meanwhile."""
+        with self._ship_lock:
+            yield
+
+    def check(self) -> None:
+        """Look for a second writer, and replace a stored index that is missing, damaged or outdated."""
+        self._check_pieces()
+        name = f"{self.chain}/{INDEX}"
+        with self._index_lock:
+            try:
+                if self.storage.get(name) == layout.pack(self.index):
+                    return
+            except MissingError:
+                self.was_index_missing = True
+                self._save_index(self.index)
+                self.storage.begin_chain(self.chain)
+            except DamageError:
+                pass
+            self.storage.put(name, layout.pack(self.index))
+
+    def _check_pieces(self) -> None:
+        """Two snapshots of one directory that start at the same time both pass for the original."""
+        if not self._tried:
+            return
+        listed = set(islice(pieces_in(self.storage, self.chain, start=self._tried[0].start), 2 * CHECKED_PIECES_MAX))
+        tried = self._tried.copy()
+        # An earlier process of this node may have stored other pieces at the first position.
+        if any(name.start > tried[0].start for name in listed.difference(tried)):
+            with self._ship_lock:
+                self._claims.drop_all()
+                give_up_chain(self.directory)
+            raise SecondWriterError("a copy of this directory writes to the same chain of the archive")
 
     def _read_notes(self, piece: Piece) -> tuple[Clocks, StateNoted]:
         """Check the records, add their standings and flushes to the index, and return the last notes of both kinds."""
@@ -192,7 +290,18 @@ class Shipper:
         with self._index_lock:
             index = change(self.index)
             self.storage.put(f"{self.chain}/{INDEX}", layout.pack(index))
-            self.index = index
+            self._save_index(index)
+
+    def trust_bases(self) -> None:
+        """Note that the bases which were lost with the index are no longer in it."""
+        with self._index_lock:
+            self.was_index_missing = False
+            self._save_index(self.index)
+
+    def shorten_index(self, change: Callable[[Index], Index]) -> None:
+        """Change only the copy of the index. `check` stores it, which a full storage may refuse until it has room."""
+        with self._index_lock:
+            self._save_index(change(self.index))
 
 
 def _deciding(state: NodeState) -> object:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 from abc import ABC, abstractmethod
@@ -17,6 +18,10 @@ from respkv.storage.files import free_disk_bytes, make_directory, replace_file
 
 class StorageAwayError(RespkvError):
     """The storage does not answer, or refuses. The text has no credentials."""
+
+
+class StorageFullError(StorageAwayError):
+    """The storage says that it has no room for an object."""
 
 
 class MissingError(DamageError):
@@ -47,6 +52,14 @@ class Storage(ABC):
         """Raises DamageError if the object is missing, damaged or foreign."""
         return unseal(name, self._get(name))
 
+    def get_newest(self, name: str) -> bytes:
+        """Like `get`, for an object that is no longer replaced. An earlier version from a cache has another size."""
+        folder, _, own = name.rpartition("/")
+        data = self._get(name)
+        if (own, len(data)) not in {listed[:2] for listed in self.objects(folder)}:
+            raise StorageAwayError("the storage returns an object that differs from its listing")
+        return unseal(name, data)
+
     @abstractmethod
     def _put(self, name: str, data: bytes) -> None: ...
 
@@ -72,6 +85,9 @@ class Storage(ABC):
     def delete(self, names: Sequence[str]) -> None:
         """Delete objects, if they exist."""
 
+    def make_root(self) -> None:  # noqa: B027 - a bucket has no folders
+        """Make the top folder, unless it exists."""
+
     def begin_chain(self, chain: str) -> None:  # noqa: B027 - a bucket has no folders
         """Make the folders of a chain."""
 
@@ -82,8 +98,8 @@ class Storage(ABC):
 class Folder(Storage):
     """A folder on this machine, or one that is mounted from another.
 
-    Only `begin_chain` makes folders, and only on the mount of the last chain. So a mount that has gone is not replaced
-    by the disk below it.
+    Only `make_root` and `begin_chain` make folders, and only on the mount of the last chain. So a mount that has gone
+    is not replaced by the disk below it.
     """
 
     def __init__(
@@ -106,7 +122,9 @@ class Folder(Storage):
         except FileNotFoundError as error:
             raise StorageAwayError(f"{Path(error.filename).parent} does not exist") from None
         except (OSError, RespkvError) as error:
-            raise StorageAwayError(f"cannot use {self._root}: {getattr(error, 'strerror', None) or error}") from None
+            is_full = getattr(error.__cause__ or error, "errno", None) in {errno.ENOSPC, errno.EDQUOT}
+            kind = StorageFullError if is_full else StorageAwayError
+            raise kind(f"cannot use {self._root}: {getattr(error, 'strerror', None) or error}") from None
 
     def _check_root(self) -> None:
         if not self._root.is_dir():
@@ -135,7 +153,7 @@ class Folder(Storage):
             if not is_full or (self._root / name).exists():
                 replace_file(self._root / name, data)
                 return
-        raise StorageAwayError(f"the disk of {self._root} is nearly full")
+        raise StorageFullError(f"the disk of {self._root} is nearly full")
 
     def _get(self, name: str) -> bytes:
         with self._explained(), suppress(FileNotFoundError):
@@ -149,6 +167,8 @@ class Folder(Storage):
         self._check_root()
         with self._explained(), suppress(FileNotFoundError), os.scandir(self._root / folder) as entries:
             yield from (each for each in entries if not each.name.startswith(".") and not each.name.endswith(".tmp"))
+            return
+        self._check_mount()
 
     def names(self, folder: str, after: str = "") -> Iterator[Listed]:
         with self._explained():
@@ -168,12 +188,17 @@ class Folder(Storage):
             for name in names:
                 (self._root / name).unlink(missing_ok=True)
 
-    def begin_chain(self, chain: str) -> None:
-        path = self._root / chain
+    def make_root(self) -> None:
         self._check_mount()
         with self._explained():
+            make_directory(self._root)
+
+    def begin_chain(self, chain: str) -> None:
+        path = self._root / chain
+        self.make_root()
+        with self._explained():
             # One by one, so that other users of the machine may read none of them.
-            for folder in (self._root, path.parents[1], path.parent, path, path / LOG, path / BASE):
+            for folder in (path.parents[1], path.parent, path, path / LOG, path / BASE):
                 make_directory(folder)
             self._remember_mount()
 

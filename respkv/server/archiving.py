@@ -28,7 +28,10 @@ from respkv.errors import ConfigurationError
 from respkv.node.turns import THREAD_ENDED
 from respkv.server.children import command_of
 from respkv.server.sockets import Sockets
-from respkv.storage.holds import ARCHIVE_BASE_HOLD, ARCHIVE_HOLD, ARCHIVE_MOUNT, held_bytes, hold_path
+from respkv.storage.directory import state_path
+from respkv.storage.files import read_checked, write_atomic
+from respkv.storage.holds import ARCHIVE_BASE_HOLD, ARCHIVE_CLAIMS, ARCHIVE_HOLD, ARCHIVE_MOUNT, held_bytes, hold_path
+from respkv.storage.small_files import COPIED_NAME
 
 LOOK_S: Final = 0.5
 PAUSE_S: Final = 1.0
@@ -45,6 +48,15 @@ def check_libraries(settings: Settings) -> None:
         raise ConfigurationError("an archive-url in S3 needs the library obstore, which the extra `s3` installs")
 
 
+def _note_copy(directory: Path) -> None:
+    """Let a copied directory forget its claims: the archive belongs to the original, which may still run.
+
+    Call this before the node's first turn, in which the node may note that it trusts the copy.
+    """
+    if read_checked(state_path(directory, COPIED_NAME)):
+        write_atomic(directory / ARCHIVE_CLAIMS, b"")
+
+
 class ArchiveProcess:
     """Keeps one child running while the node belongs to a cluster."""
 
@@ -57,6 +69,7 @@ class ArchiveProcess:
         self._room_bytes = room_bytes
         self._child: subprocess.Popen[bytes] | None = None
         self._channel: socket.socket | None = None
+        _note_copy(self._directory)
 
     async def run(self) -> None:
         """Run until the node stops. Call `close` afterwards."""
@@ -98,6 +111,13 @@ class ArchiveProcess:
     def _report(self, report: Report) -> None:
         self._sockets.post((THREAD_ENDED, partial(self._sockets.node.context.archiving.on_report, report)))
 
+    def _answer(self, report: Report, channel: socket.socket) -> None:
+        archiving = self._sockets.node.context.archiving
+        archiving.on_report(report)
+        if report.asks:
+            with suppress(OSError):
+                channel.send(b"%d" % archiving.may_write(), socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+
     async def _run_child(self, cluster: str) -> str:
         """Return why it has ended, unless that is no problem."""
         with tempfile.TemporaryFile() as errors:
@@ -137,7 +157,8 @@ class ArchiveProcess:
                 await trio.lowlevel.wait_readable(channel)
                 if not (line := channel.recv(LINE_BYTES_MAX)):
                     break
-                self._report(msgspec.json.decode(line, type=Report))
+                report = msgspec.json.decode(line, type=Report)
+                self._sockets.post((THREAD_ENDED, partial(self._answer, report, channel)))
         scope.cancel()
 
     async def _wait_for_reason(self, cluster: str) -> str:

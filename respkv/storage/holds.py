@@ -32,6 +32,8 @@ ARCHIVE_HOLD: Final = "archive"
 ARCHIVE_BASE_HOLD: Final = "archive-base"
 ARCHIVE_MOUNT: Final = "archive-mount"
 """A file beside the holds, which names the mount that has the folder of the archive."""
+ARCHIVE_CLAIMS: Final = "archive-claims"
+"""A file in the data directory, which says what this directory has written to archives. It is empty in a copy."""
 TRIES_MAX: Final = 20
 _LINKS: Final = (f"log/*{SEGMENT_SUFFIX}", "tables/*.sst")
 

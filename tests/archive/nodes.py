@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import time
+
 import msgspec
 
 from respkv.archive.bases import add_base
+from respkv.archive.retention import NodeClocks, Retention
 from respkv.archive.shipping import Place, Shipper
 from respkv.archive.storage import Folder
 from respkv.cli.archived import Archived
@@ -30,6 +33,7 @@ class Disk:
     def __init__(self, folder, number, state):
         self.id, self.directory, self.state = f"{number:x}" * 40, folder / f"n{number}", state
         self.storage = Folder(folder / "archive")
+        self.place = Place("url", CLUSTER, self.id)
         self.wall_ahead_ms = self.clock_ahead_ms = 0
         (self.directory / "log").mkdir(parents=True)
         Tables(self.directory / "tables").close()
@@ -59,7 +63,10 @@ class Disk:
         self.note(at, (LOG_WRITES, msgspec.msgpack.encode([b"%d" % at, record])), is_synced=is_synced)
 
     def connect(self):
-        self.shipper = Shipper(self.storage, self.directory, Place("url", CLUSTER, self.id), retention_s=RETENTION_S)
+        self.shipper = Shipper(self.storage, self.directory, self.place, retention_s=RETENTION_S)
+
+    def retention(self, clocks=lambda: NodeClocks(time.monotonic(), time.time_ns() / 1e9), *, seconds=RETENTION_S):
+        return Retention(self.storage, self.place, retention_s=seconds, clocks=clocks)
 
     def add_base(self, at):
         def wait_for_state(_):

@@ -11,7 +11,6 @@ import pytest
 from respkv.archive import layout, local_log
 from respkv.archive.bases import is_base_due
 from respkv.archive.layout import Base, Index
-from respkv.archive.retention import delete_old
 from respkv.archive.shipping import give_up_chain
 from respkv.archive.storage import Folder, StorageAwayError
 from respkv.archive.urls import open_storage
@@ -105,7 +104,7 @@ def test_retention_keeps_the_base_of_its_first_second_and_deletes_chains_that_ha
     age([*ended.objects("index"), *ended.objects("*/*"), *running.objects("index")], 2 * RETENTION_S)
     for each in (own, running):
         each.ship(50)
-    delete_old(own.shipper, is_base_begun=False)
+    own.retention().delete_old(own.shipper)
     assert [base.clocks.wall_ms for base in own.shipper.index.bases][:2] == [25, 35]
     assert {path.name for path in own.objects("base/*")} == set().union(*map(Base.chunks, own.shipper.index.bases))
     assert (ended.objects("**/*"), len(running.shipper.index.bases)) == ([], 1)
@@ -127,7 +126,7 @@ def test_retention_deletes_a_chain_without_an_index_but_not_that_of_a_later_rele
                 patch.setattr(layout, "FORMAT", layout.FORMAT + 1)
                 each.shipper.change_index(lambda index: index)
     age([*old.objects("index"), *old.objects("*/*")], 2 * RETENTION_S)
-    delete_old(own.shipper, is_base_begun=False)
+    own.retention().delete_old(own.shipper)
     assert [bool(each.objects("*/*")) for each in (old, young)] == [harm == "later", True]
 
 
@@ -137,7 +136,7 @@ def test_retention_also_bounds_a_chain_that_gets_no_base(disk):
     for at in (20, 30):
         age(disk.objects("log/*"), 2 * RETENTION_S)
         disk.ship(at)
-    delete_old(disk.shipper, is_base_begun=True)
+    disk.retention().delete_old(disk.shipper)
     assert len(disk.objects("log/*")) == 1
 
 

@@ -1,0 +1,83 @@
+"""Remembers in a data directory how far it has written each chain, so that it recognizes the pieces of another one.
+
+Rule 1: A piece is claimed before it is stored. So no crash leaves an own piece that looks foreign.
+Rule 2: The file outlives the hold and a change of `archive-url`. A start empties it if the directory is a copy.
+"""
+
+from __future__ import annotations
+
+import secrets
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from respkv.archive.layout import PieceName
+from respkv.errors import DamageError
+from respkv.storage.files import read_checked, write_atomic
+from respkv.storage.holds import ARCHIVE_CLAIMS
+
+CHAINS_MAX: Final = 1000
+"""The oldest claims are dropped. Their chains have long been deleted, unless a node begins one every few minutes."""
+
+
+class Claim(NamedTuple):
+    """How far a chain reaches. Claims sort by that."""
+
+    end: int = 0
+    start: int = 0
+    """Where the last piece begins."""
+    piece: str = ""
+    """Its name, if that is known."""
+
+
+def claim_on(name: PieceName) -> Claim:
+    return Claim(name.end, name.start, str(name))
+
+
+class _Saved(msgspec.Struct):
+    chains: dict[str, Claim] = {}
+    next_chain: str = ""
+
+
+class Claims:
+    """The claims of one directory. Methods raise StorageError."""
+
+    def __init__(self, directory: Path) -> None:
+        self._path = directory / ARCHIVE_CLAIMS
+        self._saved = _Saved()
+        self.is_copy = False
+        """Whether the directory has claimed nothing since it was copied. A damaged file counts as that, too."""
+        try:
+            if (content := read_checked(self._path)) is not None:
+                self._saved = msgspec.json.decode(content, type=_Saved)
+        except (DamageError, msgspec.DecodeError):
+            self.is_copy = True
+
+    def of(self, chain: str) -> Claim:
+        return self._saved.chains.get(chain, Claim())
+
+    def next_chain(self, folder: str) -> str:
+        """Return the name for a new chain. It stays the same until it is claimed, so failed tries leave only one."""
+        if not self._saved.next_chain.startswith(f"{folder}/"):
+            self._saved.next_chain = f"{folder}/{secrets.token_hex(8)}"
+            self.add_all({})
+        return self._saved.next_chain
+
+    def add(self, chain: str, name: PieceName | None) -> None:
+        """Claim a chain up to a piece, or one that has none yet."""
+        self.add_all({chain: claim_on(name) if name else Claim()})
+
+    def add_all(self, claims: dict[str, Claim]) -> None:
+        saved = self._saved
+        for chain, claim in claims.items():
+            saved.chains[chain] = max(claim, saved.chains.pop(chain, claim))
+        saved.chains = dict(list(saved.chains.items())[-CHAINS_MAX:])
+        if saved.next_chain in claims:
+            saved.next_chain = ""
+        write_atomic(self._path, msgspec.json.encode(saved))
+
+    def drop_all(self) -> None:
+        """Treat the directory as a copy."""
+        self._saved = _Saved()
+        write_atomic(self._path, b"")

@@ -1,0 +1,116 @@
+"""Finds out whether a directory is the one that has written the chains of its node. It stores no object.
+
+A restored snapshot of a volume looks like the original. But the archive has pieces that it has never claimed.
+
+Rule 1: A listing may lack objects. It has to show the chain and the piece that the directory has written last, if they
+exist, and an index with a later base counts like a later piece.
+Rule 2: A copy takes over only after the other directory has written nothing for `SILENCE_S`.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from respkv.archive import layout
+from respkv.archive.claims import Claim, Claims, claim_on
+from respkv.archive.layout import ID, INDEX, LOG, Index
+from respkv.archive.local_log import LocalLog
+from respkv.archive.shipping import Place, Progress, give_up_chain, is_in_log, last_progress, pieces_in, saved_progress
+from respkv.archive.storage import Storage, StorageAwayError
+from respkv.engine.archiving import Role
+from respkv.errors import DamageError
+from respkv.storage.holds import ARCHIVE_HOLD, hold_path
+
+SILENCE_S: Final = 10.0
+"""A running node stores a piece every three seconds."""
+
+
+class Ownership:
+    """Compares the chains of one node with the claims of its directory. Methods raise StorageAwayError."""
+
+    def __init__(self, storage: Storage, directory: Path, place: Place) -> None:
+        self.storage = storage
+        self._directory = directory
+        self._place = place
+        self._folder = f"{place.cluster}/{place.node}"
+        self._foreign: dict[str, Claim] = {}
+        """How far each chain reaches that another directory has written to."""
+        self._grown_at = 0.0
+        self._is_silent = self._has_grown = False
+
+    def look(self, now: float) -> Role:
+        """Call it again and again to learn whether the other directory still writes. `now` is monotonic."""
+        claims, chains = Claims(self._directory), self._chains()
+        progress = last_progress(self._directory)
+        if progress and not progress.is_claimed and progress.chain in chains and not claims.is_copy:
+            claims.add_all(self._claims_of_earlier_release(progress, chains))
+        found = dict(self._foreign)
+        for chain in chains:
+            known = found.get(chain) or claims.of(chain)
+            if (reach := self._reach(chain, known)).end > known.end:
+                found[chain] = reach
+        if found != self._foreign:
+            self._foreign, self._grown_at, self._has_grown = found, now, bool(self._foreign)
+        self._is_silent = now >= self._grown_at + SILENCE_S
+        if found:
+            return Role.RIVAL if self._has_grown and not self._is_silent else Role.COPY
+        return Role.ORIGINAL if chains else Role.NEW
+
+    def take_over(self) -> bool:
+        """Claim what the last look has found. Returns False if rule 2 forbids that yet."""
+        if not self._is_silent:
+            return False
+        progress = last_progress(self._directory)
+        if progress and self._foreign.get(progress.chain, Claim()).end > progress.position:
+            give_up_chain(self._directory)
+        Claims(self._directory).add_all(self._foreign)
+        self._foreign = {}
+        return True
+
+    def _chains(self) -> list[str]:
+        progress = saved_progress(self._directory, self._place)
+        if progress is None:
+            self.storage.make_root()
+        chains = [f"{self._folder}/{name}" for name in self.storage.folders(self._folder) if ID.fullmatch(name)]
+        if progress and progress.chain not in chains:
+            self._check_missing(f"{progress.chain}/{INDEX}")
+        return chains
+
+    def _reach(self, chain: str, known: Claim) -> Claim:
+        """Return how far a chain reaches, if that is further than what is known."""
+        reach, is_listed = known, False
+        for claim in map(claim_on, pieces_in(self.storage, chain, start=known.start)):
+            reach, is_listed = max(reach, claim), is_listed or claim == known
+        if reach.end > known.end:
+            return reach
+        if known.piece and not is_listed:
+            self._check_missing(f"{chain}/{LOG}/{known.piece}")
+        return max([known, *(Claim(base.position, known.start) for base in self._index_of(chain).bases)])
+
+    def _check_missing(self, name: str) -> None:
+        with suppress(DamageError):
+            self.storage.get(name)
+            raise StorageAwayError("the listing of the archive lacks an object that exists")
+
+    def _index_of(self, chain: str) -> Index:
+        with suppress(DamageError):
+            return layout.unpack(INDEX, self.storage.get(f"{chain}/{INDEX}"), Index)
+        return Index(0)
+
+    def _claims_of_earlier_release(self, progress: Progress, chains: list[str]) -> dict[str, Claim]:
+        """Release 0.6.0 keeps no claims. Its directory has written its present chain, and those that began earlier."""
+        own = Claim(progress.position, progress.position)
+        with suppress(DamageError):
+            log = LocalLog(self._directory, hold_path(self._directory, ARCHIVE_HOLD))
+            for name in pieces_in(self.storage, progress.chain, start=progress.position):
+                if name.start == progress.position and is_in_log(name, log):
+                    own = max(own, claim_on(name))
+        earlier = [
+            chain
+            for chain in chains
+            if chain != progress.chain
+            and all(each.clocks.stamp <= progress.clocks.stamp for each in self._index_of(chain).standings[:1])
+        ]
+        return {chain: self._reach(chain, Claim()) for chain in earlier} | {progress.chain: own}
