@@ -113,7 +113,9 @@ def tail_of(chains: Iterable[Chain], moment: Clocks, notes_of: NotesOf) -> Tail:
 
 def _tail_of(chain: Chain, run: Run, moment: Clocks, notes_of: NotesOf) -> Tail:
     first = bisect_right(run.stamps, moment.stamp)
-    if len(run) - first > TAIL_PIECES_MAX:
+    # A run that begins behind the moment with a base has all the writes of the gap before it.
+    is_new = not first and any(span.run is run and span.base.clocks.stamp > moment.stamp for span in chain.spans)
+    if is_new or len(run) - first > TAIL_PIECES_MAX:
         return Tail.LATER_WRITES
     # The steps of one node's wall clock are added up, because it may differ from the others, or be set back.
     elapsed_ms, wall_ms = 0, moment.wall_ms

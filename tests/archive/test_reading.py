@@ -169,6 +169,17 @@ def test_latest_is_refused_with_both_times_if_too_few_nodes_have_shipped_later_w
     assert (code, "3 keys saved" in said) == (1, True)
 
 
+def test_latest_is_refused_while_a_new_chain_has_later_writes_but_no_moment_yet(disk, tmp_path):
+    play([disk], [100, 200])
+    disk.write(300)
+    give_up_chain(disk.directory)
+    disk.connect()
+    disk.add_base(400)
+    assert moment_of(tmp_path, None) is None
+    disk.ship(500)
+    assert keys_at(tmp_path, None) == [100, 200, 300]
+
+
 def test_verify_fails_for_one_node_of_three(three, tmp_path, capsys):
     play(three, [100, 200])
     for each in three[1:]:
