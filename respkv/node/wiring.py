@@ -584,6 +584,7 @@ class Wiring:
             statistics=self.statistics,
             waking=self._waking,
             indexing=self.indexing,
+            announce=self.topology.recompute,
         )
 
     def _connect(self) -> None:

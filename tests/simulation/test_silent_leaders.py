@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import sys
+
+import pytest
 
 from tests.simulation.scene import Scene, both_ways
 
@@ -44,3 +47,32 @@ def test_another_replica_leads_while_the_disk_of_the_leader_is_full() -> None:
             scene.world.primaries(key.encode())[leader].me
         }
         assert [scene.ask(index, f"INCR {key}")[0] for index in range(3)] == counts
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize("consistency", ["linearizable", "available"])
+def test_all_nodes_change_the_leader_at_once_when_its_disk_is_full_or_has_room_again(consistency: str) -> None:
+    """Each node used to follow the news up to a second after it had got it by gossip.
+
+    Meanwhile two replicas passed commands to each other. A linearizable database refused these commands, and an
+    available one ran them on two leaders.
+    """
+    scene = Scene(nodes=3, directives={"db2-consistency": consistency})
+    for index in range(3):
+        # A node updates its routes once a second from the last change of a link. These moments must differ.
+        scene.world.network.reset(scene.process(index), scene.process((index + 1) % 3))
+        scene.run(0.3)
+    scene.wait_for_rest()
+    home = scene.node(0).store.layout.first(2)
+    first, counts = scene.world.primaries_of(home)[0], itertools.count(1)
+    for free_bytes in (1000, 1 << 40):
+        first.press(free_bytes=free_bytes)
+        disputed_count = 0
+        for step in range(120):
+            scene.run(0.02)
+            leaders = {node.coordinator.table.first_live[home] for _, node in scene.world.nodes()}
+            disputed_count += len(leaders) > 1
+            if free_bytes > 1000 or leaders != {first.me}:
+                assert scene.ask(step % 3, "SELECT 2", "INCR n") == [b"OK", next(counts)]
+        assert disputed_count <= 1
+        assert (leaders == {first.me}) == (free_bytes > 1000)

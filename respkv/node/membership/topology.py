@@ -2,9 +2,9 @@
 
 Rule 1: A node is asked for data only while the link to it is open and it is not DOWN.
 Rule 2: When this changes, the routes are updated before the next request is coordinated.
-Rule 3: A node that learns that another one stops, or begins or ends to abstain from leading, tells all others before it
-sends commands to the new leaders. Otherwise a new leader could pass the first commands of a pipeline back to the former
-one, and run later ones before them.
+Rule 3: A node that learns that a node stops, or begins or ends to refuse writes or to abstain from leading, tells all
+others before it sends commands to the new leaders. Otherwise a new leader could pass the first commands of a pipeline
+back to the former one, and run later ones before them.
 """
 
 from __future__ import annotations
@@ -89,8 +89,8 @@ class Topology:
         self._rule: tuple[object, ...] = ()
         """The settings from which the present quorums follow."""
         self._quorums: QuorumRule
-        self._stopping: frozenset[NodeId] = frozenset()
-        """The live nodes that have published that they stop."""
+        self._refusing: frozenset[tuple[NodeId, object]] = frozenset()
+        """The live nodes that have published that they stop or refuse writes, each with its reason."""
         self._rebuilding: frozenset[NodeId] = frozenset()
         """The live nodes that have published that they lack data."""
         self._abstaining: frozenset[tuple[NodeId, int]] = frozenset()
@@ -138,7 +138,7 @@ class Topology:
         self._takeovers.look(now)
 
     def on_gossip(self, peer: NodeId, sequence: int, body: bytes) -> None:
-        """Handle a message of gossip. If a node stops, rebuilds or is back, that applies to the next command."""
+        """Handle a message of gossip. If it changes who can lead or be read, that applies to the next command."""
         self._post_gossip(self._membership.receive(peer, body, self._turn.now))
         revision = self._membership.revision()
         if revision == self._revision:
@@ -146,7 +146,7 @@ class Topology:
         self._revision = revision
         usable = self._live.usable()
         if (
-            self._stopping != self._stopping_among(usable)
+            self._refusing != self._refusing_among(usable)
             or self._abstaining != self._abstaining_among(usable)
             or self._rebuilding != self._rebuilding_among(usable)
         ):
@@ -161,14 +161,9 @@ class Topology:
         membership.publish(published.REFUSES, published.STOPPING)
         self.recompute()
 
-    def _stopping_among(self, nodes: frozenset[NodeId]) -> frozenset[NodeId]:
-        return frozenset(
-            [
-                node
-                for node in nodes
-                if self._membership.application_value(node, published.REFUSES) == published.STOPPING
-            ]
-        )
+    def _refusing_among(self, nodes: frozenset[NodeId]) -> frozenset[tuple[NodeId, object]]:
+        value = self._membership.application_value
+        return frozenset([(node, value(node, published.REFUSES)) for node in nodes if value(node, published.REFUSES)])
 
     def _rebuilding_among(self, nodes: frozenset[NodeId]) -> frozenset[NodeId]:
         return frozenset([node for node in nodes if self._membership.application_value(node, published.REBUILDING)])
@@ -324,10 +319,11 @@ class Topology:
         cluster, coordinator = self._cluster, self._coordinator
         usable = self._live.usable()
         assert all(node == cluster.me or node in self._live.links for node in usable)  # Rule 1.
-        stopping = self._stopping_among(usable)
+        refusing = self._refusing_among(usable)
         abstaining = self._abstaining_among(usable)
-        news = (stopping - self._stopping) | usable.intersection([node for node, _ in abstaining ^ self._abstaining])
-        self._stopping, self._abstaining = stopping, abstaining
+        changed = [*(refusing ^ self._refusing), *(abstaining ^ self._abstaining)]
+        news = usable.intersection([node for node, _ in changed])
+        self._refusing, self._abstaining = refusing, abstaining
         self._rebuilding = self._rebuilding_among(usable)
         self.survey.see(cluster.ring.members_in(cluster.region), self._live.near())
         view, set_aside = self._view(usable), self._set_aside(usable)

@@ -6,6 +6,7 @@ turns that answered clients is divided equally among the commands of that second
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from respkv import formats
@@ -47,7 +48,9 @@ class Cron:
         statistics: NodeStatistics,
         waking: Waking,
         indexing: Indexing,
+        announce: Callable[[], None],
     ) -> None:
+        """`announce` applies what was published to the routes, and tells all nodes."""
         coordinator = local.coordinator
         self._me = coordinator.me
         self._deadlines = coordinator.deadlines
@@ -63,6 +66,7 @@ class Cron:
         self._background = local.background
         self._waking = waking
         self._indexing = indexing
+        self._announce = announce
         self._coordinator = coordinator
         self._size = SizeEstimate(coordinator.store)
         self._warned_timeout_ms = 0
@@ -94,8 +98,18 @@ class Cron:
         publish(published.HINTS, published.encode_hints({owner: len(rows) for owner, rows in hints.rows.items()}))
         if self._coordinator.table.has_regions:
             publish(published.LAGS, published.encode_lags(self._coordinator.relay.lags()))
-        if self._membership.application_value(self._me, published.REFUSES) != published.STOPPING:
-            publish(published.REFUSES, self._replica.writes_disabled)
+        self._publish_refusal()
+
+    def _publish_refusal(self) -> None:
+        """Tell all nodes if this one has begun or ended to refuse writes, because that changes the leaders.
+
+        A disk that hardly keeps up changes this many times a second. Leaders must not change as often.
+        """
+        before, reason = self._membership.application_value(self._me, published.REFUSES), self._replica.writes_disabled
+        if before != published.STOPPING:
+            self._membership.publish(published.REFUSES, reason)
+            if reason != (before or ""):
+                self._announce()
 
     def _publish_sizes(self) -> None:
         store = self._store
