@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from tests.processes.mixed_load import PATIENT, MixedLoad
-from tests.upgrades.releases import FORMAT_2, FORMAT_3, FORMAT_4
+from tests.upgrades.releases import FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_7
 from tools.cluster.harness import running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -94,3 +94,23 @@ def test_a_cluster_has_databases_once_its_last_node_is_upgraded(tmp_path, releas
         last = cluster[2]
         assert (last.ask("KEYS", "*"), last.ask("LRANGE", "k", 0, -1)) == ([b"k"], [b"1", b"2", b"3"])
         assert last.client(db=1).lrange("k", 0, -1) == [b"one"]
+
+
+def test_the_last_release_is_upgraded_under_load_and_a_node_can_go_back(tmp_path, release):
+    earlier = [*release(FORMAT_7), "server"]
+    with running_cluster(tmp_path, count=3, directives=PATIENT, start=False) as cluster:
+        first, second, third = cluster.nodes
+        present = first.entry
+        for node in cluster.nodes:
+            node.entry = earlier
+        cluster.start()
+        with MixedLoad(cluster, pause_s=0.01) as load:
+            load.wait_more(50)
+            steps = [(first, present), (second, present), (first, earlier), (third, present), (first, present)]
+            restarts = [
+                load.restart(node, lambda node=node: node.signal(signal.SIGTERM), entry=entry) for node, entry in steps
+            ]
+        failed = [entry for entry in load.entries if not entry.is_acknowledged]
+        assert [entry for entry in failed if not any(restart.has_closed(entry) for restart in restarts)] == []
+        load.check_ledger(may_be_done=lambda _: False)
+        assert not any("old copy or snapshot" in node.log() for node in cluster.nodes)
