@@ -41,7 +41,11 @@
 `redis_databases` finds the databases of a source, and checks those of the cluster
 `redis_source`   reads the keys of one server, each with its expiry
 `redis_libraries` reads the functions of a source, and keeps those of the cluster equal
-`redis_indexes`  does the same for the definitions of search indexes
+`redis_sizes`    estimates what reading a key costs that server, and whether it has room for the reply
+`redis_pieces`   reads large lists and strings with short replies
+`redis_streams`  does the same for streams
+`redis_indexes`  reads the definitions of search indexes, and creates them
+`index_extras`   names the aliases, synonyms and other parts of search that no definition carries
 `index_words`    rebuilds such a definition from FT.INFO
 `redis_target`   writes keys and functions into the cluster
 `large_keys`     writes a key in pieces

@@ -33,6 +33,14 @@ ReplaceOption = Annotated[
     bool,
     typer.Option("--replace", help="With --follow: use databases that hold keys, and delete those the source lacks."),
 ]
+ReplaceAllOption = Annotated[
+    bool,
+    typer.Option(
+        "--replace-all",
+        help="Like --replace, and also empty the databases that are empty in the source, "
+        "and delete the functions and indexes that it lacks.",
+    ),
+]
 
 
 def run_import(
@@ -53,6 +61,7 @@ def run_import(
     into: IntoOption = None,
     follow: FollowOption = False,
     replace: ReplaceOption = False,
+    replace_all: ReplaceAllOption = False,
 ) -> int:
     """Copy the keys of a running Redis or Valkey, with their expiry, and its functions and indexes into the cluster.
 
@@ -79,10 +88,19 @@ def run_import(
     selection = Selection(*(text.encode("utf-8", "surrogateescape") for text in (match or "*", prefix)))
     if follow:
         _refuse_same_cluster(origin, cluster, advice="--follow needs another server as its source")
-        plan = Plan(selection, source.options.get("db"), into, replace, has_definitions=not match, advice=advice)
+        plan = Plan(
+            selection,
+            source.options.get("db"),
+            into,
+            may_replace=replace or replace_all,
+            may_replace_all=replace_all,
+            has_definitions=not match,
+            advice=advice,
+        )
         return run_following(origin, cluster, plan)
-    if replace:
-        raise RefusedError("--replace belongs to --follow. Without that, an import replaces keys and deletes none")
+    if replace or replace_all:
+        option = "--replace" if replace else "--replace-all"
+        raise RefusedError(f"{option} belongs to --follow. Without that, an import replaces keys and deletes none")
     return _copy_once(origin, cluster, selection, match=match, into=into, advice=advice)
 
 

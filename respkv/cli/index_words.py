@@ -2,10 +2,14 @@
 
 Rule: Options that respkv lacks stay in the words. The cluster then refuses the index by their name, instead of creating
 one that finds other documents.
+
+Redis shows a flag of a field only if it is set. Valkey shows each flag with 0 or 1, spells some of them differently,
+nests the facts of vectors, and has the options for text beside the definition.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
@@ -34,12 +38,29 @@ _OF_VECTORS: Final = {
 }
 _WITH_VALUES: Final = (b"WEIGHT", b"SEPARATOR", b"PHONETIC", b"M")
 """The other words in upper case are flags."""
+_SWITCHES: Final = (b"0", b"1", 0, 1)
+_VALKEY_NAMES: Final = {
+    b"NO_STEM": b"NOSTEM",
+    b"WITH_SUFFIX_TRIE": b"WITHSUFFIXTRIE",
+    b"dimensions": b"dim",
+    b"m": b"M",
+    b"name": b"algorithm",
+}
+_VALKEY_PUNCTUATION: Final = frozenset(b",.<>{}[]\"':;!@#$%^&*()-+=~/\\|?")
+_VALKEY_STEM_SIZE: Final = 4
+"""The defaults of PUNCTUATION and MINSTEMSIZE, which respkv lacks."""
+
+
+class _UnsupportedError(Exception):
+    """The index has an option that FT.CREATE of respkv does not even know by name."""
 
 
 def words_in(reply: Any, *, prefix: bytes = b"") -> tuple[bytes, ...]:
     """Return the words behind the name, for keys that get a further prefix. Raises ValueError."""
     try:
         return tuple(map(_word, _words_of_index(_by_name(reply), prefix)))
+    except _UnsupportedError as error:
+        raise ValueError(f"respkv has no {error}, so the index would find other documents") from None
     except KeyError as error:
         raise ValueError(f"FT.INFO does not tell its {error.args[0].decode()}") from None
     except (TypeError, ValueError, AttributeError):
@@ -56,13 +77,16 @@ def _by_name(pairs: list[Any]) -> dict[bytes, Any]:
 
 def _words_of_index(info: dict[bytes, Any], prefix: bytes) -> Iterator[bytes | int]:
     definition = _by_name(info[b"index_definition"])
+    if b"index_options" in info:
+        definition.setdefault(b"default_score", b"0")  # Redis leaves out a score of 0.
     prefixes = [prefix + each for each in definition[b"prefixes"] or [b""]]
     yield from [b"ON", definition[b"key_type"], b"PREFIX", len(prefixes), *prefixes]
     for name, (option, unset) in _OF_INDEX.items():
-        if definition.get(name, unset) != unset:
+        if definition.get(name, unset) not in {unset, b""}:
             yield from (option, definition[name])
     yield from info.get(b"index_options", ())
-    if (stop_words := info.get(b"stopwords_list")) is not None:
+    yield from _text_options_of_valkey(info)
+    if (stop_words := info.get(b"stopwords_list", info.get(b"stop_words"))) is not None:
         yield b"STOPWORDS"
         yield len(stop_words)
         yield from stop_words
@@ -71,15 +95,36 @@ def _words_of_index(info: dict[bytes, Any], prefix: bytes) -> Iterator[bytes | i
         yield from _words_of_field(attribute)
 
 
-def _words_of_field(attribute: list[Any]) -> Iterator[bytes | int]:
+def _text_options_of_valkey(info: dict[bytes, Any]) -> Iterator[bytes]:
+    if set(info.get(b"punctuation", _VALKEY_PUNCTUATION)) != _VALKEY_PUNCTUATION:
+        raise _UnsupportedError("PUNCTUATION")
+    if int(info.get(b"min_stem_size", _VALKEY_STEM_SIZE)) != _VALKEY_STEM_SIZE:
+        raise _UnsupportedError("MINSTEMSIZE")
+    if not int(info.get(b"with_offsets", 1)):
+        yield b"NOOFFSETS"
+    if (language := info.get(b"language", b"english")).lower() != b"english":
+        yield from (b"LANGUAGE", language)
+
+
+def _facts_and_flags(words: list[Any]) -> tuple[dict[bytes, Any], list[bytes]]:
     facts: dict[bytes, Any] = {}
     flags: list[bytes] = []
-    rest = iter(attribute)
-    for word in rest:
-        if word.isupper() and word not in _WITH_VALUES:
-            flags.append(word)
+    rest = deque(words)
+    while rest:
+        word = rest.popleft()
+        name = _VALKEY_NAMES.get(word, word)
+        if name.isupper() and name not in _WITH_VALUES:
+            is_set = int(rest.popleft()) if rest and rest[0] in _SWITCHES else True
+            flags += [name] if is_set else []
+        elif rest and isinstance(rest[0], list) and name in {b"index", b"algorithm"}:
+            facts |= _facts_and_flags(rest.popleft())[0]
         else:
-            facts[word] = next(rest, None)
+            facts[name] = rest.popleft() if rest else None
+    return facts, flags
+
+
+def _words_of_field(attribute: list[Any]) -> Iterator[bytes | int]:
+    facts, flags = _facts_and_flags(attribute)
     yield facts[b"identifier"]
     if facts[b"attribute"] != facts[b"identifier"]:
         yield from (b"AS", facts[b"attribute"])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Annotated, Final
 
 import typer
@@ -36,7 +36,13 @@ def find_databases(nodes: Iterable[RedisNode]) -> dict[int, int] | None:
     return dict(sorted(counts.items()))
 
 
-def _databases_of(node: RedisNode) -> dict[int, int] | None:
+def databases_with_keys(cluster: RedisNode) -> list[int] | None:
+    """Return what `find_databases` does for one node, without a warning that would repeat."""
+    counts = _databases_of(cluster, warn=lambda _: None)
+    return None if counts is None else [number for number, count in counts.items() if count]
+
+
+def _databases_of(node: RedisNode, *, warn: Callable[[str], None] = complain) -> dict[int, int] | None:
     fields = node.info()
     if fields and "respkv_version" not in fields:
         return counts_in(fields)
@@ -50,7 +56,7 @@ def _databases_of(node: RedisNode) -> dict[int, int] | None:
             return None
         if isinstance(selected, Exception):
             if "respkv_version" in fields and number < DATABASES:
-                _check_hidden(node, counts_in(fields), selectable_count=number)
+                _check_hidden(node, counts_in(fields), selectable_count=number, warn=warn)
             return counts
         if isinstance(count, Exception) and str(count).startswith(REPEATED):
             raise RefusedError(f"database {number} cannot be read: {node.address} answered: {count}")
@@ -64,12 +70,14 @@ def counts_in(info: dict[str, str], field: str = "keys") -> dict[int, int]:
     return {int(number): int(text.partition(f"{field}=")[2].partition(",")[0]) for number, text in lines.items()}
 
 
-def _check_hidden(node: RedisNode, listed: dict[int, int], *, selectable_count: int) -> None:
+def _check_hidden(
+    node: RedisNode, listed: dict[int, int], *, selectable_count: int, warn: Callable[[str], None]
+) -> None:
     """Refuse a node that holds keys which its `databases` hides. If it holds none, other nodes still may."""
     limit = f"the configuration of {node.address} says `databases {selectable_count}`"
     if hidden := [number for number, count in listed.items() if number >= selectable_count and count]:
         raise RefusedError(f"database {hidden[0]} has keys, but {limit}. Remove that line, or use another node")
-    complain(f"warning: {limit}, so keys that clients of other nodes keep in further databases are left out")
+    warn(f"warning: {limit}, so keys that clients of other nodes keep in further databases are left out")
 
 
 def find_linearizable(cluster: RedisNode) -> set[int] | None:

@@ -5,11 +5,13 @@ Rule: An index that cannot be copied is named, and stops nothing else. No key de
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
+from functools import cache
 from typing import Any, Final
 
 from respkv import formats
 from respkv.cli.connection import pairs_of, refusal_of
+from respkv.cli.index_extras import Extras, is_redis
 from respkv.cli.index_words import are_equivalent, words_in
 from respkv.cli.redis_node import RedisNode, is_unknown
 from respkv.cli.tally import Tally
@@ -17,6 +19,9 @@ from respkv.databases import DATABASES
 from respkv.datatypes.rdb.files import Index
 
 _RIGHTS: Final = "The user needs +ft._list +ft.info"
+
+Place = tuple[int, bytes]
+"""The database and the name of an index in the cluster."""
 
 
 def shown_index(name: bytes) -> bytes:
@@ -37,7 +42,7 @@ def find_indexes(node: RedisNode, tally: Tally) -> dict[int, list[bytes]]:
                 tally.fail_in_part(b"search indexes, if any", reason)
             break
         # Redis has indexes only in database 0, but lists them in all.
-        if names and not (number and "respkv_version" not in info and sorted(names) == found.get(0)):
+        if names and not (number and is_redis(info) and sorted(names) == found.get(0)):
             found[number] = sorted(names)
     return found
 
@@ -60,8 +65,9 @@ def read_indexes(node: RedisNode, names: Mapping[int, list[bytes]], tally: Tally
     indexes: list[Index] = []
     for number, listed in names.items():
         tally.enter(number)
-        replies = node.in_database(number).ask(*[[b"FT.INFO", name] for name in listed])
-        for name, reply in zip(listed, replies, strict=True):
+        database = node.in_database(number)
+        for name in listed:
+            (reply,) = database.ask([b"FT.INFO", name])
             if isinstance(reply, Exception):
                 tally.fail_in_part(shown_index(name), f"{node.address} answered: {refusal_of(reply)}")
                 continue
@@ -73,14 +79,18 @@ def read_indexes(node: RedisNode, names: Mapping[int, list[bytes]], tally: Tally
     return indexes
 
 
+def _read_back(cluster: RedisNode, name: bytes) -> Index | None:
+    """Return the index of this name in the selected database."""
+    return next(iter(read_indexes(cluster, {cluster.database: [name]}, Tally("read"), prefix=b"")), None)
+
+
 def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
     """Create an index in the selected database, in place of a different one. Return whether it is there."""
     creation = [b"FT.CREATE", index.name, *index.words]
     (reply,) = cluster.ask(creation)
     # The cluster has checked the words before it says this, so the index that is dropped will be replaced.
     if str(reply) == "Index already exists":
-        others = read_indexes(cluster, {cluster.database: [index.name]}, Tally("read"), prefix=b"")
-        if others and are_equivalent(others[0], index):
+        if (other := _read_back(cluster, index.name)) and are_equivalent(other, index):
             return True
         reply = cluster.ask([b"FT.DROPINDEX", index.name], creation, together=2)[1]
     if isinstance(reply, Exception):
@@ -89,12 +99,16 @@ def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
 
 
 class Indexes:
-    """The indexes that a source has had. Other indexes of the cluster are left alone."""
+    """The indexes that a source has had. Other indexes of the cluster are only dropped on request."""
 
     def __init__(self, cluster: RedisNode, *, prefix: bytes) -> None:
         self._cluster, self._prefix = cluster, prefix
-        self._written: dict[tuple[int, bytes], tuple[bytes, ...]] = {}
-        """The words, by the database of the cluster and the name."""
+        self._in_database = cache(cluster.in_database)
+        self._extras = Extras()
+        self._written: dict[Place, tuple[Index, Index | None]] = {}
+        """Each as the source showed it, and as the cluster showed it afterwards."""
+        self._listed: set[Place] | None = None
+        """All that the source had at the last copy, or None if it did not tell."""
 
     @property
     def count(self) -> int:
@@ -110,29 +124,40 @@ class Indexes:
         found = find_indexes(source, tally)
         targets = {number: number for number in found} if targets is None else targets
         names = {number: each for number, each in found.items() if number in targets}
+        listed = {(targets[number], self._prefix + name) for number, each in names.items() for name in each}
+        self._listed = listed if tally.failed_count == failed_count else None
         indexes = read_indexes(source, names, tally, prefix=self._prefix)
-        theirs = {(targets[index.database], index.name): index for index in indexes}
-        # An index that could not be read is not gone.
-        gone = sorted(self._written.keys() - theirs.keys()) if tally.failed_count == failed_count else []
-        if self._written:
-            ours = find_indexes(self._cluster, tally)
-            self._written = {place: each for place, each in self._written.items() if place[1] in ours.get(place[0], ())}
-        dropped = [place[1] for place in gone if place in self._written and self._drop(place, tally)]
-        return [*dropped, *self._write(theirs, tally)]
+        self._extras.name_lost(source, names, tally, shown=shown_index)
+        gone = [] if self._listed is None else sorted(self._written.keys() - listed)
+        dropped = [place[1] for place in gone if self.drop(place, tally)]
+        return [*dropped, *self._write({(targets[index.database], index.name): index for index in indexes}, tally)]
 
-    def _write(self, indexes: Mapping[tuple[int, bytes], Index], tally: Tally) -> Iterator[bytes]:
+    def surplus(self, databases: Container[int], tally: Tally) -> list[Place]:
+        """Return the indexes with the prefix that only the cluster had at the last copy, in some of its databases."""
+        if self._listed is None:
+            return []
+        ours = find_indexes(self._cluster, tally)
+        places = [(number, name) for number, names in ours.items() if number in databases for name in names]
+        return [place for place in places if place[1].startswith(self._prefix) and place not in self._listed]
+
+    def _write(self, indexes: Mapping[Place, Index], tally: Tally) -> Iterator[bytes]:
         for place, index in indexes.items():
             tally.enter(index.database)
-            is_new = self._written.get(place) != index.words
-            if is_new and write_index(self._cluster.in_database(place[0]), index, tally):
-                self._written[place] = index.words
+            cluster = self._in_database(place[0])
+            # A client of the cluster may have dropped or replaced it.
+            if self._written.get(place) == (index, _read_back(cluster, index.name)):
+                continue
+            if write_index(cluster, index, tally):
+                self._written[place] = index, _read_back(cluster, index.name)
                 yield index.name
         tally.enter(0)
 
-    def _drop(self, place: tuple[int, bytes], tally: Tally) -> bool:
-        (reply,) = self._cluster.in_database(place[0]).ask([b"FT.DROPINDEX", place[1]])
-        if isinstance(reply, Exception):
+    def drop(self, place: Place, tally: Tally) -> bool:
+        """Drop an index of the cluster, and return whether that has changed anything."""
+        cluster = self._in_database(place[0])
+        (reply,) = cluster.ask([b"FT.DROPINDEX", place[1]])
+        if isinstance(reply, Exception) and place[1] in cluster.demand(b"FT._LIST"):
             tally.fail(b"the deletion of " + shown_index(place[1]), f"the cluster answered: {refusal_of(reply)}")
-            return False
-        del self._written[place]
-        return True
+        else:
+            self._written.pop(place, None)
+        return not isinstance(reply, Exception)

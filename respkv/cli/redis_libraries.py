@@ -14,16 +14,19 @@ _NAME: Final = re.compile(rb"#!.*?\bname=[\"']?(\w+)", re.IGNORECASE)
 
 
 class Libraries:
-    """The libraries that a source has had. Other libraries of the cluster are left alone."""
+    """The libraries that a source has had. Other libraries of the cluster are only deleted on request."""
 
     def __init__(self, cluster: RedisNode) -> None:
         self._cluster = cluster
         self._names: set[bytes] = set()
+        self.surplus: list[bytes] = []
+        """The names of those that only the cluster had at the last copy."""
 
     def copy(self, nodes: list[RedisNode], tally: Tally) -> list[bytes]:
         """Load those that differ and delete those that are gone. Return the names of both."""
         failed_count, sources = tally.failed_count, libraries_of(nodes, tally)
-        if tally.failed_count > failed_count or not (sources or self._names):
+        self.surplus = []
+        if tally.failed_count > failed_count:
             return []
         theirs = {_name_of(source): source for source in sources}
         for name in {_name_of(source) for source in sources if theirs[_name_of(source)] != source}:
@@ -32,14 +35,15 @@ class Libraries:
         if tally.failed_count > failed_count:
             return []
         self._names = (self._names & ours.keys()) | theirs.keys()
+        self.surplus = sorted(ours.keys() - self._names)
         # Deletions come first, because a function may have moved to another library.
-        changed = [name for name in sorted(self._names - theirs.keys()) if self._delete(name, tally)]
+        changed = [name for name in sorted(self._names - theirs.keys()) if self.delete(name, tally)]
         writer = Writer(self._cluster, tally, is_expiry_absolute=False)
         return changed + [
             name for name, text in theirs.items() if ours.get(name) != text and writer.write_library(text)
         ]
 
-    def _delete(self, name: bytes, tally: Tally) -> bool:
+    def delete(self, name: bytes, tally: Tally) -> bool:
         (reply,) = self._cluster.ask([b"FUNCTION", b"DELETE", name])
         if isinstance(reply, Exception):
             tally.fail(b"the deletion of the function library " + name, f"the cluster answered: {refusal_of(reply)}")

@@ -1,10 +1,11 @@
 """Reads the keys of one server: a Redis, or a node of respkv.
 
-Values travel in batches, with DUMP. Large collections travel in pieces, because such long commands would hold up both
-sides. Only a list that changes meanwhile is read at once.
+Small values travel in batches, with DUMP, and large ones in pieces.
 
-Rule: A value and its expiry belong to the same moment. A lock that is taken between two commands would otherwise never
-expire.
+Rule 1: A value and its expiry belong to the same moment. A lock that is taken between two commands would otherwise
+never expire.
+Rule 2: The replies of one round trip to a Redis take about `REPLY_BYTES_MAX`. Redis counts them against `maxmemory`, so
+longer ones make it evict keys or refuse writes. What cannot be divided is only read if there is room for it.
 """
 
 from __future__ import annotations
@@ -17,12 +18,17 @@ from typing import Any, Final, NamedTuple
 import redis
 from redis.exceptions import AskError
 
+from respkv.cli import redis_streams
 from respkv.cli.connection import UnreachableError
-from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode, batched, is_unknown
+from respkv.cli.redis_node import Command, RedisNode, batched, is_unknown
+from respkv.cli.redis_pieces import Pace, list_by_index, list_by_overlap, string_pieces
+from respkv.cli.redis_sizes import Sizes
 from respkv.cli.tally import ONLY_NEWEST, Tally
 from respkv.config.quoting import printable
-from respkv.datatypes.dumps import rereading_for
+from respkv.datatypes.dumps import WITHOUT_PRODUCERS, rereading_for
 from respkv.datatypes.kinds.base import Kind, Pieces, Rereading
+from respkv.datatypes.kinds.streams import STREAM_KIND
+from respkv.datatypes.kinds.strings import STRING_KIND, dump_string
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb.encoding import sealed
 from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
@@ -30,17 +36,27 @@ from respkv.errors import ClientError, RespkvError
 from respkv.placement.slots import key_slot
 
 SCAN_COUNT: Final = 500
-UNKNOWN_BYTES: Final = 256 << 10
-"""The assumed size of a value if the server has no MEMORY USAGE."""
 PIECE_BYTES: Final = 1 << 20
 BATCH_BYTES_MAX: Final = 4 << 20
 """A batch ends when its values take this much memory. A collection that takes more travels in pieces."""
+REPLY_BYTES_MAX: Final = 256 << 10
+"""Both limits if the server is a Redis."""
+CHANGING_BYTES_MAX: Final = 4 << 20
+"""A string or a list whose pieces do not fit together is read at once, up to this size."""
+CHUNK_BYTES_MAX: Final = 16 << 20
+"""The longest reply to BF.SCANDUMP."""
+PASSES_MAX: Final = 3
+"""How often a large string or list is read that keeps changing."""
 READS_MAX: Final = 20
 """How often a key is read that gains or loses its expiry each time."""
 NO_EXPIRY, MISSING = -1, -2
 """What PTTL and similar commands return instead of a time."""
 _SCRIPT: Final = b"return {redis.call(ARGV[1], KEYS[1]), redis.call('DUMP', KEYS[1])}"
 _EXACT_IN_LUA: Final = range(MISSING, 1 << 53)
+_KEEPS_CHANGING: Final = (
+    "it changed whenever it was read in pieces, and reading it at once would harm the source. "
+    "Pause its writers, or use `import --follow`"
+)
 
 
 class LeftOutError(RespkvError):
@@ -71,14 +87,22 @@ class Large(NamedTuple):
 class KeyReader:
     """Reads the keys of a server, and notes those that it cannot read."""
 
-    def __init__(self, node: RedisNode, tally: Tally, *, expiry: bytes) -> None:
-        """`expiry` is PTTL, or PEXPIRETIME, which old servers lack."""
+    def __init__(self, node: RedisNode, tally: Tally, *, expiry: bytes, is_followed: bool = False) -> None:
+        """`expiry` is PTTL, or PEXPIRETIME, which old servers lack.
+
+        `is_followed` says that a key which changes while it is read will be read again. Its pieces need not fit then.
+        """
         self._node = node
         self._tally = tally
         self._expiry_verb = expiry
         self._runs_scripts = True
         (policies,) = node.ask([b"CONFIG", b"GET", b"conflict-resolution*"])
         self._keeps_siblings = isinstance(policies, list) and b"siblings" in b" ".join(policies).split()
+        self._is_respkv = bool(policies) if isinstance(policies, list) else "respkv_version" in node.info()
+        self._is_followed = is_followed
+        self._batch_bytes = BATCH_BYTES_MAX if self._is_respkv else min(BATCH_BYTES_MAX, REPLY_BYTES_MAX)
+        self._piece_bytes = min(PIECE_BYTES, self._batch_bytes)
+        self._sizes = Sizes(node, is_respkv=self._is_respkv, batch_bytes=self._batch_bytes)
 
     def read(self, match: str | None, slots: Container[int] | None) -> Iterator[list[Item | Large]]:
         """Yield the keys in batches that fit into memory: all, or those of some slots."""
@@ -87,31 +111,33 @@ class KeyReader:
 
     def read_keys(self, keys: list[bytes]) -> Iterator[list[Item | Large]]:
         """Yield those of some keys that exist, in batches that fit into memory."""
-        sizes: dict[bytes, int] = {}
-        for key, size in zip(keys, self._sizes_of(keys), strict=True):
-            if size > BATCH_BYTES_MAX and (large := self._large(key, size)) is not None:
-                yield [large]
-            elif size > BATCH_BYTES_MAX and (item := self._in_chunks(key)) is not None:
-                yield [item]
-            else:
-                sizes[key] = size
-        for batch in batched(sizes, sizes.__getitem__, BATCH_BYTES_MAX):
-            small = [key for key in batch if sizes[key] <= PIECE_BYTES]
-            items = self._dump_in_scripts(small) if self._runs_scripts else {}
-            others = self._between_expiries([key for key in batch if key not in items], b"DUMP")
-            yield self._readable([*filter(None, items.values()), *others])
-            if self._keeps_siblings:
-                self._note_siblings(batch)
+        sizes = dict(zip(keys, self._sizes.of(keys), strict=True))
+        for key in [key for key, size in sizes.items() if size > self._batch_bytes]:
+            try:
+                items = self._read_large(key, sizes.pop(key))
+            except AskError:
+                continue  # The key has moved on.
+            except LeftOutError as error:
+                self._tally.fail(key, str(error))
+                continue
+            yield items
+        for batch in batched(sizes, sizes.__getitem__, self._batch_bytes):
+            yield self._read_whole(batch, small=[key for key in batch if sizes[key] <= PIECE_BYTES])
 
     def read_in_pieces(self, key: bytes) -> Large | None:
         """Return a collection of any size, or None if the key is missing or has another type."""
-        return self._large(key, max(*self._sizes_of([key]), 1))
-
-    def _sizes_of(self, keys: list[bytes]) -> list[int]:
-        usages = self._node.ask(*[[b"MEMORY", b"USAGE", key] for key in keys])
-        return [UNKNOWN_BYTES if isinstance(usage, Exception) else usage or 0 for usage in usages]
+        return self._large(key, max(*self._sizes.of([key]), 1))
 
     # --- whole values
+
+    def _read_whole(self, keys: list[bytes], *, small: list[bytes]) -> list[Item | Large]:
+        """Only the `small` keys are read in scripts, which copy each value once more."""
+        items = self._dump_in_scripts(small) if self._runs_scripts else {}
+        others = self._between_expiries([key for key in keys if key not in items], b"DUMP")
+        found = self._readable([*filter(None, items.values()), *others])
+        if self._keeps_siblings:
+            self._note_siblings(keys)
+        return found
 
     def _dump_in_scripts(self, keys: list[bytes]) -> dict[bytes, Item | None]:
         """Read each key atomically.
@@ -185,14 +211,65 @@ class KeyReader:
         (name,) = self._node.ask([b"TYPE", key])
         return KINDS.visible.get(KINDS.named(name)) if isinstance(name, bytes) else None
 
-    def _in_chunks(self, key: bytes) -> Item | None:
-        """Read a large value with the commands of its type. If that fails, DUMP is tried, which also says why."""
-        kind = self._kind_of(key)
-        with suppress(AskError, LeftOutError, ClientError):
-            body = None if kind is None else kind.dump_in_chunks(key, self._need)
-            if body is not None and (expiry := self._last_expiry(key)) is not None:
-                return Item(key, expiry, sealed(body))
+    def _read_large(self, key: bytes, size: int) -> list[Item | Large]:
+        """Return a key that is too large for a batch, unless it is gone. Raises LeftOutError."""
+        if (large := self._large(key, size)) is not None:
+            return [large]
+        if (name := self._need(b"TYPE", key)) == b"none":
+            return []
+        kind = KINDS.visible.get(KINDS.named(name))
+        if kind is None:
+            raise LeftOutError(f"respkv cannot hold values of this type ({printable(name)})")
+        body = None
+        # If the commands of its type fail, DUMP is tried, which also says why.
+        with suppress(LeftOutError, ClientError):
+            body = self._in_chunks(key, size, kind)
+        if body is not None:
+            expiry = self._last_expiry(key)
+            return [] if expiry is None else [Item(key, expiry, sealed(body))]
+        if kind is STRING_KIND and not self._is_respkv and not self._may_read_changing(size):
+            raise LeftOutError(_KEEPS_CHANGING)
+        self._need_room(size)
+        return self._read_whole([key], small=[])
+
+    def _in_chunks(self, key: bytes, size: int, kind: Kind[Any, Any]) -> bytes | None:
+        """Return the payload of a value without its footer, or None if it has to be read with DUMP.
+
+        On respkv a string is one record, and only DUMP shows the late entries of a stream.
+        """
+        if kind is STRING_KIND and not self._is_respkv:
+            return self._string(key)
+        if kind is STREAM_KIND and not self._is_respkv:
+            self._need_room(redis_streams.summary_bytes(self._need, key))
+            body, has_producers = redis_streams.read_stream(self._need, key, self._pace(key, size, b"XLEN"))
+            if has_producers:
+                self._tally.fail_in_part(key, WITHOUT_PRODUCERS)
+            return body
+        self._need_room(min(size, CHUNK_BYTES_MAX))
+        return kind.dump_in_chunks(key, self._need)
+
+    def _string(self, key: bytes) -> bytes | None:
+        """Read a string until two passes agree. None means that it keeps changing."""
+        before = None
+        for _ in range(PASSES_MAX):
+            pieces = list(string_pieces(self._need, key, piece_bytes=self._piece_bytes))
+            if self._is_followed or pieces == before:
+                return dump_string(b"".join(pieces))
+            before = pieces
         return None
+
+    def _pace(self, key: bytes, size: int, measure: bytes) -> Pace:
+        length = self._need(measure, key)
+        self._need_room(size // length if length else 0)
+        looks_ahead = not self._is_respkv and measure in {b"LLEN", b"XLEN"}
+        return Pace(size_bytes=size, length=length, piece_bytes=self._piece_bytes, looks_ahead=looks_ahead)
+
+    def _need_room(self, reply_bytes: int) -> None:
+        if reason := self._sizes.why_too_large(reply_bytes):
+            raise LeftOutError(reason)
+
+    def _may_read_changing(self, size: int) -> bool:
+        return size <= CHANGING_BYTES_MAX and not self._sizes.why_too_large(size)
 
     def _large(self, key: bytes, size: int) -> Large | None:
         kind = self._kind_of(key)
@@ -202,12 +279,15 @@ class KeyReader:
 
     def _elements(self, key: bytes, size: int, pieces: Pieces[Any]) -> Iterator[tuple[bytes, ...]]:
         with suppress(AskError):  # The key has moved on, and `_last_expiry` will say that it is gone.
-            count = min(max(PIECE_BYTES * self._need(pieces.measure, key) // size, 1), COUNT_MAX)
             if pieces.scan == b"LRANGE":
-                yield from zip(self._list(key, count))
+                yield from zip(self._list_of_respkv(key, size) if self._is_respkv else self._list(key, size))
                 return
-            for words in _scan(self._need, [pieces.scan, key], b"COUNT", count):
+            pace = self._pace(key, size, pieces.measure)
+            cursor: bytes | int = 0
+            while cursor != b"0":
+                cursor, words = self._need(pieces.scan, key, cursor, b"COUNT", pace.count)
                 found = list(zip(*[iter(words)] * pieces.words_count, strict=True))
+                pace.note(count=len(found), size_bytes=sum(map(len, words)))
                 yield from self._with_expiries(key, found) if pieces.scan == b"HSCAN" and found else found
 
     def _with_expiries(self, key: bytes, pairs: list[tuple[bytes, ...]]) -> Iterator[tuple[bytes, ...]]:
@@ -234,16 +314,30 @@ class KeyReader:
             names = changed
         raise LeftOutError("the expiry of a field changed whenever it was read")
 
-    def _list(self, key: bytes, count: int) -> list[bytes]:
-        """Return a list as it was at one moment.
+    def _list(self, key: bytes, size: int) -> list[bytes]:
+        """Return at least the elements that stay in a list while it is read, in their order."""
+        if self._is_followed:
+            return list_by_index(self._need, key, self._pace(key, size, b"LLEN"))
+        before = None
+        for number in range(PASSES_MAX):
+            pace = self._pace(key, size, b"LLEN")
+            # Consumers may have popped the short first pieces before the next ones were read.
+            pace.hurry(8**number)
+            found = list_by_overlap(self._need, key, pace)
+            # Pieces of repeated elements fit in several places, so only a second pass can confirm them.
+            if found is not None and (found[1] or found == before):
+                return found[0]
+            before = found
+        if not self._may_read_changing(size):
+            raise LeftOutError(_KEEPS_CHANGING)
+        return list(self._need(b"LRANGE", key, 0, -1))
 
-        Pieces are read by index, so they only fit together if the list did not change.
-        """
+    def _list_of_respkv(self, key: bytes, size: int) -> list[bytes]:
+        """Return a list as it was at one moment, as a backup needs it. One that changes meanwhile is read at once."""
         try:
             with suppress(redis.RedisError), self._node.client.pipeline() as watcher:
                 watcher.watch(key)
-                starts = range(0, self._need(b"LLEN", key), count)
-                words = [word for start in starts for word in self._need(b"LRANGE", key, start, start + count - 1)]
+                words = list_by_index(self._need, key, self._pace(key, size, b"LLEN"))
                 # This raises WatchError if the list has changed.
                 watcher.execute()
                 return words
@@ -277,14 +371,10 @@ class KeyReader:
 def scan_names(node: RedisNode, pattern: bytes) -> Iterator[list[bytes]]:
     """Yield the names that match, as SCAN returns them."""
     options: Command = [] if pattern == b"*" else [b"MATCH", pattern]
-    return _scan(node.demand, [b"SCAN"], *options, b"COUNT", SCAN_COUNT)
-
-
-def _scan(run: Callable[..., Any], command: Command, *options: bytes | int) -> Iterator[list[bytes]]:
     cursor: bytes | int = 0
     while cursor != b"0":
-        cursor, words = run(*command, cursor, *options)
-        yield words
+        cursor, names = node.demand(b"SCAN", cursor, *options, b"COUNT", SCAN_COUNT)
+        yield names
 
 
 def _asking_expiries(key: bytes, names: list[bytes]) -> Command:

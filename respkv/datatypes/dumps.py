@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from respkv.datatypes.kinds.base import Kind, Rereading
 from respkv.datatypes.kinds.strings import dump_string
@@ -17,6 +17,10 @@ from respkv.datatypes.rdb.encoding import Reader, opened, sealed
 from respkv.datatypes.rdb.layouts import MODULE_VALUE, module_name, remembers_producers
 from respkv.errors import MalformedDumpError
 from respkv.resp.budget import Budget
+
+WITHOUT_PRODUCERS: Final = (
+    "what XADD IDMP remembers of its producers, because respkv has no such option. Entries and groups have arrived"
+)
 
 
 class Value(NamedTuple):
@@ -87,7 +91,4 @@ def why_incomplete(payload: bytes) -> str:
     except MalformedDumpError:
         # `restored` does not read so far.
         is_complete = False
-    reason = (
-        "what XADD IDMP remembers of its producers, because respkv has no such option. Entries and groups have arrived"
-    )
-    return "" if is_complete else reason
+    return "" if is_complete else WITHOUT_PRODUCERS

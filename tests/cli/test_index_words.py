@@ -60,6 +60,58 @@ def test_what_respkv_lacks_is_named(reply, named):
         parse_definition(b"i", words_in(reply))
 
 
+def of_valkey(*attributes, **more):
+    """Return a reply in the form that the manual of valkey-search describes."""
+    index = [*split("key_type HASH prefixes"), [], *split("default_score 1 score_field"), b""]
+    fields = [
+        [*split(f"identifier f{at} attribute f{at} user_indexed_memory :0"), *each]
+        for at, each in enumerate(attributes)
+    ]
+    rest = [word for name, value in more.items() for word in (name.encode(), value)]
+    return [b"index_name", b"i", b"index_definition", index, b"attributes", fields, *rest]
+
+
+def test_the_reply_of_valkey_keeps_its_meaning():
+    """Each flag counted as set, although it was followed by 0."""
+    space = split("capacity :1024 dimensions :2 distance_metric COSINE size 0 data_type FLOAT32 algorithm")
+    reply = of_valkey(
+        split("type TAG SEPARATOR , CASESENSITIVE 0 size 1 SORTABLE 0 UNF 0"),
+        split("type TAG SEPARATOR 0 CASESENSITIVE 1 size 1 SORTABLE 1 UNF 0"),
+        split("type TEXT WITH_SUFFIX_TRIE 0 NO_STEM 1 WEIGHT 1"),
+        split("type TEXT WITH_SUFFIX_TRIE 1 NO_STEM 0"),
+        split("type NUMERIC size 1"),
+        [*split("type VECTOR index"), [*space, split("name HNSW m :16 ef_construction :200 ef_runtime :10")]],
+        [*split("type VECTOR index"), [*space, split("name FLAT block_size :1024")]],
+        punctuation=b",.<>{}[]\"':;!@#$%^&*()-+=~/\\|?",
+        stop_words=[b"tea"],
+        with_offsets=b"1",
+        min_stem_size=4,
+        language=b"english",
+    )
+    words = words_in(reply)
+    assert b" ".join(words).decode() == (
+        "ON HASH PREFIX 1  STOPWORDS 1 tea SCHEMA f0 TAG SEPARATOR , f1 TAG SEPARATOR 0 CASESENSITIVE SORTABLE "
+        "f2 TEXT WEIGHT 1 NOSTEM f3 TEXT WITHSUFFIXTRIE f4 NUMERIC "
+        "f5 VECTOR HNSW 12 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE M 16 EF_CONSTRUCTION 200 EF_RUNTIME 10 "
+        "f6 VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE"
+    )
+    assert len(parse_definition(b"i", words).fields) == 7
+
+
+@pytest.mark.parametrize(
+    ("option", "named"),
+    [
+        ({"punctuation": b",."}, "PUNCTUATION"),
+        ({"min_stem_size": 6}, "MINSTEMSIZE"),
+        ({"with_offsets": b"0"}, "NOOFFSETS"),
+        ({"language": b"german"}, "german"),
+    ],
+)
+def test_options_of_valkey_that_respkv_lacks_are_named(option, named):
+    with pytest.raises((ClientError, ValueError), match=named):
+        parse_definition(b"i", words_in(of_valkey(split("type TEXT"), **option)))
+
+
 def test_the_reply_of_respkv_gives_the_same_index_and_no_other():
     client, indexes = World().connect(), []
     for number, text in enumerate(

@@ -147,6 +147,8 @@ def test_followed_indexes_are_created_replaced_and_dropped(source, target, monke
     assert (copy(), copy()) == ([b"shop", b"empty"], [])
     run(target, "FT.DROPINDEX shop")
     assert copy() == [b"shop"]
+    run(target, "FT.DROPINDEX shop", "FT.CREATE shop SCHEMA other TAG")
+    assert (copy(), indexes.surplus(range(16), tally), indexes.surplus([2], tally)) == ([b"shop"], [(0, b"own")], [])
     run(source, "FT.DROPINDEX shop", "FT.CREATE shop SCHEMA tag TEXT", "SELECT 2", "FT.DROPINDEX empty")
     assert (copy(), tally.failed_count) == ([b"empty", b"shop"], 0)
     assert b"TEXT" in run(target, "FT.INFO shop")[7][0]

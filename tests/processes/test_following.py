@@ -21,6 +21,7 @@ from respkv.placement.slots import key_slot
 from tests.cli.running import respkv
 from tests.support.certificates import Authority
 from tests.support.following import following
+from tests.support.full_source import assert_unharmed, change_large_keys, fill_with_large_keys, leave_room
 from tests.support.sample_data import LIBRARY, contents, fill
 from tests.support.stock import stock_server
 from tools.cluster.harness import HOST, Cluster, free_ports, wait_until
@@ -119,7 +120,6 @@ def test_all_changes_arrive_also_those_that_the_source_does_not_name(theirs: Ser
     theirs.run("INCRBY number 7", "SADD numbers 1 2", "ZADD zero -0 a 1e300 b", "XGROUP CREATE empty g $ MKSTREAM")
     theirs[0].set("", "", ex=1000)
     theirs[0].function_load(LIBRARY)
-    ours[0].function_load(LIBRARY.replace("mine", "own").replace("hello", "own"))
     with following(theirs.url, ours.port, setup=SMALL_PIECES) as process:
         process.wait_for("caught up")
         theirs.run("DEL list:5", "RENAME set:5 renamed", "PERSIST hash:5", "EXPIRE zset:5 1000", "MOVE string:5 3")
@@ -133,7 +133,90 @@ def test_all_changes_arrive_also_those_that_the_source_does_not_name(theirs: Ser
     assert "again" not in said
     assert ours.data(0, 3) == theirs.data(0, 3)
     assert groups_of(ours[0], "s") == [(b"g", b"2-1", [(b"2-1", b"d")])]
-    assert (ours.run("FCALL hello 0"), ours.run("FCALL own 0")) == (b"later", b"hi")
+    assert ours.run("FCALL hello 0") == b"later"
+
+
+def test_what_only_the_cluster_has_is_named_or_deleted(theirs: Server, ours: Server) -> None:
+    """The jobs of a trial stayed in a database that was empty in the source, and both sides were called equal."""
+    theirs.run("SET a 1")
+    ours[1].rpush("jobs", *range(50))
+    ours[0].function_load(LIBRARY)
+    ours[2].execute_command("FT.CREATE", "trial", "SCHEMA", "n", "NUMERIC")
+    with following(theirs.url, ours.port, "--replace") as process:
+        process.wait_for("library mine", "index trial in database 2", "database 1: the cluster has keys", "caught up")
+        ours[3].set("later", 1)
+        said = process.end(code=1).partition("the two sides are not equal")[2]
+    assert all(each in said for each in ("mine", "trial", "database 1", "database 3", "--replace-all"))
+    with following(theirs.url + "/0", ours.port, "--replace-all") as process:
+        process.wait_for("caught up")
+        assert "keeps its own function libraries: mine" in process.end()
+    assert (ours[1].llen("jobs"), ours[2].execute_command("FT._LIST")) == (50, [b"trial"])
+    with following(theirs.url, ours.port, "--replace-all") as process:
+        process.wait_for("deleted 1 keys in database 1", "caught up")
+        ours[4].set("later", 1)
+        process.end()
+    assert ours.data(*range(5)) == theirs.data(*range(5))
+    assert ours[0].function_list() == ours[2].execute_command("FT._LIST") == []
+
+
+def test_an_empty_source_is_not_equal_to_the_database_of_into(theirs: Server, ours: Server) -> None:
+    ours[5].mset({"own": 1, "old:trial": 1})
+    ours[6].set("old:other", 1)
+    for option, code in (("--replace", 1), ("--replace-all", 0)):
+        with following(theirs.url, ours.port, "--into", 5, "--prefix", "old:", option) as process:
+            process.wait_for("caught up")
+            process.end(code=code)
+    assert (ours[5].keys(), ours[6].keys()) == ([b"own"], [b"old:other"])
+
+
+@pytest.mark.parametrize("program", PROGRAMS[1:2])
+def test_a_nearly_full_source_evicts_nothing(theirs: Server, ours: Server) -> None:
+    """A list that was in use was read with one reply, for which Redis evicted other keys."""
+    source = theirs[0]
+    fill_with_large_keys(source)
+    leave_room(source)
+    with following(theirs.url, ours.port) as process:
+        with repeated(lambda number: change_large_keys(source, number)):
+            process.wait_for("caught up")
+        assert "FAILED" not in process.end()
+    assert_unharmed(source)
+    assert ours.data() == theirs.data()
+    assert groups_of(ours[0], "stream") == groups_of(source, "stream")
+
+
+def test_a_source_buffers_no_names_for_a_process_that_stalls(theirs: Server, ours: Server) -> None:
+    source, name = theirs[0], "n" * 50_000
+
+    def write_until_disconnected() -> None:
+        for _ in range(1000):
+            if not source.client_list("pubsub"):
+                return
+            source.pipeline(transaction=False).set(name, 1).delete(name).execute()
+        pytest.fail("the source still buffers names")
+
+    with following(theirs.url, ours.port) as process:
+        process.wait_for("caught up")
+        process.process.send_signal(signal.SIGTSTP)
+        wait_until("Ctrl-Z has disconnected it", lambda: not source.client_list("pubsub"))
+        source.set("a", 1)
+        wait_until("it has stopped", process.is_stopped)
+        process.process.send_signal(signal.SIGCONT)
+        process.wait_for("was lost", "caught up")
+        source.config_set("client-output-buffer-limit", "pubsub 1mb 0 0")
+        with process.frozen():
+            write_until_disconnected()
+        process.wait_for("comparing all keys again", "caught up")
+        process.end()
+    assert ours.data() == theirs.data()
+
+
+def test_a_listener_that_falls_behind_disconnects(theirs: Server, ours: Server) -> None:
+    with following(theirs.url, ours.port, setup="changes.LAG_BYTES_MAX, changes.LAG_S_MAX = 5000, 0") as process:
+        process.wait_for("caught up")
+        theirs[0].set("n" * 6000, 1)
+        process.wait_for("faster than they could be read", "caught up")
+        process.end()
+    assert ours.data() == theirs.data()
 
 
 def test_all_keys_are_compared_again_when_names_are_missing(theirs: Server, ours: Server) -> None:
@@ -144,7 +227,11 @@ def test_all_keys_are_compared_again_when_names_are_missing(theirs: Server, ours
         for server, lines, reason in [
             (theirs, ["SWAPDB 0 1"], "has run SWAPDB"),
             (theirs, ["SWAPDB 0 1", "CONFIG RESETSTAT"], "has run SWAPDB"),
-            (theirs, ["CLIENT KILL TYPE normal", "DEL a", "SET b new"], f"{theirs.port} was lost"),
+            (
+                theirs,
+                ["CLIENT KILL TYPE pubsub", "CLIENT KILL TYPE normal", "DEL a", "SET b new"],
+                f"{theirs.port} was lost",
+            ),
             (ours, ["CLIENT KILL TYPE normal", "SET foreign 1", "SET b foreign"], f"{ours.port} was lost"),
             (ours, ["FLUSHALL"], "any key may have changed"),
             (theirs, ["FLUSHDB", "SET d 4"], "any key may have changed"),
@@ -185,6 +272,7 @@ def test_keys_and_fields_that_expire_are_no_writers(theirs: Server, ours: Server
         process.wait_for("caught up")
         theirs.run("SET uncollected 1 PX 1")
         second.end()
+        ours[1].delete("lasting", "uncollected")
         theirs.run("DEBUG SET-ACTIVE-EXPIRE 1")
         with theirs[0].pipeline() as pipeline:
             for number in range(1, 60):
@@ -248,7 +336,7 @@ def test_a_user_with_tls_is_told_which_right_is_missing(
             assert f"+{right}" in capsys.readouterr().err
         theirs.run(user)
         with following(url, ours.port, *options) as process:
-            process.wait_for("caught up")
+            process.wait_for("give the user +subscribe", "caught up")
             theirs.run("SET a 2")
             process.end()
         with following(url, ours.port, *options, "--replace") as process:

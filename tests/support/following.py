@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
@@ -42,6 +43,9 @@ class Following:
             yield
         finally:
             self.process.send_signal(signal.SIGCONT)
+
+    def is_stopped(self) -> bool:
+        return os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WNOHANG) is not None
 
     def end(self, number: int | None = signal.SIGINT, *, code: int = 0) -> str:
         """Send a signal, check the exit code, and return all output."""

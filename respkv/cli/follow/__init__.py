@@ -6,6 +6,7 @@ to deal with those that wait, however many keys there are.
 
 `run`       reacts to signals and outages, shows the progress, and decides when both sides are equal
 `follower`  decides which keys are copied or compared next, and when all have to be compared again
+`rest`      copies functions and indexes, and finds what only the cluster has
 `mirror`    copies and compares the keys of one database
 `equality`  decides whether two values are equal
 `source`    keeps up with the masters of the source, and finds the one that has a key

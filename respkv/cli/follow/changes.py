@@ -2,6 +2,8 @@
 
 Rule 1: A name leaves the backlog before its key is read. A change during the reading then adds it again.
 Rule 2: Whenever names may be missing, the backlog has a gap, and all keys have to be compared.
+Rule 3: A source buffers the names that were not read yet, and counts them against `maxmemory`. A listener that cannot
+keep up closes its connection instead.
 """
 
 from __future__ import annotations
@@ -13,7 +15,6 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from itertools import islice, takewhile
 from typing import Any, Final
 
@@ -28,6 +29,9 @@ NAME_BYTES_MAX: Final = 64 << 20
 PING_INTERVAL_S: Final = 0.02
 SILENCE_S_MAX: Final = 20.0
 """A connection on which nothing arrives for so long is lost."""
+LAG_BYTES_MAX: Final = 2 << 20
+LAG_S_MAX: Final = 0.25
+"""A source's connection is closed if the reply to a PING is behind the names by both of these."""
 _NOT_NOW: Final = ("LOADING", "MASTERDOWN", "CLUSTERDOWN", *REPEATED)
 
 
@@ -101,21 +105,36 @@ class Listener:
 
     It uses RESP3, which needs no right to subscribe. The thread sends PING all the time. The reply comes after the
     names of all earlier changes, and its absence shows a connection that was lost silently.
+
+    Redis limits the output buffers of subscribers, and not those of other clients. So the listener of a source
+    subscribes if the user may. That protects the source when this process or its network stalls.
     """
 
     def __init__(
-        self, address: Address, backlog: Backlog, *, prefix: bytes, chosen: Callable[[list[bytes]], Iterable[bytes]]
+        self,
+        address: Address,
+        backlog: Backlog,
+        *,
+        prefix: bytes,
+        chosen: Callable[[list[bytes]], Iterable[bytes]],
+        is_source: bool,
     ) -> None:
         """The server only names keys with `prefix`. `chosen` makes the names for the backlog out of these."""
         self._address, self._backlog, self._chosen = address, backlog, chosen
         self._heard_until = -math.inf
+        self._is_source = is_source
+        self._asked_at, self._lag_bytes = 0.0, 0
+        self.has_lagged = False
+        """Whether the connection was closed because the names arrived too fast."""
+        self.is_limited = False
+        """Whether the server limits what it buffers for this connection."""
         self._ended = threading.Event()
         self._connection = connect(address, timeout_s=SILENCE_S_MAX).connection_pool.make_connection()
         with explained(address):
             self._connection.connect()
             # redis-py only passes these messages to its own cache.
             self._socket: socket.socket = self._connection._sock  # noqa: SLF001
-            self._replies = ReplyStream(partial(self._socket.recv, 1 << 16))
+            self._replies = ReplyStream(self._receive)
             for command in ([b"HELLO", b"3"], [b"CLIENT", b"TRACKING", b"ON", b"BCAST", b"PREFIX", prefix], [b"PING"]):
                 if isinstance(reply := self._ask(command), Exception):
                     self._connection.disconnect()
@@ -125,6 +144,8 @@ class Listener:
                         f"{address} does not name the keys that change: {refusal_of(reply).rstrip('.')}. "
                         "--follow needs Redis 6 or later, and a user with +hello +ping +client|tracking"
                     )
+            if is_source:
+                self.is_limited = not isinstance(self._ask([b"SUBSCRIBE", b"__redis__:invalidate"]), Exception)
         threading.Thread(target=self._listen, daemon=True).start()
 
     @property
@@ -132,7 +153,10 @@ class Listener:
         return self._ended.is_set()
 
     def close(self) -> None:
+        """Make the server drop the connection now, even if the thread does not run again."""
         self._ended.set()
+        with suppress(OSError):
+            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 
     def wait_until_heard(self, moment: float) -> None:
         """Wait until the backlog has the changes that the server had made at a moment."""
@@ -151,8 +175,17 @@ class Listener:
             self._ended.set()
             self._connection.disconnect()
 
+    def _receive(self) -> bytes:
+        data = self._socket.recv(1 << 18)
+        self._lag_bytes += len(data)
+        if self._is_source and self._lag_bytes > LAG_BYTES_MAX and time.monotonic() > self._asked_at + LAG_S_MAX:
+            self.has_lagged = True
+            raise ConnectionAbortedError("names of keys arrive faster than they can be read")
+        return data
+
     def _ask(self, command: list[bytes]) -> Any:
         """Return the reply to a command, and note the names that arrive before it."""
+        self._asked_at, self._lag_bytes = time.monotonic(), 0
         self._socket.sendall(bulks(command))
         while True:
             reply = self._replies.read()

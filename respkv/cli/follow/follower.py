@@ -44,10 +44,17 @@ class Plan:
     """The one in the URL."""
     into: int | None
     may_replace: bool
+    may_replace_all: bool
+    """Whether whole databases, libraries and indexes are deleted that only the cluster has."""
     has_definitions: bool
     """Whether functions and search indexes are copied."""
     advice: str
     """How to copy one database into another."""
+
+    @property
+    def is_whole_server(self) -> bool:
+        """Whether all databases are followed, and keep their numbers."""
+        return self.database is None and self.into is None
 
 
 class Follower:
@@ -112,7 +119,9 @@ class Follower:
         if self._listener is None or self._listener.is_lost:
             address, selection = self._cluster.address, self._plan.selection
             prefix = selection.prefix + selection.start
-            self._listener = Listener(address, self._unchecked, prefix=prefix, chosen=selection.of_cluster)
+            self._listener = Listener(
+                address, self._unchecked, prefix=prefix, chosen=selection.of_cluster, is_source=False
+            )
             if not is_first:
                 self._unchecked.note_gap(f"the connection to {address} was lost")
         if is_first:
@@ -185,7 +194,7 @@ class Follower:
 
     def targets(self) -> dict[int, int] | None:
         """Return the database of the cluster for each that is followed, or None if all keep their numbers."""
-        if self._plan.database is None and self._plan.into is None:
+        if self._plan.is_whole_server:
             return None
         return {number: mirror.target.database for number, mirror in self.mirrors.items()}
 

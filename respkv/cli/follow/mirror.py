@@ -62,7 +62,9 @@ class Mirror:
         self.database, self.target = database, target
         self._source, self._selection = source, selection
         self._unread, self._unwritten = _Failures(), _Failures()
-        self._reader_of = lru_cache(READERS_MAX)(partial(KeyReader, tally=self._unread, expiry=b"PTTL"))
+        self._reader_of = lru_cache(READERS_MAX)(
+            partial(KeyReader, tally=self._unread, expiry=b"PTTL", is_followed=True)
+        )
         self._writer = Writer(target, self._unwritten, is_expiry_absolute=False)
         self.failed: dict[bytes, str] = {}
         """The keys whose last copy has failed, with the reason."""

@@ -7,6 +7,7 @@ found no difference for a while, and the numbers of keys agree.
 from __future__ import annotations
 
 import math
+import os
 import signal
 import sys
 import time
@@ -16,9 +17,8 @@ from typing import Final, TypeVar
 
 from respkv.cli.connection import UnreachableError
 from respkv.cli.follow.follower import Follower, Plan
+from respkv.cli.follow.rest import Rest
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, complain, progress_bar, say
-from respkv.cli.redis_indexes import Indexes, shown_index
-from respkv.cli.redis_libraries import Libraries
 from respkv.cli.redis_node import RedisNode
 from respkv.cli.tally import Tally, show_keys
 from respkv.cli.units import show_duration
@@ -36,6 +36,10 @@ OUTAGE_S_MAX: Final = 30.0
 """How long a server is waited for after the signal. Before it, there is no limit."""
 RECOUNTS: Final = 3
 NOT_EQUAL: Final = "the two sides are not known to be equal"
+UNLIMITED: Final = (
+    "warning: if this process or its network stalls, the source buffers the names of changed keys without a limit. "
+    "To prevent that, give the user +subscribe &__redis__:invalidate"
+)
 
 T = TypeVar("T")
 
@@ -44,9 +48,13 @@ def run_following(origin: RedisNode, cluster: RedisNode, plan: Plan) -> int:
     """Follow until SIGINT or SIGTERM, and return the exit code."""
     with closing(Follower(origin, cluster, plan, tell=say)) as follower:
         follower.look()
-        run = _Run(follower, _Definitions(follower, cluster, plan))
+        run = _Run(follower, Rest(follower, cluster, plan))
         try:
-            with _signals(run.on_signal), progress_bar("following") as show:
+            with (
+                _signals(run.on_signal, signal.SIGINT, signal.SIGTERM),
+                _signals(run.on_suspension, signal.SIGTSTP),
+                progress_bar("following") as show,
+            ):
                 return run.run(show)
         except KeyboardInterrupt:
             complain(f"given up: {NOT_EQUAL}. To go on, run again with --replace")
@@ -57,8 +65,7 @@ def run_following(origin: RedisNode, cluster: RedisNode, plan: Plan) -> int:
 
 
 @contextmanager
-def _signals(handler: Callable[[int], None]) -> Iterator[None]:
-    numbers = (signal.SIGINT, signal.SIGTERM)
+def _signals(handler: Callable[[int], None], *numbers: int) -> Iterator[None]:
     before = [signal.signal(number, lambda received, _: handler(received)) for number in numbers]
     try:
         yield
@@ -80,27 +87,13 @@ class _Every:
         return True
 
 
-class _Definitions:
-    """Libraries of functions and search indexes. No server names their changes, so they are read again."""
-
-    def __init__(self, follower: Follower, cluster: RedisNode, plan: Plan) -> None:
-        self._follower, self._are_copied = follower, plan.has_definitions
-        self._libraries, self._indexes = Libraries(cluster), Indexes(cluster, prefix=plan.selection.prefix)
-
-    def copy(self, tally: Tally) -> list[bytes]:
-        """Return those that were not equal."""
-        if not self._are_copied:
-            return []
-        nodes = self._follower.source.nodes
-        libraries = [b"the function library " + name for name in self._libraries.copy(nodes, tally)]
-        return [*libraries, *map(shown_index, self._indexes.copy(nodes[0], self._follower.targets(), tally))]
-
-
 class _Run:
-    def __init__(self, follower: Follower, definitions: _Definitions) -> None:
-        self._follower, self._definitions = follower, definitions
+    def __init__(self, follower: Follower, rest: Rest) -> None:
+        self._follower, self._rest = follower, rest
         self._of_definitions = Tally("copied")
-        """What their last copy before the signal has left out."""
+        """What the last copy of functions and indexes before the signal has left out."""
+        self._of_databases = Tally("copied")
+        """The databases in which only the cluster had keys at the start."""
         self._show: Callable[..., None] = lambda **_: None
         self._signal: int | None = None
         self._signalled_at = math.inf
@@ -113,9 +106,17 @@ class _Run:
             raise KeyboardInterrupt
         self._signal, self._signalled_at = number, time.monotonic()
 
+    def on_suspension(self, number: int) -> None:
+        """Disconnect before Ctrl-Z stops the process. The source would buffer the names of all keys that change."""
+        self._follower.source.close()
+        os.kill(os.getpid(), signal.SIGSTOP)
+
     def run(self, show: Callable[..., None]) -> int:
         self._show = show
         say(f"following {', '.join(str(node.address) for node in self._follower.source.nodes)}")
+        if not self._follower.source.limits_buffers:
+            complain(UNLIMITED)
+        self._patiently(lambda: self._rest.check_databases(self._of_databases))
         while self._signal is None:
             self._patiently(self._follow)
         rest = "all keys that the pass has not reached" if self._follower.is_scanning else "the rest"
@@ -155,13 +156,14 @@ class _Run:
         if self._retries.is_due():
             follower.retry_failed()
             self._of_definitions.begin_again()
-            self._definitions.copy(self._of_definitions)
+            self._rest.copy_definitions(self._of_definitions)
         if not follower.step():
             time.sleep(IDLE_S)
         if self._announced_at != follower.scanned_at and follower.has_reached(follower.scanned_at):
             self._announced_at = follower.scanned_at
-            for line in (*self.failures().failures(), *self._of_definitions.failures()):
-                say(line)
+            for tally in (self.failures(), self._of_definitions, self._of_databases):
+                for line in tally.failures():
+                    say(line)
             say("caught up. Stop the writers, press Ctrl-C, and wait for the result before you move the clients")
         self._show_progress()
 
@@ -186,7 +188,7 @@ class _Run:
             self._follower.step()
             self._show_progress()
         tally = self.failures()
-        definitions = self._definitions.copy(tally)
+        definitions = self._rest.copy_definitions(tally)
         return self._follower.take_differences() + definitions, tally
 
     def _end(self) -> int:
@@ -225,6 +227,7 @@ class _Run:
 
     def _report(self, tally: Tally, miscounted: dict[int, str]) -> int:
         source = self._follower.source
+        self._patiently(lambda: self._rest.check_databases(tally))
         for number, reason in miscounted.items():
             tally.fail(b"some keys of database %d" % number, reason)
         if source.is_cut_off:
@@ -237,5 +240,7 @@ class _Run:
         pairs = [(number, mirror.target.database) for number, mirror in sorted(self._follower.mirrors.items())]
         shown = ", ".join(str(number) if number == target else f"{number} as {target}" for number, target in pairs)
         which = f"database{'s' if len(pairs) > 1 else ''} {shown}" if pairs else "the source has no keys"
+        if self._rest.uncompared:
+            say(self._rest.uncompared)
         say(f"both sides are equal ({which}), {show_duration(time.monotonic() - self._signalled_at)} after the signal")
         return EXIT_OK

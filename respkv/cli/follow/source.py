@@ -93,6 +93,11 @@ class LiveSource:
     def nodes(self) -> list[RedisNode]:
         return self._masters.nodes
 
+    @property
+    def limits_buffers(self) -> bool:
+        """Whether each master limits the names that it buffers for this process."""
+        return all(listener.is_limited for listener in self._listeners.values())
+
     def close(self) -> None:
         for listener in self._listeners.values():
             listener.close()
@@ -122,11 +127,15 @@ class LiveSource:
             listener.wait_until_heard(moment)
 
     def _listen(self, run: str, address: Address) -> None:
-        is_known = run in self._listeners
-        selection = self._selection
-        self._listeners[run] = Listener(address, self._backlog, prefix=selection.start, chosen=selection.of_source)
-        if self._infos:
-            self._backlog.note_gap(f"the connection to {address} was lost" if is_known else _OTHER_MASTERS)
+        former, selection = self._listeners.get(run), self._selection
+        self._listeners[run] = Listener(
+            address, self._backlog, prefix=selection.start, chosen=selection.of_source, is_source=True
+        )
+        if former is not None:
+            lag = f"{address} has named keys faster than they could be read"
+            self._backlog.note_gap(lag if former.has_lagged else f"the connection to {address} was lost")
+        elif self._infos:
+            self._backlog.note_gap(_OTHER_MASTERS)
 
     def _find_masters(self) -> None:
         problems: list[Exception] = []
