@@ -54,7 +54,7 @@ class Sizes:
         return [sizes.get(key, ASSUMED_BYTES) for key in keys]
 
     def _usages(self, keys: list[bytes], samples_count: int) -> dict[bytes, Any]:
-        replies = self._node.ask(*[[b"MEMORY", b"USAGE", key, b"SAMPLES", samples_count] for key in keys])
+        replies = self._node.ask(*[(b"MEMORY", b"USAGE", key, b"SAMPLES", samples_count) for key in keys])
         return dict(zip(keys, replies, strict=True))
 
     def _by_lengths(self, keys: list[bytes]) -> dict[bytes, int]:

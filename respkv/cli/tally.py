@@ -41,6 +41,7 @@ class Tally:
         self._counts: Counter[str] = Counter()
         self._names: defaultdict[str, list[bytes]] = defaultdict(list)
         """Both by the reason."""
+        self._surplus_reasons: set[str] = set()
 
     def enter(self, database: int) -> None:
         """Name this database of the source in the next failures, unless it is 0."""
@@ -60,6 +61,11 @@ class Tally:
         """Note a key that was copied, but not whole."""
         self._partial_count += 1
         self.fail(key, reason)
+
+    def fail_as_surplus(self, name: bytes, advice: str) -> None:
+        """Note something that the cluster has, and the source does not."""
+        self._surplus_reasons.add(self._place + advice)
+        self.fail(name, advice)
 
     @property
     def has_gaps(self) -> bool:
@@ -89,7 +95,8 @@ class Tally:
     def failures(self) -> Iterator[str]:
         """Yield a line for each reason."""
         for reason, names in self._names.items():
-            yield f"not {self._verb}: {show_keys(names, self._counts[reason])}: {printable(reason)}"
+            heading = "only in the cluster" if reason in self._surplus_reasons else f"not {self._verb}"
+            yield f"{heading}: {show_keys(names, self._counts[reason])}: {printable(reason)}"
 
 
 def _show_key(key: bytes) -> str:

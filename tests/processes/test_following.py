@@ -143,7 +143,9 @@ def test_what_only_the_cluster_has_is_named_or_deleted(theirs: Server, ours: Ser
     ours[0].function_load(LIBRARY)
     ours[2].execute_command("FT.CREATE", "trial", "SCHEMA", "n", "NUMERIC")
     with following(theirs.url, ours.port, "--replace") as process:
-        process.wait_for("library mine", "index trial in database 2", "database 1: the cluster has keys", "caught up")
+        process.wait_for(
+            "library mine", "index trial in database 2", "only in the cluster: the keys of database 1", "caught up"
+        )
         ours[3].set("later", 1)
         said = process.end(code=1).partition("the two sides are not equal")[2]
     assert all(each in said for each in ("mine", "trial", "database 1", "database 3", "--replace-all"))

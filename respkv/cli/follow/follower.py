@@ -28,6 +28,8 @@ ECHO_S: Final = 0.2
 """Each replica names a key that was written. A comparison waits so long, to serve for all of them."""
 REST_FACTOR: Final = 10
 """A large key that keeps changing rests so many times as long as its copy took, or nothing else would be copied."""
+FAILED_REST_S: Final = 5.0
+"""A key that cannot be copied rests too. Measuring a large document at each of its changes would slow the source."""
 COPIES_MAX: Final = 3
 """How often a key is copied that differs again, although the source has not named it."""
 FAILED_MAX: Final = 100_000
@@ -165,6 +167,7 @@ class Follower:
         self.copied_count += len(written)
         if not self._is_ending:
             self._resting |= {name: now + REST_FACTOR * took_s for name, took_s in written.items() if took_s}
+            self._resting |= {name: now + FAILED_REST_S for name in names if name in mirror.failed}
 
     def _compare(self, names: list[bytes]) -> None:
         for mirror in self.mirrors.values() if names else ():

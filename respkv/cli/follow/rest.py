@@ -22,12 +22,10 @@ from respkv.config.quoting import printable
 from respkv.databases import DATABASES
 
 _ONLY_KEYS: Final = (
-    "the cluster has keys there, and the source has none. If a trial has left them, run FLUSHDB there or pass "
-    "--replace-all. If they belong to another program, name the source's database in the URL, and use --into"
+    "if a trial has left them, run FLUSHDB there or pass --replace-all. "
+    "If they belong to another program, name the source's database in the URL, and use --into"
 )
-_ONLY_DEFINITION: Final = (
-    "only the cluster has it. Delete it there or pass --replace-all. To keep it, compare only keys with --match '*'"
-)
+_ONLY_DEFINITION: Final = "delete it there or pass --replace-all. To keep it, compare only keys with --match '*'"
 
 
 class Rest:
@@ -69,7 +67,7 @@ class Rest:
         if self._plan.may_replace_all:
             say(f"deleting {printable(shown)}, which only the cluster has")
         else:
-            tally.fail(b"the absence of " + shown, _ONLY_DEFINITION)
+            tally.fail_as_surplus(shown, _ONLY_DEFINITION)
         return self._plan.may_replace_all
 
     def _databases(self) -> Container[int]:
@@ -89,17 +87,17 @@ class Rest:
                 self._check_database(number, tally)
 
     def _check_database(self, number: int, tally: Tally) -> None:
-        database, shown = self._cluster.in_database(number), b"the empty database %d" % number
+        database, shown = self._cluster.in_database(number), b"the keys of database %d" % number
         batches = filter(None, scan_names(database, self._plan.selection.pattern_in_cluster))
         deleted_count = 0
         for names in batches:
             if not self._plan.may_replace_all:
-                tally.fail(shown, _ONLY_KEYS)
+                tally.fail_as_surplus(shown, _ONLY_KEYS)
                 return
             (reply,) = database.ask([b"DEL", *names])
             database.check_serving()
             if isinstance(reply, Exception):
-                tally.fail(shown, f"the cluster answered to DEL: {refusal_of(reply)}")
+                tally.fail(b"the deletion of " + shown, f"the cluster answered: {refusal_of(reply)}")
                 return
             deleted_count += reply
         if deleted_count:
