@@ -114,7 +114,7 @@ def test_every_second_of_the_retention_is_restored_after_the_storage_has_lied(s3
         answers = random.Random(rng.random())
         s3.lie = lambda _: answers.choice(lies) if answers.random() < share else None  # noqa: B023
         for _ in range(8):
-            node.write(seconds=rng.choice([1, 5]))
+            node.write(seconds=rng.choice([1, 3]))
             with suppress(StorageAwayError):
                 rng.choice(steps)()
     s3.lie = lambda _: None
