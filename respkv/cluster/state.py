@@ -43,6 +43,8 @@ RING_FILE = "ring"
 """Empty if this node has left its cluster. Then the next start sets its data aside."""
 NODE_FILE = "node-id"
 VOTES_FILE = "votes"
+REMOVED_FILE = "removed"
+"""The epoch of this node's ring when it learnt that it was removed. The file counts while the node has that ring."""
 SEALS_FILE = "seals"
 """The databases that stay closed until the next ring (see `linearizable.closings`)."""
 LISTEN_S = 0.5
@@ -481,11 +483,20 @@ class ClusterState:
         elif not self.was_removed:
             # With its old ring it gets no quorum. The present one would let it serve clients, although nobody sends it
             # anything.
-            self.was_removed = self.has_old_copies = True
-            self._on_change()
-            self.turn.events.append(
-                ("warning", "this node was removed from the ring while it was away, so it asks to join again")
-            )
+            self._save(REMOVED_FILE, b"%d" % self.ring.epoch)
+            self._note_removal()
+
+    def restore_removal(self, content: bytes) -> None:
+        """Load the small file, so that a restart does not let a removed node serve its old copies again."""
+        if content == b"%d" % self.ring.epoch:
+            self._note_removal()
+
+    def _note_removal(self) -> None:
+        self.was_removed = self.has_old_copies = True
+        self._on_change()
+        self.turn.events.append(
+            ("warning", "this node was removed from the ring while it was away, so it asks to join again")
+        )
 
     def note_cleaned_up(self, epoch: int) -> None:
         """Take note that this node has only the copies that the ring of an epoch gives it."""

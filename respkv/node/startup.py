@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from respkv import formats
 from respkv.cluster.published import DISK
-from respkv.cluster.state import NODE_FILE, RING_FILE, SEALS_FILE, SHARED_CONFIG_FILE, VOTES_FILE
+from respkv.cluster.state import NODE_FILE, REMOVED_FILE, RING_FILE, SEALS_FILE, SHARED_CONFIG_FILE, VOTES_FILE
 from respkv.config import origins, shared_config
 from respkv.config.checks import replicas_problem
 from respkv.config.founders import MemberAddress
@@ -60,6 +60,7 @@ FILES_ABOUT_CLUSTER = (
     SET_ASIDE_FILE,
     LOWEST_QUORUMS_FILE,
     POSITIONS_FILE,
+    REMOVED_FILE,
 )
 """Small files that are wrong in another cluster."""
 _PROMISE_ENDS: Final = (
@@ -319,6 +320,7 @@ class Startup:
     def _restore_files(self, node: Node, files: Mapping[str, bytes], damages: list[str]) -> None:
         node.cluster.restore_origins(files.get(SHARED_CONFIG_FILE))
         node.ring_paxos.restore(files.get(VOTES_FILE, b""))
+        node.cluster.restore_removal(files.get(REMOVED_FILE, b""))
         node.membership.publish(DISK, node.ring_paxos.votes.disk)
         self._note_missing_data(node, files, damages)
         node.lowest_quorums.restore(files.get(LOWEST_QUORUMS_FILE, b""))

@@ -257,3 +257,24 @@ def test_a_forgotten_node_serves_nothing_from_its_old_directory(count):
     for _ in range(30):
         assert b"old" not in scene.ask(3, *[f"GET {key}" for key in DELETED])
         scene.run(0.05)
+
+
+@pytest.mark.slow
+def test_a_forgotten_node_remembers_its_removal_through_a_restart():
+    scene = Scene(nodes=4, directives=ALONE | {"replication-factor": "4"})
+    scene.ask(0, "SET key old")
+    scene.run(1.0)
+    process = scene.process(3)
+    process.kill()
+    assert scene.ask(0, f"RESPKV LEAVE {process.me}") == [b"OK"]
+    scene.wait_until(lambda: scene.ask(0, f"RESPKV FORGET {process.me}") == [b"OK"], within_s=200, step_s=5)
+    # Without a majority, the last member cannot add it again.
+    for index in (1, 2):
+        scene.process(index).kill()
+    process.start()
+    scene.wait_until(lambda: scene.node(3).cluster.was_removed)
+    scene.run(0.5)
+    for each in (scene.process(0), process):
+        each.kill()
+    process.start()
+    assert str(scene.ask(3, "GET key")[0]).startswith("NOQUORUM")

@@ -32,6 +32,8 @@ from respkv.storage.hints import HintBook
 from respkv.transport import frames
 
 RECOMPUTE_INTERVAL_S = 1.0
+LINK_S = 0.1
+"""Within this time after a start, the members of the region that are up have accepted their links."""
 TRANSITION_PATIENCE_S = 5.0
 """By then, a CONFIG SET that is still running has ended its own transition."""
 
@@ -209,7 +211,7 @@ class Topology:
         """Return whether a returning node may be about to hear that it was removed, or that its directory is outdated.
 
         It may have a quorum alone, or with other removed nodes. So it waits up to `request-timeout` for a first member,
-        and in its region for a majority and for each member that has accepted a link.
+        and in its region for a majority and for each member that accepts a link within `LINK_S`.
         """
         now, live = self._turn.now, self._live
         self._first_asked_at = min(self._first_asked_at, now)
@@ -218,7 +220,9 @@ class Topology:
         unheard = {node for node in self._cluster.members if self._membership.state_of(node) is MemberState.UNKNOWN}
         if len(live.usable()) > 1:
             unheard -= live.far_members()
-        return bool(unheard & live.links if len(live.usable()) > 1 and live.has_majority() else unheard)
+            if live.has_majority() and now >= self._first_asked_at + LINK_S:
+                unheard &= live.links
+        return bool(unheard)
 
     def _knows_config(self, peers: frozenset[NodeId]) -> bool:
         """Return whether a returning node has learnt the flushes, users and indexes of its absence, or else ask.
