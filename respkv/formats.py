@@ -117,7 +117,7 @@ FALLBACK_REPAIRS: Final = Feature(7, "the repair of a fallback with old records"
 POOLED_POLICIES: Final = Feature(
     7,
     "eviction for `maxmemory` from a database with its own policy",
-    "none is needed once the leader is upgraded",
+    "none is needed once the leader is upgraded. A policy from before release 0.6.0 has to be set anew",
 )
 BLIND_EXPIRY: Final = Feature(
     7,
