@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from respkv.archive import layout
-from respkv.archive.layout import BASE, DIGEST, ID, INDEX, LOG, Base, Index, Piece, PieceName, parse_piece_name
+from respkv.archive.layout import BASE, DIGEST, ID, INDEX, LOG, Base, Index, Piece, PieceName
 from respkv.archive.runs import Run, Sorted, row_of, sort_into_runs
 from respkv.archive.storage import Storage
 from respkv.errors import DamageError
@@ -143,7 +143,7 @@ class _Listing:
         folder, chain = f"{self.path}/{LOG}", self._chain
         known = set(chain.faults)
         for name, size_bytes, _ in self.storage.names(folder, self._last_piece):
-            if (parsed := parse_piece_name(name)) and (row := row_of(parsed)):
+            if row := row_of(name):
                 self._rows.append(row)
                 self._last_piece = max(self._last_piece, name)
                 chain.size_bytes += size_bytes

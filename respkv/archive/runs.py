@@ -5,6 +5,7 @@ A node stores 200,000 pieces a week, so the names are not kept as Python objects
 
 from __future__ import annotations
 
+import io
 import struct
 import sys
 from array import array
@@ -17,14 +18,20 @@ from respkv.moments.notes import Clocks
 _ROW: Final = struct.Struct(">QQQQ8s")
 """Start, end, stamp, wall time and digest. Big-endian, so that rows sort as names do."""
 _COLUMNS: Final = 5
+_NAME_LEN: Final = len(str(PieceName(0, 0, Clocks(0, 0), bytes(8).hex())))
 
 
-def row_of(name: PieceName) -> bytes | None:
-    """Return a name in its short form, or None if no node can have written its numbers."""
+def row_of(name: str) -> bytes | None:
+    """Return the name of a piece in its short form, or None for any other name.
+
+    This takes half the time of `layout.parse_piece_name`, which builds two named tuples.
+    """
     try:
-        return _ROW.pack(name.start, name.end, *name.clocks, bytes.fromhex(name.digest))
-    except struct.error:
+        start, end, stamp, wall_ms, digest = name.split("-")
+        row = _ROW.pack(int(start), int(end), int(stamp), int(wall_ms), bytes.fromhex(digest))
+    except (ValueError, struct.error):
         return None
+    return row if len(name) == _NAME_LEN else None
 
 
 def _name_in(row: bytes) -> PieceName:
@@ -71,6 +78,9 @@ def sort_into_runs(rows: list[bytes], *, differ: Callable[[PieceName, PieceName]
     `differ` tells these cases apart: it returns whether two pieces have different bytes at the same positions.
     """
     rows.sort()
+    # Most chains have neither a gap nor an overlap. That is checked without a loop in Python.
+    if rows and (run := Run(_joined(rows))).starts[1:] == run.ends[:-1]:
+        return Sorted([run], None)
     overlaps = _overlaps_in(rows)
     diverging = next((pair for pair in overlaps if differ(*pair)), None)
     if diverging is None:
@@ -83,6 +93,13 @@ def sort_into_runs(rows: list[bytes], *, differ: Callable[[PieceName, PieceName]
         return name.end <= mixed_at or (name.start > end and name.clocks.stamp > stamp)
 
     return Sorted(_runs_in([row for row in rows if is_of_one_log(_name_in(row))]), mixed_at)
+
+
+def _joined(rows: list[bytes]) -> bytes:
+    """`bytes.join` would take 80 more bytes for each row meanwhile."""
+    buffer = io.BytesIO()
+    buffer.writelines(rows)
+    return buffer.getvalue()
 
 
 def _overlaps_in(rows: list[bytes]) -> Iterator[tuple[PieceName, PieceName]]:

@@ -58,7 +58,7 @@ class Stored:
 
         standings = [Standing(base.clocks, base.position, self.state) for base in self.bases[:1]]
         chain = Chain(self.path, Index(RETENTION_S, self.bases, standings, self.flushes))
-        add_pieces(chain, sort_into_runs([row_of(name) for name in self.pieces], differ=differ), chunks=set())
+        add_pieces(chain, sort_into_runs([row_of(str(name)) for name in self.pieces], differ=differ), chunks=set())
         return chain
 
 
