@@ -255,6 +255,7 @@ def test_a_full_replica_stores_the_deletions_that_travel_with_other_writes():
     leader = leader_of(world, 1)
     cache, full = connect(world, 1, leader), (leader + 1) % 3
     fill(cache, "k", 2)
+    world.run(0.1)
     world.arrive(full, (turns.PRESSURE, 0))
     assert cache.ask("APPEND new v", "DEL k0") == b":1\r\n:1\r\n"
     world.run(0.1)

@@ -35,7 +35,7 @@ def test_replies_that_arrive_together_resume_their_client_once(monkeypatch: pyte
 @pytest.mark.parametrize("is_one_packet", [True, False])
 def test_replies_wait_for_each_other_only_if_their_commands_have_arrived_together(*, is_one_packet: bool) -> None:
     """A client that sends all the time must not wait at all, and no client for long."""
-    world = World(3)
+    world = World(3, delay_s=(0.0002, REPLIES_HELD_S / 10))
     client = world.connect()
     first, second = (
         next(key for key in (b"k%d" % number for number in range(99)) if world.leader_of(key) == index)

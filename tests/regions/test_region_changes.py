@@ -81,10 +81,11 @@ def seconds_to_add(regions: str, *, size: int, count: int) -> tuple[Scene, float
 
 
 def test_the_data_of_a_new_region_crosses_once() -> None:
-    scene, _ = seconds_to_add(TWO, size=2000, count=3000)
+    """Only the pieces that are under way when a further node joins cross again, which is about a megabyte."""
+    scene, _ = seconds_to_add(TWO, size=4000, count=3000)
     assert copies(scene) == {"eu": 3, "us": 3}
     assert scene.differences() == []
-    assert scene.world.network.wide_bytes.total() < 1.2 * 2000 * 3000
+    assert scene.world.network.wide_bytes.total() < 1.2 * 4000 * 3000
 
 
 def test_a_far_copy_takes_few_round_trips() -> None:

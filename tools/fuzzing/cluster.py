@@ -326,6 +326,7 @@ def _call_directly(world: World) -> None:
         "scan": encode([[[partition, 0]], 10, b"*", 0]),
         "keep": encode([key, record]),
         "tree-leaves": encode([partition]),
+        "tree-keys": encode([[partition, 0]]),
         "tree-meet": encode([[key, record, 0]]),
         "reap": encode(
             [node.cluster.ring.epoch, record[:8], [[key, record_hash(key, record), SETTLE]], [record[8:16]]]
