@@ -1,7 +1,7 @@
 """What a node knows about its archive, for INFO and `respkv status`. A child process ships it. Pure.
 
 Rule 1: The members of a cluster write to an archive only while no more of them are copies than originals. So a restored
-node goes on in its living cluster, and a trial on copied directories does not. RESPKV TAKEOVER overrules this.
+node goes on in its living cluster, and a trial on copied directories does not. RESPKV CLAIM-ARCHIVE overrules this.
 Rule 2: Only the members with the same `archive-url` count. A copy with an archive of its own is the original of that.
 """
 
@@ -21,9 +21,9 @@ from respkv.moments.recorder import Recorder
 from respkv.transport.turn import Turn
 
 ROLE_KEY: Final = "archive_role"
-"""In gossip: ROLE,DIGEST OF THE URL,1 during a takeover. Release 0.6.0 neither publishes nor reads it."""
-TAKEOVER_S: Final = 60.0
-"""How long RESPKV TAKEOVER is in force. It must not wait until somebody stops production."""
+"""In gossip: ROLE,DIGEST OF THE URL,1 while RESPKV CLAIM-ARCHIVE is in force. Release 0.6.0 ignores it."""
+CLAIM_S: Final = 60.0
+"""How long RESPKV CLAIM-ARCHIVE is in force. It must not wait until somebody stops production."""
 
 
 class Role(enum.Enum):
@@ -64,7 +64,7 @@ class Archiving:
         self._is_on = is_on
         self._state = published.Archive(turn.wall_ms, is_begun=False, problem="")
         self._role, self._url_digest = Role.UNKNOWN, ""
-        self._takeover_until = 0.0
+        self._claim_until = 0.0
         if is_on:
             recorder.begin()
             self._publish()
@@ -85,10 +85,10 @@ class Archiving:
 
     def may_write(self) -> bool:
         """Apply rule 1."""
-        roles, is_taken_over = self._count_roles()
-        return is_taken_over or roles[Role.COPY.value] + roles[Role.RIVAL.value] <= roles[Role.ORIGINAL.value]
+        roles, is_claimed = self._count_roles()
+        return is_claimed or roles[Role.COPY.value] + roles[Role.RIVAL.value] <= roles[Role.ORIGINAL.value]
 
-    def take_over(self) -> None:
+    def claim(self) -> None:
         """Let the copies in this cluster write to the archive. Raises ClientError."""
         if not self._is_on:
             raise ClientError("this node has no archive-url")
@@ -96,25 +96,25 @@ class Archiving:
             raise ClientError(f"this node has not read its archive yet: {self._state.problem or 'try again'}")
         if self._count_roles()[0][Role.RIVAL.value]:
             raise ClientError("the original nodes still write to the archive. Stop them, or set another archive-url")
-        self._takeover_until = self._turn.now + TAKEOVER_S
-        self._turn.events.append(("warning", "RESPKV TAKEOVER: the copies in this cluster take over the archive"))
+        self._claim_until = self._turn.now + CLAIM_S
+        self._turn.events.append(("warning", "RESPKV CLAIM-ARCHIVE: the copies in this cluster take over the archive"))
         self._publish()
 
     def _count_roles(self) -> tuple[Counter[str], bool]:
-        """Return the roles of the members that are up, including this node, and whether one has got RESPKV TAKEOVER."""
+        """Return the roles of the members that are up, including this node, and whether one claims the archive."""
         roles: Counter[str] = Counter()
-        is_taken_over = False
+        is_claimed = False
         for member in self._membership.members(self._turn.now):
             if member.state is not MemberState.UP:
                 continue
             if ROLE_KEY in member.application:
-                role, url_digest, takeover, *_ = f"{member.application[ROLE_KEY]},,".split(",")
+                role, url_digest, claim, *_ = f"{member.application[ROLE_KEY]},,".split(",")
                 if url_digest == self._url_digest:
                     roles[role] += 1
-                    is_taken_over |= takeover == "1"
+                    is_claimed |= claim == "1"
             elif archive := published.decode_archive(member.application.get(published.ARCHIVE)):
                 roles[Role.ORIGINAL.value] += archive.is_begun and not archive.problem
-        return roles, is_taken_over
+        return roles, is_claimed
 
     def note_flush(self, database: int) -> None:
         """Let `respkv archive` list a flush that now begins to delete keys one by one."""
@@ -122,8 +122,8 @@ class Archiving:
 
     def _publish(self) -> None:
         self._membership.publish(published.ARCHIVE, published.encode_archive(self._state))
-        is_taking_over = self._turn.now < self._takeover_until
-        self._membership.publish(ROLE_KEY, f"{self._role.value},{self._url_digest},{int(is_taking_over)}")
+        is_claiming = self._turn.now < self._claim_until
+        self._membership.publish(ROLE_KEY, f"{self._role.value},{self._url_digest},{int(is_claiming)}")
 
     def info(self) -> dict[str, int | str]:
         state = self._state

@@ -58,12 +58,12 @@ def test_a_trial_writes_nothing_until_production_is_gone_and_the_operator_says_s
         trial.start()
         wait_until("the trial serves", lambda: trial[0].ask("SET", "key", "trial") == b"OK")
         wait_for_problem(trial, "its original still writes")
-        assert "still write to the archive" in str(trial[0].ask("RESPKV", "TAKEOVER"))
+        assert "still write to the archive" in str(trial[0].ask("RESPKV", "CLAIM-ARCHIVE"))
         wait_archived(production)
         assert restored_value(url, production[0]) == b"production"
 
         production.kill_all()
-        wait_for_problem(trial, "RESPKV TAKEOVER")
+        wait_for_problem(trial, "RESPKV CLAIM-ARCHIVE")
         before = objects_in(url)
         assert set(url.glob("*/*/*")) == chains
         respkv("status", "-p", trial[0].port)
@@ -71,7 +71,7 @@ def test_a_trial_writes_nothing_until_production_is_gone_and_the_operator_says_s
         assert "another archive-url" in trial[0].log()
         assert objects_in(url) == before
 
-        wait_until("it is accepted", lambda: trial[0].ask("RESPKV", "TAKEOVER") == b"OK")
+        wait_until("it is accepted", lambda: trial[0].ask("RESPKV", "CLAIM-ARCHIVE") == b"OK")
         wait_archived(trial)
         assert restored_value(url, trial[0]) == b"trial"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.cluster import published
-from respkv.engine.archiving import TAKEOVER_S, Archiving, Report, Role
+from respkv.engine.archiving import CLAIM_S, Archiving, Report, Role
 from respkv.errors import ClientError
 from tests.simulation.scene import Scene
 
@@ -52,7 +52,7 @@ def test_a_takeover_reaches_all_members_and_ends_by_itself() -> None:
         archiving_of(scene, 0).take_over()
     copies = [Role.COPY] * 3
     report(scene, *copies)
-    assert scene.ask(0, "RESPKV TAKEOVER") == [b"OK"]
+    assert scene.ask(0, "RESPKV CLAIM-ARCHIVE") == [b"OK"]
     assert report(scene, *copies) == [True] * 3
-    scene.run(TAKEOVER_S)
+    scene.run(CLAIM_S)
     assert report(scene, *copies) == [False] * 3

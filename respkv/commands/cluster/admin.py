@@ -380,13 +380,13 @@ def respkv_rebuild(request: Request) -> Steps:
     return context.mark_node(find_node(context, request.words[2]))
 
 
-@command("RESPKV|TAKEOVER", flags=f"{_ADMIN} noscript")
-def respkv_takeover(request: Request) -> bytes:
+@command("RESPKV|CLAIM-ARCHIVE", flags=f"{_ADMIN} noscript")
+def respkv_claim_archive(request: Request) -> bytes:
     """Declares that the copied directories of this cluster have replaced their originals, and may write to the archive.
 
     Send it to one node. Refused while the originals still write to the archive.
     """
-    request.context.archiving.take_over()
+    request.context.archiving.claim()
     return OK
 
 
