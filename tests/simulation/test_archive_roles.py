@@ -45,11 +45,11 @@ def test_a_member_of_an_earlier_release_counts_as_an_original_while_its_archive_
         assert report(scene, Role.COPY) == [not problem]
 
 
-def test_a_takeover_reaches_all_members_and_ends_by_itself() -> None:
+def test_a_claim_reaches_all_members_and_ends_by_itself() -> None:
     scene = Scene(nodes=3)
     report(scene, Role.COPY, Role.COPY, Role.RIVAL)
     with pytest.raises(ClientError, match="still write"):
-        archiving_of(scene, 0).take_over()
+        archiving_of(scene, 0).claim()
     copies = [Role.COPY] * 3
     report(scene, *copies)
     assert scene.ask(0, "RESPKV CLAIM-ARCHIVE") == [b"OK"]
