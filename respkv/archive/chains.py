@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from respkv.archive import layout
 from respkv.archive.layout import BASE, DIGEST, ID, INDEX, LOG, Base, Index, Piece, PieceName
 from respkv.archive.runs import Run, Sorted, row_of, sort_into_runs
-from respkv.archive.storage import Storage
+from respkv.archive.storage import Folder, Storage
 from respkv.errors import DamageError
 from respkv.ids import NodeId
 from respkv.moments.notes import Clocks, NodeState
@@ -104,7 +104,8 @@ def list_cluster(storage: Storage, cluster: str) -> tuple[list[Chain], list[Faul
             *(name for name in storage.folders(folder) if not ID.fullmatch(name)),
         )
     ]
-    with ThreadPoolExecutor(THREADS) as threads:
+    # Listing a folder releases the GIL for each file, so several threads would only slow each other down.
+    with ThreadPoolExecutor(1 if isinstance(storage, Folder) else THREADS) as threads:
         listings = list(threads.map(partial(_Listing, storage), chains_of(storage, cluster)))
         # A long listing takes a while. Without this step, the nodes that were listed first would seem to have stopped.
         list(threads.map(_Listing.add_new_pieces, listings))
