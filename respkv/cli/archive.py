@@ -87,7 +87,7 @@ def run_archive(
     if rdb is not None:
         return _write_file(archived.demand(request), rdb.resolve())
     if conf:
-        return _print_configuration(archived.demand(request))
+        return _print_configuration(archived.demand(request, needs_keys=False))
     if request.chains and len(archived.chains) > 1:
         raise RefusedError("the archive has several clusters, so --chains needs --cluster")
     now_ms, age_max_s = time.time_ns() // 1_000_000, AGE_MAX_S if age_max_s is None else age_max_s

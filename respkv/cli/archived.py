@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 import tempfile
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -16,7 +17,7 @@ import msgspec
 
 from respkv.archive import reading, times
 from respkv.archive.chains import Chain, Fault, Span, clusters_in, list_cluster
-from respkv.archive.choice import Choice, Refusal, Request, choose
+from respkv.archive.choice import SILENT_MS, Choice, Refusal, Request, choose
 from respkv.archive.storage import Storage
 from respkv.archive.urls import open_storage
 from respkv.cli.archive_words import explain, show_time
@@ -28,14 +29,17 @@ from respkv.errors import DamageError, PeerProtocolError, StorageError
 from respkv.ids import NodeId
 from respkv.moments.coverage import Coverage
 from respkv.moments.cut import Cut, Piece, summary_of
+from respkv.moments.notes import Clocks
 from respkv.moments.replay import Place, find_place
 from respkv.moments.shares import Summary
 
 NOTES_CACHED_MAX: Final = 32
 RAGGED: Final = (
-    "warning: too few nodes have shipped the writes of the last seconds after that time, so these are left out. "
-    "`respkv archive URL` shows how far each node has come"
+    "the archive also has writes of the next few seconds, but from too few nodes, so these are left out. "
+    "`respkv archive URL` shows the later times, which you can give to --at"
 )
+CATCH_UP_LOOKS: Final = 3
+"""How often the archive of a running cluster is listed again, until all its nodes have shipped the latest writes."""
 _RECORD: Final = struct.Struct(">BI")
 
 
@@ -47,8 +51,11 @@ class Archived:
         self.chains: dict[str, list[Chain]] = {}
         self._strays: dict[str, list[Fault]] = {}
         for cluster in clusters:
-            self.chains[cluster], self._strays[cluster] = list_cluster(storage, cluster)
+            self._list(cluster)
         self._notes_of = lru_cache(NOTES_CACHED_MAX)(partial(reading.notes_of, storage))
+
+    def _list(self, cluster: str) -> None:
+        self.chains[cluster], self._strays[cluster] = list_cluster(self.storage, cluster)
 
     def faults_of(self, cluster: str, chains: Iterable[Chain]) -> list[Fault]:
         """Return the faults of some chains of a cluster, and those that belong to no chain."""
@@ -58,18 +65,27 @@ class Archived:
         with readable():
             return choose(self.chains, request, self._notes_of)
 
-    def find(self, wall_ms: int | None) -> ArchivedMoment | None:
-        """Return the moment of a time, or the latest one, unless that needs a choice or cannot be restored."""
-        choice = self.choose(request := Request(wall_ms))
-        return None if isinstance(choice, Refusal) else self._moment_of(choice, request)
-
-    def demand(self, request: Request) -> ArchivedMoment:
-        """Raises RefusedError, with the choices."""
+    def demand(self, request: Request, *, needs_keys: bool = True) -> ArchivedMoment:
+        """Raises RefusedError, with the choices. Without `needs_keys`, later writes of keys are no fault."""
         choice = self.choose(request)
         if isinstance(choice, Refusal):
             with readable():
                 raise RefusedError("\n".join(explain(choice, request, self.chains)))
+        if choice.is_ragged:
+            choice = self._caught_up(choice, request) if needs_keys else choice._replace(is_ragged=False)
         return self._moment_of(choice, request)
+
+    def _caught_up(self, choice: Choice, request: Request) -> Choice:
+        """Return a moment with all writes that the archive has now, if the cluster runs and its nodes ship them."""
+        end = _end_of(choice.chains)
+        for _ in range(CATCH_UP_LOOKS if time.time_ns() // 1_000_000 - end.wall_ms < SILENT_MS else 0):
+            with progress_bar("waiting for the nodes to ship their last writes"):
+                time.sleep(times.LAG_MS / 2000)
+                self._list(choice.cluster)
+            later = self.choose(request._replace(cluster=choice.cluster))
+            if isinstance(later, Choice) and later.clocks.stamp >= end.stamp:
+                return later._replace(is_ragged=False)
+        return choice
 
     def _moment_of(self, choice: Choice, request: Request) -> ArchivedMoment:
         # Later faults count for `latest`, too: without them, it might be a later moment.
@@ -77,7 +93,11 @@ class Archived:
         texts = [
             each.text for each in faults if stamp <= each.last and (each.first <= stamp or request.wall_ms is None)
         ]
-        return ArchivedMoment(self, request, choice, texts, [RAGGED] if choice.is_ragged else [])
+        return ArchivedMoment(self, request, choice, [*texts, RAGGED] if choice.is_ragged else texts)
+
+
+def _end_of(chains: Iterable[Chain]) -> Clocks:
+    return max(span.end for chain in chains for span in chain.spans)
 
 
 @contextmanager
@@ -187,7 +207,7 @@ class ArchivedMoment:
                 self.warnings.append(f"warning: made without node {node[:8]}: {reason}")
         if cut.coverage < Coverage.WHOLE:
             self.faults.append("so many nodes are missing that acknowledged writes may be missing, too")
-        elif self.faults:
+        elif set(self.faults) - {RAGGED}:
             self.warnings.append("all that was acknowledged until that time was found, but the archive has faults:")
         return cut
 

@@ -7,10 +7,12 @@ import time
 import msgspec
 
 from respkv.archive.bases import add_base
+from respkv.archive.choice import Request
 from respkv.archive.retention import NodeClocks, Retention
 from respkv.archive.shipping import Place, Shipper
 from respkv.archive.storage import Folder
 from respkv.cli.archived import Archived
+from respkv.cli.output import RefusedError
 from respkv.config import shared_config
 from respkv.config.settings import Settings
 from respkv.moments.notes import NodeState, clock_note, state_note
@@ -97,7 +99,10 @@ def disks(folder, count):
 
 def moment_of(folder, at):
     """Return the moment of a time, or the latest one for None. None if it cannot be restored."""
-    return Archived(Folder(folder / "archive"), CLUSTER).find(at)
+    try:
+        return Archived(Folder(folder / "archive"), CLUSTER).demand(Request(at))
+    except RefusedError:
+        return None
 
 
 def keys_in(moment):

@@ -53,12 +53,13 @@ def test_latest_is_the_last_moment_with_all_acknowledged_writes(three, tmp_path)
     play(three, [100, 200])
     play(three[1:], [300])
     latest = moment_of(tmp_path, None)
-    assert (keys_in(latest), latest.remarks()) == ([100, 200], [RAGGED])
+    assert (keys_in(latest), latest.faults) == ([100, 200], [RAGGED])
     play(three[1:], [9000, 9100])
     # The last node of a cluster that is stopped one by one logs no writes.
+    three[1].ship(9200)
     three[2].ship(20000)
     latest = moment_of(tmp_path, None)
-    assert (keys_in(latest), latest.faults) == ([100, 200, 300, 9000], [])
+    assert (keys_in(latest), latest.faults) == ([100, 200, 300, 9000, 9100], [])
     assert "made without node 11111111" in latest.warnings[-1]
     play(three[2:], [20050, 20100])
     assert moment_of(tmp_path, None) is None
@@ -238,11 +239,13 @@ def test_the_chain_of_a_copy_is_noticed_also_after_the_original_has_ended(disk, 
     copy.connect()
     copy.add_base(250)
     play([copy], [350, 450, 550, 650])
+    disk.ship(410)
+    copy.ship(660)
     ids = [each.shipper.chain.rpartition("/")[2][:8] for each in (disk, copy)]
     for options in (["--verify"], [], ["--conf"], ["--conf", "--at", show_time(500)], ["--chains", ",".join(ids)]):
         code, said = said_by(capsys, tmp_path, *options)
         assert (code, [f"chain {each}: " in said for each in ids]) == (1, [True, True])
-    for chain, count in zip(ids, (3, 4), strict=True):
+    for chain, count in zip(ids, (4, 5), strict=True):
         code, said = saved_by(capsys, tmp_path, "--chains", chain)
         assert (code, f"{count} keys saved" in said) == (0, True)
     assert said_by(capsys, tmp_path, "--verify", "--max-age", 0, "--chains", ids[0])[0] == 0

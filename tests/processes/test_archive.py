@@ -7,7 +7,9 @@ import os
 import re
 import shutil
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
+from threading import Event
 
 import pytest
 
@@ -192,3 +194,26 @@ def test_the_archive_outlives_kills_and_a_folder_that_is_away_and_never_fills_th
         node.kill()
         node.start("--archive-url", "")
         wait_until("a node without an archive keeps nothing for it", lambda: not list(node.folder.glob("holds/*")))
+
+
+def test_latest_of_a_busy_cluster_waits_for_the_writes_that_only_some_nodes_have_shipped(tmp_path):
+    url, done, written = tmp_path / "archive", Event(), []
+
+    def write(node):
+        with node.connect() as wire:
+            while not done.wait(0.02):
+                written.append(wire.ask("INCR", "count"))
+
+    with running_cluster(tmp_path, count=3, directives=["--archive-url", str(url)]) as cluster:
+        wait_archived(cluster)
+        with ThreadPoolExecutor() as pool:
+            pool.submit(write, cluster[0])
+            try:
+                wait_until("it counts", lambda: written)
+                wait_archived(cluster.nodes[:1])
+                code = respkv("restore", url, "--at", "latest", "--database", 0, "--into", 1, "-p", cluster[0].port)
+            finally:
+                done.set()
+        assert code == 0
+        with cluster[0].client(db=1) as client:
+            assert int(client.get("count")) >= 1

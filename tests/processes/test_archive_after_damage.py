@@ -30,6 +30,8 @@ def test_a_node_that_has_lost_its_tables_begins_a_new_chain(tmp_path):
         node.start("--accept-data-loss", "yes")
         wait_until("it serves", lambda: node.ask("SET", "kept", 1) == b"OK")
         wait_archived(cluster)
+        # The first wait may have seen only the base of the new chain. A moment also needs a later piece.
+        wait_archived(cluster)
         assert respkv("restore", url, "--at", "latest", "--database", 0, "--into", 1, "-p", node.port) == 0
         with node.client(db=1) as client:
             assert client.keys() == [b"kept"]

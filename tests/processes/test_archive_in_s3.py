@@ -139,7 +139,10 @@ def test_any_time_is_restored_after_kills_a_join_an_outage_a_flush_and_the_loss_
         cluster.kill_all()
         for node in cluster:
             shutil.rmtree(node.folder)
-        restore("latest", new[0])
+        # Whether one node has shipped more than the others depends on the moment of the kill.
+        capsys.readouterr()
+        code = respkv("restore", URL, "--at", "latest", "-p", new[0].port)
+        assert code == int("so these are left out" in "".join(capsys.readouterr()))
         shop.check(new[0], since_ms=reached_ms, until_ms=lost_ms)
 
         assert respkv("archive", URL, "--verify") == 0, capsys.readouterr()
