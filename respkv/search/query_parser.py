@@ -9,16 +9,17 @@
 
 Punctuation without a meaning separates words.
 
-Rule 1: Only a bare stop word parses as None, which its parent leaves out. A phrase, a parameter or the filter of a
-field never does: if it has only stop words, these are looked for as a `Literal`.
+Rule 1: A bare stop word is skipped beside a required word of its intersection, or as an alternative to other words.
+Everywhere else it is looked up as a `Literal`, and so is a phrase, a parameter or a field filter of only stop words.
 Rule 2: A query with DIALECT 1 is refused if that dialect would group its terms differently.
+Rule 3: `AND` between two terms is skipped while it is a stop word, because RedisVL joins its filters with it.
 """
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 from respkv.errors import ClientError, as_text
@@ -73,6 +74,7 @@ _knn: Final = re.compile(rb"=>\s*+\[([^\]]*+)\]").match
 _PARAMETER: Final = re.compile(rb"\$\w+")
 _parameters_in: Final = re.compile(rb"(?<!\\)\$(\w++)").findall
 _plain_word: Final = re.compile(rb"(?!ismissing\s*+\()%b(?!\*)" % WORD).match
+_inner_hyphen: Final = re.compile(rb"(?<=[\w\x80-\xff])-\w").match
 _special: Final = re.compile(rb"""[-~@"'(*$]""").search
 
 
@@ -138,6 +140,41 @@ def _is_costly(node: Node) -> bool:
     return isinstance(node, (Near, Literal))
 
 
+def _literals(node: Node) -> Iterator[Literal]:
+    if isinstance(node, (AllOf, AnyOf)):
+        for child in node.children:
+            yield from _literals(child)
+    elif isinstance(node, (Not, Maybe, Weighted)):
+        yield from _literals(node.child)
+    elif isinstance(node, Literal):
+        yield node
+
+
+def _is_bare(node: Node) -> bool:
+    """Return whether a node has only bare stop words, none of them negated."""
+    if isinstance(node, (AllOf, AnyOf)):
+        return bool(node.children) and all(map(_is_bare, node.children))
+    if isinstance(node, (Maybe, Weighted)):
+        return _is_bare(node.child)
+    return isinstance(node, Literal) and node.is_bare
+
+
+def _has_word(node: Node, of_choices: Callable[[Iterable[bool]], bool]) -> bool:
+    """Return whether a node requires an indexed word, in `all` or in `any` of the alternatives of a union."""
+    if isinstance(node, (AllOf, AnyOf)):
+        combine = any if isinstance(node, AllOf) else of_choices
+        return bool(node.children) and combine(_has_word(child, of_choices) for child in node.children)
+    if isinstance(node, Weighted):
+        return _has_word(node.child, of_choices)
+    return isinstance(node, (Word, PartOfWord, Phrase))
+
+
+def _skip_stop_words(nodes: list[Node], of_choices: Callable[[Iterable[bool]], bool]) -> list[Node]:
+    """Apply rule 1 to the children of an intersection (with `all`) or of a union (with `any`)."""
+    others = [node for node in nodes if not _is_bare(node)]
+    return others if len(others) < len(nodes) and any(_has_word(node, of_choices) for node in others) else nodes
+
+
 def _any_of(choices: list[Node]) -> Node:
     return choices[0] if len(choices) == 1 else AnyOf(choices)
 
@@ -170,7 +207,9 @@ class _Parser:
 
     def query(self, fields: tuple[Field, ...] | None) -> Query:
         self._in_fields = fields
-        root = self._union(fields, 0) if self._next() else None
+        root = self._union(fields, 0) if self._next() else AnyOf([])
+        if any(_literals(root)):
+            self._upgrade = Upgrade.REQUIRED
         distances = [near for near in self._ranges if near.name]
         nearest = None
         if clause := _knn(self._text, self._position):
@@ -185,7 +224,7 @@ class _Parser:
         for name in names:
             if name in self._definition.by_name or names.count(name) > 1:
                 raise ClientError(f"Property {quoted(name)} already exists in the schema or in the query")
-        query = Query(root or AnyOf([]), distances, nearest, self._upgrade)
+        query = Query(root, distances, nearest, self._upgrade)
         # 0.6.0 does not index a document with several vectors.
         if any(field.space and field.path and not field.path.is_static for field in self._definition.fields):
             query.ask_for(Upgrade.PREFERRED)
@@ -229,38 +268,46 @@ class _Parser:
         self._count(size=len(value))
         return value
 
-    def _union(self, fields: tuple[Field, ...] | None, depth: int) -> Node | None:
+    def _union(self, fields: tuple[Field, ...] | None, depth: int) -> Node:
         choices: list[Node] = []
         has_bar = False
         while True:
             start = self._position
             children = [self._unary(fields, depth)]
             while (sign := self._next()) not in b"|)=":
-                children.append(self._unary(fields, depth))
+                position = self._position
+                child = self._unary(fields, depth)
+                is_and = self._text[position : self._position] == b"AND" and _is_bare(child)
+                if not is_and or self._next() in b"|)=":
+                    children.append(child)
             has_bar = has_bar or sign == b"|"
             if self._is_dialect_1 and has_bar and len(children) > 1 and _special(self._text, start, self._position):
                 raise self._dialect_error("several terms on one side of `|`")
-            kept = [child for child in children if child is not None]
+            kept = _skip_stop_words(children, all)
             if len(kept) > 1:
                 # Costly nodes come last, so that they read only the rows that the others have left.
                 choices.append(AllOf(sorted(kept, key=_is_costly)))
             else:
                 choices += kept
             if sign != b"|":
-                return _any_of(choices) if choices else None
+                return _any_of(_skip_stop_words(choices, any))
             self._position += 1
 
-    def _unary(self, fields: tuple[Field, ...] | None, depth: int) -> Node | None:
+    def _unary(self, fields: tuple[Field, ...] | None, depth: int) -> Node:
         if depth > DEPTH_MAX:
             raise ClientError(f"a query is limited to {DEPTH_MAX} levels of nesting")
         sign = self._next()
         if sign in {b"-", b"~"}:
+            is_in_word = _inner_hyphen(self._text, self._position)
             self._position += 1
             self._count(terms=1)
             child = self._unary(fields, depth + 1)
             if self._is_dialect_1 and self._next() not in {b"", b")", b"=", b"~", sign}:
                 raise self._dialect_error(f"a term behind one with {quoted(sign)}")
-            return child and (Not(child) if sign == b"-" else Maybe(child))
+            if is_in_word and _is_bare(child):
+                # As a negation, the hyphen of `built-in` would exclude the documents that have this very word.
+                return child
+            return Not(child) if sign == b"-" else Maybe(child)
         if sign == b"(":
             self._position += 1
             node = self._union(fields, depth + 1)
@@ -274,7 +321,7 @@ class _Parser:
             node = self._text_atom(fields, sign)
         return self._with_attributes(node)
 
-    def _with_attributes(self, node: Node | None) -> Node | None:
+    def _with_attributes(self, node: Node) -> Node:
         found = _attributes(self._text, self._position)
         if not found:
             return node
@@ -294,7 +341,7 @@ class _Parser:
                 Arguments([value]).number(name.decode())
             elif name != b"$HYBRID_POLICY" or not isinstance(node, Near):
                 raise ClientError(f"Invalid attribute {quoted(attribute.strip())}")
-        return node if node is None or weight is None else Weighted(node, weight)
+        return node if weight is None else Weighted(node, weight)
 
     def _name_distance(self, near: Near, name: bytes) -> None:
         if near.name and near.name != name:
@@ -305,7 +352,7 @@ class _Parser:
         fields = self._definition.fields
         return tuple([field for field in fields if field.kind == TEXT and b"NOINDEX" not in field.flags])
 
-    def _text_atom(self, fields: tuple[Field, ...] | None, sign: bytes) -> Node | None:
+    def _text_atom(self, fields: tuple[Field, ...] | None, sign: bytes) -> Node:
         self._count(terms=1)
         text, start = self._text, self._position
         if sign == b"%":
@@ -335,7 +382,7 @@ class _Parser:
         self._position = found.end() + text.startswith(b"'", found.end())
         return self._word_node(fields, found)
 
-    def _word_node(self, fields: tuple[Field, ...], found: re.Match[bytes]) -> Node | None:
+    def _word_node(self, fields: tuple[Field, ...], found: re.Match[bytes]) -> Node:
         """The groups of the match are a star, a dollar sign, the word, and a star."""
         choices: list[Node] = []
         for reading in self._readings(b"$" + found[3]) if found[2] else [unescaped(found[3])]:
@@ -346,9 +393,9 @@ class _Parser:
                 choices.append(Word(fields, word, None if self._is_verbatim else stem_of(word)))
                 if not (self._is_verbatim or word.isascii()):
                     self._upgrade = max(self._upgrade, Upgrade.PREFERRED)
-            elif found[2] or not self._skips_stop_words:
-                choices.append(self._literal(fields, [word]))
-        return _any_of(choices) if choices else None
+            else:
+                choices.append(Literal(fields, [word], is_bare=self._skips_stop_words and not found[2]))
+        return _any_of(choices)
 
     def _readings(self, parameter: bytes) -> list[bytes]:
         """Return the value of a parameter that stands for a word or a tag, with and without its escapes.
@@ -384,7 +431,7 @@ class _Parser:
             self._count(terms=max(len(words) - 1, 0))
         return _any_of(choices)
 
-    def _in_field(self, outer: tuple[Field, ...] | None, depth: int) -> Node | None:
+    def _in_field(self, outer: tuple[Field, ...] | None, depth: int) -> Node:
         found = _fields(self._text, self._position)
         if not found:
             raise self._error("expected @field: here")
@@ -404,20 +451,19 @@ class _Parser:
             return self._tag_list(field_named(self._definition, names[0], TAG))
         return self._in_brackets(names[0])
 
-    def _in_texts(self, fields: tuple[Field, ...], outer: tuple[Field, ...] | None, depth: int) -> Node | None:
+    def _in_texts(self, fields: tuple[Field, ...], outer: tuple[Field, ...] | None, depth: int) -> Node:
         """Parse what follows `@field:`. The words around it are looked for in the `outer` fields."""
         if self._in_fields is not None and not set(fields) <= set(self._in_fields):
             self._upgrade = Upgrade.REQUIRED
             fields = tuple([field for field in fields if field in self._in_fields])
         if self._next() == b"@":
             raise self._error("expected a word for the field before")
-        start, terms, size = self._position, self._terms, self._bytes
+        start = self._position
         self._field_depth += 1
         node = self._unary(fields, depth + 1)
-        if node is None:
-            self._position, self._terms, self._bytes, self._skips_stop_words = start, terms, size, False
-            node = self._unary(fields, depth + 1)
-            self._skips_stop_words = True
+        if _is_bare(node):
+            for literal in _literals(node):
+                literal.is_bare = False
         self._field_depth -= 1
         if self._is_dialect_1 and set(fields) != set(self._text_fields() if outer is None else outer):
             self._check_reach_of_field(start)

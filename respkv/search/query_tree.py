@@ -74,6 +74,8 @@ class Literal:
 
     fields: tuple[Field, ...]
     words: list[bytes]
+    is_bare: bool = False
+    """Whether this is a stop word that the parser may skip beside other words."""
 
 
 @dataclass(slots=True)

@@ -232,13 +232,27 @@ def _draw_words(rng: random.Random, schema: Schema, name: str) -> tuple[str, Tes
 
 
 def _draw_stop_words(rng: random.Random, name: str) -> tuple[str, Test]:
-    """Return a filter that has nothing but stop words."""
-    text, wanted = rng.choice((('("THE")', "the"), ('"and the"', "and the"), ("(and)", "and"), ("($stop)", "the")))
+    """Return a filter whose stop words are looked up, because it requires no other word."""
+    text, wanted, unwanted = rng.choice(
+        (
+            ('("THE")', ["the"], []),
+            ('"and the"', ["and the"], []),
+            ("(and)", ["and"], []),
+            ("($stop)", ["the"], []),
+            (f"(the ~{WORDS[0]})", ["the"], []),
+            (f'(the -"{WORDS[0]}")', ["the"], [WORDS[0]]),
+            (f'(-and -"{WORDS[0]}")', [], ["and", WORDS[0]]),
+            (f'("{WORDS[0]}" -the)', [WORDS[0]], ["the"]),
+        )
+    )
 
-    def is_in(value: str) -> bool:
-        return f" {wanted} " in f" {' '.join(re.split(r'[ ,-]+', value.lower()))} "
+    def has(values: Values, words: str) -> bool:
+        return any(f" {words} " in f" {' '.join(re.split(r'[ ,-]+', each.lower()))} " for each in values.get(name, ()))
 
-    return f"@{name}:{text}", lambda values: any(map(is_in, values.get(name, ())))
+    return (
+        f"@{name}:{text}",
+        lambda values: all(has(values, each) for each in wanted) and not any(has(values, each) for each in unwanted),
+    )
 
 
 class _Query:

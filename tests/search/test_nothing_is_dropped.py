@@ -68,6 +68,44 @@ def test_each_filter_has_its_effect(staff, query, options, expected):
     assert keys_of(staff, query, options) == expected
 
 
+@pytest.mark.parametrize(
+    ("query", "expected", "is_looked_up"),
+    [
+        ("@dept:(IT -support)", "a", True),
+        ("@dept:(IT ~support)", "ac", True),
+        ("@dept:(-IT -HR)", "", True),
+        ("@dept:(support -IT)", "", True),
+        ("@city:{oslo} -IT", "b", True),
+        ("@city:{oslo}-IT", "b", True),
+        ("@city:{oslo} IT", "ac", True),
+        ("@city:{bern} | IT", "ac", True),
+        ("IT", "ac", True),
+        ("IT | the", "ac", True),
+        ("IT=>{$weight: 2} -support", "a", True),
+        ("IT (HR | @city:{oslo})", "ac", True),
+        ("HR | IT -support", "ab", True),
+        ("HR | -IT", "b", True),
+        ("HR @dept:(IT | the)", "", True),
+        ("the support", "c", False),
+        ("the supp* -HR", "c", False),
+        ("(the | a) (HR | support)", "bc", False),
+        ("HR ~the", "b", False),
+        ("-(the HR)", "ac", False),
+        ("@dept:(IT | HR)", "b", False),
+        ("~@dept:(is | it | HR)", "abc", False),
+        ("support-it", "c", False),
+        ("(~@dept:(the | HR) AND @city:{oslo})", "abc", False),
+    ],
+)
+def test_a_bare_stop_word_is_skipped_only_beside_other_words(query, expected, is_looked_up):
+    shards = Shards(STAFF)
+    for key, dept in {b"a": b"IT", b"b": b"HR", b"c": b"IT support"}.items():
+        shards.put(key, {b"dept": dept, b"city": b"oslo"})
+    assert keys_of(shards, query) == expected
+    upgrade = parse_search(shards.definition, [query.encode()]).query.upgrade
+    assert upgrade is (Upgrade.REQUIRED if is_looked_up else Upgrade.NEEDLESS)
+
+
 def test_stop_words_are_found_across_the_pieces_of_a_long_text(monkeypatch):
     monkeypatch.setattr(selection, "_PIECE_BYTES", 1)
     shards = Shards(STAFF)

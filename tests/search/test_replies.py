@@ -39,7 +39,8 @@ def documents():
 
 MATCHES = {
     "": "", "run": "ac", '"running"': "a", "*ogs": "a", "*unn*": "a", "hello-world": "", "hello world": "b",
-    '"hello world"': "b", '"cats hello"': "b", '"world hello"': "", "it's": "b", "a_b": "b", "the": "", "the dog": "ac",
+    '"hello world"': "b", '"cats hello"': "b", '"world hello"': "", "it's": "b", "a_b": "b", "the": "b",
+    "the dog": "ac",
     "@t:dog @u:gamma": "c", "@t|u:(dog|beta)": "abc", "dog -fast|cats": "ab", "dog ~fast": "ac", "@t:$p": "ac",
     r"@g:{ b | c\+\+ }": "abc", "@g:{Tel Aviv}": "b", "@g:{tel*}": "b", '@g:{"c++"}': "c", "@n:[(1 (30]": "b",
     "@n:[1,3]": "ab", "@n:[$one]": "a", "@n>1": "bc", "@n!=1": "bc", "@n:[3 1]": "", "*=>[KNN 0 @v $v]": "",
