@@ -526,6 +526,8 @@ class Users:
         """The `requirepass` of an earlier start whose line is missing now. It counts until `requirepass` is set."""
         self.is_open = True
         """Whether new connections need no password."""
+        self.relies_on_password = False
+        """Whether only the `requirepass` of this node keeps anonymous clients out."""
 
     def use(self, rules: Mapping[str, bytes], *, requirepass: str) -> bool:
         """Follow the cluster and the configuration of this node. Returns whether anything has changed.
@@ -536,6 +538,8 @@ class Users:
             name.encode(): read_user(name.encode(), text) for name, text in rules.items()
         }
         self._requirepass = hash_of(requirepass.encode("utf-8", "surrogateescape")) if requirepass else b""
+        would_be_open = by_name[DEFAULT].is_on and not by_name[DEFAULT].needs_password
+        self.relies_on_password = would_be_open and bool(requirepass or self.kept_password)
         if requirepass and not by_name[DEFAULT].needs_password:
             by_name[DEFAULT] = replace(by_name[DEFAULT], needs_password=True, passwords={self._requirepass: None})
         elif self.kept_password and not by_name[DEFAULT].needs_password:

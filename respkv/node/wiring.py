@@ -19,6 +19,7 @@ from respkv.commands.cluster.masters import MasterSwitches
 from respkv.commands.legacy.fields import publish_ring_hash
 from respkv.commands.server.basic import SYNC, SYNCED
 from respkv.commands.shared.ports import hears_of
+from respkv.config.last_start import PASSWORD
 from respkv.config.ports import SHARD, encode_ports
 from respkv.config.shared_config import flush_stamps_in, libraries_in
 from respkv.consensus.acceptor import Acceptor
@@ -411,6 +412,8 @@ class Wiring:
             ring_paxos=self.ring_paxos,
             regions=self.regions.joining,
             has_keys=self._has_keys,
+            omits_password=self._omits_password,
+            relies_on_password=lambda: self.context.users.relies_on_password,
             dismiss_clients=lambda is_on: self.admission.dismiss(is_on=is_on),
             newest_format=self.upgrades.newest,
         )
@@ -675,6 +678,9 @@ class Wiring:
     def _chosen_w(self) -> list[int]:
         chosen = [client.chosen_quorums for client in self.clients.values()]
         return [each["w"] for each in chosen if each and "w" in each]
+
+    def _omits_password(self) -> bool:
+        return not self.settings.requirepass and PASSWORD not in self.context.last_start.directives
 
     def _has_keys(self) -> bool:
         return self.store.keys_count() > 0

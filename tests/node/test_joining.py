@@ -14,6 +14,7 @@ from respkv.cluster.ring_paxos import Votes
 from respkv.cluster.state import NODE_FILE, RING_FILE, SHARED_CONFIG_FILE, VOTES_FILE
 from respkv.config import shared_config
 from respkv.config.founders import MemberAddress
+from respkv.config.last_start import LastStart
 from respkv.config.settings import Settings
 from respkv.node import turns
 from respkv.node.membership.addresses import ADDRESSES_FILE, GUEST_S, MEET_S, MEETINGS_MAX, decode_addresses
@@ -318,3 +319,21 @@ def test_a_fresh_node_belongs_to_a_cluster_only_once_its_ring_is_saved() -> None
     assert saves.count((RING_FILE, ring.encoded)) == 1
     node.turn(0.1, 101, [(turns.SAVED, name) for name, _ in saves])
     assert node.cluster.ring.encoded == ring.encoded
+
+
+@pytest.mark.parametrize(
+    ("members", "own", "joins"),
+    [
+        ({"requirepass": "secret"}, None, False),
+        ({"requirepass": "secret"}, "other", True),
+        ({"requirepass": "secret"}, "", True),
+        ({}, None, True),
+    ],
+)
+def test_a_node_without_its_line_for_the_password_cannot_join_members_that_rely_on_one(members, own, joins):
+    world = World(2, **members)
+    node = world.add(**({"requirepass": own} if own else {})).node
+    node.context.last_start = LastStart.of(node.me, directives={} if own is None else {"requirepass": own}, users={})
+    world.run(PATIENCE_S + 1)
+    assert node.cluster.is_founded == joins
+    assert sum("would let anybody in" in text for _, text in world.events) == (0 if joins else 3)

@@ -50,6 +50,8 @@ class Application(msgspec.Struct, frozen=True, array_like=True):
     """The newest format that it reads. Release 0.1.0 neither sends nor reads this field."""
     region: Annotated[str, Meta(pattern=r"^([A-Za-z][A-Za-z0-9_.-]*)?\Z", max_length=REGION_LEN_MAX)] = ""
     """Its directive `region`. Releases before 0.4.0 neither send nor read this field."""
+    omits_password: bool = False
+    """Whether it is fresh, and its configuration lacks `requirepass`. Releases up to 0.6.0 neither send nor read it."""
 
 
 class NotYetError(RespkvError):

@@ -46,6 +46,10 @@ DISMISSAL_S = 2.0
 reset it."""
 
 _REFUSED: Final = b"-ERR it cannot join, because "
+_NO_PASSWORD: Final = (
+    "it has no requirepass, and would let anybody in. The members have one. "
+    'Give it a password, or write requirepass "" if it is to have none'
+)
 _APPLICATION: Final = packed(Application)
 
 
@@ -77,8 +81,16 @@ class Joining:
         regions: RegionJoining,
         has_keys: Callable[[], bool],
         dismiss_clients: Callable[[bool], None],
+        omits_password: Callable[[], bool],
+        relies_on_password: Callable[[], bool],
         newest_format: int,
     ) -> None:
+        """`omits_password` tells whether this node's configuration lacks `requirepass`.
+
+        `relies_on_password` tells whether only that directive keeps anonymous clients out of this node.
+        """
+        self._omits_password = omits_password
+        self._relies_on_password = relies_on_password
         self._me = me
         self._addresses = addresses
         self._founding = founding
@@ -149,9 +161,8 @@ class Joining:
     def _application(self) -> Application:
         me, cluster = self._me, self._cluster
         standing = (cluster.is_to_stay(), self._founding.digest(), cluster.is_founded)
-        return Application(
-            me.host, me.port, me.cluster_port, me.zone, *standing, self._newest_format, cluster.settings.region
-        )
+        needs = (self._newest_format, cluster.settings.region, not cluster.is_founded and self._omits_password())
+        return Application(me.host, me.port, me.cluster_port, me.zone, *standing, *needs)
 
     def _try_to_found(self, answers: Mapping[NodeId, Application]) -> None:
         if self._cluster.is_founded or self._cluster.first_ring is not None:
@@ -191,6 +202,10 @@ class Joining:
             request.answer(JOIN.encode_answer(self._application()))
             return
         if wanted.is_member and request.source not in cluster.ring.places:
+            if wanted.omits_password and self._relies_on_password():
+                self._warn_once(f"node {request.source[:8]} at {address.place} cannot join, because {_NO_PASSWORD}")
+                request.answer(_REFUSED + _NO_PASSWORD.encode() + b"\r\n")
+                return
             try:
                 region = self._regions.region_for(request.source, wanted.region)
             except ClientError as error:
