@@ -131,12 +131,12 @@ class Startup:
     def _follow_mark(self, files: Mapping[str, bytes]) -> None:
         # A node that may have acknowledged writes alone hands them over first, and starts again.
         if self._mark > self._set_aside_mark and not unheard_since_in(files.get(LOWEST_QUORUMS_FILE, b"")):
-            is_damaged = DAMAGE_KNOWN_NAME in files and COMPLETE_NAME not in files
-            self.set_aside_reason = (
-                "it was damaged, and other nodes have all of it"
-                if is_damaged
-                else "this node was away for too long, or an operator wants it rebuilt"
-            )
+            if DAMAGE_KNOWN_NAME in files and COMPLETE_NAME not in files:
+                self.set_aside_reason = "it was damaged, and other nodes have all of it"
+            elif files.get(COPIED_NAME):
+                self.set_aside_reason = "it is from a copy or a snapshot, and other nodes have later data"
+            else:
+                self.set_aside_reason = "this node was away for too long, or an operator wants it rebuilt"
             self._set_aside_mark = self._mark
             self.new_files[SET_ASIDE_FILE] = b"%d" % self._mark
 

@@ -29,6 +29,7 @@ from collections.abc import Callable
 from functools import partial
 
 from respkv.cluster import published
+from respkv.cluster.members import MemberState
 from respkv.config.shared_config import is_marked_after_comparison, mark_of, marked_nodes
 from respkv.ids import NodeId
 from respkv.repair.local_node import LocalNode
@@ -39,6 +40,8 @@ from respkv.storage.small_files import COPIED_NAME, COPY, OUTDATED_COPY
 SET_ASIDE_FILE = "set-aside"
 REPORT_S = 2.0
 LOOK_S = 0.1
+SETTLE_S = 0.5
+"""How often rule 9 is applied. That looks at every partition, and must leave time for handing over the records."""
 DAMAGE_PATIENCE_S = 3.0
 
 
@@ -69,6 +72,8 @@ class Rebuild:
         """Whether the directory is a copy that rule 6 still applies to."""
         self._is_outdated = False
         """Whether the directory is outdated, and rule 9 has not decided yet what becomes of its records."""
+        self._awaited: set[NodeId] = set()
+        """The replicas that rule 9 waits for, as far as the log has named them."""
         self._transfer: PartitionTransfer | None = None
         self._epoch = 0
         """The epoch of the ring for which it copies."""
@@ -234,10 +239,13 @@ class Rebuild:
     def _settle_outdated(self) -> None:
         """Apply rule 9, once the other replicas are up. The copy that follows would have to wait for them anyway."""
         local, usable = self._local, self._local.live.usable()
-        held = [partition for partition in local.table.ring.partitions if local.me in local.table.primaries(partition)]
+        self._look_at = local.turn.now + SETTLE_S
+        # One partition stands for all that have the same replicas.
+        held = [some[0] for _, some in local.table.whole.groups if local.me in local.table.primaries(some[0])]
         is_dispensable = not self.objection(local.me, among=usable)
-        awaited = {node for partition in held for node in self._other_replicas(partition)}
-        if not self._has_lasted(is_met=is_dispensable or awaited <= usable):
+        away = {node for partition in held for node in self._other_replicas(partition)} - usable
+        self._report_awaited(set() if is_dispensable else away)
+        if not self._has_lasted(is_met=is_dispensable or not away):
             return
         if not is_dispensable and not all(map(self._takers, held)):
             self._is_outdated = False
@@ -245,6 +253,14 @@ class Rebuild:
             local.turn.events.append(("warning", f"{text}. Keys that were deleted since its copy was made may return"))
         elif is_dispensable or self._lone_writes.is_all_handed_over(self._takers):
             local.operations.start(local.cluster.mark(local.me))
+
+    def _report_awaited(self, away: set[NodeId]) -> None:
+        down = {node for node in away if self._local.membership.state_of(node) is MemberState.DOWN}
+        if down - self._awaited:
+            names = ", ".join(sorted(node[:8] for node in down))
+            text = f"the rebuild waits for {names}. Start these nodes, or let them leave if they are lost for ever"
+            self._local.turn.events.append(("warning", text))
+        self._awaited = down
 
     def _other_replicas(self, partition: int) -> list[NodeId]:
         """Return those of this region, or of the other regions if this one has no other complete replica."""
