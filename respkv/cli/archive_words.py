@@ -15,6 +15,7 @@ from respkv.archive.choice import Reason, Refusal, Request
 from respkv.archive.copies import copied_nodes
 from respkv.cli.output import RefusedError
 from respkv.moments.coverage import Coverage
+from respkv.moments.notes import Clocks
 
 LATEST: Final = "latest"
 STRETCHES_SHOWN_MAX: Final = 5
@@ -130,6 +131,7 @@ def explain(refusal: Refusal, request: Request, archive: Mapping[str, Sequence[C
                     f"  --at {each}: with later writes, but perhaps not all: too many nodes are missing"
                     for each in later
                 ),
+                *_show_missing(refusal.chains, refusal.moments[1:]),
                 *_show_faults(refusal.chains),
             ]
         case Reason.NO_DATA:
@@ -144,6 +146,12 @@ def explain(refusal: Refusal, request: Request, archive: Mapping[str, Sequence[C
 
 def _show_last_stretches(chains: Sequence[Chain]) -> str:
     return "; ".join(show_stretches(chains)[-STRETCHES_SHOWN_MAX:]) or "nothing"
+
+
+def _show_missing(chains: Sequence[Chain], moments: Sequence[Clocks]) -> Iterator[str]:
+    for cut in filter(None, (times.attendance_at(chains, clocks.stamp) for clocks in moments)):
+        names = ", ".join(node[:8] for node in cut.missing)
+        yield f"  The later time lacks {names}. With the lowest W of any database, these can acknowledge a write alone"
 
 
 def _show_faults(chains: Sequence[Chain]) -> list[str]:

@@ -131,5 +131,6 @@ class Archiving:
         return {
             "archive": status,
             "archive_age_s": state.age_s(self._turn.wall_ms) if self._is_on else "",
-            "archive_problem": state.problem,
+            # Clients split the values of INFO at commas.
+            "archive_problem": state.problem.replace(",", ";"),
         }

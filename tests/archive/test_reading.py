@@ -164,6 +164,7 @@ def test_latest_is_refused_with_both_times_if_too_few_nodes_have_shipped_later_w
     whole, later = show_time(199), show_time(HOUR_MS + 99)
     for code, said in (saved_by(capsys, tmp_path), said_by(capsys, tmp_path, "--verify", "--max-age", 0)):
         assert (code, f"--at {whole}: " in said, f"--at {later}: " in said) == (1, True, True)
+        assert "lacks 11111111, 22222222" in said
     assert not (tmp_path / "dump.rdb").exists()
     assert keys_at(tmp_path, 199) == [100]
     code, said = saved_by(capsys, tmp_path, "--at", later)
