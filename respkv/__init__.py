@@ -13,6 +13,7 @@ Imports go down only. Packages on one line do not import each other.
 `leader`                 runs the commands of a partition in order
 `repair` | `pubsub` | `moments`
                          making copies equal again | messages to subscribers | the data of one moment, for backups
+`background`             what all background work shares: the parts of this node, reading rows, the pace
 `consensus`              Paxos for the writes of linearizable databases
 `coordinator`            quorums: reads and writes
 `cluster`                the ring, the shared config, gossip, failure detection

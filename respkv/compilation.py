@@ -49,7 +49,8 @@ _HOT_BY_PACKAGE: Final = {
     "coordinator": "routes route_table tallies batches request_stats rpc comparisons deadlines fallbacks replica "
     "reads writes operations read_repairs coordinator relay",
     "consensus": "ballots proposer acceptor rounds",
-    "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
+    "background": "rows",
+    "repair": "checkpoints rebuild handoff calm tombstones reaper",
     "moments": "recorder rows replay export",
     "pubsub": "subscriptions messages tracking",
     "keyspace": "host strings hashes copying keyspace key_changes undo events limits resets endings room usage sample "

@@ -15,6 +15,7 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import Final
 
+from respkv.background.local_node import LocalNode
 from respkv.coordinator.comparisons import Inequality
 from respkv.engine.forwarding import Forwarding
 from respkv.errors import QuorumTimeoutError
@@ -25,7 +26,6 @@ from respkv.leader.internal_names import INSIDE, ISOLATE, MOVE, RELEASE, RESERVE
 from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.wait_list import decode_wait
 from respkv.repair.collection_sync import CollectionSyncs
-from respkv.repair.local_node import LocalNode
 from respkv.transport.steps import Pause, Steps
 
 PATIENCE_S: Final = 0.1

@@ -11,10 +11,10 @@ from collections.abc import Generator
 from functools import partial
 from typing import Any, Final
 
+from respkv.background.local_node import LocalNode
+from respkv.background.rows import Rows
 from respkv.databases import shown
 from respkv.indexing.local_index import LocalIndex
-from respkv.repair.local_node import LocalNode
-from respkv.repair.rows import Rows
 from respkv.transport.steps import Pause, Step, Steps, Until
 
 NAMES_PER_TURN: Final = 20_000

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 from functools import partial
 
+from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.config import index_definitions, shared_config
 from respkv.config.index_definitions import INDEXES_MAX, Entry, Words
 from respkv.config.shared_config import SharedConfig
 from respkv.errors import ClientError, NoQuorumError, as_text
-from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
 from respkv.search.definitions import Definition, parse_definition
 from respkv.transport.steps import Steps

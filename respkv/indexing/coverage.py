@@ -20,6 +20,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
+from respkv.background.local_node import LocalNode
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.rpc import is_error
 from respkv.errors import ClientError, NoQuorumError, QuorumTimeoutError, RefusalError, error_from
@@ -34,7 +35,6 @@ from respkv.indexing.questions import (
     pack_partitions,
     unpack_partitions,
 )
-from respkv.repair.local_node import LocalNode
 from respkv.search.results import UPGRADED_ONLY, Upgrade
 from respkv.transport.backoff import Backoff
 from respkv.transport.rpc_methods import RpcMethod

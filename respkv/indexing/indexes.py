@@ -13,13 +13,13 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from respkv.background.local_node import LocalNode
 from respkv.config.index_definitions import Words
 from respkv.databases import database_of, shown
 from respkv.errors import ClientError, OutOfMemoryError, as_text
 from respkv.indexing.building import Build
 from respkv.indexing.catalog import Place
 from respkv.indexing.local_index import LocalIndex
-from respkv.repair.local_node import LocalNode
 from respkv.storage.changes import Change
 
 KEPT_S: Final = 60.0

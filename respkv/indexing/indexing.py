@@ -12,12 +12,12 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from respkv.background.local_node import LocalNode
 from respkv.errors import ClientError
 from respkv.indexing.catalog import Catalog, Place
 from respkv.indexing.questions import FIND, GATHER, LOADING, REDUCE, STATUS, Question
 from respkv.indexing.slices import Slices
 from respkv.leader.executor import Executor
-from respkv.repair.local_node import LocalNode
 from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import RpcRequest, Step, Until
 

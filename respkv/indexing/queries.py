@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import Any, Final
 
+from respkv.background.local_node import LocalNode
 from respkv.databases import shown
 from respkv.errors import OverloadedError, error_from
 from respkv.indexing import documents
@@ -18,7 +19,6 @@ from respkv.indexing.coverage import Coverage
 from respkv.indexing.questions import FIND, GATHER, REDUCE, STATUS, Question, Target
 from respkv.indexing.slices import Slices
 from respkv.leader.internal_names import DOCUMENT
-from respkv.repair.local_node import LocalNode
 from respkv.resp.replies import blobs_in
 from respkv.search import replies
 from respkv.search.effort import Sliced

@@ -17,6 +17,7 @@ from contextlib import closing
 from functools import partial
 from typing import Any, Final
 
+from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.rpc import is_error
@@ -38,7 +39,6 @@ from respkv.indexing.questions import (
 )
 from respkv.indexing.slices import Slices
 from respkv.repair.hint_survey import HINTS_HELD
-from respkv.repair.local_node import LocalNode
 from respkv.search.effort import Sliced
 from respkv.search.requests import parse_aggregate, parse_search
 from respkv.transport.steps import Pause, Result, Step, Steps, Until

@@ -19,10 +19,10 @@ from typing import Annotated, Any, Final
 import msgspec
 
 from respkv import formats
+from respkv.background.local_node import LocalNode
 from respkv.coordinator.coordinator import Coordinator
 from respkv.databases import DATABASES
 from respkv.ids import NodeId
-from respkv.repair.local_node import LocalNode
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Step
 from respkv.versions.clock import highest_credible

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from respkv.background.local_node import LocalNode
 from respkv.cluster.published import ABSTAINS, FORMAT, REFUSES, decode_databases, encode_databases
 from respkv.ids import NodeId
-from respkv.repair.local_node import LocalNode
 
 LAGGING: Final = "it lacks part of a large collection"
 WRONG_CLOCK: Final = "its clock is wrong"

@@ -19,12 +19,12 @@ from typing import Annotated, Final, Protocol
 
 import msgspec
 
+from respkv.background.local_node import LocalNode
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.consensus.ballots import writes_in
 from respkv.databases import DATABASES, prefix_for
 from respkv.errors import ClientError, ConsistencyChangedError, PeerProtocolError
 from respkv.ids import NodeId
-from respkv.repair.local_node import LocalNode
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Steps, Until
 

@@ -27,6 +27,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Any, Final
 
+from respkv.background.local_node import LocalNode
 from respkv.cluster.published import ABSTAINS, REFUSES, STOPPING
 from respkv.consensus.ballots import Request, Write, ballot_of, node_of
 from respkv.consensus.leaders import leader_with_majority
@@ -43,7 +44,6 @@ from respkv.linearizable.abstention import WRONG_CLOCK, Abstention
 from respkv.linearizable.lagging import Lagging
 from respkv.linearizable.majority_read import ask_majority
 from respkv.repair.collection_sync import CollectionSyncs
-from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import INTERNAL_ERROR, OK
 from respkv.transport.backoff import Backoff
 from respkv.transport.bounds import bytes_in

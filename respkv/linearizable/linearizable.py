@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
+from respkv.background.local_node import LocalNode
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.ids import NodeId
 from respkv.leader.executor import Executor
@@ -13,7 +14,6 @@ from respkv.linearizable.closings import Closings, RunningCommands
 from respkv.linearizable.leadership import Leaderships
 from respkv.linearizable.switching import Switching
 from respkv.repair.collection_sync import CollectionSyncs
-from respkv.repair.local_node import LocalNode
 from respkv.transport.rpc_methods import RpcHandler
 
 

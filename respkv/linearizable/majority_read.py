@@ -9,9 +9,9 @@ from collections.abc import Generator
 from functools import partial
 from typing import Any
 
+from respkv.background.local_node import LocalNode
 from respkv.coordinator.comparisons import Inequality
 from respkv.errors import ClientError, NoMajorityError, QuorumTimeoutError
-from respkv.repair.local_node import LocalNode
 from respkv.transport.steps import Result, Step
 from respkv.versions.records import is_identity
 

@@ -16,11 +16,11 @@ from contextlib import suppress
 from typing import Any, Final
 
 from respkv import formats
+from respkv.background.local_node import LocalNode
 from respkv.cluster.ring_paxos import CHANGES_MAX, RingChangedError, RingPaxos
 from respkv.errors import ClientError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.linearizable.closings import CLOSE, CLOSED_S, Action, Closing, Holding
-from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
 from respkv.transport.steps import Pause, Step, Steps
 

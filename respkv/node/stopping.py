@@ -16,6 +16,7 @@ import math
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
+from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.engine.client import Client
 from respkv.engine.forwarding import PASSED_ON_TIMEOUTS, Forwarding
@@ -23,7 +24,6 @@ from respkv.leader.executor import Executor
 from respkv.node.clients.admission import Admission
 from respkv.node.membership.handover import Handover
 from respkv.repair.handoff import Handoff
-from respkv.repair.local_node import LocalNode
 from respkv.transport.steps import Pause, Step, Steps
 
 STEP_S: Final = 0.005

@@ -8,6 +8,9 @@ from functools import partial
 from typing import Any
 
 from respkv import formats
+from respkv.background.local_node import LocalNode
+from respkv.background.pace import Background, Foreground
+from respkv.background.rows import RowReader
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
@@ -83,14 +86,12 @@ from respkv.pubsub.subscriptions import Subscriptions
 from respkv.pubsub.tracking import Tracking
 from respkv.regions.regions import Regions
 from respkv.repair.anti_entropy import AntiEntropy
-from respkv.repair.background import Background, Foreground
 from respkv.repair.cleanup import Cleanup
 from respkv.repair.collection_sync import CollectionSyncs, CollectionSyncServer
 from respkv.repair.downtime import Downtime
 from respkv.repair.early_marks import EarlyMarks
 from respkv.repair.exchange import ExchangeStats
 from respkv.repair.handoff import Handoff
-from respkv.repair.local_node import LocalNode
 from respkv.repair.lone_writes import LoneWrites
 from respkv.repair.lowest_quorums import LowestQuorums
 from respkv.repair.moving import Moving
@@ -98,7 +99,6 @@ from respkv.repair.partition_transfer import TransferServer
 from respkv.repair.reaper import Reaper
 from respkv.repair.rebuild import Rebuild
 from respkv.repair.ring_changes import RingChanges
-from respkv.repair.rows import RowReader
 from respkv.repair.shortening import Shortening
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.small_files import COMPLETE_NAME

@@ -10,10 +10,10 @@ from __future__ import annotations
 import math
 from typing import Any, Final
 
+from respkv.background.local_node import LocalNode
 from respkv.ids import NodeId
 from respkv.keyspace.endings import Endings
 from respkv.regions.acks import UNACKNOWLEDGED, Unacknowledged
-from respkv.repair.local_node import LocalNode
 from respkv.transport.steps import Steps
 
 PAUSE_S: Final = 0.05

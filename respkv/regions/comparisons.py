@@ -29,14 +29,14 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from respkv.background.local_node import LocalNode
+from respkv.background.pace import PeerBackoffs
 from respkv.cluster import published
 from respkv.cluster.members import ApplicationValue
 from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
-from respkv.repair.background import PeerBackoffs
 from respkv.repair.exchange import ExchangeStats, OnExchanged
 from respkv.repair.far_exchange import FarExchange
-from respkv.repair.local_node import LocalNode
 
 LOOK_S: Final = 0.2
 GATHER_S: Final = 0.5

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from respkv import formats
+from respkv.background.local_node import LocalNode
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.ids import NodeId
 from respkv.leader.executor import Executor
@@ -18,7 +19,6 @@ from respkv.regions.entrance import Entrance
 from respkv.regions.joining import RegionJoining
 from respkv.repair.exchange import ExchangeStats
 from respkv.repair.far_exchange import FarExchangeServer
-from respkv.repair.local_node import LocalNode
 from respkv.transport.rpc_methods import RpcHandler
 
 

@@ -32,9 +32,4 @@ Deleting tombstones:
 
 Shortening collections:
 `shortening`  removes what former leaders have left in collections that are still in use.
-
-Shared by all of them:
-`local_node`  has the parts of this node that they use, and reads its hash trees and records in small steps.
-`rows`        reads a partition piece by piece, in the order of the hashes of its keys.
-`background`  runs the work in small steps, and decides how fast, so that clients do not notice it.
 """

@@ -23,13 +23,13 @@ from typing import Any, Final
 
 import msgspec
 
+from respkv.background.local_node import LocalNode
+from respkv.background.pace import PeerBackoffs
 from respkv.cluster import published
 from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH
-from respkv.repair.background import PeerBackoffs
 from respkv.repair.exchange import Exchange, ExchangeServer, ExchangeStats, OnExchanged
-from respkv.repair.local_node import LocalNode
 from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Steps
 

@@ -20,16 +20,16 @@ from collections import defaultdict
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final
 
+from respkv.background.local_node import LocalNode, delete_copies
+from respkv.background.pace import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
+from respkv.background.rows import Rows
 from respkv.cluster.published import CLEANUP
 from respkv.coordinator.replica import KEEP_RECORDS
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import sync_collection
 from respkv.repair.differences import Listing, differences, listing_of
 from respkv.repair.far_exchange import FarExchange
-from respkv.repair.local_node import LocalNode, delete_copies
-from respkv.repair.rows import Rows
 from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, RpcRequest, Step, Steps

@@ -42,6 +42,7 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
+from respkv.background.local_node import LocalNode, delete_copies
 from respkv.coordinator.replica import KEEP_RECORDS, check_pairs, check_records
 from respkv.coordinator.rpc import ask_one
 from respkv.datatypes.collection import Collection, open_record
@@ -51,7 +52,6 @@ from respkv.datatypes.elements.sections import bytes_in
 from respkv.datatypes.kinds.table import KINDS
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.resp.writer import OK
 from respkv.storage.log_format import LOG_HINTS
 from respkv.transport.bounds import transfer_s

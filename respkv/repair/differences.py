@@ -101,18 +101,6 @@ class Difference:
 # --- roots and leaves
 
 
-def pack_hashes(hashes: Iterable[int]) -> bytes:
-    found = list(hashes)
-    return struct.pack(f"<{len(found)}Q", *found)
-
-
-def unpack_hashes(data: bytes) -> tuple[int, ...]:
-    """Decode hashes. Raises PeerProtocolError."""
-    if len(data) % 8:
-        raise PeerProtocolError("a list of hashes has a wrong length")
-    return struct.unpack(f"<{len(data) // 8}Q", data)
-
-
 def digest(roots: bytes) -> int:
     return xxh64_intdigest(roots)
 

@@ -21,12 +21,12 @@ from typing import Final
 
 import msgspec
 
+from respkv.background.local_node import LocalNode
 from respkv.cluster.published import AWAY, encode_away, reached_by
 from respkv.config.shared_config import marked_nodes, with_mark
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.repair.early_marks import EarlyMarks
-from respkv.repair.local_node import LocalNode
 from respkv.repair.rebuild import Rebuild
 from respkv.transport import codec
 from respkv.transport.rpc_methods import RAW, Codec, RpcHandler, RpcMethod

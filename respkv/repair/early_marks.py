@@ -19,11 +19,11 @@ from typing import Any, Final
 import msgspec
 from xxhash import xxh64_intdigest
 
+from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.config.shared_config import marked_nodes
 from respkv.ids import NodeId
 from respkv.repair.anti_entropy import AntiEntropy
-from respkv.repair.local_node import LocalNode
 from respkv.repair.lowest_quorums import LowestQuorums
 from respkv.repair.rebuild import Rebuild
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES

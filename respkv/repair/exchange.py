@@ -15,12 +15,14 @@ from typing import Any
 
 import msgspec
 
+from respkv.background.local_node import Leaf, LocalNode, is_sendable
+from respkv.background.pace import PeerBackoffs
+from respkv.background.tree_hashes import pack_hashes, unpack_hashes
 from respkv.cluster.published import REFUSES
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_pairs
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.background import PeerBackoffs
 from respkv.repair.collection_sync import sync_collection
 from respkv.repair.differences import (
     DONE,
@@ -39,12 +41,9 @@ from respkv.repair.differences import (
     digest,
     listing_of,
     offer_of,
-    pack_hashes,
     record_hash,
     still_differs,
-    unpack_hashes,
 )
-from respkv.repair.local_node import Leaf, LocalNode, is_sendable
 from respkv.transport.rpc_methods import Answer, Argument, RpcHandler, RpcMethod
 from respkv.transport.steps import Rest, Rpc, RpcRequest, Steps, Until
 from respkv.versions.records import is_plain

@@ -18,13 +18,15 @@ from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from typing import Any, Final
 
+from respkv.background.local_node import CHANGES_PER_STEP, Leaf, LocalNode, is_sendable
+from respkv.background.pace import PIECE_BYTES, PeerBackoffs
+from respkv.background.tree_hashes import pack_hashes, unpack_hashes
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_pairs
 from respkv.datatypes.packed import outlives
 from respkv.ids import NodeId
-from respkv.repair.background import PIECE_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import let_take
-from respkv.repair.differences import Difference, differing, pack_hashes, record_hash, unpack_hashes
+from respkv.repair.differences import Difference, differing, record_hash
 from respkv.repair.exchange import (
     FOLLOW_S,
     OFFERS_PER_RPC,
@@ -32,7 +34,6 @@ from respkv.repair.exchange import (
     ExchangeFailedError,
     ExchangeStats,
 )
-from respkv.repair.local_node import CHANGES_PER_STEP, Leaf, LocalNode, is_sendable
 from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Rest, Result, RpcRequest, Steps

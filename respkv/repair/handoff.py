@@ -21,11 +21,11 @@ from itertools import islice
 
 import msgspec
 
+from respkv.background.local_node import delete_copies, is_sendable
+from respkv.background.pace import PeerBackoffs
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
-from respkv.repair.background import PeerBackoffs
-from respkv.repair.local_node import delete_copies, is_sendable
 from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.log_format import LOG_HINTS, LOG_HINTS_DROPPED

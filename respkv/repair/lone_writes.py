@@ -15,14 +15,14 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
+from respkv.background.local_node import LocalNode, is_sendable
+from respkv.background.pace import PeerBackoffs
+from respkv.background.rows import Rows
 from respkv.coordinator.replica import KEEP_RECORDS
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.background import PeerBackoffs
 from respkv.repair.collection_sync import sync_collection
-from respkv.repair.local_node import LocalNode, is_sendable
 from respkv.repair.lowest_quorums import LowestQuorums
-from respkv.repair.rows import Rows
 from respkv.resp.writer import OK
 from respkv.transport.steps import Pause, Step, Steps
 from respkv.versions.clock import LOGIC_BITS

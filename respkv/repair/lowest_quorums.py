@@ -20,13 +20,13 @@ from typing import Final
 
 import msgspec
 
+from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.config.shared_config import mark_of, quorums_among
 from respkv.databases import DATABASES
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.repair.anti_entropy import AntiEntropy
-from respkv.repair.local_node import LocalNode
 from respkv.transport import codec
 from respkv.versions.clock import LOGIC_BITS
 

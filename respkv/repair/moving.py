@@ -20,12 +20,12 @@ import math
 from collections.abc import Callable, Collection
 from functools import partial
 
+from respkv.background.local_node import LocalNode
 from respkv.cluster.published import DONE, MOVES, MOVES_SINCE
 from respkv.consensus.rounds import Rounds
 from respkv.placement.moves import Move, regional_moves
 from respkv.placement.ring import BOTH, COPY, Ring
 from respkv.repair.anti_entropy import AntiEntropy
-from respkv.repair.local_node import LocalNode
 from respkv.repair.partition_transfer import PartitionTransfer, sources_needed
 from respkv.transport.steps import Steps
 

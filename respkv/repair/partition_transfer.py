@@ -20,14 +20,14 @@ from typing import Any, Final
 import msgspec
 from xxhash import xxh64_intdigest
 
+from respkv.background.local_node import LocalNode, is_sendable
+from respkv.background.pace import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
 from respkv.config.quorums import Quorums
 from respkv.coordinator.replica import check_pairs
 from respkv.coordinator.route_table import RouteTable
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import sync_collection
-from respkv.repair.local_node import LocalNode, is_sendable
 from respkv.repair.tombstones import check_reaped_stamp, raise_reaped_stamp
 from respkv.resp.writer import OK
 from respkv.storage.hash_trees import HASH_MAX

@@ -27,6 +27,8 @@ from typing import Any, Final
 from xxhash import xxh64_intdigest
 
 from respkv import formats
+from respkv.background.local_node import LocalNode, delete_copies
+from respkv.background.pace import Arrears
 from respkv.config.shared_config import marked_nodes
 from respkv.consensus.ballots import writes_in
 from respkv.coordinator.rpc import is_error
@@ -34,10 +36,8 @@ from respkv.databases import database_of, is_linearizable
 from respkv.datatypes.folding import FoldCandidates
 from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair import tombstones
-from respkv.repair.background import Arrears
 from respkv.repair.calm import LOOK_S, Calm
 from respkv.repair.differences import record_hash
-from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.repair.reap_messages import KEYS_PER_BATCH, LOOK_RPC, REAP_RPC, Candidate, Look, Reap
 from respkv.repair.tombstones import KEEP, RAISE_FLOOR, REAP, SETTLE
 from respkv.resp.writer import OK

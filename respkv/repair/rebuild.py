@@ -28,11 +28,11 @@ import math
 from collections.abc import Callable
 from functools import partial
 
+from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.cluster.members import MemberState
 from respkv.config.shared_config import is_marked_after_comparison, mark_of, marked_nodes
 from respkv.ids import NodeId
-from respkv.repair.local_node import LocalNode
 from respkv.repair.lone_writes import LoneWrites
 from respkv.repair.partition_transfer import PartitionTransfer, sources_needed
 from respkv.storage.small_files import COPIED_NAME, COPY, OUTDATED_COPY

@@ -29,6 +29,7 @@ from typing import Annotated, Any, Final
 import msgspec
 
 from respkv import formats
+from respkv.background.local_node import LocalNode
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_records
 from respkv.coordinator.route_table import RouteTable
@@ -40,7 +41,6 @@ from respkv.datatypes.folding import FoldCandidates, Place, Survey, floor_for, f
 from respkv.datatypes.kinds.table import numbers_of
 from respkv.errors import PeerProtocolError
 from respkv.ids import ACTOR_BYTES, NodeId
-from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import RAW, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Step, Steps, Write

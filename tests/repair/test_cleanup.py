@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from respkv.background.pace import ROW_COST_BYTES
 from respkv.cluster.published import PACE
-from respkv.repair.background import ROW_COST_BYTES
 from respkv.transport.steps import Rest, Rpc
 from tests.support.harness import World
 

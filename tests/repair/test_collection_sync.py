@@ -14,6 +14,7 @@ from typing import Any, cast
 import msgspec
 import pytest
 
+from respkv.background.local_node import LocalNode
 from respkv.coordinator import replica
 from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.datatypes import comparison
@@ -23,7 +24,6 @@ from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.types.lists import List
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.repair.collection_sync import BEGIN, KEPT_S, TAKE, CollectionSyncServer, sync_collection
-from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store

@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from respkv.background.tree_hashes import pack_hashes, unpack_hashes
 from respkv.errors import PeerProtocolError
 from respkv.repair.differences import (
     YOUNG_MS,
@@ -12,10 +13,8 @@ from respkv.repair.differences import (
     differing,
     listing_of,
     offer_of,
-    pack_hashes,
     record_hash,
     still_differs,
-    unpack_hashes,
 )
 from respkv.versions import records, vectors
 

@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
+from respkv.background import local_node
+from respkv.background.pace import Background
 from respkv.node.node import Node
-from respkv.repair import anti_entropy, exchange, local_node
-from respkv.repair.background import Background
+from respkv.repair import anti_entropy, exchange
 from respkv.simulation.copies import check_trees, held_record
 from respkv.transport.steps import Rest
 from respkv.versions import records

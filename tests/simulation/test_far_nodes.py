@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.repair.background import PIECE_BYTES
+from respkv.background.pace import PIECE_BYTES
 from tests.simulation.scene import Scene, both_ways
 from tests.support.harness import World
 

@@ -20,11 +20,11 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
+from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.cluster.saved_file import SavedFile
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
-from respkv.repair.local_node import LocalNode
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest
 

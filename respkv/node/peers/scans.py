@@ -11,6 +11,8 @@ from typing import Any
 
 import msgspec
 
+from respkv.background.local_node import CHANGES_PER_CHECK, LocalNode
+from respkv.background.rows import Rows
 from respkv.commands.cluster.admin import KEY_STATE, KeyState
 from respkv.commands.keys.listings import (
     COUNT,
@@ -32,8 +34,6 @@ from respkv.commands.keys.listings import (
 from respkv.databases import shown
 from respkv.datatypes.types.unions import view_of
 from respkv.errors import ClientError, PeerProtocolError
-from respkv.repair.local_node import CHANGES_PER_CHECK, LocalNode
-from respkv.repair.rows import Rows
 from respkv.resp.glob import matches
 from respkv.storage.hash_trees import HASH_MAX
 from respkv.transport.rpc_methods import RpcHandler

@@ -20,6 +20,7 @@ from collections.abc import Callable
 from typing import Final
 
 from respkv import formats
+from respkv.background.local_node import LocalNode
 from respkv.config import earlier_policies
 from respkv.config.database_directives import Databases
 from respkv.config.eviction import EVICTION_POLICIES, NO_EVICTION
@@ -32,7 +33,6 @@ from respkv.keyspace.sample import SAMPLE_KEYS_MAX
 from respkv.leader.executor import Executor
 from respkv.metrics import NodeStatistics
 from respkv.node.upkeep.eviction import Eviction, Quota
-from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import RAW, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Rpc, RpcRequest

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from respkv import formats
+from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
 from respkv.config.settings import Settings
@@ -18,7 +19,6 @@ from respkv.engine.table import all_entries
 from respkv.indexing.indexing import Indexing
 from respkv.leader.waking import Waking
 from respkv.metrics import NodeStatistics, SlowEvents
-from respkv.repair.local_node import LocalNode
 from respkv.storage.store import Store
 from respkv.versions.records import HEADER_BYTES, holds_value
 

@@ -15,8 +15,8 @@ from typing import Final
 
 import msgspec
 
+from respkv.background.local_node import LocalNode
 from respkv.ids import NodeId
-from respkv.repair.local_node import LocalNode
 from respkv.storage.log_format import LOG_HINTS, LOG_HINTS_DROPPED
 from respkv.transport.steps import Pause, Steps
 from respkv.versions.records import is_visible

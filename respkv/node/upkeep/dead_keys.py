@@ -16,12 +16,12 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final, NamedTuple
 
+from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.metrics import NodeStatistics
 from respkv.node.upkeep.dead_hints import DeadHints
 from respkv.node.upkeep.reloading import reload
 from respkv.repair.early_marks import EarlyMarks
-from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
 from respkv.transport.steps import Pause, Steps

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final
 
+from respkv.background.rows import RowReader
 from respkv.config.settings import Settings
 from respkv.coordinator.operations import Operations
 from respkv.errors import ClientError
@@ -20,7 +21,6 @@ from respkv.leader.executor import Executor
 from respkv.leader.internal_names import EVICT
 from respkv.leader.jobs import Job
 from respkv.metrics import NodeStatistics
-from respkv.repair.rows import RowReader
 from respkv.resp.writer import OK
 from respkv.storage.key_counts import entry_bytes
 from respkv.storage.timetables import NEVER_MS

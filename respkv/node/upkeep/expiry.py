@@ -25,6 +25,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from respkv.background.pace import KEEPING_UP, Arrears
+from respkv.background.rows import RowReader, Rows
 from respkv.cluster.gossip import Membership
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.route_table import RouteTable
@@ -40,8 +42,6 @@ from respkv.leader.notifications import EXPIRED, Notifications
 from respkv.metrics import NodeStatistics
 from respkv.pubsub.tracking import Tracking
 from respkv.regions.arrivals import FarArrivals
-from respkv.repair.background import KEEPING_UP, Arrears
-from respkv.repair.rows import RowReader, Rows
 from respkv.resp.writer import ONE, ZERO
 from respkv.storage.key_counts import entry_bytes, first_due_ms
 from respkv.storage.timetables import NEVER_MS, TICK_MS, tick_of

@@ -14,8 +14,8 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 
+from respkv.background.rows import RowReader
 from respkv.coordinator.operations import Operations
-from respkv.repair.rows import RowReader
 from respkv.storage.hints import HintBook
 from respkv.storage.key_counts import entry_bytes
 from respkv.storage.section_rows import refers_to_rows

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from respkv.background.local_node import LocalNode
 from respkv.metrics import NodeStatistics
-from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
 from respkv.transport.steps import Steps
 

@@ -18,6 +18,9 @@ from typing import Any, TypeVar
 import msgspec
 from xxhash import xxh64_intdigest
 
+from respkv.background.pace import Background
+from respkv.background.rows import RowReader, Rows
+from respkv.background.tree_hashes import pack_hashes
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
@@ -29,9 +32,6 @@ from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
-from respkv.repair.background import Background
-from respkv.repair.differences import pack_hashes
-from respkv.repair.rows import RowReader, Rows
 from respkv.resp.writer import OK
 from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue

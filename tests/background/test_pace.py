@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.background.pace import BUSY_BEATS, CALM_BEATS, GROWTH, REQUESTS_MIN, Foreground, Pace
 from respkv.config.settings import Settings
 from respkv.metrics import LatencyHistogram
-from respkv.repair.background import BUSY_BEATS, CALM_BEATS, GROWTH, REQUESTS_MIN, Foreground, Pace
 
 FLOOR, CEILING = 1000, 8000
 SETTINGS = Settings()

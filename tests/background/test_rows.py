@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from xxhash import xxh64_intdigest
 
-from respkv.repair import rows as rows_module
-from respkv.repair.rows import BUCKET_KEYS, HashOrder, Rows, Scanned
+from respkv.background import rows as rows_module
+from respkv.background.rows import BUCKET_KEYS, HashOrder, Rows, Scanned
 from respkv.storage.store import ABSENT_KEYS_MAX
 from respkv.transport.steps import Result, Steps
 from tests.support.harness import World
