@@ -17,7 +17,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from respkv.archive import layout
-from respkv.archive.layout import BASE, OBJECT_BYTES, Base, Index, name_chunk
+from respkv.archive.layout import BASE, OBJECT_BYTES, Base, ChainIndex, name_chunk
 from respkv.archive.local_log import LocalLog
 from respkv.archive.shipping import Shipper, StateNoted
 from respkv.errors import DamageError
@@ -32,7 +32,7 @@ BASES_IN_RETENTION_MIN: Final = 4
 LOG_BYTES_MIN: Final = 64 << 20
 
 
-def is_base_due(index: Index, *, position: int, wall_ms: int) -> bool:
+def is_base_due(index: ChainIndex, *, position: int, wall_ms: int) -> bool:
     """A base is worth its size once the log since the last one is as large."""
     if not index.bases:
         return True

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from respkv.archive import layout
-from respkv.archive.layout import BASE, DIGEST, ID, INDEX, LOG, Base, Index, Piece, PieceName
+from respkv.archive.layout import BASE, DIGEST, ID, INDEX, LOG, Base, ChainIndex, LogPiece, PieceName
 from respkv.archive.runs import Run, Sorted, row_of, sort_into_runs
 from respkv.archive.storage import Folder, Storage
 from respkv.errors import DamageError
@@ -57,7 +57,7 @@ class Chain:
     """What the listing and the index say about a chain."""
 
     path: str
-    index: Index = field(default_factory=lambda: Index(0))
+    index: ChainIndex = field(default_factory=lambda: ChainIndex(0))
     runs: list[Run] = field(default_factory=list)
     spans: list[Span] = field(default_factory=list)
     faults: list[Fault] = field(default_factory=list)
@@ -127,7 +127,7 @@ class _Listing:
         self._rows: list[bytes] = []
         self._last_piece = ""
         try:
-            chain.index = layout.unpack(f"{path}/{INDEX}", storage.get(f"{path}/{INDEX}"), Index)
+            chain.index = layout.unpack(f"{path}/{INDEX}", storage.get(f"{path}/{INDEX}"), ChainIndex)
         except DamageError as error:
             chain.faults.append(Fault(str(error)))
         self.add_new_pieces()
@@ -175,8 +175,8 @@ def _checked_twice(listing: _Listing) -> Chain:
     return _Listing(listing.storage, listing.path).finish() if chain.faults else chain
 
 
-def get_piece(storage: Storage, name: str) -> Piece:
-    return layout.unpack(name, storage.get(name), Piece)
+def get_piece(storage: Storage, name: str) -> LogPiece:
+    return layout.unpack(name, storage.get(name), LogPiece)
 
 
 def add_pieces(chain: Chain, pieces: Sorted, *, chunks: AbstractSet[str]) -> None:

@@ -1,8 +1,8 @@
 """The names and the bytes of the objects in an archive. Pure.
 
-    CLUSTER/NODE/CHAIN/index                               `Index`
-    CLUSTER/NODE/CHAIN/log/START-END-STAMP-WALL-DIGEST     a `Piece` of the log
-    CLUSTER/NODE/CHAIN/base/DIGEST                         a chunk of a base: bytes of a file, or a `Piece`
+    CLUSTER/NODE/CHAIN/index                               `ChainIndex`
+    CLUSTER/NODE/CHAIN/log/START-END-STAMP-WALL-DIGEST     a `LogPiece` of the log
+    CLUSTER/NODE/CHAIN/base/DIGEST                         a chunk of a base: bytes of a file, or a `LogPiece`
 
     object   magic 8 | format u16 | size of the name u16 | its name | the content in zstd | checksum of all that u64
 
@@ -53,7 +53,7 @@ class LaterFormatError(DamageError):
     """An object is whole, but a later release has written it."""
 
 
-class Piece(msgspec.Struct, frozen=True):
+class LogPiece(msgspec.Struct, frozen=True):
     """Whole records of one segment of a log, as they are on the disk."""
 
     salt: bytes
@@ -96,7 +96,7 @@ class PieceName(NamedTuple):
         return f"{self.start:020d}-{self.end:020d}-{self.clocks.stamp:020d}-{self.clocks.wall_ms:015d}-{self.digest}"
 
 
-def name_piece(piece: Piece, clocks: Clocks) -> PieceName:
+def name_piece(piece: LogPiece, clocks: Clocks) -> PieceName:
     return PieceName(piece.start, piece.end, clocks, xxh3_64_hexdigest(piece.data))
 
 
@@ -140,7 +140,7 @@ class Flush(msgspec.Struct, frozen=True):
     wall_ms: int
 
 
-class Index(msgspec.Struct, frozen=True):
+class ChainIndex(msgspec.Struct, frozen=True):
     """What a chain has besides its pieces, each in the order of time."""
 
     retention_s: int
@@ -174,7 +174,7 @@ def unseal(name: str, data: bytes) -> bytes:
         raise DamageError(f"{name} is damaged: {error}") from None
 
 
-def pack(value: Piece | Index) -> bytes:
+def pack(value: LogPiece | ChainIndex) -> bytes:
     return msgspec.msgpack.encode(value)
 
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from respkv.archive.layout import OBJECT_BYTES, Piece
+from respkv.archive.layout import OBJECT_BYTES, LogPiece
 from respkv.errors import DamageError
 from respkv.storage.log_format import (
     RECORD_OVERHEAD_BYTES,
@@ -49,7 +49,7 @@ class LocalLog:
         """Return the number of the segment that has the byte before a position, or 0 if there is none."""
         return max([each.segment for _, each in self._segments() if each.first_position < position], default=0)
 
-    def pieces(self, start: int, end: int) -> Iterator[Piece]:
+    def pieces(self, start: int, end: int) -> Iterator[LogPiece]:
         """Yield the records between two positions."""
         while start < end:
             segments = self._segments()
@@ -63,7 +63,7 @@ class LocalLog:
                 data = _read_records(file, offset=offset, size_max=last - start)
             if not data:
                 raise DamageError(f"the log has no record at position {start}")
-            yield Piece(self.salt, header.segment, offset, start, data)
+            yield LogPiece(self.salt, header.segment, offset, start, data)
             start += len(data)
 
     def release_below(self, segment: int) -> None:

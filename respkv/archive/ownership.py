@@ -15,7 +15,7 @@ from typing import Final
 
 from respkv.archive import layout
 from respkv.archive.claims import Claim, Claims, claim_on
-from respkv.archive.layout import ID, INDEX, LOG, Index
+from respkv.archive.layout import ID, INDEX, LOG, ChainIndex
 from respkv.archive.local_log import LocalLog
 from respkv.archive.shipping import Place, Progress, give_up_chain, is_in_log, last_progress, pieces_in, saved_progress
 from respkv.archive.storage import Storage, StorageAwayError
@@ -94,10 +94,10 @@ class Ownership:
             self.storage.get(name)
             raise StorageAwayError("the listing of the archive lacks an object that exists")
 
-    def _index_of(self, chain: str) -> Index:
+    def _index_of(self, chain: str) -> ChainIndex:
         with suppress(DamageError):
-            return layout.unpack(INDEX, self.storage.get(f"{chain}/{INDEX}"), Index)
-        return Index(0)
+            return layout.unpack(INDEX, self.storage.get(f"{chain}/{INDEX}"), ChainIndex)
+        return ChainIndex(0)
 
     def _claims_of_earlier_release(self, progress: Progress, chains: list[str]) -> dict[str, Claim]:
         """Release 0.6.0 keeps no claims. Its directory has written its present chain, and those that began earlier."""

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 
 from respkv.archive import layout
 from respkv.archive.chains import THREADS, Chain, Span, get_piece
-from respkv.archive.layout import BASE, LOG, Piece, PieceName
+from respkv.archive.layout import BASE, LOG, LogPiece, PieceName
 from respkv.archive.storage import Storage
 from respkv.archive.times import Notes
 from respkv.errors import DamageError
@@ -105,7 +105,7 @@ def fault_of(storage: Storage, log_chunks: Container[str], name: str) -> tuple[s
     try:
         content = storage.get(name)
         if name.split("/")[-2] == LOG or name in log_chunks:
-            deque(layout.unpack(name, content, Piece).records(), maxlen=0)
+            deque(layout.unpack(name, content, LogPiece).records(), maxlen=0)
     except DamageError as error:
         return name, str(error) if name in str(error) else f"{name} is damaged: {error}"
     return name, ""

@@ -20,7 +20,17 @@ from msgspec.structs import replace
 
 from respkv.archive import layout
 from respkv.archive.chains import chains_of
-from respkv.archive.layout import BASE, DIGEST, INDEX, LOG, Base, Index, LaterFormatError, PieceName, parse_piece_name
+from respkv.archive.layout import (
+    BASE,
+    DIGEST,
+    INDEX,
+    LOG,
+    Base,
+    ChainIndex,
+    LaterFormatError,
+    PieceName,
+    parse_piece_name,
+)
 from respkv.archive.shipping import Place, Shipper, give_up_chain
 from respkv.archive.storage import Listed, Storage, StorageAwayError
 from respkv.errors import DamageError
@@ -40,7 +50,7 @@ class NodeClocks(NamedTuple):
 class _Survey:
     """What one pass over the pieces of a chain tells. Its size does not depend on their number."""
 
-    def __init__(self, storage: Storage, chain: str, index: Index) -> None:
+    def __init__(self, storage: Storage, chain: str, index: ChainIndex) -> None:
         positions = [base.position for base in index.bases]
         self.newest_s = -math.inf
         self.end = 0
@@ -106,7 +116,7 @@ class Retention:
     def _is_own(self, chain: str) -> bool:
         return chain.split("/")[1] == self._place.node
 
-    def _survey(self, chain: str, index: Index) -> _Survey:
+    def _survey(self, chain: str, index: ChainIndex) -> _Survey:
         survey = _Survey(self._storage, chain, index)
         self._storage_ahead_s = max(self._storage_ahead_s, survey.newest_s - self._clocks().monotonic_s)
         return survey
@@ -146,7 +156,7 @@ class Retention:
             shipper.change_index(lambda index: index)
         return survey, count
 
-    def _shorten_ended(self, chain: str, index: Index) -> int:
+    def _shorten_ended(self, chain: str, index: ChainIndex) -> int:
         """Shorten an earlier chain of this node, and return how many objects were deleted."""
         survey = self._survey(chain, index)
         first = self._first_base(index, survey)
@@ -166,7 +176,7 @@ class Retention:
             self._storage.put(name, layout.pack(shorter))
         return count
 
-    def _first_base(self, index: Index, survey: _Survey) -> Base | None:
+    def _first_base(self, index: ChainIndex, survey: _Survey) -> Base | None:
         """Return the base that the first second of the retention needs."""
         old = [base for base, time_s in zip(index.bases, survey.oldest_s[1:], strict=True) if self._is_old(time_s)]
         return [None, *index.bases[:1], *old][-1]
@@ -197,7 +207,7 @@ class Retention:
                     self._delete_tail(shipper.chain, shipper.index)
                 raise DamageError("the storage has been full for longer than archive-retention")
 
-    def _is_tail_in_the_way(self, chain: str, index: Index, survey: _Survey) -> bool:
+    def _is_tail_in_the_way(self, chain: str, index: ChainIndex, survey: _Survey) -> bool:
         """Return whether all pieces behind the newest base are old, and take the room of a base."""
         if not index.bases or not self._is_old(survey.newest_s) or self._has_later_piece(chain, survey.end):
             return False
@@ -205,7 +215,7 @@ class Retention:
         sizes = {each.name: each.size_bytes for each in self._storage.names(f"{chain}/{BASE}") if each.name in needed}
         return len(sizes) == len(needed) and survey.tail_bytes >= sum(sizes.values())
 
-    def _delete_tail(self, chain: str, index: Index) -> int:
+    def _delete_tail(self, chain: str, index: ChainIndex) -> int:
         position = index.bases[-1].position
         tail = (listed for name, listed in _pieces(self._storage, chain) if name.start > position)
         return self._delete(f"{chain}/{LOG}/{each.name}" for each in tail if self._is_old(each.modified_s))
@@ -214,21 +224,21 @@ class Retention:
         """Ask again, in case a listing has ended too early."""
         return any(parse_piece_name(each.name) for each in self._storage.names(f"{chain}/{LOG}", f"{position:020d}"))
 
-    def _last_index_of(self, chain: str) -> Index | None:
+    def _last_index_of(self, chain: str) -> ChainIndex | None:
         """An outdated index would lack the newest bases, and their objects would seem unneeded."""
         with suppress(DamageError):
-            return layout.unpack(INDEX, self._storage.get_newest(f"{chain}/{INDEX}"), Index)
+            return layout.unpack(INDEX, self._storage.get_newest(f"{chain}/{INDEX}"), ChainIndex)
         return None
 
-    def _index_of(self, chain: str) -> Index | None:
+    def _index_of(self, chain: str) -> ChainIndex | None:
         """Return None for the chain of a later release."""
         try:
-            return layout.unpack(INDEX, self._storage.get(f"{chain}/{INDEX}"), Index)
+            return layout.unpack(INDEX, self._storage.get(f"{chain}/{INDEX}"), ChainIndex)
         except LaterFormatError:
             return None
         except DamageError:
             # Nothing can be restored from such a chain, and each restore would name it for ever.
-            return Index(self._retention_s)
+            return ChainIndex(self._retention_s)
 
     def _delete_if_ended(self, chain: str, *, now_s: float) -> int:
         """Delete a chain whose last object is too old. For that of another node, the longer retention counts."""
@@ -252,7 +262,7 @@ class Retention:
         if index.bases and not is_index_old and end < index.bases[-1].position:
             return 0
         with suppress(StorageAwayError):
-            self._storage.put(name, layout.pack(Index(index.retention_s)))
+            self._storage.put(name, layout.pack(ChainIndex(index.retention_s)))
         for folder in (f"{chain}/{BASE}", f"{chain}/{LOG}"):
             self._delete(f"{folder}/{each.name}" for each in self._storage.names(folder) if each.modified_s < limit_s)
         self._storage.delete([name])
@@ -275,11 +285,11 @@ def _time_of(name: PieceName, listed: Listed) -> float:
     return max(listed.modified_s, name.clocks.wall_ms / 1000)
 
 
-def _chunks_of(index: Index) -> set[str]:
+def _chunks_of(index: ChainIndex) -> set[str]:
     return {chunk for base in index.bases for chunk in base.chunks()}
 
 
-def _beginning_with(first: Base, index: Index) -> Index:
+def _beginning_with(first: Base, index: ChainIndex) -> ChainIndex:
     stamp = first.clocks.stamp
     outdated = sum(each.clocks.stamp <= stamp for each in index.standings) - 1
     return replace(

@@ -26,7 +26,17 @@ from msgspec.structs import replace
 
 from respkv.archive import layout
 from respkv.archive.claims import Claims
-from respkv.archive.layout import INDEX, LOG, Flush, Index, Piece, PieceName, Standing, name_piece, parse_piece_name
+from respkv.archive.layout import (
+    INDEX,
+    LOG,
+    ChainIndex,
+    Flush,
+    LogPiece,
+    PieceName,
+    Standing,
+    name_piece,
+    parse_piece_name,
+)
 from respkv.archive.local_log import LocalLog
 from respkv.archive.storage import MissingError, Storage
 from respkv.config import shared_config
@@ -74,7 +84,7 @@ class Progress(msgspec.Struct, frozen=True):
 class _SavedIndex(msgspec.Struct, frozen=True):
     """The copy of the index in the hold."""
 
-    index: Index
+    index: ChainIndex
     was_missing: bool = False
     """Whether the storage has lost the index, and so perhaps the bases."""
 
@@ -139,7 +149,7 @@ class Shipper:
         self._claims = Claims(directory)
         self._index_lock, self._ship_lock = threading.Lock(), threading.Lock()
         self._tried: deque[PieceName] = deque(maxlen=CHECKED_PIECES_MAX)
-        self.index = Index(retention_s)
+        self.index = ChainIndex(retention_s)
         self.was_index_missing = False
         """If so, the next base is due, and the earlier ones may be gone."""
         self.unnamed_chunks: set[str] = set()
@@ -172,7 +182,7 @@ class Shipper:
             kept = layout.unpack(INDEX, read_checked(_index_path(self.directory)) or b"", _SavedIndex)
         else:
             name = f"{saved.chain}/{INDEX}"
-            kept = _SavedIndex(layout.unpack(name, self.storage.get(name), Index))
+            kept = _SavedIndex(layout.unpack(name, self.storage.get(name), ChainIndex))
         if saved.salt != self._log.salt or not self._is_of_this_log(saved):
             raise DamageError("the node has another log than the one that was shipped")
         self.was_index_missing = kept.was_missing
@@ -190,7 +200,7 @@ class Shipper:
         write_atomic(_progress_path(self.directory), msgspec.msgpack.encode(progress))
         return progress
 
-    def _save_index(self, index: Index) -> None:
+    def _save_index(self, index: ChainIndex) -> None:
         write_atomic(_index_path(self.directory), msgspec.msgpack.encode(_SavedIndex(index, self.was_index_missing)))
         self.index = index
 
@@ -201,7 +211,7 @@ class Shipper:
                 self._ship_piece(piece)
                 on_stored()
 
-    def _ship_piece(self, piece: Piece) -> None:
+    def _ship_piece(self, piece: LogPiece) -> None:
         clocks, state_noted = self._read_notes(piece)
         name = name_piece(piece, clocks)
         self._claims.add(self.chain, name)
@@ -248,7 +258,7 @@ class Shipper:
                 give_up_chain(self.directory)
             raise SecondWriterError("a copy of this directory writes to the same chain of the archive")
 
-    def _read_notes(self, piece: Piece) -> tuple[Clocks, StateNoted]:
+    def _read_notes(self, piece: LogPiece) -> tuple[Clocks, StateNoted]:
         """Check the records, add their standings and flushes to the index, and return the last notes of both kinds."""
         clocks, state_noted = self.progress.clocks, self.state_noted
         needs_clocks = piece.offset == SEGMENT_HEADER_BYTES
@@ -286,7 +296,7 @@ class Shipper:
             )
         self._flush_stamps = stamps
 
-    def change_index(self, change: Callable[[Index], Index]) -> None:
+    def change_index(self, change: Callable[[ChainIndex], ChainIndex]) -> None:
         with self._index_lock:
             index = change(self.index)
             self.storage.put(f"{self.chain}/{INDEX}", layout.pack(index))
@@ -298,7 +308,7 @@ class Shipper:
             self.was_index_missing = False
             self._save_index(self.index)
 
-    def shorten_index(self, change: Callable[[Index], Index]) -> None:
+    def shorten_index(self, change: Callable[[ChainIndex], ChainIndex]) -> None:
         """Change only the copy of the index. `check` stores it, which a full storage may refuse until it has room."""
         with self._index_lock:
             self._save_index(change(self.index))

@@ -17,7 +17,7 @@ from respkv.archive.layout import Flush, PieceName
 from respkv.archive.runs import Run
 from respkv.ids import NodeId
 from respkv.moments.coverage import Coverage
-from respkv.moments.cut import Cut
+from respkv.moments.cut import ConsistentCut
 from respkv.moments.notes import Clocks, moment_of
 from respkv.moments.shares import Summary
 from respkv.versions.clock import LOGIC_BITS
@@ -62,11 +62,11 @@ def spans_at(chains: Iterable[Chain], moment: int) -> dict[NodeId, list[Span]]:
     return found
 
 
-def attendance_at(chains: Iterable[Chain], moment: int) -> Cut | None:
+def attendance_at(chains: Iterable[Chain], moment: int) -> ConsistentCut | None:
     """Return a cut without rows, which tells who is missing at a moment, or None if no node has it."""
     states = {node: spans[0].chain.standing_at(moment) for node, spans in spans_at(chains, moment).items()}
     summaries = {node: Summary(state, 0, {}) for node, state in states.items() if state is not None}
-    return Cut(summaries, read=lambda _: []) if summaries else None
+    return ConsistentCut(summaries, read=lambda _: []) if summaries else None
 
 
 def coverage_at(chains: Sequence[Chain], moment: int) -> Coverage:

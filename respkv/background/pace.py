@@ -31,7 +31,7 @@ from respkv.transport.backoff import Backoff
 from respkv.transport.steps import Rest, Rpc
 from respkv.transport.turn import Turn
 
-PIECE_BYTES: Final = 256 * 1024
+WORK_PIECE_BYTES: Final = 256 * 1024
 """The upper limit of a piece of work, unless a single record is longer."""
 ROW_COST_BYTES: Final = 400
 """Copying or deleting a row takes as much processor time as sending so many bytes, in addition to those of the row."""
@@ -202,7 +202,7 @@ class Background:
         pause_s = self.pace().pause_s(size * sharers, took_s=now - since)
         # The transfer of a record that is longer than a piece takes time, too, and so does the way to a far node.
         round_trip_s = max(self._membership.far_peers.values(), default=0.0)
-        if is_prompt and now - since > PROMPT_S * max(size / PIECE_BYTES, 1.0) + round_trip_s:
+        if is_prompt and now - since > PROMPT_S * max(size / WORK_PIECE_BYTES, 1.0) + round_trip_s:
             pause_s = size * sharers / self._settings.handoff_rate_min
         return pause_s * self._rng.uniform(0.5, 1.5)
 

@@ -28,7 +28,7 @@ from respkv.cli.share import build_share
 from respkv.errors import DamageError, PeerProtocolError, StorageError
 from respkv.ids import NodeId
 from respkv.moments.coverage import Coverage
-from respkv.moments.cut import Cut, Piece, summary_of
+from respkv.moments.cut import ConsistentCut, ShareRange, summary_of
 from respkv.moments.notes import Clocks
 from respkv.moments.replay import Place, find_place
 from respkv.moments.shares import Summary
@@ -141,7 +141,7 @@ class ArchivedMoment:
         return f"cluster {self.choice.cluster[:8]} at {show_time(self.choice.clocks.wall_ms)}"
 
     @contextmanager
-    def merged(self, *, has_rows: bool = True) -> Iterator[tuple[Cut, Path]]:
+    def merged(self, *, has_rows: bool = True) -> Iterator[tuple[ConsistentCut, Path]]:
         """Yield the cut, and a temporary folder. Without rows, it only has the ring and the config."""
         try:
             with signals_as_interrupts(), tempfile.TemporaryDirectory(prefix="respkv-") as name, readable():
@@ -187,8 +187,8 @@ class ArchivedMoment:
         build_share(path, place, log=partial(_records_in, log), tables=path.with_name("tables"))
         return summary_of(path.name, size=path.stat().st_size, read=partial(_read_shares, path.parent))
 
-    def _checked(self, summaries: dict[NodeId, Summary], folder: Path) -> Cut:
-        cut = Cut(summaries, read=partial(_read_shares, folder)) if summaries else None
+    def _checked(self, summaries: dict[NodeId, Summary], folder: Path) -> ConsistentCut:
+        cut = ConsistentCut(summaries, read=partial(_read_shares, folder)) if summaries else None
         if cut is None or cut.coverage == Coverage.NONE:
             raise RefusedError("\n".join([f"too little of {self} can be read:", *self.faults]))
         known = {chain.node for chain in self.archived.chains[self.choice.cluster]}
@@ -222,7 +222,7 @@ def _records_in(log: BinaryIO) -> Iterator[tuple[int, bytes]]:
         yield kind, log.read(size)
 
 
-def _read_shares(folder: Path, pieces: Sequence[Piece]) -> list[bytes]:
+def _read_shares(folder: Path, pieces: Sequence[ShareRange]) -> list[bytes]:
     found = []
     for node, offset, size in pieces:
         with (folder / node).open("rb") as file:

@@ -8,12 +8,12 @@ from pathlib import Path
 from respkv.cli.output import progress_bar
 from respkv.cli.tally import ONLY_NEWEST, Tally
 from respkv.datatypes.rdb import files
-from respkv.moments.cut import Cut
+from respkv.moments.cut import ConsistentCut
 from respkv.moments.export import entries_of
 from respkv.storage.files import replace_file
 
 
-def write_cut(cut: Cut, path: Path, tally: Tally, *, saved_by: str = "") -> None:
+def write_cut(cut: ConsistentCut, path: Path, tally: Tally, *, saved_by: str = "") -> None:
     """Replace a file.
 
     For SAVE, `saved_by` is the id of the node. Raises OSError, and what reading the cut raises.
@@ -43,7 +43,7 @@ def write_cut(cut: Cut, path: Path, tally: Tally, *, saved_by: str = "") -> None
     tally.enter(0)
 
 
-def _libraries(cut: Cut, tally: Tally) -> Iterator[bytes]:
+def _libraries(cut: ConsistentCut, tally: Tally) -> Iterator[bytes]:
     for name, text in cut.libraries().items():
         if text is None:
             tally.fail_in_part(f"the library {name}".encode(), "none of the nodes had its text")

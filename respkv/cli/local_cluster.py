@@ -74,7 +74,7 @@ OWNED = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class LocalNode:
+class NodeFolder:
     """One node: its port and files."""
 
     port: int
@@ -117,16 +117,16 @@ class LocalCluster:
     """A folder and its nodes."""
 
     folder: Path
-    nodes: tuple[LocalNode, ...]
+    nodes: tuple[NodeFolder, ...]
     directives: Mapping[str, Sequence[str]]
     founders_count: int
     """How many nodes the cluster began with. The others join it, because their `cluster-nodes` only names these."""
-    new_nodes: tuple[LocalNode, ...] = ()
+    new_nodes: tuple[NodeFolder, ...] = ()
     """The nodes that join now."""
     round_trip_ms: int = 0
     has_all_ports: bool = False
 
-    def mode_ports_of(self, node: LocalNode) -> dict[str, int]:
+    def mode_ports_of(self, node: NodeFolder) -> dict[str, int]:
         """Return the further ports of a node by their kind."""
         return {kind: node.port + offset for kind, offset in MODE_PORT_OFFSETS.items() if self.has_all_ports}
 
@@ -190,7 +190,7 @@ class LocalCluster:
                 f"Start it without that option, and then run CONFIG SET replication-factor {wanted}"
             )
 
-    def _directives_for(self, node: LocalNode) -> dict[str, Sequence[str]]:
+    def _directives_for(self, node: NodeFolder) -> dict[str, Sequence[str]]:
         founders = self.nodes[: self.founders_count]
         return {
             "port": [str(node.port)],
@@ -207,7 +207,7 @@ class LocalCluster:
             **self.directives,
         }
 
-    def removed_nodes(self) -> list[LocalNode]:
+    def removed_nodes(self) -> list[NodeFolder]:
         """Return the nodes that were removed from the ring. Their folders are of no use to the cluster any more."""
         saved = {node: found for node in self.nodes if (found := identity_of(node)) is not None}
         newest = max((ring for _, ring in saved.values()), key=lambda ring: ring.epoch, default=None)
@@ -217,7 +217,7 @@ class LocalCluster:
             if newest and ring.cluster == newest.cluster and its_id not in newest.places
         ]
 
-    def address_of(self, node: LocalNode) -> Address:
+    def address_of(self, node: NodeFolder) -> Address:
         settings = configure([str(node.conf_path)], read=read_files).settings
         return Address(LOOPBACK, node.port, settings.requirepass or None)
 
@@ -278,7 +278,7 @@ def open_cluster(
         )
     if port + count - 1 + CLUSTER_PORT_OFFSET > PORT_MAX:
         raise RefusedError(f"port {port} is too high: nodes reach each other on their port + {CLUSTER_PORT_OFFSET}")
-    nodes = tuple(LocalNode(port + index, folder / f"n{index + 1}", region) for index, region in enumerate(regions))
+    nodes = tuple(NodeFolder(port + index, folder / f"n{index + 1}", region) for index, region in enumerate(regions))
     new_nodes = nodes[held.nodes :] if held.nodes else ()
     # New nodes begin with the file of the first one, and must not take its ports.
     has_all_ports = has_all_ports or f"\n{STANDALONE}-port {port + MODE_PORT_OFFSETS[STANDALONE]}\n" in read_text(
@@ -311,7 +311,7 @@ def _regions_of_nodes(folder: Path, held: About, *, node_count: int | None, regi
     return regions
 
 
-def identity_of(node: LocalNode) -> tuple[str, Ring] | None:
+def identity_of(node: NodeFolder) -> tuple[str, Ring] | None:
     """Return the id and the ring that a node has saved, or None if it belongs to no cluster yet.
 
     It reports damaged files itself.
@@ -356,7 +356,7 @@ def held_by_this_process(cluster: LocalCluster) -> Iterator[None]:
                 path.rmdir()
 
 
-def how_to_stop(nodes: Sequence[LocalNode]) -> str:
+def how_to_stop(nodes: Sequence[NodeFolder]) -> str:
     """Return a command for each node that this process cannot stop."""
     return "\n".join(f"  {node.name}  redis-cli -p {node.port} SHUTDOWN" for node in nodes)
 

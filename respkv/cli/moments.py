@@ -18,7 +18,7 @@ from respkv.cli.units import show_duration
 from respkv.errors import DamageError, RespkvError
 from respkv.ids import NodeId
 from respkv.moments.coverage import Coverage
-from respkv.moments.cut import Cut, Piece
+from respkv.moments.cut import ConsistentCut, ShareRange
 from respkv.moments.shares import TRAILER_BYTES, Summary, read_summary, summary_bytes
 from respkv.moments.taking import AWAY, BUSY, LEASE_S, NO_SHARE, RANGES_MAX, READ_BYTES_MAX, Moment
 
@@ -47,14 +47,14 @@ class LiveShares:
         self.absent = dict(moment.absent)
         """Why members have no share."""
 
-    def wait_for_cut(self) -> Cut:
+    def wait_for_cut(self) -> ConsistentCut:
         """Return the cut, which is not whole if many nodes were down from the start.
 
         If too many others have no share, it raises ShareLostError for nodes that have failed since then, and
         NoMomentError for nodes that refuse. If some keys are on none of the nodes, it raises RefusedError.
         """
         summaries = self._read_summaries(self._wait_for_sizes())
-        cut = Cut(summaries, read=self.read) if summaries else None
+        cut = ConsistentCut(summaries, read=self.read) if summaries else None
         refusals = {node: reason for node, reason in self.absent.items() if reason != AWAY}
         lost = {node: self.absent[node] for node in self._moment.nodes if self.absent.get(node) in {AWAY, NO_SHARE}}
         if cut is not None:
@@ -70,13 +70,13 @@ class LiveShares:
 
     def _read_summaries(self, sizes: dict[NodeId, int]) -> dict[NodeId, Summary]:
         """Ask all nodes at once, because some may be far away."""
-        ends = [Piece(node, size - TRAILER_BYTES, TRAILER_BYTES) for node, size in sizes.items()]
+        ends = [ShareRange(node, size - TRAILER_BYTES, TRAILER_BYTES) for node, size in sizes.items()]
         trailers = dict(zip(sizes, self.read(ends), strict=True))
-        pieces: list[Piece] = []
+        pieces: list[ShareRange] = []
         for node, end, _ in ends:
             with self._absent_if_damaged(node):
                 count = summary_bytes(trailers[node])
-                pieces.append(Piece(node, end - count, count))
+                pieces.append(ShareRange(node, end - count, count))
         summaries: dict[NodeId, Summary] = {}
         for piece, data in zip(pieces, self.read(pieces), strict=True):
             with self._absent_if_damaged(piece.node):
@@ -108,7 +108,7 @@ class LiveShares:
         with explained(self._node.address):
             return msgspec.json.decode(reply, type=dict[str, int | str])
 
-    def read(self, pieces: Sequence[Piece]) -> list[bytes]:
+    def read(self, pieces: Sequence[ShareRange]) -> list[bytes]:
         """Raises ShareLostError or UnreachableError."""
         if time.monotonic() > self._asked_at + LEASE_S / 6:
             self._ask_sizes()
@@ -123,13 +123,13 @@ class LiveShares:
         return [b"".join(each) for each in parts]
 
 
-def _requests_for(pieces: Sequence[Piece]) -> Iterator[list[tuple[int, Piece]]]:
+def _requests_for(pieces: Sequence[ShareRange]) -> Iterator[list[tuple[int, ShareRange]]]:
     """Divide pieces into parts that fit into requests. Each part comes with the index of its piece."""
-    batch: list[tuple[int, Piece]] = []
+    batch: list[tuple[int, ShareRange]] = []
     room = READ_BYTES_MAX
     for index, (node, first, size) in enumerate(pieces):
         for offset in range(first, first + size, READ_BYTES_MAX):
-            part = Piece(node, offset, min(first + size - offset, READ_BYTES_MAX))
+            part = ShareRange(node, offset, min(first + size - offset, READ_BYTES_MAX))
             if part.size > room or len(batch) == RANGES_MAX:
                 yield batch
                 batch, room = [], READ_BYTES_MAX

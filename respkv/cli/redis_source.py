@@ -36,7 +36,7 @@ from respkv.errors import ClientError, RespkvError
 from respkv.placement.slots import key_slot
 
 SCAN_COUNT: Final = 500
-PIECE_BYTES: Final = 1 << 20
+READ_PIECE_BYTES: Final = 1 << 20
 BATCH_BYTES_MAX: Final = 4 << 20
 """A batch ends when its values take this much memory. A collection that takes more travels in pieces."""
 REPLY_BYTES_MAX: Final = 256 << 10
@@ -101,7 +101,7 @@ class KeyReader:
         self._is_respkv = bool(policies) if isinstance(policies, list) else "respkv_version" in node.info()
         self._is_followed = is_followed
         self._batch_bytes = BATCH_BYTES_MAX if self._is_respkv else min(BATCH_BYTES_MAX, REPLY_BYTES_MAX)
-        self._piece_bytes = min(PIECE_BYTES, self._batch_bytes)
+        self._piece_bytes = min(READ_PIECE_BYTES, self._batch_bytes)
         self._sizes = Sizes(node, is_respkv=self._is_respkv, batch_bytes=self._batch_bytes)
 
     def read(self, match: str | None, slots: Container[int] | None) -> Iterator[list[Item | Large]]:
@@ -122,7 +122,7 @@ class KeyReader:
                 continue
             yield items
         for batch in batched(sizes, sizes.__getitem__, self._batch_bytes):
-            yield self._read_whole(batch, small=[key for key in batch if sizes[key] <= PIECE_BYTES])
+            yield self._read_whole(batch, small=[key for key in batch if sizes[key] <= READ_PIECE_BYTES])
 
     def read_in_pieces(self, key: bytes) -> Large | None:
         """Return a collection of any size, or None if the key is missing or has another type."""

@@ -21,7 +21,7 @@ from respkv.cli.local_cluster import (
     NODES_MAX,
     REGION_NAMES,
     LocalCluster,
-    LocalNode,
+    NodeFolder,
     directives_of,
     held_by_this_process,
     how_to_stop,
@@ -131,7 +131,7 @@ def run_cluster(
         raise RefusedError(f"cannot work in {folder}: {error.filename or folder}: {error.strerror or error}") from None
 
 
-def server_line(node: LocalNode) -> str:
+def server_line(node: NodeFolder) -> str:
     return f"{own_command()} server {shlex.quote(str(node.conf_path))}"
 
 
@@ -145,7 +145,7 @@ class Supervisor:
         self._restarts = {node: Restart() for node in cluster.nodes}
         removed = cluster.removed_nodes()
         self._nodes = [node for node in cluster.nodes if node not in removed]
-        self._running: dict[LocalNode, subprocess.Popen[bytes]] = {}
+        self._running: dict[NodeFolder, subprocess.Popen[bytes]] = {}
         """The processes that were started and have not been seen to end."""
         self._signals_received = 0
         self._is_announced = False
@@ -189,7 +189,7 @@ class Supervisor:
             time.sleep(TICK_S)
         return EXIT_OK
 
-    def _start(self, node: LocalNode) -> None:
+    def _start(self, node: NodeFolder) -> None:
         self._running[node] = processes.start(
             processes.respkv_command("server", str(node.conf_path)), log_path=node.log_path
         )
@@ -294,7 +294,7 @@ class Supervisor:
             say(f"Still running, as this `respkv up` did not start them:\n{how_to_stop(others)}")
 
 
-def urls_for_clients(cluster: LocalCluster, running: list[LocalNode]) -> list[str]:
+def urls_for_clients(cluster: LocalCluster, running: list[NodeFolder]) -> list[str]:
     """Return the lines that say which URL suits which client. They name up to three nodes of the first region."""
     nodes = [node for node in running if node.region == running[0].region][:ADDRESSES_SHOWN]
     login = ":PASSWORD@" if cluster.address_of(nodes[0]).password else ""
@@ -309,7 +309,7 @@ def urls_for_clients(cluster: LocalCluster, running: list[LocalNode]) -> list[st
     return ["  client for       URL", *(f"  {kind:<15}  {url}" for kind, url in urls.items())]
 
 
-def unmet_directives(cluster: LocalCluster, node: LocalNode) -> list[str]:
+def unmet_directives(cluster: LocalCluster, node: NodeFolder) -> list[str]:
     """Return a line for each option that has not changed the cluster, which the folder held already."""
     names = [name for name in cluster.directives if ACCEPTED[name].is_shared or name in OF_DATABASES]
     if not names:

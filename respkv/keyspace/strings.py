@@ -8,7 +8,7 @@ from respkv.datatypes.kinds.strings import STRING_KIND
 from respkv.datatypes.packed import incremented, value_in
 from respkv.datatypes.packed_totals import incremented_among_others
 from respkv.datatypes.types import unions
-from respkv.datatypes.types.unions import PIECE_BYTES, StringView, has_only_pieces, is_union, view_of
+from respkv.datatypes.types.unions import BITMAP_PIECE_BYTES, StringView, has_only_pieces, is_union, view_of
 from respkv.errors import NO_PIECES, ClientError, WrongTypeError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MIN, parse_integer
@@ -124,7 +124,7 @@ def set_bit(db: Keyspace, key: bytes, offset: int, bit: int) -> None:
     part = write_string(db, key)
     count = len(part.touched.before)
     unions.set_bit(part, offset, bit, keeps_base=not may_be_dropped)
-    db.unions.unsent_bytes += (len(part.touched.before) - count) * PIECE_BYTES
+    db.unions.unsent_bytes += (len(part.touched.before) - count) * BITMAP_PIECE_BYTES
 
 
 def write_pieces(db: Keyspace, key: bytes, pieces: dict[bytes, bytes]) -> int:

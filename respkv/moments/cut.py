@@ -33,7 +33,7 @@ AHEAD_BYTES: Final = 1 << 20
 """How much is asked for at once, if the blocks are small."""
 
 
-class Piece(NamedTuple):
+class ShareRange(NamedTuple):
     """Some bytes of the share of a node."""
 
     node: NodeId
@@ -41,7 +41,7 @@ class Piece(NamedTuple):
     size: int
 
 
-ReadPieces = Callable[[Sequence[Piece]], list[bytes]]
+ReadPieces = Callable[[Sequence[ShareRange]], list[bytes]]
 """Reads from shares, in files or on nodes."""
 
 
@@ -49,15 +49,15 @@ def summary_of(node: NodeId, *, size: int, read: ReadPieces) -> Summary:
     """Read the summary of a share of some size. Raises DamageError."""
     if size < TRAILER_BYTES:
         raise DamageError("its share is too short")
-    (trailer,) = read([Piece(node, size - TRAILER_BYTES, TRAILER_BYTES)])
+    (trailer,) = read([ShareRange(node, size - TRAILER_BYTES, TRAILER_BYTES)])
     count = summary_bytes(trailer)
     if count > size - TRAILER_BYTES:
         raise DamageError("its share is shorter than its summary")
-    (data,) = read([Piece(node, size - TRAILER_BYTES - count, count)])
+    (data,) = read([ShareRange(node, size - TRAILER_BYTES - count, count)])
     return read_summary(data, trailer=trailer)
 
 
-class Cut:
+class ConsistentCut:
     """The data of a cluster at one moment."""
 
     def __init__(self, summaries: Mapping[NodeId, Summary], *, read: ReadPieces) -> None:
@@ -101,16 +101,16 @@ class Cut:
     def _new_store(self) -> Store:
         return Store(ring_size=self.ring.size, flush_stamps=shared_config.flush_stamps_in(self.config))
 
-    def _copies_of(self, partition: int) -> list[list[Piece]]:
+    def _copies_of(self, partition: int) -> list[list[ShareRange]]:
         """Return the blocks of each different copy of a partition."""
-        copies: dict[bytes, list[Piece]] = {}
+        copies: dict[bytes, list[ShareRange]] = {}
         for node, summary in self._summaries.items():
             if (held := summary.partitions.get(partition)) is not None:
-                copies.setdefault(held.digest, [Piece(node, *each) for each in held.blocks])
+                copies.setdefault(held.digest, [ShareRange(node, *each) for each in held.blocks])
         return list(copies.values())
 
-    def _read_ahead(self, pieces: list[Piece]) -> Iterator[bytes]:
-        batch: list[Piece] = []
+    def _read_ahead(self, pieces: list[ShareRange]) -> Iterator[bytes]:
+        batch: list[ShareRange] = []
         size = 0
         for piece in pieces:
             if batch and size + piece.size > AHEAD_BYTES:
@@ -120,7 +120,7 @@ class Cut:
             size += piece.size
         yield from self._read(batch)
 
-    def _run(self, first: bytes, further: list[Piece], flush_stamp: bytes) -> Run:
+    def _run(self, first: bytes, further: list[ShareRange], flush_stamp: bytes) -> Run:
         for piece in [None, *further]:
             names, records = unpack_block(first if piece is None else self._read([piece])[0])
             if flush_stamp:

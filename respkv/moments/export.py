@@ -11,7 +11,7 @@ from respkv.datatypes.kinds.strings import dump_string
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb import files
 from respkv.datatypes.types.unions import has_only_pieces
-from respkv.moments.cut import Cut
+from respkv.moments.cut import ConsistentCut
 from respkv.moments.rows import Block
 from respkv.storage.row_keys import KEY_AT
 from respkv.versions import records
@@ -32,7 +32,7 @@ class Entries:
         """The keys of whose concurrent values only the newest was taken."""
 
 
-def entries_of(cut: Cut) -> Iterator[Entries]:
+def entries_of(cut: ConsistentCut) -> Iterator[Entries]:
     """Yield the keys of all databases. Those of a database follow each other."""
     ring = cut.ring
     for partition, block in cut.blocks():

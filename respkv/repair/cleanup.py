@@ -21,7 +21,7 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final
 
 from respkv.background.local_node import LocalNode, delete_copies
-from respkv.background.pace import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
+from respkv.background.pace import ROW_COST_BYTES, WORK_PIECE_BYTES, PeerBackoffs
 from respkv.background.rows import Rows
 from respkv.cluster.published import CLEANUP
 from respkv.coordinator.replica import KEEP_RECORDS
@@ -207,7 +207,7 @@ class Cleanup:
             else:
                 pairs += (key, record)
                 size += len(key) + len(record)
-            if pairs and (size >= PIECE_BYTES or number == len(wanted)):
+            if pairs and (size >= WORK_PIECE_BYTES or number == len(wanted)):
                 if (yield from self._backoff.ask(KEEP_RECORDS.to([holder], pairs))) != OK:
                     return False
                 pairs, size = [], 0

@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any, Final
 
 from respkv.background.local_node import CHANGES_PER_STEP, Leaf, LocalNode, is_sendable
-from respkv.background.pace import PIECE_BYTES, PeerBackoffs
+from respkv.background.pace import WORK_PIECE_BYTES, PeerBackoffs
 from respkv.background.tree_hashes import pack_hashes, unpack_hashes
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_pairs
@@ -110,7 +110,7 @@ class FarExchange(Exchange):
         for start in range(0, len(found), OFFERS_PER_RPC):
             some = found[start : start + OFFERS_PER_RPC]
             pairs += yield from local.when_loaded([each.key for each in some], partial(self._records, some))
-            if len(pairs) >= 2 * self._pace * OFFERS_PER_RPC or sum(map(len, pairs)) >= PIECE_BYTES:
+            if len(pairs) >= 2 * self._pace * OFFERS_PER_RPC or sum(map(len, pairs)) >= WORK_PIECE_BYTES:
                 yield from self._give(pairs)
                 pairs = []
             yield from local.background.step()
@@ -142,7 +142,7 @@ class FarExchange(Exchange):
         start = size = 0
         for end in range(2, len(pairs) + 2, 2):
             size += len(pairs[end - 2]) + len(pairs[end - 1])
-            if end == len(pairs) or size + len(pairs[end + 1]) > self._pace * PIECE_BYTES:
+            if end == len(pairs) or size + len(pairs[end + 1]) > self._pace * WORK_PIECE_BYTES:
                 self.figures.keys_given += yield from self._ask(GIVE, pairs[start:end])
                 yield from self._rest(size)
                 start, size = end, 0
@@ -184,7 +184,7 @@ class FarExchangeServer:
             leaves = None if trees.roots[partition] == root else pack_hashes(trees.leaves(partition))
             answer.append(leaves)
             size += len(leaves or b"")
-            if size >= PIECE_BYTES:
+            if size >= WORK_PIECE_BYTES:
                 break
         return FAR_LEAVES.encode_answer(answer)
 

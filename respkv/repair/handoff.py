@@ -7,7 +7,7 @@ matter: the owner took them itself, or their coordinator has added a new hint.
 Rule 2: an owner gets one batch at a time, and a growing pause after each timeout. Otherwise links and queues would fill
 up just when a node returns (the hint storms of Scylla). No batch times out while the link has much to send. A late
 acknowledgement still counts. The pause does not grow after a refusal, and ends when the owner returns.
-Rule 3: between two batches it rests as long as all background work does after a piece of this size (see `background`).
+Rule 3: between two batches it rests as long as all background work does after a piece of this size (see `pace`).
 Rule 4: hints for another region go to the node that leads their key there at present, and enter like other writes.
 """
 

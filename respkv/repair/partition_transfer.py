@@ -21,7 +21,7 @@ import msgspec
 from xxhash import xxh64_intdigest
 
 from respkv.background.local_node import LocalNode, is_sendable
-from respkv.background.pace import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
+from respkv.background.pace import ROW_COST_BYTES, WORK_PIECE_BYTES, PeerBackoffs
 from respkv.config.quorums import Quorums
 from respkv.coordinator.replica import check_pairs
 from respkv.coordinator.route_table import RouteTable
@@ -42,7 +42,7 @@ SPARING_ROWS = 40
 FAR_PIECES_MAX = 64
 """An answer to another region has as many pieces as the pace allows in two round trips, up to this number."""
 LONG_PIECES_MAX = 4
-"""However many pieces it has, it ends at this many times `PIECE_BYTES`."""
+"""However many pieces it has, it ends at this many times `WORK_PIECE_BYTES`."""
 PARTITIONS_PER_RPC = 256
 ANSWER_S = 5.0
 RETRY_S = 0.1
@@ -60,7 +60,7 @@ class Wanted(msgspec.Struct, array_like=True):
     """Where to go on in the first partition."""
 
 
-class Piece(msgspec.Struct, array_like=True):
+class RowsAnswer(msgspec.Struct, array_like=True):
     """The answer to an RPC "rows"."""
 
     pairs: list[bytes]
@@ -76,7 +76,7 @@ class Piece(msgspec.Struct, array_like=True):
     """Large collections, which `collection_sync` copies."""
 
 
-ROWS: Final = RpcMethod("rows", argument=packed(Wanted), answer=packed(Piece))
+ROWS: Final = RpcMethod("rows", argument=packed(Wanted), answer=packed(RowsAnswer))
 
 
 def sources_needed(quorum: Quorums) -> int:
@@ -222,7 +222,7 @@ class PartitionTransfer:
             )
         return b""
 
-    def _take(self, source: NodeId, piece: Piece) -> Generator[Step, Any, bool]:
+    def _take(self, source: NodeId, piece: RowsAnswer) -> Generator[Step, Any, bool]:
         """Merge the records of a piece, and copy its large collections. Returns whether that was possible."""
         local = self._local
         if not local.is_far(source):
@@ -247,7 +247,7 @@ class PartitionTransfer:
             return b""
         return OK
 
-    def _check(self, wanted: Wanted, piece: Piece) -> None:
+    def _check(self, wanted: Wanted, piece: RowsAnswer) -> None:
         """Check an answer. Each one has to make progress, or copying would never end."""
         check_pairs(piece.pairs, wall_ms=self._local.turn.wall_ms)
         check_reaped_stamp(piece.reaped_below, clock=self._local.coordinator.clock)
@@ -307,7 +307,7 @@ class TransferServer:
         yield from local.background.step()
         step_rows = _rows_per_step(local)
         pieces_count = self._pieces_count(source, step_rows)
-        rows_max, bytes_max = pieces_count * step_rows, min(pieces_count, LONG_PIECES_MAX) * PIECE_BYTES
+        rows_max, bytes_max = pieces_count * step_rows, min(pieces_count, LONG_PIECES_MAX) * WORK_PIECE_BYTES
         give_up_at = local.turn.now + PIECE_S
         pairs: list[bytes] = []
         large: list[bytes] = []
@@ -342,5 +342,7 @@ class TransferServer:
         if self._may_set_aside():
             return b"-ERR this node may have to set aside its data\r\n"
         return ROWS.encode_answer(
-            Piece(pairs, done, first_hash, is_whole and not local.replica.rebuilding, local.store.reaped_below, large)
+            RowsAnswer(
+                pairs, done, first_hash, is_whole and not local.replica.rebuilding, local.store.reaped_below, large
+            )
         )

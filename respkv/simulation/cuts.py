@@ -13,7 +13,7 @@ from respkv.datatypes.rdb.values import ExpiringFields
 from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID, format_id
 from respkv.datatypes.types.sorted_sets import unpack_score
 from respkv.ids import NodeId
-from respkv.moments.cut import Cut, Piece, summary_of
+from respkv.moments.cut import ConsistentCut, ShareRange, summary_of
 from respkv.moments.export import entries_of
 from respkv.resp.replies import blobs_in
 from respkv.simulation.history import NEVER, Request
@@ -43,19 +43,21 @@ def value_in(payload: bytes, *, expire_at_ms: int) -> Value:
     return Value(kind.name, elements, expire_at_ms, elements.expiries if isinstance(elements, ExpiringFields) else {})
 
 
-def cut_of(shares: Mapping[NodeId, bytes]) -> Cut:
+def cut_of(shares: Mapping[NodeId, bytes]) -> ConsistentCut:
     """Merge the files of some shares."""
 
-    def read(pieces: Sequence[Piece]) -> list[bytes]:
+    def read(pieces: Sequence[ShareRange]) -> list[bytes]:
         return [shares[node][offset : offset + size] for node, offset, size in pieces]
 
-    return Cut({node: summary_of(node, size=len(share), read=read) for node, share in shares.items()}, read=read)
+    return ConsistentCut(
+        {node: summary_of(node, size=len(share), read=read) for node, share in shares.items()}, read=read
+    )
 
 
 class Snapshot:
     """The keys of a cut, and what is known about its time."""
 
-    def __init__(self, cut: Cut, *, name: str, began: float, ended: float) -> None:
+    def __init__(self, cut: ConsistentCut, *, name: str, began: float, ended: float) -> None:
         """The moment lies after `began`, and no record in the cut was logged after `ended`."""
         self.cut = cut
         self.name = f"{name} without {[node[:8] for node in cut.missing]}" if cut.missing else name

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from respkv import formats
 from respkv.archive.chains import Chain, add_pieces
-from respkv.archive.layout import Base, Flush, Index, PieceName, Standing
+from respkv.archive.layout import Base, ChainIndex, Flush, PieceName, Standing
 from respkv.archive.runs import row_of, sort_into_runs
 from respkv.archive.times import Notes
 from respkv.config import shared_config
@@ -57,7 +57,7 @@ class Stored:
             return first != second or not first
 
         standings = [Standing(base.clocks, base.position, self.state) for base in self.bases[:1]]
-        chain = Chain(self.path, Index(RETENTION_S, self.bases, standings, self.flushes))
+        chain = Chain(self.path, ChainIndex(RETENTION_S, self.bases, standings, self.flushes))
         add_pieces(chain, sort_into_runs([row_of(str(name)) for name in self.pieces], differ=differ), chunks=set())
         return chain
 

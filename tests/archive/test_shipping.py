@@ -10,7 +10,7 @@ import pytest
 
 from respkv.archive import layout, local_log
 from respkv.archive.bases import is_base_due
-from respkv.archive.layout import Base, Index
+from respkv.archive.layout import Base, ChainIndex
 from respkv.archive.shipping import give_up_chain
 from respkv.archive.storage import Folder, StorageAwayError
 from respkv.archive.urls import open_storage
@@ -168,7 +168,7 @@ def test_a_mount_that_has_gone_is_not_replaced_by_the_disk_below_it(disk, tmp_pa
     [(3600, 1 << 20, False), (3600, 1 << 30, True), (60, 1 << 30, False), (30000, 0, True)],
 )
 def test_a_base_is_due_when_the_log_has_outgrown_the_last_one_or_that_is_old(age_s, log_bytes, is_due):
-    index = Index(7 * 86400, [Base(Clocks(0, 0), 0, {}, [], 1 << 29)])
+    index = ChainIndex(7 * 86400, [Base(Clocks(0, 0), 0, {}, [], 1 << 29)])
     assert is_base_due(index, position=log_bytes, wall_ms=1000 * age_s) == is_due
 
 

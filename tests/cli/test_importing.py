@@ -62,7 +62,7 @@ def test_everything_is_copied(
     servers: list[Any], target: Any, place: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(redis_source, "BATCH_BYTES_MAX", 5000)
-    monkeypatch.setattr(redis_source, "PIECE_BYTES", 5000)
+    monkeypatch.setattr(redis_source, "READ_PIECE_BYTES", 5000)
     servers[place].flushall()
     fill(servers[place])
     servers[place].function_load(

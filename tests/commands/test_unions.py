@@ -9,7 +9,7 @@ import pytest
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.elements import sections
 from respkv.datatypes.types import unions
-from respkv.datatypes.types.unions import PIECE_BYTES
+from respkv.datatypes.types.unions import BITMAP_PIECE_BYTES
 from respkv.versions.records import STRING
 from tests.support.beside_redis import END_TURN, compare, decoded
 from tests.support.keyspace_alone import Leader
@@ -31,12 +31,20 @@ COUNTS = (
     "COPY key key REPLACE;EXPIREAT key 4000000000;EXPIRETIME key;PFCOUNT key none;STRLEN key;GETRANGE key 16 -1;"
     "INCR key;SETBIT key 1 flag;SETBIT key 1 1;GETBIT key 1;SETRANGE key 0 H;GETRANGE key 0 7"
 )
-VALUES = [b"", b"7", b"12", b"\xff" * 3, b"\xff" * (2 * PIECE_BYTES + 1), bytes(PIECE_BYTES), b"\x10\0" * 40_000]
+VALUES = [
+    b"",
+    b"7",
+    b"12",
+    b"\xff" * 3,
+    b"\xff" * (2 * BITMAP_PIECE_BYTES + 1),
+    bytes(BITMAP_PIECE_BYTES),
+    b"\x10\0" * 40_000,
+]
 
 
 def draw(rng: random.Random, lines: list[str]) -> list[bytes]:
     def byte() -> int:
-        return max(rng.choice((0, 0, 1, 2, 3, 16, 17, 20)) * PIECE_BYTES + rng.randint(-2, 2), 0)
+        return max(rng.choice((0, 0, 1, 2, 3, 16, 17, 20)) * BITMAP_PIECE_BYTES + rng.randint(-2, 2), 0)
 
     words = {
         "key": lambda: rng.choice((b"a", b"a", b"b")),

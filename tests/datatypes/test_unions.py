@@ -10,7 +10,7 @@ import pytest
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.types import unions
-from respkv.datatypes.types.unions import PIECE, PIECE_BYTES, PIECES_MAX, PIECES_ON_BASE_MAX, REGISTERS
+from respkv.datatypes.types.unions import BITMAP_PIECE_BYTES, PIECE, PIECES_MAX, PIECES_ON_BASE_MAX, REGISTERS
 from respkv.datatypes.validity import is_well_formed
 from respkv.versions.records import STRING, stamped
 from tests.datatypes.twins import repairs
@@ -18,8 +18,8 @@ from tests.support.beside_redis import decoded
 from tests.support.histories import contents
 from tests.support.keyspace_alone import Leader
 
-PIECE_BITS = 8 * PIECE_BYTES
-LONG = b"\x81" * (9 * PIECE_BYTES + 5)
+PIECE_BITS = 8 * BITMAP_PIECE_BYTES
+LONG = b"\x81" * (9 * BITMAP_PIECE_BYTES + 5)
 SEEDS = range(40)
 
 
@@ -168,9 +168,9 @@ def test_copies_agree_whatever_else_is_written():
         (("SET", "long text"), ("SET", "@@"), ("SETBIT", 7, 1), b"A@"),
         (("SET", "@"), ("APPEND", "b"), ("SETBIT", 7, 1), b"Ab"),
         (("SETBIT", 1, 1), ("SETBIT", 7, 1), ("APPEND", "b"), b"@b"),
-        (("SETBIT", 0, 1), ("SETBIT", PIECE_BITS, 1), ("GETDEL",), bytes(PIECE_BYTES) + b"\x80"),
+        (("SETBIT", 0, 1), ("SETBIT", PIECE_BITS, 1), ("GETDEL",), bytes(BITMAP_PIECE_BYTES) + b"\x80"),
         (("SETBIT", 1, 1), ("SETBIT", 7, 1), ("SETBIT", 1, 0), b"A"),
-        (("SET", "A"), ("SETBIT", PIECE_BITS, 0), ("SETBIT", 7, 0), b"@" + bytes(PIECE_BYTES)),
+        (("SET", "A"), ("SETBIT", PIECE_BITS, 0), ("SETBIT", 7, 0), b"@" + bytes(BITMAP_PIECE_BYTES)),
     ],
     ids=range(7),
 )
@@ -196,13 +196,15 @@ def test_setbit_sends_one_piece_and_stores_no_zeros_before_it():
     leaders = Leaders(first=("SET", bytes(4 << 20)))
     for number in range(1, 3 * PIECES_ON_BASE_MAX):
         leaders.run(0, ("SETBIT", number * PIECE_BITS - 1, 1))
-    assert max(map(len, leaders.messages[1 : PIECES_ON_BASE_MAX + 1])) < PIECE_BYTES + 300
-    assert sum(len(message) > PIECE_BYTES + 300 for message in leaders.messages[1:]) == 1, "the base is divided once"
+    assert max(map(len, leaders.messages[1 : PIECES_ON_BASE_MAX + 1])) < BITMAP_PIECE_BYTES + 300
+    assert sum(len(message) > BITMAP_PIECE_BYTES + 300 for message in leaders.messages[1:]) == 1, (
+        "the base is divided once"
+    )
     assert len(leaders.copies()[0]) < 1 << 20
     far = Leaders(first=("SETBIT", 2**32 - 1, 1))
-    assert len(far.copies()[1]) < PIECE_BYTES + 300
+    assert len(far.copies()[1]) < BITMAP_PIECE_BYTES + 300
     assert far.all[1]("COPY", "k", "copy") == b":1\r\n"
-    assert len(far.all[1].store.get_whole(b"copy")) < PIECE_BYTES + 300
+    assert len(far.all[1].store.get_whole(b"copy")) < BITMAP_PIECE_BYTES + 300
 
 
 def test_short_reads_do_not_assemble_a_long_bitmap(monkeypatch):
@@ -230,7 +232,7 @@ def test_a_replica_that_has_dropped_an_expired_value_gets_the_bitmap_that_was_ma
         (b"other", b"x"),
         (PIECE + bytes(3), b"x"),
         (PIECE + bytes(4), b""),
-        (PIECE + bytes(4), bytes(PIECE_BYTES + 1)),
+        (PIECE + bytes(4), bytes(BITMAP_PIECE_BYTES + 1)),
         (PIECE + PIECES_MAX.to_bytes(4), b"x"),
         (REGISTERS, b"no HyperLogLog at all"),
         (PIECE + bytes(4), None),

@@ -36,7 +36,7 @@ def test_backups_go_to_redis_and_back(
 ) -> None:
     for module in (redis_source, restoring):
         monkeypatch.setattr(module, "BATCH_BYTES_MAX", 5000)
-    monkeypatch.setattr(redis_source, "PIECE_BYTES", 5000)
+    monkeypatch.setattr(redis_source, "READ_PIECE_BYTES", 5000)
     monkeypatch.setattr(large_keys, "WORK_MAX", 50_000)
     restore = ("restore", tmp_path / "dump.rdb", "-p", cluster[0].port)
     ours: Any
@@ -104,7 +104,7 @@ def test_a_long_list_is_copied_as_it_was_at_one_moment(
     No test changed a list while it was copied.
     """
     monkeypatch.setattr(redis_source, "BATCH_BYTES_MAX", 5000)
-    monkeypatch.setattr(redis_source, "PIECE_BYTES", 5000)
+    monkeypatch.setattr(redis_source, "READ_PIECE_BYTES", 5000)
     cluster[1].ask("DEL", "queue", "copy:queue")
     cluster[1].ask("RPUSH", "queue", *range(1500))
     ask, stops = RedisNode.ask, []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.background.pace import PIECE_BYTES
+from respkv.background.pace import WORK_PIECE_BYTES
 from tests.simulation.scene import Scene, both_ways
 from tests.support.harness import World
 
@@ -58,5 +58,5 @@ def test_the_log_says_once_that_the_timeout_is_too_short_for_the_distance() -> N
 def test_background_work_does_not_take_a_far_node_for_a_busy_one() -> None:
     scene = apart(0.08, nodes=3)
     background, now = scene.node(0).background, scene.node(0).context.turn.now
-    assert background.pause_s(PIECE_BYTES, now - 0.085) == 0
-    assert background.pause_s(PIECE_BYTES, now - 0.2) > 0
+    assert background.pause_s(WORK_PIECE_BYTES, now - 0.085) == 0
+    assert background.pause_s(WORK_PIECE_BYTES, now - 0.2) > 0

@@ -6,7 +6,7 @@ import pytest
 
 from respkv import formats
 from respkv.datatypes.collection import open_record
-from respkv.datatypes.types.unions import PIECE_BYTES
+from respkv.datatypes.types.unions import BITMAP_PIECE_BYTES
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader import executor
 from respkv.simulation.copies import held_record
@@ -197,5 +197,8 @@ def test_a_pipeline_of_setbit_is_sent_in_parts(monkeypatch, directives):
     scene, sent, take = Scene(directives=directives), [], Keyspace.take
     monkeypatch.setattr(Keyspace, "take", lambda self: sent.append(sum(map(len, pairs := take(self)))) or pairs)
     key = scene.key_of(primary=0)
-    assert scene.ask(0, *(f"SETBIT {key} {8 * PIECE_BYTES * number - 1} 1" for number in range(1, 101))) == [0] * 100
-    assert max(sent) < 2000 * executor.WRITTEN_RATIO + 2 * PIECE_BYTES
+    assert (
+        scene.ask(0, *(f"SETBIT {key} {8 * BITMAP_PIECE_BYTES * number - 1} 1" for number in range(1, 101)))
+        == [0] * 100
+    )
+    assert max(sent) < 2000 * executor.WRITTEN_RATIO + 2 * BITMAP_PIECE_BYTES

@@ -18,7 +18,7 @@ import redis
 
 from respkv.cli.connection import LOOPBACK
 from respkv.cli.console.history import Reading
-from respkv.cli.local_cluster import ABOUT_NAME, LocalCluster, LocalNode, is_locked, open_cluster
+from respkv.cli.local_cluster import ABOUT_NAME, LocalCluster, NodeFolder, is_locked, open_cluster
 from respkv.cli.output import RefusedError
 from respkv.commands.cluster.reports import Node
 from respkv.errors import RespkvError
@@ -36,7 +36,7 @@ class Controls:
 
     def __init__(self) -> None:
         self._cluster: LocalCluster | None = None
-        self._nodes: dict[int, LocalNode] = {}
+        self._nodes: dict[int, NodeFolder] = {}
         """By their ports."""
         self._pids: dict[str, int] = {}
 
@@ -51,7 +51,7 @@ class Controls:
                     self._cluster = open_cluster(folder, node_count=None, first_port=None, directives={})
                     self._nodes = {each.port: each for each in self._cluster.nodes}
 
-    def find(self, node: Node) -> LocalNode | None:
+    def find(self, node: Node) -> NodeFolder | None:
         """Return the files of a node, or None if it cannot be controlled."""
         return self._nodes.get(node.port) if node.host == LOOPBACK else None
 
@@ -97,7 +97,7 @@ class Controls:
             else:
                 self._cluster.cut_path(region).unlink(missing_ok=True)
 
-    def _found(self, node: Node) -> LocalNode:
+    def _found(self, node: Node) -> NodeFolder:
         local = self.find(node)
         if local is None:
             raise RefusedError("this node was not started by `respkv up` on this machine")

@@ -17,7 +17,7 @@ from respkv.cli.output import RefusedError
 from respkv.cli.redis_node import Command, RedisNode, batched, is_unknown
 from respkv.cli.redis_source import (
     MISSING,
-    PIECE_BYTES,
+    READ_PIECE_BYTES,
     Item,
     KeyReader,
     Large,
@@ -88,7 +88,7 @@ class Mirror:
         failed = dict(places.refused)
         written: dict[bytes, float] = {}
         self._unwritten.take()
-        for batch in batched(places.absent, len, PIECE_BYTES):
+        for batch in batched(places.absent, len, READ_PIECE_BYTES):
             (reply,) = self.target.ask([b"DEL", *[prefix + name for name in batch]])
             self.target.check_serving()
             if isinstance(reply, Exception):
@@ -155,7 +155,7 @@ class Mirror:
 
     def _surplus(self, absent: list[bytes], began: float) -> Iterator[bytes]:
         """Yield those of the keys which the source lacks that are in the cluster, and not about to expire."""
-        for batch in batched(absent, len, PIECE_BYTES):
+        for batch in batched(absent, len, READ_PIECE_BYTES):
             if self.target.ask([b"EXISTS", *[self._selection.prefix + name for name in batch]]) == [0]:
                 continue
             times = zip(batch, self._ask_cluster(b"PTTL", batch), strict=True)

@@ -77,7 +77,7 @@ class PartitionCount(msgspec.Struct, array_like=True):
     roots: list[int | None]
 
 
-class Piece(msgspec.Struct, array_like=True):
+class KeysAnswer(msgspec.Struct, array_like=True):
     """The matching keys of a part of a partition."""
 
     partition: int
@@ -88,7 +88,7 @@ class Piece(msgspec.Struct, array_like=True):
     keys: list[bytes]
 
 
-class Listing(Piece, array_like=True):
+class Listing(KeysAnswer, array_like=True):
     """A piece with all keys that have a record."""
 
     identities: list[bytes]
@@ -109,7 +109,7 @@ def _decode_sum(answer: bytes) -> int:
 LIST: Final = RpcMethod("list", argument=packed(ListRequest), answer=packed(list[Listing]))
 COUNT: Final = RpcMethod("census", argument=packed(CountRequest), answer=packed(PartitionCount))
 # Nodes of release 0.1.0 know only these:
-SCAN: Final = RpcMethod("scan", argument=packed(ScanRequest), answer=packed(list[Piece]))
+SCAN: Final = RpcMethod("scan", argument=packed(ScanRequest), answer=packed(list[KeysAnswer]))
 SUM: Final = RpcMethod("count", argument=packed(list[int]), answer=Codec(encode=_encode_sum, decode=_decode_sum))
 RANDOM: Final = RpcMethod("random", argument=packed(list[int]), answer=packed(list[bytes]))
 
@@ -124,7 +124,7 @@ def check_listings(positions: Mapping[int, int], listings: Sequence[Listing]) ->
             raise PeerProtocolError("lists malformed records")
 
 
-def check_pieces(positions: Mapping[int, int], pieces: Sequence[Piece]) -> None:
+def check_pieces(positions: Mapping[int, int], pieces: Sequence[KeysAnswer]) -> None:
     """Refuse pieces that were not asked for, or that do not go forward: the walk would not end."""
     if len({piece.partition for piece in pieces}) < len(pieces):
         raise PeerProtocolError("returns two pieces of the same partition")
@@ -135,7 +135,7 @@ def check_pieces(positions: Mapping[int, int], pieces: Sequence[Piece]) -> None:
             raise PeerProtocolError("returns a piece that was not asked for")
 
 
-def merged(listings: Sequence[Listing], *, kind: int) -> tuple[Piece, list[bytes]]:
+def merged(listings: Sequence[Listing], *, kind: int) -> tuple[KeysAnswer, list[bytes]]:
     """Return the existing keys of one type (0: any) in the range that all listings cover, and the disputed keys."""
     first, piece = listings[0], _common_range(listings)
     disputed: list[bytes] = []
@@ -159,7 +159,7 @@ def merged(listings: Sequence[Listing], *, kind: int) -> tuple[Piece, list[bytes
     return piece, disputed
 
 
-def merged_names(pieces: Sequence[Piece]) -> tuple[Piece, list[bytes]]:
+def merged_names(pieces: Sequence[KeysAnswer]) -> tuple[KeysAnswer, list[bytes]]:
     """Return the keys that all answers to "scan" have, and the disputed keys, which some of them lack."""
     piece, everywhere = _common_range(pieces), set(pieces[0].keys).intersection(*(each.keys for each in pieces))
     keys = [key for key in dict.fromkeys(key for each in pieces for key in each.keys) if _covers(piece, key)]
@@ -167,15 +167,15 @@ def merged_names(pieces: Sequence[Piece]) -> tuple[Piece, list[bytes]]:
     return piece, [key for key in keys if key not in everywhere]
 
 
-def _common_range(pieces: Sequence[Piece]) -> Piece:
+def _common_range(pieces: Sequence[KeysAnswer]) -> KeysAnswer:
     """Return an empty piece that ends with the shortest of some that begin at the same hash."""
     shortest = min(
         pieces, key=lambda each: (HASH_MAX + 1 if each.next_hash is None else each.next_hash, -each.looked_at)
     )
-    return Piece(shortest.partition, shortest.next_hash, shortest.looked_at, [])
+    return KeysAnswer(shortest.partition, shortest.next_hash, shortest.looked_at, [])
 
 
-def _covers(piece: Piece, key: bytes) -> bool:
+def _covers(piece: KeysAnswer, key: bytes) -> bool:
     return piece.next_hash is None or xxh64_intdigest(key) < piece.next_hash
 
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from respkv.cluster.published import FORMAT
 from respkv.commands.keys import listings
-from respkv.commands.keys.listings import PIECE_ROWS_MAX, ListRequest, Piece, Role, ScanRequest
+from respkv.commands.keys.listings import PIECE_ROWS_MAX, KeysAnswer, ListRequest, Role, ScanRequest
 from respkv.commands.shared.ports import slot_masters
 from respkv.coordinator.routes import Route
 from respkv.coordinator.rpc import is_error
@@ -131,7 +131,7 @@ class Walk:
 
     # --- Rounds.
 
-    def round(self, positions: Mapping[int, int], *, limit: int) -> Generator[Step, Any, list[Piece]]:
+    def round(self, positions: Mapping[int, int], *, limit: int) -> Generator[Step, Any, list[KeysAnswer]]:
         """Ask for keys from these positions on (partition: first hash). Returns pieces in the order of partitions.
 
         A partition can be missing in the result. Ask for it again in the next round.
@@ -162,7 +162,9 @@ class Walk:
         yield Pause(self.context.turn.now)
         return [piece for piece, _ in results]
 
-    def next_pieces(self, pending: dict[int, int], *, limit: int = PIECE_ROWS_MAX) -> Generator[Step, Any, list[Piece]]:
+    def next_pieces(
+        self, pending: dict[int, int], *, limit: int = PIECE_ROWS_MAX
+    ) -> Generator[Step, Any, list[KeysAnswer]]:
         """Read pieces of the first partitions in `pending` (partition: first hash), and remove the complete ones."""
         pieces = yield from self.round(dict(islice(pending.items(), WINDOW_MAX)), limit=limit)
         for piece in pieces:
@@ -172,7 +174,7 @@ class Walk:
                 pending[piece.partition] = piece.next_hash
         return pieces
 
-    def _resolve(self, results: list[tuple[Piece, list[bytes]]]) -> Generator[Step, Any, None]:
+    def _resolve(self, results: list[tuple[KeysAnswer, list[bytes]]]) -> Generator[Step, Any, None]:
         """Add the disputed keys to their pieces if their leaders find them. Raises the error of a leader."""
         disputed = [(piece, key) for piece, keys in results for key in keys]
         replies = (yield from lead_or_raise([[b"TYPE", key] for _, key in disputed])) if disputed else []

@@ -13,7 +13,7 @@ from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import Kind
 from respkv.datatypes.rdb.filters import MODULE_NAME, SavedLayer, packed_filter, read_filter, read_header
-from respkv.datatypes.types.filters import COUNT_MAX, PIECE_BYTES, Filter, is_of_filter, pieces_of
+from respkv.datatypes.types.filters import COUNT_MAX, FILTER_PIECE_BYTES, Filter, is_of_filter, pieces_of
 
 
 class FilterKind(Kind[Filter, list[SavedLayer]]):
@@ -67,7 +67,7 @@ class FilterKind(Kind[Filter, list[SavedLayer]]):
             part.put(name, cell)
 
     def restore_cost(self, value: list[SavedLayer]) -> int:
-        return sum([1 + len(saved.bitmap) // PIECE_BYTES for saved in value])
+        return sum([1 + len(saved.bitmap) // FILTER_PIECE_BYTES for saved in value])
 
     def cells_of(self, value: list[SavedLayer]) -> Iterable[tuple[bytes, bytes]]:
         by_shape: dict[bytes, SavedLayer] = {}

@@ -2,7 +2,7 @@
 
     name                                           value
     `Layer.name`, which has all its parameters     how many items were added to it, as a number with totals
-    `PIECE`, `Layer.shape`, a number (4 bytes)     1 to `PIECE_BYTES` bytes of its bits. What is missing is zero
+    `PIECE`, `Layer.shape`, a number (4 bytes)     1 to `FILTER_PIECE_BYTES` bytes of its bits. What is missing is zero
 
 Copies merge as those of a hash do. No item is lost in a merge, for these reasons:
 
@@ -36,12 +36,12 @@ from respkv.errors import RefusalError
 from respkv.versions.records import VERSION_BYTES
 
 PIECE: Final = b"p"
-PIECE_BYTES: Final = 128
+FILTER_PIECE_BYTES: Final = 128
 """Each bit of an item is in another piece, and all of them travel to the replicas. So they are short."""
 WORK_MAX: Final = 1_000_000
 """How many bits one command may test and set. Hashing counts, too: 8 bytes of an item as one bit."""
 COUNT_MAX: Final = (1 << 53) - 1
-_PIECE_BITS: Final = 8 * PIECE_BYTES
+_PIECE_BITS: Final = 8 * FILTER_PIECE_BYTES
 _NUMBER_AT: Final = 7
 """Where the name of a piece has its number. The size of its layer stands in the 4 bytes before it."""
 _MASK: Final = (1 << 64) - 1
@@ -96,16 +96,16 @@ class Filter(Part):
 
     def read_bits(self, layer: Layer, start: int, end: int) -> bytes:
         """Return the bytes of a layer from `start` up to `end`, which are within it."""
-        prefix, first = PIECE + layer.shape, start // PIECE_BYTES
-        found = bytearray(end - first * PIECE_BYTES + PIECE_BYTES)
-        after = _name_of(prefix, (end - 1) // PIECE_BYTES + 1)
+        prefix, first = PIECE + layer.shape, start // FILTER_PIECE_BYTES
+        found = bytearray(end - first * FILTER_PIECE_BYTES + FILTER_PIECE_BYTES)
+        after = _name_of(prefix, (end - 1) // FILTER_PIECE_BYTES + 1)
         for names, section in self.cells.walk(left=True, start=_name_of(prefix, first), end=after):
             for name in names:
                 cell = section[name]
                 bits = cell[VERSION_BYTES:] if isinstance(cell, bytes) else _packed(_united(cell))
-                at = (int.from_bytes(name[_NUMBER_AT:], "big") - first) * PIECE_BYTES
+                at = (int.from_bytes(name[_NUMBER_AT:], "big") - first) * FILTER_PIECE_BYTES
                 found[at : at + len(bits)] = bits
-        skipped = start % PIECE_BYTES
+        skipped = start % FILTER_PIECE_BYTES
         return bytes(memoryview(found)[skipped : skipped + end - start])
 
     def unite_bits(self, layer: Layer, start: int, bits: bytes) -> None:
@@ -134,7 +134,7 @@ class Batch:
 
     @property
     def changed_bytes(self) -> int:
-        return len(self._changed) * PIECE_BYTES
+        return len(self._changed) * FILTER_PIECE_BYTES
 
     def has(self, item: bytes) -> bool:
         start, step = self._hashes_of(item)
@@ -216,12 +216,12 @@ def _packed(bits: int) -> bytes:
 
 def pieces_of(layer: Layer, start: int, bits: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yield the cells for the bytes of a layer from `start` on. Those without a bit are left out."""
-    prefix, padded = PIECE + layer.shape, bytes(start % PIECE_BYTES) + bits
-    nothing = bytes(PIECE_BYTES)
-    for at in range(0, len(padded), PIECE_BYTES):
-        piece = padded[at : at + PIECE_BYTES]
+    prefix, padded = PIECE + layer.shape, bytes(start % FILTER_PIECE_BYTES) + bits
+    nothing = bytes(FILTER_PIECE_BYTES)
+    for at in range(0, len(padded), FILTER_PIECE_BYTES):
+        piece = padded[at : at + FILTER_PIECE_BYTES]
         if not nothing.startswith(piece):
-            yield _name_of(prefix, (start + at) // PIECE_BYTES), piece.rstrip(b"\0")
+            yield _name_of(prefix, (start + at) // FILTER_PIECE_BYTES), piece.rstrip(b"\0")
 
 
 def is_of_filter(name: bytes, cell: Cell) -> bool:
@@ -234,7 +234,7 @@ def is_of_filter(name: bytes, cell: Cell) -> bool:
             and all(_is_increment(total, TOTAL_HEADER_BYTES) for total in totals)
         )
     size_bytes = (int.from_bytes(name[_NUMBER_AT - 4 : _NUMBER_AT], "big") + 63) // 64 * 8
-    room = min(size_bytes - int.from_bytes(name[_NUMBER_AT:], "big") * PIECE_BYTES, PIECE_BYTES)
+    room = min(size_bytes - int.from_bytes(name[_NUMBER_AT:], "big") * FILTER_PIECE_BYTES, FILTER_PIECE_BYTES)
     if isinstance(cell, bytes):
         return 0 < len(cell) - VERSION_BYTES <= room
     values, totals = entries_of(cell)

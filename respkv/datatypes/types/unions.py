@@ -5,7 +5,7 @@ From format 5 on, the part of a string has up to three kinds of cells:
     name                                value
     `BASE`                              what SET has written, or a counter
     `REGISTERS`                         a whole HyperLogLog, packed as in Redis
-    `PIECE`, then a number (4 bytes)    1 to `PIECE_BYTES` bytes of a bitmap, from number * `PIECE_BYTES` on
+    `PIECE`, then a number (4 bytes)    up to `BITMAP_PIECE_BYTES` bytes of a bitmap, from number times that on
 
 Copies merge as those of a hash do. Only reading differs:
 
@@ -32,8 +32,8 @@ BASE: Final = b""
 REGISTERS: Final = b"h"
 PIECE: Final = b"p"
 """The pieces are the last cells of a string, in the order of their numbers."""
-PIECE_BYTES: Final = 4096
-PIECES_MAX: Final = (512 << 20) // PIECE_BYTES
+BITMAP_PIECE_BYTES: Final = 4096
+PIECES_MAX: Final = (512 << 20) // BITMAP_PIECE_BYTES
 PIECES_ON_BASE_MAX: Final = 64
 """With more pieces the base is divided, too. Otherwise a bitmap could take twice its length."""
 PACKED_BYTES_MAX: Final = 32 << 10
@@ -87,18 +87,18 @@ class StringView:
         byte = _byte_at(self._base, self._base_at + place)
         if cells is not None:
             for value in entries_of(cells.get(_name_at(place)))[0]:
-                byte |= _byte_at(value, VERSION_BYTES + place % PIECE_BYTES)
+                byte |= _byte_at(value, VERSION_BYTES + place % BITMAP_PIECE_BYTES)
         return byte >> (7 - (offset & 7)) & 1
 
     def pieces(self) -> dict[bytes, bytes]:
         """Return the pieces that make the same string without a base. They have no zeros that can be left out."""
-        starts = set(range(0, len(self._base) - self._base_at, PIECE_BYTES))
+        starts = set(range(0, len(self._base) - self._base_at, BITMAP_PIECE_BYTES))
         if self._cells is not None:
             starts.update([_start_of(name) for name in self._cells if name >= PIECE])
         found: dict[bytes, bytes] = {}
         for start in sorted(starts):
-            bits = self.read(start, start + PIECE_BYTES)
-            if start + PIECE_BYTES < self.length:
+            bits = self.read(start, start + BITMAP_PIECE_BYTES)
+            if start + BITMAP_PIECE_BYTES < self.length:
                 bits = bits.rstrip(b"\0")
             if bits:
                 found[_name_at(start)] = bits
@@ -171,7 +171,7 @@ def _byte_at(value: bytes, place: int) -> int:
 
 def _name_at(place: int) -> bytes:
     """Return the name of the piece that has a byte."""
-    return PIECE + (place // PIECE_BYTES).to_bytes(4, "big")
+    return PIECE + (place // BITMAP_PIECE_BYTES).to_bytes(4, "big")
 
 
 def end_of(name: bytes, bits: bytes) -> int:
@@ -180,7 +180,7 @@ def end_of(name: bytes, bits: bytes) -> int:
 
 
 def _start_of(name: bytes) -> int:
-    return int.from_bytes(name[1:], "big") * PIECE_BYTES
+    return int.from_bytes(name[1:], "big") * BITMAP_PIECE_BYTES
 
 
 # --- changes by the leader
@@ -199,7 +199,7 @@ def set_bit(part: Part, offset: int, bit: int, *, keeps_base: bool) -> None:
         )
     if (base is not None and not keeps_base) or REGISTERS in cells:
         _replace_cells(part, view_of(part).pieces())
-    name, at = _name_at(place), place % PIECE_BYTES
+    name, at = _name_at(place), place % BITMAP_PIECE_BYTES
     bits = _united_bits(cells.get(name)).ljust(at + 1, b"\0")
     byte = bits[at] | mask if bit else bits[at] & ~mask
     part.put(name, b"%b%b%b" % (bits[:at], byte.to_bytes(1, "big"), bits[at + 1 :]))
@@ -243,6 +243,6 @@ def _is_of_union(name: bytes, cell: Cell) -> bool:
     return (
         len(name) == _PIECE_NAME_BYTES
         and name.startswith(PIECE)
-        and _start_of(name) < PIECES_MAX * PIECE_BYTES
-        and all(0 < len(value) - VERSION_BYTES <= PIECE_BYTES for value in values)
+        and _start_of(name) < PIECES_MAX * BITMAP_PIECE_BYTES
+        and all(0 < len(value) - VERSION_BYTES <= BITMAP_PIECE_BYTES for value in values)
     )

@@ -24,10 +24,10 @@ from respkv.commands.keys.listings import (
     SCAN,
     SUM,
     CountRequest,
+    KeysAnswer,
     Listing,
     ListRequest,
     PartitionCount,
-    Piece,
     Role,
     ScanRequest,
 )
@@ -105,7 +105,7 @@ class Scans:
         self._check_role(wanted.role, [listing.partition for listing in listings])
         return LIST.encode_answer(listings)
 
-    def _find_rows(self, wanted: ListRequest | ScanRequest) -> Generator[Step, Any, list[tuple[Piece, Rows]]]:
+    def _find_rows(self, wanted: ListRequest | ScanRequest) -> Generator[Step, Any, list[tuple[KeysAnswer, Rows]]]:
         """Return pieces with all matching keys that have a record, and their rows."""
         found = []
         rows_left, bytes_left = min(wanted.limit, PIECE_ROWS_MAX), PIECE_BYTES_MAX
@@ -117,7 +117,7 @@ class Scans:
                 rows if wanted.pattern is None else [row for row in rows if matches(wanted.pattern, shown(row[0]))]
             )
             keys = [key for key, _ in matching]
-            found.append((Piece(partition, next_hash, len(rows), keys), matching))
+            found.append((KeysAnswer(partition, next_hash, len(rows), keys), matching))
             rows_left -= len(rows)
             bytes_left -= sum(map(len, keys))
         return found

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from respkv.moments import replay, taking
-from respkv.moments.cut import Cut, Piece
+from respkv.moments.cut import ConsistentCut, ShareRange
 from respkv.moments.notes import Clocks, moment_of, state_in
 from respkv.node import restore
 from respkv.simulation.holds import ShareFiles
@@ -16,7 +16,7 @@ from tests.simulation.bug import Patch, bug
 @bug("cut without the proposal")
 def cut_without_the_proposal() -> list[Patch]:
     """A cut has only what the stores of a linearizable database hold."""
-    return [(Cut, "_proposed_in", lambda *_: {})]
+    return [(ConsistentCut, "_proposed_in", lambda *_: {})]
 
 
 @bug("moment of one wall clock")
@@ -67,15 +67,15 @@ def flush_stamps_of_today() -> list[Patch]:
 @bug("marked node in a cut")
 def marked_node_in_a_cut() -> list[Patch]:
     """A share counts unless its node has known itself that it is marked."""
-    return [(Cut, "_distrust", lambda _self, _node, summary: summary.state.distrust)]
+    return [(ConsistentCut, "_distrust", lambda _self, _node, summary: summary.state.distrust)]
 
 
 @bug("cut of one region")
 def cut_of_one_region() -> list[Patch]:
     """Only the shares of the nearest region are read."""
-    copies_of = Cut._copies_of
+    copies_of = ConsistentCut._copies_of
 
-    def near_copies(self: Cut, partition: int) -> list[list[Piece]]:
+    def near_copies(self: ConsistentCut, partition: int) -> list[list[ShareRange]]:
         all_of_them = self._summaries
         first = next(iter(all_of_them))
         near = self.ring.members_in(self.ring.region_of(first))
@@ -84,7 +84,7 @@ def cut_of_one_region() -> list[Patch]:
         self._summaries = all_of_them
         return found
 
-    return [(Cut, "_copies_of", near_copies)]
+    return [(ConsistentCut, "_copies_of", near_copies)]
 
 
 @bug("start ignores notes")
