@@ -49,7 +49,7 @@ DBSIZE_SLACK_S = 5.0
 """DBSIZE may count the keys that have died within this time."""
 KEPT, DELETED = b"kept:%d", b"deleted:%d"
 WITNESSES = 100
-"""So many keys of both kinds are written before a node is killed. They are in another database than the load."""
+"""This many keys of both kinds are written before a node is killed. They are in another database than the load."""
 RETURN_S = 600.0
 LEVELS = ("memory MB", "disk MB", "tombstones", "keys", "DBSIZE")
 

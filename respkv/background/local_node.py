@@ -51,7 +51,7 @@ ROWS_MIN = 16
 ROWS_MAX = 500
 COST_PER_STEP = 100
 _FAR_PACE = 8
-"""A request to another region covers so many times more, because the round trip takes longer than the work."""
+"""A request to another region covers this many times more, because the round trip takes longer than the work."""
 SIDE_BY_SIDE_MAX = 8
 _encode = msgspec.msgpack.Encoder().encode
 T = TypeVar("T")

@@ -34,7 +34,7 @@ from respkv.transport.turn import Turn
 WORK_PIECE_BYTES: Final = 256 * 1024
 """The upper limit of a piece of work, unless a single record is longer."""
 ROW_COST_BYTES: Final = 400
-"""Copying or deleting a row takes as much processor time as sending so many bytes, in addition to those of the row."""
+"""Copying or deleting a row takes as much processor time as sending this many bytes, besides those of the row."""
 PAUSE_RATIO, PAUSE_S_MAX = 4, 0.005
 PROMPT_S = 0.02
 """A node that takes longer to answer is busy with its clients."""

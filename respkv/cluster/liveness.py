@@ -23,7 +23,7 @@ CHECK_INTERVAL_S = 0.1
 """How often suspects are judged, whatever the gossip interval is."""
 ACCUSATION_AGE_MAX_S = 2.0
 ROUND_TRIPS_LEN = 64
-"""The shortest of so many round trips is the distance of a peer. So a peer that is busy for some seconds is slow, and
+"""The shortest of this many round trips is the distance of a peer. So a peer that is busy for some seconds is slow, and
 not far."""
 NEAR_S = 0.005
 """A shorter round trip needs no allowance."""

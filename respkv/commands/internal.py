@@ -431,7 +431,7 @@ def _copy_of(db: Keyspace, key: bytes) -> bytes:
 
 @internal(SECTIONS)
 def copy_sections(db: Keyspace, words: list[bytes]) -> bytes:
-    """Return some sections of a large collection, after so many that the other node has.
+    """Return some sections of a large collection, after this many that the other node has.
 
     Return nil unless the record that refers to them still has this digest.
     """

@@ -85,7 +85,7 @@ class Relay:
         return sum(map(len, self.in_flight.values()))
 
     def check(self, regions: int) -> None:
-        """Raise NoQuorumError unless so many regions can take a write, including this one."""
+        """Raise NoQuorumError unless at least this many regions can take a write, including this one."""
         table = self.table
         up = 1 + len(table.far_regions - table.away_regions)
         if up < regions:

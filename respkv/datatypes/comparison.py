@@ -35,7 +35,7 @@ from respkv.versions.records import (
 )
 
 RANGES_MAX: Final = 32
-"""A range of several sections is divided into so many."""
+"""A range of several sections is divided into this many."""
 RANGES_OF_SECTION: Final = 16
 SECTIONS_PER_STEP: Final = 6
 """Computing their digests takes half a millisecond."""

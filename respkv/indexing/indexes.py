@@ -30,7 +30,7 @@ EXCESS_BYTES_MIN: Final = 16 << 20
 RETRY_S: Final = 60.0
 """An index that was given up is built again when `maxmemory` changes, or for a query after this time."""
 DEAD_PARTS: Final = 8
-"""Dead rows may take one in so many bytes of `maxmemory`."""
+"""Dead rows may take one in this many bytes of `maxmemory`."""
 SLICES_PER_TURN_MAX: Final = 4
 BACKLOG_PER_SLICE: Final = 5000
 """A turn gives indexes more time while writes are ahead of them."""

@@ -14,9 +14,9 @@ from respkv.transport.turn import Turn
 
 T = TypeVar("T")
 TURN_COST_MAX = 6
-"""A turn has so many last slices, which are short on average and all that most queries have. Any other one ends it."""
+"""A turn runs up to this many final slices of queries, which are usually short. Any other slice ends the turn."""
 BEGUN_MAX: Final = 8
-"""So many pieces of work take turns. Later ones wait, because each holds memory once it has begun."""
+"""This many pieces of work take turns. Later ones wait, because each holds memory once it has begun."""
 WAITING_MAX: Final = 10_000
 
 

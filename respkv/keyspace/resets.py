@@ -17,7 +17,7 @@ from respkv.datatypes.kinds.table import KINDS
 from respkv.versions.records import ACTOR_AT
 
 CELLS_MAX = 10_000
-"""While there may be a second leader, a deletion looks at so many elements. Otherwise at one section. It is not
+"""While there may be a second leader, a deletion looks at this many elements. Otherwise at one section. It is not
 `Final`, because tests change it."""
 
 

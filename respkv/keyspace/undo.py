@@ -58,8 +58,8 @@ class Undo:
         self._counted_pairs = max(len(pairs) - 2, 0)
         self._counted_cells: dict[bytes, tuple[Changes, int]] = {}
         self._counted_bytes = -len(pairs[-1]) if pairs else 0
-        """What `written_bytes` has seen: so many items of `pairs`, so many changes of each collection, and the size of
-        both."""
+        """What `written_bytes` has seen: the number of items of `pairs` and of changes of each collection, and the size
+        of both."""
 
     def keep(self, partition: int, key: bytes) -> None:
         """Remember a key before a command changes it."""

@@ -39,7 +39,7 @@ class Usage:
         """By partition and key: unix ms and the counter in one number. The key that was used last comes last."""
 
     def note(self, partition: int, key: bytes, count: int, *, now_ms: int) -> None:
-        """Note that a key was used so many times."""
+        """Note that a key was used this many times."""
         store = self._store
         record = store.held(partition, key)
         if not holds_value(record) and (store.resident or key in store.records(partition)):

@@ -60,7 +60,7 @@ SCRIPT_S_MAX: Final = 0.1
 FIXED_S_MAX: Final = 0.5
 """How long a script may run that cannot run again or has large collections, and how long the text of a library."""
 SHOWN_MAX: Final = 128
-"""FUNCTION STATS shows so many words of a running command, and so many bytes of each."""
+"""FUNCTION STATS shows this many words of a running command, and this many bytes of each."""
 ABANDONED_S: Final = 60.0
 """A script that has run for this long is ended if its client has left. The scripts of a transaction have this time
 together."""

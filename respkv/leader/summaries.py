@@ -41,7 +41,7 @@ SUMMARIES: Final = RpcMethod(
 """The argument is the epoch of the leader's ring, and homes, each with the digest of its summary. The answer has for
 each home an empty list if the digest is equal, else the summary, or None if the replica has none."""
 BATCHES_COUNT: Final = 16
-"""After a script has used a key that it has not declared, so many batches of scripts compare summaries."""
+"""After a script has used a key that it has not declared, this many batches of scripts compare summaries."""
 CHANGES_MAX: Final = 2000
 """How many changes the trees take in for one comparison. The next one goes on with the rest."""
 

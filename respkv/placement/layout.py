@@ -15,7 +15,7 @@ from respkv.databases import DATABASES, HIDDEN, NUMBER_AT, has_prefix, is_togeth
 from respkv.placement.slots import key_slot, partition_shift
 
 WIDTH_MAX: Final = 256
-"""With so many partitions, each has 4,000 of a million keys."""
+"""With this many partitions, each has 4,000 of a million keys."""
 WIDTH_SHARE: Final = 4
 """A database has at most this part of the partitions of the ring, so that a small ring stays cheap."""
 

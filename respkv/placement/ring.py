@@ -45,7 +45,7 @@ EPOCH_MAX = 2**32 - 1
 FALLBACKS_MAX = 16
 """How many further nodes a preference list has. More would only make routes expensive in large clusters."""
 OWNERS_MAX = 64
-"""Among the owners of so many partitions there are nearly always that many nodes, or all."""
+"""Among the owners of this many partitions there are nearly always that many nodes, or all."""
 COPY, BOTH = 1, 2
 _STAGE_NEWS = {0: "no data moves any more", COPY: "data is copied", BOTH: "new copies are compared"}
 DEFAULT_REGION = "default"

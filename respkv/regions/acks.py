@@ -61,7 +61,7 @@ def _hold_all(nodes: list[NodeId], table: RouteTable) -> bool:
 
 
 def wait_for_regions(coordinator: Coordinator, wanted: int, *, deadline: float) -> Generator[Step, Any, int]:
-    """Wait until so many other regions have all earlier writes of this one, or until the deadline.
+    """Wait until this many other regions have all earlier writes of this one, or until the deadline.
 
     Returns how many have them.
     """

@@ -67,7 +67,7 @@ ANSWER_BYTES: Final = 128 << 10
 CELLS_LISTED: Final = 16
 """Ranges with so few cells are sent as they are ..."""
 CELLS_LISTED_TO_EMPTY: Final = 256
-"""... or with so many, if A has none."""
+"""... or with this many, if A has none."""
 UNKNOWN_RPC: Final = b"-ERR unknown call\r\n"
 """What nodes of an earlier release answer."""
 TAKE_S: Final = 600.0

@@ -59,7 +59,7 @@ REPLY_BYTES_MAX = 128 * 1024
 """The limit of keys or records in one message, unless a single record is longer."""
 YOUNG_KEYS_MAX = 20_000
 KEY_COST_BYTES = 32
-"""Reading and comparing a key takes as long as sending so many bytes."""
+"""Reading and comparing a key takes as long as sending this many bytes."""
 SILENCE_S = 2.0
 """An exchange in which the other node asks nothing for so long has ended."""
 FOLLOW_S = 1.0

@@ -33,7 +33,7 @@ from respkv.versions.clock import LOGIC_BITS
 LOWEST_QUORUMS_FILE: Final = "lowest-quorums"
 LOOK_S: Final = 1.0
 HEARD_AFTER_INTERVALS: Final = 100
-"""What a node has published so many rounds of gossip ago, and has been with the majority since, is known there."""
+"""What a node has published this many rounds of gossip ago, and has been with the majority since, is known there."""
 
 
 class LowestQuorumsFile(msgspec.Struct, array_like=True):

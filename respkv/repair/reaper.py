@@ -65,7 +65,7 @@ KEY_OVERHEAD_BYTES: Final = 200
 """Most batches under way are resting. These limits let a leader reap 200,000 short keys a second."""
 LISTED_PER_KEY: Final = 50
 SCANNED_PER_KEY: Final = 2
-"""Listing so many keys in memory, or reading so many rows of the tables, counts as reaping one key."""
+"""Listing this many keys in memory, or reading this many rows of the tables, counts as reaping one key."""
 SCAN_ROWS: Final = 500
 SCAN_PAUSE_S: Final = 0.05
 RESTS: Final = b"rests"
@@ -108,7 +108,7 @@ class Reaper:
         self._hinted_count = 0
         """How many times hints were seen in the cluster."""
         self._sharers_count = 1
-        """This node leads about one in so many of the partitions that it holds."""
+        """This node leads about one in this many of the partitions that it holds."""
         self._arrears = Arrears(
             lambda: local.store.key_counts.reapable_total // self._sharers_count, step_min=KEYS_PER_BATCH
         )

@@ -50,7 +50,7 @@ RETRY_S = 1.0
 
 
 def next_sets(ring: Ring, counts: Mapping[str, int], turn: Turn) -> Generator[Rest, None, tuple[ReplicaSet, ...]]:
-    """Work out the next replica sets, with so many copies in each region, and rest between the steps."""
+    """Work out the next replica sets, with this many copies in each region, and rest between the steps."""
     steps = plan_sets(ring, counts)
     while True:
         try:

@@ -27,7 +27,7 @@ _DIGITS_MAX: Final = 10
 
 
 def are_replies(data: bytes, *, count: int = 1) -> bool:
-    """Return whether this is exactly so many complete replies of RESP2 or RESP3."""
+    """Return whether this is exactly this many complete replies of RESP2 or RESP3."""
     return _end_of(data, 0, count) == len(data)
 
 

@@ -113,7 +113,7 @@ local function other_text(value, kind, settings)
   elseif value % 1 == 0 and value > 0 and value < INTEGERS_BELOW[settings.precision] then
     return format("%d", value) -- It takes half as long as "%g".
   elseif value > -INFINITY and value < INFINITY and settings.precision == 14 then
-    return value -- `concat` writes so many digits.
+    return value -- `concat` writes this many digits.
   end
   return number_text(value, settings)
 end

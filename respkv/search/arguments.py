@@ -63,7 +63,7 @@ class Arguments:
         return number
 
     def counted(self, option: str, *, most: int) -> Sequence[bytes]:
-        """Read a count, and then so many words."""
+        """Read a count, and then this many words."""
         count = self.integer(option, most=most)
         words = self._words[self.position : self.position + count]
         if len(words) < count:

@@ -22,13 +22,13 @@ from respkv.search.selection import distances_of, select
 from respkv.search.vectors import Floats, Rows
 
 SORT_BYTES_MAX: Final = 256
-"""Texts that agree in so many bytes are a tie."""
+"""Texts that agree in this many bytes are a tie."""
 Candidate = tuple[bool, Any, bytes, int, int, float]
 """The first three fields of a hit, the place of its view, its row, and its number if it is ranked by one."""
 
 _RUN: Final = 1024
 _FEW: Final = 48
-"""Sorting so many tuples is cheaper than cutting them with numpy."""
+"""Sorting this many tuples is cheaper than cutting them with numpy."""
 _INVERTED: Final = bytes(range(255, -1, -1))
 
 

@@ -33,7 +33,7 @@ FIRST_ADDRESSES_MAX = 4
 PAUSE_MIN_S = 0.05
 PAUSE_MAX_S = 0.3
 REFUSALS_SHOWN = 20
-"""Nodes that start or restart refuse connections for a moment. After so many in a row, about 6 seconds, the log names
+"""Nodes that start or restart refuse connections for a moment. After this many in a row, about 6 seconds, the log names
 the address."""
 LOOK_S = 0.2
 """How soon new addresses are dialled."""

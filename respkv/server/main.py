@@ -155,7 +155,7 @@ def _clients_max(settings: Settings) -> int:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     free = soft - min(DESCRIPTORS_RESERVED, soft // 2)
-    # The TLS ports for clients together have up to a handshake for so many clients.
+    # The TLS ports for clients together have up to a handshake for this many clients.
     return max(free * CLIENTS_PER_HANDSHAKE // (CLIENTS_PER_HANDSHAKE + 1) if settings.tls_ports() else free, 1)
 
 

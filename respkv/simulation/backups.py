@@ -27,7 +27,7 @@ from respkv.simulation.world import World
 
 POLL_S: Final = 0.1
 CHAIN_LINKS: Final = 4
-"""About so many writes of a chain come before a moment."""
+"""About this many writes of a chain come before a moment."""
 
 
 class Backups(Programs):

@@ -24,7 +24,7 @@ from respkv.simulation.world import World
 DIRECTIVES: Final = {"max-siblings": 200, "peer-queue-limit": 1 << 29}
 """Shared directives that change no promise, and the first of their values. No value is used twice."""
 CHANGES: Final = 3
-"""The load has room for about so many edits, and as many of CONFIG SET."""
+"""The load has room for about this many edits, and as many of CONFIG SET."""
 DOWN_S: Final = (0.05, 0.6)
 SLACK_S: Final = 0.1
 """Changes that are closer than this, and than the clocks differ, may have either order."""

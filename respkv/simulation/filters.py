@@ -29,7 +29,7 @@ from respkv.simulation.world import World
 
 WRITERS: Final = 2
 PACKETS: Final = 6
-"""About so many are sent by each writer, in each database."""
+"""About this many are sent by each writer, in each database."""
 LASTING, DELETED = b"{B}lasting", b"{B}deleted"
 SIZES: Final = ((b"0.001", b"2"), (b"0.0001", b"5"), (b"0.001", b"400"))
 """Error rates and capacities. The last filter has several pieces."""

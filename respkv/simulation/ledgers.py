@@ -27,7 +27,7 @@ from respkv.simulation.promises import may_be_lost
 from respkv.simulation.world import World
 
 ENTRIES: Final = 12
-"""About so many are written in each database."""
+"""About this many are written in each database."""
 AUDITS: Final = 3
 BOOKS: Final = {
     b"{L}set": (b"SADD %k %n", b"SMEMBERS %k"),

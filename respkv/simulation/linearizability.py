@@ -28,7 +28,7 @@ NOTHING_DONE: Final = frozenset(
 )
 STEPS_PER_OPERATION: Final = 10
 UNKNOWN_COST: Final = 4
-"""The search goes back by so many operations before it assumes that one more of unknown fate has taken effect."""
+"""The search goes back by this many operations before it assumes that one more of unknown fate has taken effect."""
 TRACED_COST: Final = 1
 """The same for one that has left a trace: some reply has a word that it was the first to send."""
 SHOWN_MAX: Final = 12

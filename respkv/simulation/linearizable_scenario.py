@@ -9,7 +9,7 @@ from respkv.simulation.scenario import BUSY_TURN_S, TURN_S, Scenario
 from respkv.simulation.seeds import FAULTS, HALF_AN_HOUR_MS, draw, draw_cached_ratio, sometimes_with_backups
 
 ORDINARY_RATIO = 0.01
-"""So many seeds are ordinary ones, with all their workloads beside the linearizable database."""
+"""The share of seeds that are ordinary ones, with all their workloads beside the linearizable database."""
 DEPOSING = ("kill", "power", "isolate", "isolate", "cut")
 """Faults that change the leader. Every scenario with faults has one of them."""
 NETWORK = frozenset(("isolate", "cut", "reset", "slow-link"))

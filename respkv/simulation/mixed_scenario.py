@@ -38,7 +38,7 @@ SEARCHED: Final = 6
 HARMFUL: Final = frozenset((Feature.ABSENCE, Feature.COPIES, Feature.EDITS))
 """The features that count as faults."""
 PACKETS: Final = 40
-"""About so many packets of the usual workload are sent, unless faults hold the clients up."""
+"""About this many packets of the usual workload are sent, unless faults hold the clients up."""
 
 
 def draw_features(seed: int, *, forced: Collection[Feature] = ()) -> frozenset[Feature]:

@@ -92,7 +92,7 @@ class Run:
         self._looked_at: set[bytes] = set()
 
     def choose(self, count: int) -> int:
-        """Return one of so many options."""
+        """Return one of this many options."""
         if len(self.option_counts) == len(self.choices):
             self.choices.append(0)
         self.option_counts.append(count)

@@ -12,7 +12,7 @@ from respkv.simulation.process import Process
 from respkv.simulation.programs import Program, Programs
 
 ACTIONS: Final = 2
-"""The load has room for about so many."""
+"""The load has room for about this many."""
 DOWN_S: Final = (0.05, 0.6)
 COPY_AGE_S: Final = (0.3, REST_S / 2)
 """The load ends before a copy gets much older. Scenes play those that are older than a pass of the reaper."""

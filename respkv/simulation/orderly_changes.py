@@ -10,7 +10,7 @@ from respkv.simulation.process import Process
 from respkv.simulation.programs import Program, Programs
 
 ACTIONS: Final = 5
-"""The load has room for about so many pauses."""
+"""The load has room for about this many pauses."""
 DOWN_S: Final = (0.1, 0.8)
 LOOK_S: Final = 0.1
 

@@ -22,7 +22,7 @@ LARGE_RATIO = 0.08
 """Each further node makes a seed a third more expensive."""
 ROUND_TRIPS_S = (0.02, 0.04, 0.08, 0.08, 0.15, 0.3, 0.5)
 PACKETS = 40
-"""About so many packets are sent in the first load, unless faults hold the clients up."""
+"""About this many packets are sent in the first load, unless faults hold the clients up."""
 DETECTION_S = 7.0
 """Only in a load of this length are silent nodes taken for down. Shorter ones can do with less gossip."""
 KINDS = (

@@ -33,9 +33,9 @@ from respkv.simulation.world import World
 
 OLD_DOCUMENTS: Final = 8
 WRITES, QUERIES, DEFINITIONS = 16, 6, 1.5
-"""The load has room for about so many of each, in all indexes together."""
+"""The load has room for about this many of each, in all indexes together."""
 KEYS: Final = 3
-"""A writer changes so many documents in turn."""
+"""A writer changes this many documents in turn."""
 BURST: Final = 12
 AIMED_QUERIES: Final = 8
 LOOK_S: Final = 0.005

@@ -46,7 +46,7 @@ EQUAL_STEP_S = 0.5
 REAPING_S = 40.0
 REAPING_STEP_S = 0.04
 CROWD = 3
-"""The second load has so many times the clients of the first, for `SECOND_LOAD_RATIO` of its time."""
+"""The second load has this many times the clients of the first, for `SECOND_LOAD_RATIO` of its time."""
 SECOND_LOAD_RATIO = 0.2
 OPERATOR_S = 0.5
 HEALED_S_MAX = 2.0

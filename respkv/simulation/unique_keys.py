@@ -32,7 +32,7 @@ from respkv.simulation.world import World
 MOVES: Final = 5
 ROUNDS: Final = 8
 FILLINGS: Final = 12
-"""The load has room for about so many of each."""
+"""The load has room for about this many of each."""
 MOVING: Final = (
     (b"SET %k 1", b"RENAME %k %K"),
     (b"SET %k 1", b"RENAMENX %k %K"),

@@ -15,7 +15,7 @@ ReadCached = Callable[[int, bytes], bytes | None]
 
 BYTES_PER_TURN: Final = 4 << 20
 READ_BYTES: Final = 2048
-"""Each read counts as so many bytes more. So all reads of a turn take about ten milliseconds at most."""
+"""Each read counts as this many bytes more. So all reads of a turn take about ten milliseconds at most."""
 
 
 class CachedRows:

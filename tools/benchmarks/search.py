@@ -208,7 +208,7 @@ def _figures(bench: Bench, cluster: Cluster, count: int) -> Figures:
 
 
 def measure(bench: Bench, *, count: int) -> Figures:
-    """Measure a cluster of so many nodes. Each of them has all documents."""
+    """Measure a cluster of this many nodes. Each of them has all documents."""
     documents = TAG_HITS * bench.scaled(DOCUMENTS // TAG_HITS)
     with running_cluster(bench.folder / "respkv", count=count, directives=bench.directives, start=False) as cluster:
         for node in cluster.nodes:

@@ -49,7 +49,7 @@ class Delays(NamedTuple):
 
 
 def predict(delays: Delays, *, replicas: int, nodes: int, rng: random.Random, draws: int = DRAWS) -> list[Cost]:
-    """Return the cost of each R and W from 1 to `replicas`, in a cluster of so many nodes, any of which clients ask.
+    """Return the cost of each R and W from 1 to `replicas`, in a cluster of this many nodes, any of which clients ask.
 
     Without measurements there is nothing to predict.
     """

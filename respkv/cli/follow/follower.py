@@ -27,7 +27,7 @@ PASS_AHEAD_NAMES: Final = 10 * BATCH_NAMES
 ECHO_S: Final = 0.2
 """Each replica names a key that was written. A comparison waits so long, to serve for all of them."""
 REST_FACTOR: Final = 10
-"""A large key that keeps changing rests so many times as long as its copy took, or nothing else would be copied."""
+"""A large key that keeps changing rests this many times as long as its copy took, or nothing else would be copied."""
 FAILED_REST_S: Final = 5.0
 """A key that cannot be copied rests too. Measuring a large document at each of its changes would slow the source."""
 COPIES_MAX: Final = 3

@@ -160,7 +160,7 @@ class Draft:
         self._changes.append(change)
 
     def _admit(self, value: Json, *, depth: int) -> bytes:
-        """Return the text of a value that will be inside so many containers."""
+        """Return the text of a value that will be inside this many containers."""
         text = encode(value)
         self._written_bytes += len(text)
         if self._written_bytes > _WRITTEN_BYTES_MAX:

@@ -24,7 +24,7 @@ PIECE_ROWS_MAX = 500
 PIECE_BYTES_MAX = 256 * 1024
 """After this many bytes of keys a node ends its part of a round."""
 RANDOM_ROWS = 16
-"""Among so many rows a random key is chosen."""
+"""Among this many rows a random key is chosen."""
 COUNT_DIGITS_MAX = 18
 
 

@@ -18,7 +18,7 @@ from respkv.resp.numbers import parse_cursor
 from respkv.resp.writer import OK, bulk, bulks, integer
 
 SCANNED_MAX: Final = 10_000
-"""SCAN begins no further partition after so many keys, whatever COUNT says."""
+"""SCAN begins no further partition after this many keys, whatever COUNT says."""
 
 
 def _open(db: Keyspace, *, lists_all: bool = False) -> tuple[KeyNames, range]:

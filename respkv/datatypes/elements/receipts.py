@@ -37,7 +37,7 @@ from respkv.versions.records import ACTOR_AT, STAMP_BYTES, VERSION_BYTES, have_s
 RECEIPTS: Final = ord("r")
 """The hidden type. No record has it as its own type: a key with nothing but receipts is a tombstone."""
 RECEIPTS_MAX = 100_000
-"""With so many receipts in a key, resets add no further ones. It is not `Final`, because tests change it."""
+"""With this many receipts in a key, resets add no further ones. It is not `Final`, because tests change it."""
 NAME_AT: Final = 9
 """Where the name of the number begins in the name of a receipt."""
 AMOUNT_AT: Final = 16

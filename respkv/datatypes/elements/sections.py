@@ -29,7 +29,7 @@ BYTES_MAX = 1 << 20
 """A longer section of divided cells is split, unless it has a single cell. A longer collection is repaired in
 pieces."""
 UNDIVIDED_SECTIONS: Final = 64
-"""Few cells stay together until they would fill so many sections, because divided collections cannot leave memory."""
+"""Few cells stay together until they would fill this many sections, because divided collections cannot leave memory."""
 FRAMING_BYTES: Final = 4
 """About what packing adds to a name and its cell."""
 CELL_BYTES: Final = 110
@@ -202,7 +202,7 @@ class Cells:
         return old
 
     def _is_too_long(self, size: int, *, count: int) -> bool:
-        """Return whether a section with so many bytes and cells has to be split because of its length."""
+        """Return whether a section with this many bytes and cells has to be split because of its length."""
         return size > BYTES_MAX and count > 1 and (len(self._sections) > 1 or size > UNDIVIDED_SECTIONS * BYTES_MAX)
 
     def remove(self, name: bytes) -> Cell | None:

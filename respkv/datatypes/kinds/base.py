@@ -210,7 +210,7 @@ class Kind(PartKind, Generic[P, V]):
         return cast("P", part)
 
     def may_grow(self, *, written_count: int, removed_count: int) -> bool:
-        """Return whether a key may have more elements after so many of its cells were written and removed."""
+        """Return whether a key may have more elements after this many of its cells were written and removed."""
         return written_count > 0
 
     @abstractmethod

@@ -41,7 +41,7 @@ def parts(*layouts: Layout) -> Layout:
 
 
 def counted(*layouts: Layout) -> Layout:
-    """Return the layout of a count, and so many repetitions of the parts."""
+    """Return the layout of a count, and this many repetitions of the parts."""
 
     def skip(reader: Reader) -> None:
         for _ in range(reader.length()):

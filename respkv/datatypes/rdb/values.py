@@ -26,7 +26,7 @@ def with_expiries(values: dict[bytes, bytes], expiries: dict[bytes, int]) -> dic
 
 
 def counted_payload(number: int, elements: list[bytes]) -> bytes:
-    """Return the number of a type, a count, and so many elements, which are packed already."""
+    """Return the number of a type, a count, and this many elements, which are packed already."""
     return bytes((number,)) + length(len(elements)) + b"".join(elements)
 
 

@@ -40,7 +40,7 @@ never got an entry."""
 SEARCHED_MAX: Final = 50_000
 """How many entries before the last delivered one may be late. Looking at them takes about 20 milliseconds."""
 SHORT_SEARCH_MAX: Final = 256
-"""Up to so many entries, it is cheap to search again."""
+"""Up to this many entries, it is cheap to search again."""
 DELIVERIES_MAX: Final = 2**63 - 1
 _LENGTH: Final = struct.Struct(">I")
 _POSITION: Final = struct.Struct(">16sq")

@@ -44,7 +44,7 @@ ENTRY_BYTES: Final = 48
 """Where the parts of a deadline begin in its entry, behind the version, and where it ends unless it is a bound."""
 SEARCHED_MAX: Final = 1000
 STALE_MAX: Final = 10_000
-"""A deletion looks for early deadlines among all if there are few, and otherwise among so many stale ones."""
+"""A deletion looks for early deadlines among all if there are few, and otherwise among this many stale ones."""
 
 
 def in_force(field: Cell | None, cell: Cell | None) -> bytes:

@@ -27,7 +27,7 @@ SEQUENCES: Final = 1_000_000
 REPLICAS_MAX: Final = 16
 """The ranges belong to this many replicas in turn."""
 BLOCKS: Final = 1000
-"""With several regions, so many blocks of `REPLICAS_MAX` ranges follow in turn. The first one is not used."""
+"""With several regions, this many blocks of `REPLICAS_MAX` ranges follow in turn. The first one is not used."""
 
 pack_id: Final = _ID.pack
 

@@ -20,7 +20,7 @@ from respkv.versions.clock import milliseconds
 from respkv.versions.records import FOREVER, HASH, STAMP_BYTES, VERSION_BYTES, pack_stamp, stamp_at
 
 CHOICES_MAX: Final = 20
-"""After so many random fields that have all expired, the others are listed."""
+"""After this many random fields that have all expired, the others are listed."""
 REMOVED_MIN: Final = 500
 REMOVED_MAX: Final = 5000
 BACKLOG_SHARE: Final = 16

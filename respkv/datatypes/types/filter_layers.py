@@ -19,7 +19,7 @@ BYTES_MAX: Final = 128 << 20
 LAYERS_MAX: Final = 256
 """Nor beyond this number of layers. A lookup asks each of them."""
 MERGED_FACTOR: Final = 4
-"""A filter that is loaded may exceed both limits so many times, because a merge adds the layers of all sides."""
+"""A filter that is loaded may exceed both limits this many times, because a merge adds the layers of all sides."""
 EXPANSION_MAX: Final = (1 << 32) - 1
 TOO_LARGE: Final = f"a Bloom filter can take at most {BYTES_MAX >> 20} MB, in {LAYERS_MAX} layers"
 LAYER: Final = b"l"

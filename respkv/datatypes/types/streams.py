@@ -21,7 +21,7 @@ LATE: Final = b"l"
 LATE_PREFIX: Final = STATE + LATE
 """How the names of the cells begin that mark late entries (see `consumer_groups`)."""
 SEARCHES_PRUNED_EVERY: Final = 256
-"""After so many new groups, a stream forgets its searches for those that were destroyed."""
+"""After this many new groups, a stream forgets its searches for those that were destroyed."""
 _STATE: Final = struct.Struct(">16s16sQ")
 STATE_BYTES: Final = _STATE.size
 

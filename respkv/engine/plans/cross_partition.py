@@ -36,7 +36,7 @@ RESERVED_TIMEOUTS: Final = 5
 """How long a reservation lasts at most, as a multiple of `request-timeout`. Two more commands follow, which take twice
 that each."""
 UNCOUNTED_KEYS_MAX: Final = 2
-"""The copies of so many keys need no budget, so that RENAME and COPY work on keys of any size."""
+"""The copies of this many keys need no budget, so that RENAME and COPY work on keys of any size."""
 
 
 def run_across(request: Request, command: Command) -> Steps:

@@ -165,7 +165,7 @@ class ClientSchedule:
         return self.is_full
 
     def is_too_much(self, session: ScheduledClient, unsent_bytes: int, settings: Settings) -> bool:
-        """Return whether a client would be closed if it were sent so many bytes at once."""
+        """Return whether a client would be closed if it were sent this many bytes at once."""
         if unsent_bytes <= SOCKET_BYTES:
             return False
         bytes_max = settings.client_output_buffer_limit.pubsub.hard_bytes if session.topics else 0

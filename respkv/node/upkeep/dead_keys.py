@@ -226,7 +226,7 @@ class DeadKeys:
     # --- moving them
 
     def _unload(self, excess_bytes: int) -> Steps:
-        """Free so many bytes. Dead keys that the tables lack are written to them, for the next time."""
+        """Free this many bytes. Dead keys that the tables lack are written to them, for the next time."""
         local, store = self._local, self._store
         if not store.unloads_dead:
             text = "dead keys cannot be reaped and exceed max-dead-keys-size, so they move from memory to the disk"

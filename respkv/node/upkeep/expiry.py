@@ -75,7 +75,7 @@ COST_OF_A_SCAN: Final = 10
 SWEEP_LEAD_MS: Final = 10_000
 """Keys should be in the timetable so long before they expire."""
 URGENT_SHARE: Final = 10
-"""A sweep does not pause while one in so many rows is later than that. So a backlog ends at this share of the
+"""A sweep does not pause while one in this many rows is later than that. So a backlog ends at this share of the
 tables."""
 PAUSE_AFTER_SWEEP_S: Final = 1.0
 START_LOOK_S: Final = 1.0

@@ -1,7 +1,7 @@
 """Jobs a second of Celery and BullMQ, which find their server through Sentinel.
 
 Each has a program, whose environment names the Sentinels, the master and the database. For each number in its input it
-adds so many jobs, waits until its worker has done them, and prints the seconds.
+adds this many jobs, waits until its worker has done them, and prints the seconds.
 """
 
 from __future__ import annotations

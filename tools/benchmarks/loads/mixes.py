@@ -165,7 +165,7 @@ JOB_STEPS = (
 
 QUEUE = Mix(
     title="a job queue with scripts",
-    # So many jobs wait, and so many have started. Clients overtake each other, and must find neither list empty.
+    # This many jobs wait, and this many have started. Clients overtake each other, and must find neither list empty.
     keys=150,
     keys_min=CLIENTS + 1,
     create=lambda _: [JOB_STEPS[0], JOB_STEPS[0], JOB_STEPS[1]],
