@@ -101,8 +101,8 @@ class Replica:
         """Why writes are refused at present (no disk space), or empty."""
         self.takes_deletions = False
         """Whether records without a value are stored nevertheless, because they make room."""
-        self.on_repaired: Callable[[list[bytes]], None] = lambda _: None
-        """Is called with keys of which a hint or a repair has arrived whole. Commands may wait for them."""
+        self.on_repaired: Callable[[list[bytes]], None]
+        """Wakes the commands that wait for these keys. `node.wiring` sets it."""
 
     def refusal_to_store(self, pairs: list[bytes]) -> str:
         """Return why [key, record, ...] cannot be stored at present, or "" if it can."""
@@ -275,13 +275,25 @@ class Replica:
             self._store.merge_pairs(pairs)
             self._turn.log.append((LOG_WRITES, body or _encode(pairs)))
 
-    def take_held(self, pairs: list[bytes]) -> list[bytes]:
-        """Take the records of those partitions that this node still holds, and return them as [key, record, ...]."""
+    def take_repaired(self, pairs: list[bytes], body: bytes = b"") -> None:
+        """Merge and log records as `take` does, and wake the commands that wait for their keys."""
+        self.take(pairs, body)
+        self.note_repaired(pairs[::2])
+
+    def note_repaired(self, keys: list[bytes]) -> None:
+        """Wake the commands that wait for keys which the caller has repaired in several steps."""
+        self.on_repaired(keys)
+
+    def take_held(self, pairs: list[bytes]) -> None:
+        """Take the records of those partitions that this node still holds."""
+        self.take(self.held_among(pairs))
+
+    def held_among(self, pairs: list[bytes]) -> list[bytes]:
+        """Return those of [key, record, ...] whose partitions this node still holds."""
         held: list[bytes] = []
         for place in range(0, len(pairs), 2):
             if self.holds[self._store.partition(pairs[place])]:
                 held += pairs[place : place + 2]
-        self.take(held)
         return held
 
     def keep(self, pairs: list[bytes], then: Callable[[], None]) -> None:
@@ -332,8 +344,7 @@ class Replica:
             self.refuse(peer, sequence, reason)
 
     def _merge_repair(self, peer: NodeId, sequence: int, pairs: list[bytes], body: bytes) -> None:
-        self.take(pairs, body)
-        self.on_repaired(pairs[::2])
+        self.take_repaired(pairs, body)
         if sequence:
             self._turn.when_logged(lambda: self._acks[peer].append(sequence))
 

@@ -15,6 +15,7 @@ Moving partitions to other nodes:
 `ring_changes`  decides when partitions move, and when each stage of a move begins.
 `moving`        does this node's part of each stage: it copies the partitions that it gets, and compares them.
 `cleanup`       deletes the copies of partitions that this node does not hold any more.
+`giving`        sends a replica the records that this node is about to drop, for `cleanup` and `lone_writes`.
 
 Refilling a node:
 `partition_transfer`  copies whole partitions from their replicas, for `moving` and `rebuild`.

@@ -21,21 +21,18 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final
 
 from respkv.background.local_node import LocalNode, delete_copies
-from respkv.background.pace import ROW_COST_BYTES, WORK_PIECE_BYTES, PeerBackoffs
+from respkv.background.pace import ROW_COST_BYTES, PeerBackoffs
 from respkv.background.rows import Rows
 from respkv.cluster.published import CLEANUP
-from respkv.coordinator.replica import KEEP_RECORDS
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.collection_sync import sync_collection
 from respkv.repair.differences import Listing, differences, listing_of
 from respkv.repair.far_exchange import FarExchange
-from respkv.resp.writer import OK
+from respkv.repair.giving import give_records
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, RpcRequest, Step, Steps
 from respkv.versions.records import (
     identity,
-    is_identity,
     is_plain,
     newest_stamp_of,
 )
@@ -179,39 +176,23 @@ class Cleanup:
         began = local.turn.now
         rows = [row for row in rows if not local.hints.is_held(row[0])]
         if rows:
-            if holder is not None and not (yield from self._hand_over(holder, rows)):
+            given = rows if holder is None else (yield from self._hand_over(holder, rows))
+            if given is None:
                 return False
-            yield from local.when_loaded([key for key, _ in rows], lambda: self._delete(rows))
+            yield from local.when_loaded([key for key, _ in given], lambda: self._delete(given))
         yield from local.background.rest(len(rows) * ROW_COST_BYTES, since=began)
         return True
 
-    def _hand_over(self, holder: NodeId, rows: Rows) -> Generator[Step, Any, bool]:
-        """Send another node the rows that it lacks. Returns whether it has all of them now."""
+    def _hand_over(self, holder: NodeId, rows: Rows) -> Generator[Step, Any, Rows | None]:
+        """Send another node the rows that it lacks. Returns those that it has now, or None after a failure."""
         try:
-            return (yield from self._send_lacking(holder, rows))
+            lacking: list[int] = yield from self._backoff.ask(LACKING.to([holder], listing_of(rows)))
+            if not all(0 <= index < len(rows) for index in lacking):
+                return None
+            left_out = yield from give_records(self._local, holder, [rows[index] for index in lacking], self._backoff)
         except (RpcFailedError, PeerProtocolError):
-            return False
-
-    def _send_lacking(self, holder: NodeId, rows: Rows) -> Generator[Step, Any, bool]:
-        local = self._local
-        lacking: list[int] = yield from self._backoff.ask(LACKING.to([holder], listing_of(rows)))
-        if not all(0 <= index < len(rows) for index in lacking):
-            return False
-        pairs: list[bytes] = []
-        size = 0
-        wanted = yield from local.whole([rows[index] for index in lacking])
-        for number, (key, record) in enumerate(wanted, 1):
-            if is_identity(record):
-                if not (yield from sync_collection(local, holder, key)):
-                    return False
-            else:
-                pairs += (key, record)
-                size += len(key) + len(record)
-            if pairs and (size >= WORK_PIECE_BYTES or number == len(wanted)):
-                if (yield from self._backoff.ask(KEEP_RECORDS.to([holder], pairs))) != OK:
-                    return False
-                pairs, size = [], 0
-        return True
+            return None
+        return None if left_out else rows
 
     def _delete(self, rows: Rows) -> None:
         """Delete the rows that have not changed since they were handed over."""

@@ -265,7 +265,7 @@ def _take_deltas(
             return False
         yield Rest(local.turn.now)
     if told:
-        local.replica.on_repaired([key])
+        local.replica.note_repaired([key])
     if has_ignored and other.context.floor > compared.floor:
         return False
     return (yield from local.when_loaded([key], partial(_raise_floor, local, key, other, compared=compared, told=told)))
@@ -562,7 +562,7 @@ class CollectionSyncServer:
 
         def answer() -> None:
             is_equal = _raise_floor(self._local, key, open_record(identity + _NOTHING), compared=compared)
-            self._local.replica.on_repaired([key])
+            self._local.replica.note_repaired([key])
             request.answer(OK if is_equal else b"-ERR %b\r\n" % REPLACED.encode())
 
         self._local.load_queue.when_loaded([key], answer)

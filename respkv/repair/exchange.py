@@ -297,8 +297,8 @@ class Exchange:
     def _take(self, pairs: list[bytes]) -> list[Difference]:
         """Merge records of the other node. Returns the keys that still differ."""
         # The number of replicas may have changed since the comparison.
-        taken, get = self._local.replica.take_held(pairs), self._local.store.get
-        self._local.replica.on_repaired(taken[::2])
+        taken, get = self._local.replica.held_among(pairs), self._local.store.get
+        self._local.replica.take_repaired(taken)
         left = [still_differs(key, get(key), record) for key, record in zip(taken[::2], taken[1::2], strict=True)]
         return [each for each in left if each is not None] if self.gives else []
 
@@ -461,7 +461,7 @@ class ExchangeServer:
                 lacking += (key, after)
                 size += len(key) + len(after)
         local.log_writes(taken)
-        local.replica.on_repaired(taken[::2])
+        local.replica.note_repaired(taken[::2])
         figures.keys_repaired += len(taken) >> 1
         figures.keys_given += len(lacking) >> 1
         answer = MEET.encode_answer(OfferReply(lacking, done, len(taken) >> 1, large))

@@ -15,21 +15,18 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
-from respkv.background.local_node import LocalNode, is_sendable
+from respkv.background.local_node import LocalNode
 from respkv.background.pace import PeerBackoffs
 from respkv.background.rows import Rows
-from respkv.coordinator.replica import KEEP_RECORDS
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.collection_sync import sync_collection
+from respkv.repair.giving import give_records
 from respkv.repair.lowest_quorums import LowestQuorums
-from respkv.resp.writer import OK
 from respkv.transport.steps import Pause, Step, Steps
 from respkv.versions.clock import LOGIC_BITS
-from respkv.versions.records import is_identity, newest_stamp_of
+from respkv.versions.records import newest_stamp_of
 
 ROWS_PER_STEP: Final = 200
-RPC_BYTES_MAX: Final = 256 << 10
 ANSWER_S: Final = 5.0
 RETRY_S: Final = 1.0
 
@@ -111,26 +108,8 @@ class LoneWrites:
     def _send_to_all(self, nodes: list[NodeId], rows: Rows) -> Generator[Step, Any, bool]:
         try:
             for node in nodes:
-                if not (yield from self._send(node, rows)):
-                    return False
+                # A record that fits no frame stays in the directory that is set aside, and the log names it.
+                yield from give_records(self._local, node, rows, self._backoff)
         except (RpcFailedError, PeerProtocolError):
             return False
         return bool(nodes)
-
-    def _send(self, node: NodeId, rows: Rows) -> Generator[Step, Any, bool]:
-        local = self._local
-        parts: list[list[bytes]] = []
-        size = RPC_BYTES_MAX
-        for key, record in (yield from local.whole(rows)):
-            if is_identity(record):
-                if not (yield from sync_collection(local, node, key)):
-                    return False
-            elif is_sendable(local.turn, node, key, record):
-                if size >= RPC_BYTES_MAX:
-                    parts, size = [*parts, []], 0
-                parts[-1] += (key, record)
-                size += len(key) + len(record)
-        for pairs in parts:
-            if (yield from self._backoff.ask(KEEP_RECORDS.to([node], pairs))) != OK:
-                return False
-        return True

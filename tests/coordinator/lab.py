@@ -208,6 +208,7 @@ class Bench:
             statistics=self.coordinator.statistics,
             has_missed_reaping=lambda _: False,
         )
+        self.replica.on_repaired = lambda _: None
         self.executor = Executor(
             self.coordinator,
             self.replica,

@@ -64,7 +64,7 @@ class Replica:
             statistics=CoordinatorStatistics(),
             has_missed_reaping=lambda _: False,
         )
-        copies.holds = [True] * 16
+        copies.holds, copies.on_repaired = [True] * 16, lambda _: None
         self.bytes_answered = self.longest_answer_bytes = 0
         self.local: Any = SimpleNamespace(
             store=store,
