@@ -302,7 +302,7 @@ class Replica:
         self._statistics.copied_bytes_total += sum(map(len, pairs))
 
         def take() -> None:
-            self.take(pairs, body)
+            self.take_repaired(pairs, body)
             self._turn.when_logged(then)
 
         self._load_queue.when_loaded(pairs[::2], take, len(body))

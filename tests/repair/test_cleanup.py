@@ -6,6 +6,7 @@ import msgspec
 
 from respkv.background.pace import ROW_COST_BYTES
 from respkv.cluster.published import PACE
+from respkv.node import turns
 from respkv.transport.steps import Rest, Rpc
 from tests.support.harness import World
 
@@ -41,3 +42,15 @@ def test_deleting_small_copies_leaves_time_for_clients() -> None:
     assert min(pauses_s) > len(rows) * ROW_COST_BYTES / node.settings.handoff_rate_min / 2
     # Otherwise all nodes would work at the same moments.
     assert len(set(pauses_s)) == len(pauses_s)
+
+
+def test_records_that_another_node_hands_over_end_a_wait() -> None:
+    other, world = World(), World()
+    other.connect().ask("RPUSH jobs one")
+    client = world.connect()
+    client.process.arrivals.append((turns.CLIENT_DATA, client.client_id, b"BLPOP jobs 0\r\n"))
+    world.run(0.1)
+    world.nodes[0].replica.keep([b"jobs", other.nodes[0].store.get_whole(b"jobs")], lambda: None)
+    world.arrive(0)
+    world.run(0.1)
+    assert bytes(client.output) == b"*2\r\n$4\r\njobs\r\n$3\r\none\r\n"
