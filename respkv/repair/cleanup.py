@@ -11,6 +11,7 @@ Rule 4: a replica drops the copies of a node that was removed from the ring if t
 `coordinator.old_copies`).
 Rule 5: the copies of a region that has left go to another one. They are compared by hash trees, because a list of all
 keys would be too much for the wide link.
+Rule 6: a record that fits no frame stays, and its partition is tried again. The other copies do not wait for it.
 """
 
 from __future__ import annotations
@@ -61,6 +62,8 @@ class Cleanup:
         self._cleared: dict[int, int] = {}
         """For each partition, the last epoch for which nothing is left over. The store does not count what is only on
         disk."""
+        self._blocked: set[int] = set()
+        """The partitions of which the present run has kept a record (rule 6)."""
 
     def next_due(self) -> float:
         return math.inf if self._is_running or self._clean_epoch == self._local.cluster.ring.epoch else self._look_at
@@ -116,14 +119,17 @@ class Cleanup:
         held: defaultdict[NodeId, list[int]] = defaultdict(list)
         for partition in partitions:
             held[next((node for node in self._holders(partition) if node in whole), "")].append(partition)
+        self._blocked.clear()
         # Those that no live node holds come last.
         for holder in sorted(held, reverse=True):
             if not holder or not (yield from self._clear(holder, held[holder])):
-                self._report(partitions, epoch)
-                yield Pause(local.turn.now + LOOK_S * self._backoff.factor)
-                self._backoff.failed()
-                return b""
-            self._cleared.update(dict.fromkeys(held[holder], epoch))
+                break
+            self._cleared.update({each: epoch for each in held[holder] if each not in self._blocked})
+        if any(self._cleared.get(each) != epoch for each in partitions):
+            self._report(partitions, epoch)
+            yield Pause(local.turn.now + LOOK_S * self._backoff.factor)
+            self._backoff.failed()
+            return b""
         if local.replica.writes_disabled:
             # Deletions free no disk space before they reach the tables. A node whose disk is full gets no writes that
             # would cause that.
@@ -192,7 +198,8 @@ class Cleanup:
             left_out = yield from give_records(self._local, holder, [rows[index] for index in lacking], self._backoff)
         except (RpcFailedError, PeerProtocolError):
             return None
-        return None if left_out else rows
+        self._blocked.update(map(self._local.store.partition, left_out))
+        return [row for row in rows if row[0] not in left_out]
 
     def _delete(self, rows: Rows) -> None:
         """Delete the rows that have not changed since they were handed over."""

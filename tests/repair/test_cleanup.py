@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from respkv.background.pace import ROW_COST_BYTES
-from respkv.cluster.published import PACE
+from respkv.cluster.published import CLEANUP, PACE
 from respkv.node import turns
 from respkv.transport.steps import Rest, Rpc
 from tests.support.harness import World
@@ -54,3 +54,21 @@ def test_records_that_another_node_hands_over_end_a_wait() -> None:
     world.arrive(0)
     world.run(0.1)
     assert bytes(client.output) == b"*2\r\n$4\r\njobs\r\n$3\r\none\r\n"
+
+
+def test_a_record_that_fits_no_frame_is_kept_and_holds_up_no_other() -> None:
+    world = World(2, replication_factor="1")
+    keys = [key for key in (b"k%d" % number for number in range(400)) if world.leader_of(key) == 1]
+    node, holder = world.nodes
+    long, client = keys[0], (other := World()).connect()
+    for key in keys:
+        client.ask(f"SET {key.decode()} {'v' * (5000 if key == long else 1)}")
+        node.store.merge_pairs([key, other.nodes[0].store.get(key)])
+    node.cleanup._local.turn.record_bytes_max = 4000
+    node.cleanup._clean_epoch = -1
+    world.run(5.0)
+    assert [key for key in keys if node.store.get(key)] == [long]
+    assert [key for key in keys if not holder.store.get(key)] == [long]
+    assert node.membership.application_value(node.me, CLEANUP) == f"{node.cluster.ring.epoch}.1"
+    node.cleanup._local.turn.record_bytes_max = 10_000
+    assert world.run_until(lambda: holder.store.get(long) and not node.store.get(long))
