@@ -1,6 +1,7 @@
 """Run the checks of the project, for `tools/test`. A failed check does not stop the others.
 
-Tests with the marker `slow` run only with `--all`. All other arguments go to pytest.
+Tests with the marker `slow` run only with `--all`. All other arguments go to pytest, which ends with a
+list of the ten slowest tests.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ STATIC_STEPS = {
 ON_WORKERS = ["-n", "3", "--dist", "loadgroup"]
 """Options of pytest-xdist. `tests/conftest.py` puts all tests with real nodes into one group, which stays on one worker
 and mostly waits. The other two workers use what it leaves of two cores."""
+SHOW_SLOWEST = "--durations=10"
 ALL = "--all"
 EXIT_INTERRUPTED = 130
 
@@ -39,7 +41,7 @@ def run_tests(arguments: list[str]) -> int:
     """Run pytest and return its exit code."""
     print("tests" if ALL in arguments else f"tests, without the slow ones ({ALL} adds them)", flush=True)
     selection = [] if ALL in arguments else ["-m", "not slow"]
-    options = [*ON_WORKERS, *selection, *(argument for argument in arguments if argument != ALL)]
+    options = [*ON_WORKERS, SHOW_SLOWEST, *selection, *(argument for argument in arguments if argument != ALL)]
     started = time.monotonic()
     # The tests start many nodes. From cached bytecode, each starts in less than half of the time.
     environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
