@@ -4,6 +4,8 @@ Imports go down only. Packages on one line do not import each other.
 
 `cli` | `simulation`     the command line | a whole cluster under virtual time, with faults
 `server`                 the process: sockets, disk, signals
+`copying`                backups, restores and imports, for the command line and for SAVE
+`client`                 connections to a node or to a Redis, with redis-py
 `migration` | `archive`  opening the directories of earlier formats | tables and logs in a folder or in S3
 `node`                   the synchronous object: turns, clients, peers, membership, upkeep
 `commands`               the handlers of commands

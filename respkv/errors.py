@@ -262,3 +262,7 @@ class DamageError(StorageError):
 
 class ConfigurationError(RespkvError):
     """The configuration is wrong, so the node does not start."""
+
+
+class RefusedError(RespkvError):
+    """A command of the command line, or a backup or an import, cannot go on. The text tells the user why."""

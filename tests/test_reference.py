@@ -31,7 +31,8 @@ def error_words(tree: ast.AST) -> Iterator[str]:
 def sources() -> list[str]:
     """The code of a node."""
     paths = (ROOT / "respkv").rglob("*.py")
-    return [path.read_text() for path in paths if {"cli", "simulation"}.isdisjoint(path.relative_to(ROOT).parts)]
+    others = {"cli", "client", "copying", "children", "simulation"}
+    return [path.read_text() for path in paths if others.isdisjoint(path.relative_to(ROOT).parts)]
 
 
 def first_column_of_errors() -> str:

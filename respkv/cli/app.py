@@ -17,13 +17,13 @@ import redis
 import typer
 
 from respkv import __version__
-from respkv.cli.connection import LOOPBACK, Address, UnreachableError
 from respkv.cli.extras import install_command
-from respkv.cli.output import EXIT_PROBLEM, EXIT_UNREACHABLE, RefusedError, complain
+from respkv.cli.output import EXIT_PROBLEM, EXIT_UNREACHABLE, complain
 from respkv.cli.ready import ConfOption, with_password_from
 from respkv.cli.ring_changes import EXIT_CODES, run_change
 from respkv.cli.server_arguments import HELP_WORDS
-from respkv.errors import RespkvError
+from respkv.client.connection import LOOPBACK, Address, UnreachableError
+from respkv.errors import RefusedError, RespkvError
 
 COMMANDS = {
     "server": "app:server",
@@ -34,7 +34,7 @@ COMMANDS = {
     "console": "app:console",
     "metrics": "app:metrics",
     "import": "importing:run_import",
-    "backup": "backups:run_backup",
+    "backup": "backup:run_backup",
     "restore": "restoring:run_restore",
     "archive": "archive:run_archive",
     "conf": "conf:show_conf",

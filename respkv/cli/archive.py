@@ -16,7 +16,14 @@ from respkv.archive.chains import Chain
 from respkv.archive.choice import Choice, Reason, Refusal, Request
 from respkv.archive.layout import Flush
 from respkv.archive.storage import Storage
-from respkv.cli.archive_words import (
+from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, complain, new_table, print_parts, progress_bar
+from respkv.client.units import show_bytes, show_databases
+from respkv.config import shared_config
+from respkv.config.conf_file import line_for
+from respkv.config.database_directives import LINEARIZABLE
+from respkv.config.directives import SHARED
+from respkv.config.settings import Settings
+from respkv.copying.archive_words import (
     LATEST,
     AtOption,
     ChainsOption,
@@ -27,18 +34,12 @@ from respkv.cli.archive_words import (
     show_stretches,
     show_time,
 )
-from respkv.cli.archived import Archived, ArchivedMoment, open_archive, readable
-from respkv.cli.cut_file import write_cut
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, complain, new_table, print_parts, progress_bar
-from respkv.cli.tally import Tally
-from respkv.cli.units import show_bytes, show_databases
-from respkv.config import shared_config
-from respkv.config.conf_file import line_for
-from respkv.config.database_directives import LINEARIZABLE
-from respkv.config.directives import SHARED
-from respkv.config.settings import Settings
+from respkv.copying.archived import Archived, ArchivedMoment, open_archive, readable
+from respkv.copying.cut_file import write_cut
+from respkv.copying.tally import Tally
 from respkv.databases import DATABASES
 from respkv.engine.users import read_user
+from respkv.errors import RefusedError
 
 AGE_MAX_S: Final = 300
 """The default of --max-age."""

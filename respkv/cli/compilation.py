@@ -11,8 +11,9 @@ import time
 from pathlib import Path
 
 from respkv.cli import extras, processes
-from respkv.cli.output import EXIT_OK, RefusedError, complain
+from respkv.cli.output import EXIT_OK, complain
 from respkv.compilation import SWITCH, CompileError, compile_sources, compiled_folder, is_compiled_with_present_tools
+from respkv.errors import RefusedError
 
 
 def run_compile() -> int:

@@ -9,7 +9,8 @@ from typing import Annotated
 import typer
 
 from respkv.cli.conf_files import PURPOSES, conf_files
-from respkv.cli.output import EXIT_OK, RefusedError, own_command, say
+from respkv.cli.output import EXIT_OK, own_command, say
+from respkv.errors import RefusedError
 
 
 def show_conf(

@@ -14,15 +14,16 @@ from typing import Final
 from redis.exceptions import NoPermissionError
 
 from respkv.archive.choice import Request, Target
-from respkv.cli.archive_words import parse_request, show_time
-from respkv.cli.archived import ArchivedMoment, open_archive
-from respkv.cli.output import RefusedError, say
-from respkv.cli.redis_databases import find_databases, show_databases
-from respkv.cli.redis_indexes import find_indexes
-from respkv.cli.redis_masters import Masters
-from respkv.cli.redis_node import RedisNode, is_unknown
-from respkv.cli.tally import Tally, show_keys
+from respkv.cli.output import say
+from respkv.client.redis_node import RedisNode, is_unknown
 from respkv.config.archive_url import is_bucket
+from respkv.copying.archive_words import parse_request, show_time
+from respkv.copying.archived import ArchivedMoment, open_archive
+from respkv.copying.redis_databases import find_databases, show_databases
+from respkv.copying.redis_indexes import find_indexes
+from respkv.copying.redis_masters import Masters
+from respkv.copying.tally import Tally, show_keys
+from respkv.errors import RefusedError
 
 FENCING: Final = (
     "warning: counters and the ids of streams go back to that time, so fencing tokens can be given out twice. "

@@ -9,18 +9,19 @@ from typing import Annotated, Any, Final
 import redis
 import typer
 
-from respkv.cli.connection import LOOPBACK, Address, UnreachableError, connect
-from respkv.cli.follow.follower import Plan
-from respkv.cli.follow.run import run_following
-from respkv.cli.follow.source import Selection
-from respkv.cli.output import RefusedError, progress_bar
-from respkv.cli.redis_databases import IntoOption, check_target, find_databases, show_databases
-from respkv.cli.redis_indexes import Indexes
-from respkv.cli.redis_libraries import libraries_of
-from respkv.cli.redis_masters import Masters
-from respkv.cli.redis_node import RedisNode
-from respkv.cli.redis_target import Writer
-from respkv.cli.tally import Tally
+from respkv.cli.following import run_following
+from respkv.cli.output import progress_bar
+from respkv.client.connection import LOOPBACK, Address, UnreachableError, connect
+from respkv.client.redis_node import RedisNode
+from respkv.copying.follow.follower import Plan
+from respkv.copying.follow.source import Selection
+from respkv.copying.redis_databases import IntoOption, check_target, find_databases, show_databases
+from respkv.copying.redis_indexes import Indexes
+from respkv.copying.redis_libraries import libraries_of
+from respkv.copying.redis_masters import Masters
+from respkv.copying.redis_target import Writer
+from respkv.copying.tally import Tally
+from respkv.errors import RefusedError
 
 PORT_DEFAULT: Final = 6379
 URL_ADVICE: Final = "Put it into the URL: redis://user:password@host"

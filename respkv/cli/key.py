@@ -12,21 +12,21 @@ from rich.table import Table
 from rich.text import Text
 
 from respkv import formats
-from respkv.cli.connection import Address, connect, explained, report_of
 from respkv.cli.output import (
     EXIT_OK,
     EXIT_PROBLEM,
     JsonOption,
-    RefusedError,
     addressed_parts,
     new_table,
     print_json,
     print_parts,
 )
-from respkv.cli.units import show_bytes, show_duration
+from respkv.client.connection import Address, connect, explained, report_of
+from respkv.client.units import show_bytes, show_duration
 from respkv.commands.cluster.reports import Replica, Status, Whereabouts
 from respkv.config.quoting import printable
 from respkv.databases import DATABASES
+from respkv.errors import RefusedError
 
 ID_DIGITS_SHOWN = 8
 STYLES = {"in step": "green", "stale": "yellow", "missing": "yellow", "unreachable": "bold red"}

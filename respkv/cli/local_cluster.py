@@ -23,9 +23,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from respkv import formats
-from respkv.cli.connection import LOOPBACK, Address
-from respkv.cli.output import RefusedError
 from respkv.cli.slow_link import SlowLink
+from respkv.client.connection import LOOPBACK, Address
 from respkv.cluster.state import NODE_FILE, RING_FILE
 from respkv.config.archive_url import absolute_url
 from respkv.config.conf_file import configure, option_lines, with_directives
@@ -33,7 +32,7 @@ from respkv.config.directives import lookup
 from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, MemberAddress, region_problem
 from respkv.config.ports import SENTINEL, SHARD, STANDALONE
 from respkv.config.settings import Settings
-from respkv.errors import ConfigurationError, DamageError
+from respkv.errors import ConfigurationError, DamageError, RefusedError
 from respkv.migration.steps import awaits_migration
 from respkv.placement.decoding import decode_ring
 from respkv.placement.ring import Ring

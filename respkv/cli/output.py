@@ -25,9 +25,8 @@ from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 from rich.text import Text
 
-from respkv.cli.connection import LOOPBACK, Address
+from respkv.client.connection import LOOPBACK, Address
 from respkv.config.quoting import printable, printable_lines
-from respkv.errors import RespkvError
 
 # Wider than any table here. A pipe must not cut lines.
 PIPE_WIDTH = 250
@@ -40,10 +39,6 @@ _SUGGESTED = re.compile(r"(?<![^\s`])respkv (status|repair|leave|cancel|recover|
 _TLS_FLAGS = {"ssl_ca_certs": "--cacert", "ssl_certfile": "--cert", "ssl_keyfile": "--key"}
 
 JsonOption = Annotated[bool, typer.Option("--json", help="Print the node's reply as JSON.")]
-
-
-class RefusedError(RespkvError):
-    """A command does not go on. The text tells the user why."""
 
 
 def own_command() -> str:

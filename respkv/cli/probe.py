@@ -12,7 +12,7 @@ from typing import Final
 
 from respkv.cli.probe_connection import NoAnswerError, ProbeConnection
 from respkv.cli.probe_target import is_port, target_of
-from respkv.cli.replies import pairs_of, service_of, why_not_ready
+from respkv.client.replies import pairs_of, service_of, why_not_ready
 from respkv.config.quoting import printable_lines
 from respkv.errors import RespkvError
 

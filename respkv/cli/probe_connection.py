@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from respkv.cli.probe_target import Target
-from respkv.cli.replies import refusal_of
+from respkv.client.replies import refusal_of
 from respkv.errors import RespkvError
 
 TIMEOUT_S: Final = 3.0

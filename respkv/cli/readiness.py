@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 import redis
 
-from respkv.cli.connection import Address, connect
-from respkv.cli.replies import pairs_of, service_of
+from respkv.client.connection import Address, connect
+from respkv.client.replies import pairs_of, service_of
 
 PROBE_TIMEOUT_S = 1.0
 

@@ -7,8 +7,8 @@ from typing import Annotated
 
 import typer
 
-from respkv.cli.connection import Address
 from respkv.cli.probe import run_probe
+from respkv.client.connection import Address
 from respkv.config.conf_file import settings_in
 from respkv.server.config_file import read_files
 

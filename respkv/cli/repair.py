@@ -9,9 +9,9 @@ import msgspec
 import typer
 from rich.text import Text
 
-from respkv.cli.connection import Address, connect, explained, report_of
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, JsonOption, print_json, print_parts, progress_bar
-from respkv.cli.units import show_bytes
+from respkv.client.connection import Address, connect, explained, report_of
+from respkv.client.units import show_bytes
 from respkv.repair.anti_entropy import Progress
 
 POLL_S = 0.2

@@ -17,19 +17,19 @@ from typing import Annotated, cast
 import typer
 
 from respkv.cli import going_back
-from respkv.cli.archive_words import AtOption, ChainsOption, ClusterOption, OccurrenceOption
-from respkv.cli.archived import ArchivedMoment
-from respkv.cli.connection import Address, UnreachableError
-from respkv.cli.cut_file import write_cut
-from respkv.cli.output import EXIT_PROBLEM, RefusedError, complain, progress_bar, say
-from respkv.cli.redis_databases import IntoOption, check_target, find_linearizable, show_databases
-from respkv.cli.redis_masters import Masters
-from respkv.cli.redis_node import RedisNode, batched
-from respkv.cli.redis_source import BATCH_BYTES_MAX, Item
-from respkv.cli.redis_target import Bitmap, Writer
-from respkv.cli.tally import Tally
+from respkv.cli.output import EXIT_PROBLEM, complain, progress_bar, say
+from respkv.client.connection import Address, UnreachableError
+from respkv.client.redis_node import RedisNode, batched
+from respkv.copying.archive_words import AtOption, ChainsOption, ClusterOption, OccurrenceOption
+from respkv.copying.archived import ArchivedMoment
+from respkv.copying.cut_file import write_cut
+from respkv.copying.redis_databases import IntoOption, check_target, find_linearizable, show_databases
+from respkv.copying.redis_masters import Masters
+from respkv.copying.redis_source import BATCH_BYTES_MAX, Item
+from respkv.copying.redis_target import Bitmap, Writer
+from respkv.copying.tally import Tally
 from respkv.datatypes.rdb import files
-from respkv.errors import INDEXES_TAKE, ClientError
+from respkv.errors import INDEXES_TAKE, ClientError, RefusedError
 
 
 def run_restore(

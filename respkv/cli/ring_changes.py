@@ -16,12 +16,13 @@ import typer
 from rich.console import RenderableType
 from rich.text import Text
 
-from respkv.cli.connection import Address, connect, explained, refusal_of, report_of
-from respkv.cli.output import EXIT_OK, RefusedError, addressed, addressed_parts, new_table, print_parts, say, warning
+from respkv.cli.output import EXIT_OK, addressed, addressed_parts, new_table, print_parts, say, warning
 from respkv.cli.status import progress
-from respkv.cli.units import show_bytes, show_databases, show_share
+from respkv.client.connection import Address, connect, explained, refusal_of, report_of
+from respkv.client.units import show_bytes, show_databases, show_share
 from respkv.commands.cluster.reports import Node, Plan, Status
 from respkv.config.founders import parse_founder
+from respkv.errors import RefusedError
 
 EXIT_CODES = "Exit code 0: started, or only shown; 1: nothing was changed; 2: the node did not answer."
 NODE_HELP = "A node is named by its id, the beginning of it, or HOST:PORT."

@@ -18,7 +18,7 @@ import msgspec
 
 from respkv.cli import forwarder
 from respkv.cli.forwarder import Plan, Report, Way
-from respkv.cli.output import RefusedError
+from respkv.errors import RefusedError
 
 
 class SlowLink:

@@ -9,7 +9,6 @@ from rich.console import RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from respkv.cli.connection import Address, connect, explained, report_of
 from respkv.cli.output import (
     EXIT_OK,
     EXIT_PROBLEM,
@@ -20,7 +19,8 @@ from respkv.cli.output import (
     print_parts,
     warning,
 )
-from respkv.cli.units import UNKNOWN, show_bytes, show_count, show_databases, show_duration, show_nodes, show_share
+from respkv.client.connection import Address, connect, explained, report_of
+from respkv.client.units import UNKNOWN, show_bytes, show_count, show_databases, show_duration, show_nodes, show_share
 from respkv.commands.cluster.reports import Change, Database, Node, Region, Status
 from respkv.placement.ring import DEFAULT_REGION
 

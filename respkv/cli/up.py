@@ -15,7 +15,6 @@ import typer
 
 from respkv.cli import extras, processes
 from respkv.cli.compilation import compile_in_background
-from respkv.cli.connection import LOOPBACK, connect
 from respkv.cli.legacy import Restart
 from respkv.cli.local_cluster import (
     NODES_MAX,
@@ -27,14 +26,15 @@ from respkv.cli.local_cluster import (
     how_to_stop,
     open_cluster,
 )
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, own_command, say
+from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, own_command, say
 from respkv.cli.readiness import problem_among
-from respkv.cli.units import show_nodes
+from respkv.client.connection import LOOPBACK, connect
+from respkv.client.units import show_nodes
 from respkv.config.conf_file import settings_in
 from respkv.config.database_directives import OF_DATABASES
 from respkv.config.directives import ACCEPTED
 from respkv.config.ports import SENTINEL, SHARD, STANDALONE
-from respkv.errors import ConfigurationError
+from respkv.errors import ConfigurationError, RefusedError
 from respkv.server.config_file import read_files
 
 TICK_S = 0.1

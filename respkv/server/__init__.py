@@ -15,7 +15,7 @@
 `archiving`     runs the child process that ships the archive.
 `syncs`         sends the file of such a process to a client, for SYNC.
 `shares`        makes the base for a backup, and has a child process build the share.
-`children`      starts child processes.
+`children/`     has the programs of those child processes, and starts them.
 `housekeeping`  closes idle clients and collects facts for INFO, twice a second.
 `collector`     runs Python's garbage collector in short steps.
 `logfile`       writes the log file.

@@ -26,7 +26,7 @@ from respkv.config.settings import Settings
 from respkv.engine.archiving import Report
 from respkv.errors import ConfigurationError
 from respkv.node.turns import THREAD_ENDED
-from respkv.server.children import command_of
+from respkv.server.children.launch import command_of
 from respkv.server.sockets import Sockets
 from respkv.storage.directory import state_path
 from respkv.storage.files import read_checked, write_atomic

@@ -17,7 +17,7 @@ import trio
 from respkv.errors import ClientError, StorageError
 from respkv.moments.taking import Build, Drop, MakeBase, OnResult, Order, Range, Read
 from respkv.node.turns import THREAD_ENDED, Arrival
-from respkv.server.children import run_child
+from respkv.server.children.launch import run_child
 from respkv.server.crashes import first_of
 from respkv.storage.holds import HOLDS_NAME, hold_path, link_log, make_base
 

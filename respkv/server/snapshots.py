@@ -16,7 +16,7 @@ import trio
 from respkv.engine.snapshots import BEGIN
 from respkv.errors import StorageError
 from respkv.node import turns
-from respkv.server.children import run_child
+from respkv.server.children.launch import run_child
 from respkv.server.clients import Clients
 from respkv.storage.directory import state_path
 from respkv.storage.files import temporary_path, write_atomic

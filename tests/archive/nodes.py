@@ -11,10 +11,10 @@ from respkv.archive.choice import Request
 from respkv.archive.retention import NodeClocks, Retention
 from respkv.archive.shipping import Place, Shipper
 from respkv.archive.storage import Folder
-from respkv.cli.archived import Archived
-from respkv.cli.output import RefusedError
 from respkv.config import shared_config
 from respkv.config.settings import Settings
+from respkv.copying.archived import Archived
+from respkv.errors import RefusedError
 from respkv.moments.notes import NodeState, clock_note, state_note
 from respkv.placement.ring import Member, first_ring
 from respkv.storage.log import CommitLog

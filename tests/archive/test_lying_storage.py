@@ -14,7 +14,7 @@ from respkv.archive.ownership import Ownership
 from respkv.archive.retention import NodeClocks
 from respkv.archive.shipping import give_up_chain
 from respkv.archive.storage import MissingError, StorageAwayError, StorageFullError
-from respkv.cli.archived import Archived
+from respkv.copying.archived import Archived
 from respkv.engine.archiving import Role
 from respkv.errors import DamageError
 from tests.archive.fake_s3 import LIES, REPLACEMENTS, URL, running_fake_s3

@@ -18,15 +18,15 @@ from respkv.archive.layout import PieceName
 from respkv.archive.shipping import give_up_chain
 from respkv.archive.storage import Folder, Listed
 from respkv.archive.times import stretches_of
-from respkv.cli.archive_words import parse_time, show_time
-from respkv.cli.archived import RAGGED
-from respkv.cli.output import RefusedError
 from respkv.config import shared_config
 from respkv.config.settings import Settings
+from respkv.copying.archive_words import parse_time, show_time
+from respkv.copying.archived import RAGGED
+from respkv.errors import RefusedError
 from respkv.moments.notes import Clocks, state_note
 from tests.archive.nodes import CLUSTER, Disk, keys_at, keys_in, moment_of
-from tests.cli.running import respkv
 from tests.storage.logs import flip, last_segment
+from tests.support.command_line import respkv
 
 HOUR_MS = 3_600_000
 

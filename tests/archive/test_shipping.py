@@ -19,8 +19,8 @@ from respkv.moments.notes import Clocks
 from respkv.storage.holds import held_bytes
 from respkv.storage.log_format import LOG_CHECKPOINT
 from tests.archive.nodes import RETENTION_S, keys_at
-from tests.cli.running import respkv
 from tests.storage.logs import flip, last_segment
+from tests.support.command_line import respkv
 
 
 def test_bytes_that_a_power_cut_takes_back_were_never_shipped(disk, tmp_path):

@@ -6,7 +6,7 @@ import pytest
 
 from respkv import __version__
 from respkv.cli.app import COMMANDS
-from tests.cli.running import respkv
+from tests.support.command_line import respkv
 
 
 def test_help_names_every_command(capsys: pytest.CaptureFixture[str]) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from respkv import compilation
 from respkv.cli.compilation import compile_in_background, what_compiling_lacks
-from tests.cli.running import respkv
+from tests.support.command_line import respkv
 
 HOT = compilation.HOT
 SLOTS = "respkv.placement.slots"

@@ -10,7 +10,7 @@ import pytest
 
 from respkv.cli.conf_files import PURPOSES, conf_files
 from respkv.cli.output import own_command
-from tests.cli.running import respkv
+from tests.support.command_line import respkv
 from tools.cluster.harness import ROOT
 
 CONF = ROOT / "conf"

@@ -11,12 +11,12 @@ import pytest
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
-from respkv.cli.connection import pairs_of
 from respkv.cli.console.events import EVENTS_MAX, Events
 from respkv.cli.console.exposition import exposition
 from respkv.cli.console.history import Errors, History, Reading, separated
 from respkv.cli.console.slow_commands import ENTRIES_MAX, SlowCommand, SlowCommands
 from respkv.cli.console.staleness import Delays, predict
+from respkv.client.connection import pairs_of
 from respkv.commands.cluster.reports import Archive, Cluster, Node, Status
 
 DASHBOARD = Path(__file__).parents[2] / "conf" / "grafana.json"

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from respkv.cli.server_arguments import HELP_WORDS, wants_server
-from tests.cli.running import respkv
+from tests.support.command_line import respkv
 from tools import environment
 
 ROOT = Path(__file__).parent.parent.parent

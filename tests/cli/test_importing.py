@@ -14,14 +14,15 @@ from typing import Any
 import pytest
 import redis
 
-from respkv.cli import redis_node, redis_source
-from respkv.cli.backups import run_backup
-from respkv.cli.connection import Address
 from respkv.cli.importing import run_import
-from respkv.cli.redis_node import Command, RedisNode
 from respkv.cli.restoring import run_restore
-from tests.cli.running import respkv
+from respkv.client import redis_node
+from respkv.client.connection import Address
+from respkv.client.redis_node import Command, RedisNode
+from respkv.copying import redis_source
+from respkv.copying.backups import run_backup
 from tests.support.certificates import Authority
+from tests.support.command_line import respkv
 from tests.support.sample_data import EXPIRY_MS, fill
 from tests.support.stock import StockConnection, stock_server
 from tools.cluster.harness import free_ports, wait_until

@@ -9,13 +9,12 @@ import msgspec
 import pytest
 
 from respkv import formats
-from respkv.cli.connection import LOOPBACK
 from respkv.cli.local_cluster import LocalCluster, directives_of, held_by_this_process, open_cluster
-from respkv.cli.output import RefusedError
 from respkv.cli.up import urls_for_clients
+from respkv.client.connection import LOOPBACK
 from respkv.config.conf_file import configure
 from respkv.config.settings import Settings
-from respkv.errors import ConfigurationError
+from respkv.errors import ConfigurationError, RefusedError
 from respkv.placement.ring import Member, first_ring, unfounded_ring
 from respkv.storage.files import DirectoryLock, write_atomic
 from tests.upgrades import stored

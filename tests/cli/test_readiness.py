@@ -4,9 +4,9 @@ import socket
 
 import pytest
 
-from respkv.cli.connection import Address
 from respkv.cli.readiness import View, disagreement, problem_among
-from respkv.cli.replies import pairs_of, why_not_ready
+from respkv.client.connection import Address
+from respkv.client.replies import pairs_of, why_not_ready
 
 
 @pytest.mark.parametrize(

@@ -6,9 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from respkv.cli.connection import Address
-from respkv.cli.output import RefusedError, addressed, print_parts
+from respkv.cli.output import addressed, print_parts
 from respkv.cli.ring_changes import forget, leave, recover
+from respkv.client.connection import Address
+from respkv.errors import RefusedError
 from tests.simulation.scene import Scene
 
 

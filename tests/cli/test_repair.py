@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from respkv.cli import repair
-from respkv.cli.connection import Address
 from respkv.cli.repair import Told, run_repair, sentence, shown, summary
+from respkv.client.connection import Address
 
 REPLY = b"""{"is_done":false,"total":{"pairs":4,"pairs_done":1,"partitions_compared":2048,"partitions_differing":10,
 "partitions_done":5,"keys_compared":80,"keys_repaired":3,"bytes":2048,"failures":[]},"unreached":[]}"""

@@ -6,7 +6,7 @@ import io
 
 import pytest
 
-from respkv.cli.output import RefusedError, print_parts
+from respkv.cli.output import print_parts
 from respkv.cli.ring_changes import (
     Proposal,
     cancel,
@@ -21,6 +21,7 @@ from respkv.cli.ring_changes import (
     status_of,
 )
 from respkv.cli.status import warnings
+from respkv.errors import RefusedError
 from respkv.placement.ring import COPY
 from tests.support.harness import World
 

@@ -9,8 +9,8 @@ from random import Random
 import pytest
 
 from respkv.cli.forwarder import WINDOW_BYTES
-from respkv.cli.output import RefusedError
 from respkv.cli.slow_link import SlowLink
+from respkv.errors import RefusedError
 from tools.cluster.harness import HOST, PATIENCE_S, free_ports
 
 

@@ -7,11 +7,11 @@ import pytest
 import trio
 import trio.testing
 
-from respkv.cli.connection import Address
 from respkv.cli.console.exposition import exposition
 from respkv.cli.console.sampler import Sampler
 from respkv.cli.console.verdict import judge
 from respkv.cli.console.views import is_covered, joined, unanswered
+from respkv.client.connection import Address
 from respkv.commands.cluster.reports import Status
 from tests.simulation.scene import Scene, both_ways
 

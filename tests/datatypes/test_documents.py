@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from respkv.cli.redis_source import Item, KeyReader
-from respkv.cli.redis_target import Writer
-from respkv.cli.tally import Tally
+from respkv.copying.redis_source import Item, KeyReader
+from respkv.copying.redis_target import Writer
+from respkv.copying.tally import Tally
 from respkv.datatypes import collection, packed
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.dumps import restored

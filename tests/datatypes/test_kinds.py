@@ -15,9 +15,10 @@ import msgspec
 import pytest
 
 from respkv import formats
-from respkv.cli import backups, large_keys, redis_source, restoring
-from respkv.cli.redis_source import KeyReader, Large
-from respkv.cli.tally import Tally
+from respkv.cli import restoring
+from respkv.copying import backups, large_keys, redis_source
+from respkv.copying.redis_source import KeyReader, Large
+from respkv.copying.tally import Tally
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.causal_context import CausalContext

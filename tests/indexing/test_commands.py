@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from respkv.cli.replies import pairs_of, why_not_ready
+from respkv.client.replies import pairs_of, why_not_ready
 from respkv.indexing import documents, queries
 from tests.support.harness import World
 from tests.support.script import ask, play

@@ -13,11 +13,11 @@ from threading import Event
 
 import pytest
 
-from respkv.cli.archive_words import show_time
-from respkv.cli.redis_target import Writer
+from respkv.copying.archive_words import show_time
+from respkv.copying.redis_target import Writer
 from respkv.storage.files import free_disk_bytes
-from tests.cli.running import respkv
 from tests.support.archives import now_ms, shipper_of, wait_archived
+from tests.support.command_line import respkv
 from tools.cluster.harness import NodeProcess, running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

@@ -7,8 +7,8 @@ import shutil
 
 import pytest
 
-from tests.cli.running import respkv
 from tests.support.archives import wait_archived
+from tests.support.command_line import respkv
 from tools.cluster.harness import running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

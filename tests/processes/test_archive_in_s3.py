@@ -15,9 +15,9 @@ from threading import Event
 import pytest
 import redis
 
-from respkv.cli.archived import show_time
-from tests.cli.running import respkv
+from respkv.copying.archived import show_time
 from tests.support.archives import now_ms, shipper_of, wait_archived
+from tests.support.command_line import respkv
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.s3 import BUCKET, KEY_ID, SECRET, running_s3
 

@@ -9,8 +9,8 @@ import pytest
 
 from respkv.storage.small_files import IDENTITY_NAME, INODE_NAME
 from tests.archive.fake_s3 import URL, running_fake_s3
-from tests.cli.running import respkv
 from tests.support.archives import wait_archived
+from tests.support.command_line import respkv
 from tools.cluster.harness import running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

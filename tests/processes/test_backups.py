@@ -11,17 +11,18 @@ from typing import Any
 import pytest
 import redis
 
-from respkv.cli import large_keys, redis_source, restoring
-from respkv.cli.connection import Address
-from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode
-from respkv.cli.redis_source import Large
-from respkv.cli.redis_target import Writer
-from respkv.cli.tally import Tally
+from respkv.cli import restoring
+from respkv.client.connection import Address
+from respkv.client.redis_node import COUNT_MAX, Command, RedisNode
+from respkv.copying import large_keys, redis_source
+from respkv.copying.redis_source import Large
+from respkv.copying.redis_target import Writer
+from respkv.copying.tally import Tally
 from respkv.datatypes.dumps import dumped_string
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb import files
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET
-from tests.cli.running import respkv
+from tests.support.command_line import respkv
 from tests.support.sample_data import EXPIRY_MS, LIBRARY, contents, fill
 from tests.support.snapshots import forbid_moments
 from tests.support.stock import stock_server

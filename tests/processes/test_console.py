@@ -18,9 +18,9 @@ from urllib.parse import urlsplit
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
-from respkv.cli.connection import Address, connect
 from respkv.cli.console.slow_commands import RETRY_S, SlowCommands
 from respkv.cli.processes import dying_with
+from respkv.client.connection import Address, connect
 from tests.support.http_client import request
 from tests.support.supervisor import ask, free_run, supervised
 from tools.cluster.harness import HOST, PATIENCE_S, ROOT, Cluster, wait_until

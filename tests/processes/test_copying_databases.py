@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.cli import redis_node
+from respkv.client import redis_node
 from respkv.datatypes.rdb import files
-from tests.cli.running import respkv
+from tests.support.command_line import respkv
 from tests.support.snapshots import forbid_moments
 from tools.cluster.harness import running_cluster, wait_until
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 import pytest
 import redis
 
-from respkv.cli import redis_indexes
-from respkv.cli.archived import show_time
-from respkv.cli.connection import Address
-from respkv.cli.redis_indexes import Indexes
-from respkv.cli.redis_node import RedisNode
-from respkv.cli.tally import Tally
+from respkv.client.connection import Address
+from respkv.client.redis_node import RedisNode
+from respkv.copying import redis_indexes
+from respkv.copying.archived import show_time
+from respkv.copying.redis_indexes import Indexes
+from respkv.copying.tally import Tally
 from respkv.datatypes.rdb import files
-from tests.cli.running import respkv
 from tests.support.archives import now_ms, wait_archived
+from tests.support.command_line import respkv
 from tests.support.snapshots import forbid_moments
 from tests.support.stock import stock_server
 from tools.cluster.harness import HOST, free_ports, running_cluster

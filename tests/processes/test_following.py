@@ -18,8 +18,8 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from respkv.placement.slots import key_slot
-from tests.cli.running import respkv
 from tests.support.certificates import Authority
+from tests.support.command_line import respkv
 from tests.support.following import following
 from tests.support.full_source import assert_unharmed, change_large_keys, fill_with_large_keys, leave_room
 from tests.support.sample_data import LIBRARY, contents, fill

@@ -9,7 +9,7 @@ import sys
 import pytest
 import redis
 
-from tests.cli.running import respkv
+from tests.support.command_line import respkv
 from tools.cluster.harness import ROOT, NodeProcess, running_cluster, wait_until
 
 pytestmark = pytest.mark.cluster

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.cli.running import respkv
 from tests.support.client_programs import PATIENT
+from tests.support.command_line import respkv
 from tools.cluster.harness import HOST, running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

@@ -14,7 +14,7 @@ import redis
 from respkv.datatypes.dumps import restored
 from respkv.datatypes.rdb import files
 from respkv.moments.taking import SHARES_MAX
-from tests.cli.running import respkv
+from tests.support.command_line import respkv
 from tests.support.snapshots import children_of
 from tools.benchmarks.changes import members_at_rest
 from tools.cluster.harness import running_cluster, wait_until

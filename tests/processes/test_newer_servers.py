@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 import redis
 
-from respkv.cli import large_keys, redis_source, restoring
-from tests.cli.running import respkv
+from respkv.cli import restoring
+from respkv.copying import large_keys, redis_source
+from tests.support.command_line import respkv
 from tests.support.sample_data import EXPIRY_MS, LIBRARY, contents, fill
 from tests.support.stock import stock_server
 from tools.cluster.harness import HOST, Cluster, free_ports, wait_until

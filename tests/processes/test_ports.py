@@ -9,8 +9,8 @@ import redis
 
 from respkv.config.ports import SENTINEL, SHARD, STANDALONE
 from respkv.datatypes.rdb import files
-from tests.cli.running import respkv
 from tests.support.certificates import Authority
+from tests.support.command_line import respkv
 from tests.support.snapshots import forbid_moments
 from tools.cluster.harness import HOST, Cluster, NodeProcess, free_ports, running_cluster, wait_until
 

@@ -13,8 +13,8 @@ from urllib.parse import urlsplit
 import pytest
 
 from respkv.cli.processes import dying_with
-from tests.cli.running import respkv
 from tests.support.certificates import Authority
+from tests.support.command_line import respkv
 from tests.support.http_client import request
 from tools.cluster.harness import HOST, PATIENCE_S, ROOT, free_ports, running_cluster, wait_until
 

@@ -11,7 +11,7 @@ from redis.backoff import ConstantBackoff
 from redis.cluster import ClusterNode
 from redis.retry import Retry
 
-from respkv.cli.connection import Address, connect
+from respkv.client.connection import Address, connect
 from tools.cluster.harness import HOST, Cluster, wait_until
 
 pytestmark = pytest.mark.cluster

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import redis
 
-from tests.cli.running import respkv
+from tests.support.command_line import respkv
 from tests.support.sample_data import LIBRARY
 from tests.support.snapshots import forbid_moments
 from tests.support.stock import stock_server

@@ -7,8 +7,8 @@ import socket
 
 import pytest
 
-from tests.cli.running import respkv
 from tests.processes.mixed_load import PATIENT, MixedLoad
+from tests.support.command_line import respkv
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.wire import packed
 

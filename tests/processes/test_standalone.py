@@ -2,11 +2,11 @@
 
 import json
 
-from respkv.cli.connection import Address
 from respkv.cli.key import show_key
 from respkv.cli.readiness import problem_among
 from respkv.cli.status import show_status
-from tests.cli.running import respkv
+from respkv.client.connection import Address
+from tests.support.command_line import respkv
 from tools.cluster.harness import running_cluster, wait_until
 
 

@@ -16,7 +16,7 @@ import pytest
 
 from respkv.cli.output import EXIT_PROBLEM
 from respkv.cli.processes import dying_with
-from tests.cli import running
+from tests.support import command_line
 from tests.support.supervisor import ask, free_run, supervised
 from tools.cluster.harness import PATIENCE_S, ROOT, wait_until
 from tools.cluster.wire import wire_to
@@ -141,7 +141,9 @@ def test_wrong_arguments_are_refused_before_anything_is_written(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def refusal(folder: Path, *arguments: str, first_port: int = 7001) -> str:
-        assert running.respkv("up", "--dir", folder, "--nodes", 3, *arguments, "--port", first_port) == EXIT_PROBLEM
+        assert (
+            command_line.respkv("up", "--dir", folder, "--nodes", 3, *arguments, "--port", first_port) == EXIT_PROBLEM
+        )
         assert not folder.exists()
         return capsys.readouterr().err
 

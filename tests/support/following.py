@@ -59,7 +59,11 @@ class Following:
 @contextmanager
 def following(url: str, port: int, *options: object, setup: str = "") -> Iterator[Following]:
     """`setup` is code that runs first, such as a lower limit."""
-    imports = "from respkv.cli.follow import changes, equality, run, source\nfrom respkv.cli import entry, redis_source"
+    imports = (
+        "from respkv.cli import entry, following as run\n"
+        "from respkv.copying import redis_source\n"
+        "from respkv.copying.follow import changes, equality, source"
+    )
     program = f"{imports}\n{setup}\nraise SystemExit(entry.main())"
     command = [sys.executable, "-c", program, "import", url, "--follow", "-p", str(port), *map(str, options)]
     with tempfile.NamedTemporaryFile() as output:

@@ -6,8 +6,8 @@ from typing import Any
 
 import redis
 
-from respkv.cli.connection import Address
-from respkv.cli.redis_node import RedisNode
+from respkv.client.connection import Address
+from respkv.client.redis_node import RedisNode
 from respkv.simulation import clients
 from tests.simulation.scene import Scene
 

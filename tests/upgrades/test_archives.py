@@ -15,8 +15,8 @@ import msgspec
 import pytest
 
 from respkv.archive.layout import FORMAT
-from tests.cli.running import respkv
 from tests.support.archives import wait_archived
+from tests.support.command_line import respkv
 from tests.upgrades import contents
 from tests.upgrades.stored import EXPECTED_NAME, NODES_COUNT, extract_from
 from tools.cluster.harness import NodeProcess, running_cluster, wait_until

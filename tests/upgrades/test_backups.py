@@ -7,7 +7,7 @@ import pytest
 from respkv import formats
 from respkv.datatypes.dumps import dumped_string
 from respkv.datatypes.rdb import files
-from tests.cli.running import respkv
+from tests.support.command_line import respkv
 from tests.upgrades.releases import FORMAT_2, FORMAT_6
 from tools.cluster.harness import running_cluster, wait_until
 

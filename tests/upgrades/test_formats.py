@@ -14,7 +14,7 @@ from respkv.storage.directory import state_path
 from respkv.storage.files import write_atomic
 from respkv.storage.format_file import read_format, write_format
 from respkv.storage.small_files import FORMAT_NAME
-from tests.cli.running import respkv
+from tests.support.command_line import respkv
 from tests.upgrades.releases import FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6
 from tools.cluster.harness import PATIENCE_S, NodeProcess, free_ports, running_cluster, wait_until
 

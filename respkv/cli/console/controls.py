@@ -16,12 +16,11 @@ from typing import Any
 import msgspec
 import redis
 
-from respkv.cli.connection import LOOPBACK
 from respkv.cli.console.history import Reading
 from respkv.cli.local_cluster import ABOUT_NAME, LocalCluster, NodeFolder, is_locked, open_cluster
-from respkv.cli.output import RefusedError
+from respkv.client.connection import LOOPBACK
 from respkv.commands.cluster.reports import Node
-from respkv.errors import RespkvError
+from respkv.errors import RefusedError, RespkvError
 
 
 class Link(msgspec.Struct, frozen=True):

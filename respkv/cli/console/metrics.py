@@ -16,11 +16,12 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
-from respkv.cli.connection import Address
 from respkv.cli.console.sampler import Sampler
 from respkv.cli.console.web import STOP_SIGNALS, metrics_of
-from respkv.cli.output import EXIT_OK, RefusedError
+from respkv.cli.output import EXIT_OK
+from respkv.client.connection import Address
 from respkv.config.founders import host_and_port
+from respkv.errors import RefusedError
 
 
 def run_metrics(address: Address, *, host: str, port: int) -> int:

@@ -18,13 +18,13 @@ import msgspec
 import redis
 import trio
 
-from respkv.cli.connection import Address, connect, pairs_of, report_of
 from respkv.cli.console.events import Events
 from respkv.cli.console.history import History, Reading
 from respkv.cli.console.slow_commands import SlowCommands
 from respkv.cli.console.staleness import Cost, Delays, predict
 from respkv.cli.console.traffic import Traffic
 from respkv.cli.console.views import Picture, is_covered, joined, unanswered
+from respkv.client.connection import Address, connect, pairs_of, report_of
 from respkv.commands.cluster.reports import Database, Node, Status
 
 INTERVAL_S: Final = 2.0

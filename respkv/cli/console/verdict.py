@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from respkv.cli.console.views import Picture
 from respkv.cli.status import release_notes, warnings
-from respkv.cli.units import show_count, show_databases, show_nodes
+from respkv.client.units import show_count, show_databases, show_nodes
 from respkv.commands.cluster.reports import Node, Status
 
 CUTS_SHOWN_MAX: Final = 3

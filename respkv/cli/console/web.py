@@ -29,15 +29,16 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
-from respkv.cli.connection import LOOPBACK, Address, connect, explained, report_of
 from respkv.cli.console.controls import Controls
 from respkv.cli.console.exposition import exposition
 from respkv.cli.console.history import separated
 from respkv.cli.console.sampler import FAILURES, Sampler
 from respkv.cli.console.verdict import judge
 from respkv.cli.local_cluster import is_taken
-from respkv.cli.output import EXIT_OK, RefusedError, addressed
+from respkv.cli.output import EXIT_OK, addressed
+from respkv.client.connection import LOOPBACK, Address, connect, explained, report_of
 from respkv.commands.cluster.reports import Node, Status
+from respkv.errors import RefusedError
 
 PAGE: Final = Path(__file__).parent / "page"
 FILES: Final = {"/": "index.html"} | {f"/{path.name}": path.name for path in PAGE.iterdir()}

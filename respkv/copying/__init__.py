@@ -1,0 +1,30 @@
+"""Copies data into and out of a cluster: backups, restores and imports. It reaches all servers as their client.
+
+Backups and archives:
+`backups`          writes all keys of a running cluster into an RDB file
+`moments`          reads a point-in-time snapshot from a running cluster
+`archived`         reads such a snapshot from an archive
+`archive_words`    formats the times of an archive, and explains why a time cannot be restored
+`cut_file`         writes a snapshot into an RDB file
+
+Reading from a Redis, a Valkey or a cluster of respkv:
+`redis_masters`    finds the servers that together hold all keys, and follows slots that move
+`redis_databases`  finds the databases of a source, and checks those of the cluster
+`redis_source`     reads the keys of one server, each with its expiry
+`redis_sizes`      estimates what reading a key costs that server, and whether it has room for the reply
+`redis_pieces`     reads large lists and strings with short replies
+`redis_streams`    does the same for streams
+`redis_libraries`  reads the function libraries of a source, and copies them to the cluster
+`redis_indexes`    reads the definitions of search indexes, and creates them in the cluster
+`index_words`      rebuilds the arguments of FT.CREATE from FT.INFO
+`index_extras`     reports the aliases, synonyms and dictionaries that are not copied with an index
+
+Writing into the cluster:
+`redis_target`     writes keys and functions
+`large_keys`       writes a large key in pieces
+`follow/`          keeps copying what changes in the source, for `respkv import --follow`
+
+For all of them:
+`tally`            counts what was copied, and names what was not
+`interruptions`    lets work clean up before a signal ends the process
+"""

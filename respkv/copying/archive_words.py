@@ -1,0 +1,177 @@
+"""The options that choose data in an archive, and the words for its times and for refusals."""
+
+from __future__ import annotations
+
+import datetime as dt
+from bisect import bisect_right
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Annotated, Final
+
+import typer
+
+from respkv.archive import times
+from respkv.archive.chains import Chain
+from respkv.archive.choice import Reason, Refusal, Request
+from respkv.archive.copies import copied_nodes
+from respkv.errors import RefusedError
+from respkv.moments.coverage import Coverage
+from respkv.moments.notes import Clocks
+
+LATEST: Final = "latest"
+STRETCHES_SHOWN_MAX: Final = 5
+
+AtOption = Annotated[
+    str | None,
+    typer.Option(
+        metavar="TIME",
+        show_default=False,
+        help="`latest`, or a time in ISO 8601 such as 2026-03-01T14:05:00Z. Without a zone it is local time.",
+    ),
+]
+ClusterOption = Annotated[
+    str | None,
+    typer.Option("--cluster", metavar="ID", show_default=False, help="Whose data, if the archive has several."),
+]
+ChainsOption = Annotated[
+    str | None,
+    typer.Option(
+        "--chains",
+        metavar="ID,ID,...",
+        show_default=False,
+        help="Use only these chains, if copies of the nodes' directories have shipped to the archive, too.",
+    ),
+]
+OccurrenceOption = Annotated[
+    int | None,
+    typer.Option(
+        min=1, metavar="N", show_default=False, help="Which moment --at means, if the clocks have jumped around it."
+    ),
+]
+
+
+def parse_time(text: str) -> int | None:
+    """Return unix milliseconds, or None for `latest`."""
+    if text.lower() == LATEST:
+        return None
+    try:
+        time = dt.datetime.fromisoformat(text.strip().upper()).astimezone()
+    except (ValueError, OverflowError):
+        raise RefusedError(f"--at takes `latest`, or a time such as 2026-03-01T14:05:00Z, not '{text}'") from None
+    return (time - dt.datetime.fromtimestamp(0, dt.UTC)) // dt.timedelta(milliseconds=1)
+
+
+def show_time(wall_ms: int) -> str:
+    """Return a local time in the form that `--at` takes."""
+    time = dt.datetime.fromtimestamp(0, dt.UTC) + dt.timedelta(milliseconds=wall_ms)
+    return time.astimezone().isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def parse_request(at: str, *, cluster: str | None, chains: str | None, occurrence: int | None) -> Request:
+    wall_ms, named = parse_time(at), [] if chains is None else [each.strip() for each in chains.split(",")]
+    if "" in named:
+        raise RefusedError("--chains takes the ids of chains, with commas between them")
+    if occurrence is not None and wall_ms is None:
+        raise RefusedError("--occurrence needs --at with a time")
+    return Request(wall_ms, cluster, named, occurrence)
+
+
+def show_stretches(chains: Sequence[Chain]) -> list[str]:
+    """The chains of nodes never begin or end in the same instant. Those few seconds are left out."""
+    stretches = times.stretches_of(chains)
+    worth = [
+        each
+        for each in stretches
+        if each.coverage == Coverage.WHOLE or each.last.wall_ms - each.first.wall_ms > times.TOGETHER_MS
+    ]
+    return [_show_stretch(each) for each in worth or stretches]
+
+
+def _show_stretch(stretch: times.Stretch) -> str:
+    doubt = "" if stretch.coverage == Coverage.WHOLE else ", perhaps without some writes: too many nodes are missing"
+    return f"from {show_time(stretch.first.wall_ms)} to {show_time(stretch.last.wall_ms)}{doubt}"
+
+
+def explain(refusal: Refusal, request: Request, archive: Mapping[str, Sequence[Chain]]) -> list[str]:
+    """Return a line with the reason, and lines with the choices."""
+    name = f"cluster {refusal.cluster[:8]}"
+    match refusal.reason:
+        case Reason.WHICH_CLUSTER:
+            own = request.target.cluster if request.target else None
+            names = {each: f"{each[:8]} (the running cluster)" if each == own else each[:8] for each in archive}
+            return [
+                "the archive has several clusters: choose one with --cluster:",
+                *(f"  --cluster {names[each]}: {_show_last_stretches(chains)}" for each, chains in archive.items()),
+            ]
+        case Reason.UNKNOWN_CHAIN:
+            return [f"each id in --chains has to name one of the chains of {name}:", *_show_chains(refusal.chains)]
+        case Reason.WHICH_CHAINS:
+            nodes = ", ".join(sorted(node[:8] for node in copied_nodes(refusal.chains)))
+            return [
+                f"{name} has more than one history, because copies of the directories of these nodes have shipped "
+                f"to its archive, too: {nodes}. Name the chains of one history with --chains ID,ID,...:",
+                *_show_chains(refusal.chains),
+                "  The file holds/archive/progress in the directory of a node has the path of its present chain",
+            ]
+        case Reason.WHICH_OCCURRENCE:
+            return [
+                f"the clocks of {name} have jumped or disagreed around {show_time(request.wall_ms or 0)}. "
+                "Give another time, or choose what this one means:",
+                *(
+                    f"  --occurrence {number}: {_show_place(refusal.chains, clocks.stamp)}"
+                    for number, clocks in enumerate(refusal.moments, start=1)
+                ),
+            ]
+        case Reason.LATER_WRITES:
+            whole, *later = (show_time(clocks.wall_ms) for clocks in refusal.moments)
+            return [
+                f"the last time of {name} with all acknowledged writes is {whole}, but some nodes have shipped "
+                "later writes. Choose a time:",
+                f"  --at {whole}: without the later writes",
+                *(
+                    f"  --at {each}: with later writes, but perhaps not all: too many nodes are missing"
+                    for each in later
+                ),
+                *_show_missing(refusal.chains, refusal.moments[1:]),
+                *_show_faults(refusal.chains),
+            ]
+        case Reason.NO_DATA:
+            at = request.wall_ms
+            wanted = "no time with all acknowledged writes" if at is None else f"no data of {show_time(at)}"
+            return [
+                f"the archive has {wanted}. These times can be restored:",
+                f"  {name}: {_show_last_stretches(refusal.chains)}",
+                *_show_faults(refusal.chains),
+            ]
+
+
+def _show_last_stretches(chains: Sequence[Chain]) -> str:
+    return "; ".join(show_stretches(chains)[-STRETCHES_SHOWN_MAX:]) or "nothing"
+
+
+def _show_missing(chains: Sequence[Chain], moments: Sequence[Clocks]) -> Iterator[str]:
+    for cut in filter(None, (times.attendance_at(chains, clocks.stamp) for clocks in moments)):
+        names = ", ".join(node[:8] for node in cut.missing)
+        yield f"  The later time lacks {names}. With the lowest W of any database, these can acknowledge a write alone"
+
+
+def _show_faults(chains: Sequence[Chain]) -> list[str]:
+    return [f"  {fault.text}" for chain in chains for fault in chain.faults]
+
+
+def _show_chains(chains: Sequence[Chain]) -> Iterator[str]:
+    for chain in sorted(chains, key=lambda chain: (chain.node, chain.reach or ())):
+        reach = " to ".join(show_time(clocks.wall_ms) for clocks in chain.reach or ()) or "empty"
+        mixed = ", without the part that two processes have written" * chain.is_mixed
+        yield f"  node {chain.node[:8]}, chain {chain.id[:8]}: {reach}{mixed}"
+
+
+def _show_place(chains: Sequence[Chain], moment: int) -> str:
+    """Describe a moment by what the clock of one node showed in the pieces around it."""
+    places = (
+        f"when the clock of node {chain.node[:8]} went from {show_time(run.walls_ms[max(index - 1, 0)])} to "
+        f"{show_time(run.walls_ms[index])}, in piece {index + 1} of {len(run)}"
+        for chain in chains
+        for run in chain.runs
+        if (index := bisect_right(run.stamps, moment)) < len(run) and (index or run is chain.runs[0])
+    )
+    return next(places, "before a gap in the archive")

@@ -1,0 +1,231 @@
+"""Finds a moment in an archive, and merges the data that the nodes had then."""
+
+from __future__ import annotations
+
+import struct
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import lru_cache, partial
+from pathlib import Path
+from shutil import rmtree
+from typing import BinaryIO, Final
+
+import msgspec
+
+from respkv.archive import reading, times
+from respkv.archive.chains import Chain, Fault, Span, clusters_in, list_cluster
+from respkv.archive.choice import SILENT_MS, Choice, Refusal, Request, choose
+from respkv.archive.storage import Storage
+from respkv.archive.urls import open_storage
+from respkv.cli.extras import install_command
+from respkv.cli.output import progress_bar
+from respkv.copying.archive_words import explain, show_time
+from respkv.copying.interruptions import signals_as_interrupts
+from respkv.errors import DamageError, PeerProtocolError, RefusedError, StorageError
+from respkv.ids import NodeId
+from respkv.moments.coverage import Coverage
+from respkv.moments.cut import ConsistentCut, ShareRange, summary_of
+from respkv.moments.notes import Clocks
+from respkv.moments.replay import Place, find_place
+from respkv.moments.shares import Summary
+from respkv.server.children.share import build_share
+
+NOTES_CACHED_MAX: Final = 32
+RAGGED: Final = (
+    "the archive also has writes of the next few seconds, but from too few nodes, so these are left out. "
+    "`respkv archive URL` shows the later times, which you can give to --at"
+)
+CATCH_UP_LOOKS: Final = 3
+"""How often the archive of a running cluster is listed again, until all its nodes have shipped the latest writes."""
+_RECORD: Final = struct.Struct(">BI")
+
+
+class Archived:
+    """The listing of some clusters in a storage."""
+
+    def __init__(self, storage: Storage, *clusters: str) -> None:
+        self.storage = storage
+        self.chains: dict[str, list[Chain]] = {}
+        self._strays: dict[str, list[Fault]] = {}
+        for cluster in clusters:
+            self._list(cluster)
+        self._notes_of = lru_cache(NOTES_CACHED_MAX)(partial(reading.notes_of, storage))
+
+    def _list(self, cluster: str) -> None:
+        self.chains[cluster], self._strays[cluster] = list_cluster(self.storage, cluster)
+
+    def faults_of(self, cluster: str, chains: Iterable[Chain]) -> list[Fault]:
+        """Return the faults of some chains of a cluster, and those that belong to no chain."""
+        return [*self._strays[cluster], *(fault for chain in chains for fault in chain.faults)]
+
+    def choose(self, request: Request) -> Choice | Refusal:
+        with readable():
+            return choose(self.chains, request, self._notes_of)
+
+    def demand(self, request: Request, *, needs_keys: bool = True) -> ArchivedMoment:
+        """Raises RefusedError, with the choices. Without `needs_keys`, later writes of keys are no fault."""
+        choice = self.choose(request)
+        if isinstance(choice, Refusal):
+            with readable():
+                raise RefusedError("\n".join(explain(choice, request, self.chains)))
+        if choice.is_ragged:
+            choice = self._caught_up(choice, request) if needs_keys else choice._replace(is_ragged=False)
+        return self._moment_of(choice, request)
+
+    def _caught_up(self, choice: Choice, request: Request) -> Choice:
+        """Return a moment with all writes that the archive has now, if the cluster runs and its nodes ship them."""
+        end = _end_of(choice.chains)
+        for _ in range(CATCH_UP_LOOKS if time.time_ns() // 1_000_000 - end.wall_ms < SILENT_MS else 0):
+            with progress_bar("waiting for the nodes to ship their last writes"):
+                time.sleep(times.LAG_MS / 2000)
+                self._list(choice.cluster)
+            later = self.choose(request._replace(cluster=choice.cluster))
+            if isinstance(later, Choice) and later.clocks.stamp >= end.stamp:
+                return later._replace(is_ragged=False)
+        return choice
+
+    def _moment_of(self, choice: Choice, request: Request) -> ArchivedMoment:
+        # Later faults count for `latest`, too: without them, it might be a later moment.
+        stamp, faults = choice.clocks.stamp, self.faults_of(choice.cluster, choice.chains)
+        texts = [
+            each.text for each in faults if stamp <= each.last and (each.first <= stamp or request.wall_ms is None)
+        ]
+        return ArchivedMoment(self, request, choice, [*texts, RAGGED] if choice.is_ragged else texts)
+
+
+def _end_of(chains: Iterable[Chain]) -> Clocks:
+    return max(span.end for chain in chains for span in chain.spans)
+
+
+@contextmanager
+def readable() -> Iterator[None]:
+    try:
+        yield
+    except (msgspec.DecodeError, PeerProtocolError) as error:
+        raise RefusedError(
+            f"this release cannot read the archive, which a later one may have written: {error}"
+        ) from None
+
+
+def open_archive(url: str, *, cluster: str | None) -> Archived:
+    """List the clusters in an archive, or the one whose id begins in some way."""
+    try:
+        storage = open_storage(url)
+    except ModuleNotFoundError as error:
+        raise RefusedError(f"an archive in S3 needs {error.name}: {install_command('s3')}") from None
+    clusters = clusters_in(storage)
+    if not clusters:
+        raise RefusedError(f"there is no archive at {url}. It needs the same URL as `archive-url` of the nodes")
+    chosen = [each for each in clusters if each.startswith(cluster or "")]
+    if not chosen:
+        raise RefusedError(f"the archive has no cluster {cluster}, but {', '.join(each[:8] for each in clusters)}")
+    with progress_bar("listing the archive"):
+        return Archived(storage, *chosen)
+
+
+@dataclass
+class ArchivedMoment:
+    """One moment of a cluster, and what was noticed while it was read."""
+
+    archived: Archived
+    request: Request
+    choice: Choice
+    faults: list[str] = field(default_factory=list)
+    """Each of them makes the exit code 1."""
+    warnings: list[str] = field(default_factory=list)
+
+    def __str__(self) -> str:
+        return f"cluster {self.choice.cluster[:8]} at {show_time(self.choice.clocks.wall_ms)}"
+
+    @contextmanager
+    def merged(self, *, has_rows: bool = True) -> Iterator[tuple[ConsistentCut, Path]]:
+        """Yield the cut, and a temporary folder. Without rows, it only has the ring and the config."""
+        try:
+            with signals_as_interrupts(), tempfile.TemporaryDirectory(prefix="respkv-") as name, readable():
+                folder, moment = Path(name), self.choice.clocks.stamp
+                summaries = {
+                    node: summary
+                    for node, spans in sorted(times.spans_at(self.choice.chains, moment).items())
+                    if (summary := self._share_of(spans, folder, has_rows=has_rows))
+                }
+                yield self._checked(summaries, folder), folder
+        except (OSError, StorageError) as error:
+            advice = "" if isinstance(error, DamageError) else ". TMPDIR chooses the folder for temporary files"
+            raise RefusedError(f"nothing was restored: {error}{advice}") from None
+
+    def _share_of(self, spans: list[Span], folder: Path, *, has_rows: bool) -> Summary | None:
+        """An earlier base may do without a chunk that is damaged."""
+        node = spans[0].chain.node
+        for span in spans:
+            try:
+                with tempfile.TemporaryFile(dir=folder) as log, progress_bar(f"reading node {node[:8]}") as show:
+                    return self._build_share(span, folder / node, log, show, has_rows=has_rows)
+            except DamageError as error:
+                if str(error) in self.faults:
+                    break
+                self.faults.append(str(error) if span.chain.path in str(error) else f"{span.chain.path}: {error}")
+            finally:
+                rmtree(folder / "tables", ignore_errors=True)
+        return None
+
+    def _build_share(
+        self, span: Span, path: Path, log: BinaryIO, show: Callable[..., None], *, has_rows: bool
+    ) -> Summary:
+        storage, names = self.archived.storage, reading.log_names(span, self.choice.clocks.stamp)
+        show(total=len(names) + sum(map(len, span.base.files.values())) * has_rows, said="downloading")
+        on_read = partial(show, advance=1)
+        for kind, body in reading.read_log(storage, names, on_read=on_read):
+            log.writelines([_RECORD.pack(kind, len(body)), body])
+        place: Place = find_place(partial(_records_in, log), self.choice.clocks.stamp)
+        if not has_rows:
+            return Summary(place.state, place.wall_ms, {})
+        reading.write_tables(storage, span, path.with_name("tables"), on_read=on_read)
+        show(said="merging the log into the tables")
+        build_share(path, place, log=partial(_records_in, log), tables=path.with_name("tables"))
+        return summary_of(path.name, size=path.stat().st_size, read=partial(_read_shares, path.parent))
+
+    def _checked(self, summaries: dict[NodeId, Summary], folder: Path) -> ConsistentCut:
+        cut = ConsistentCut(summaries, read=partial(_read_shares, folder)) if summaries else None
+        if cut is None or cut.coverage == Coverage.NONE:
+            raise RefusedError("\n".join([f"too little of {self} can be read:", *self.faults]))
+        known = {chain.node for chain in self.archived.chains[self.choice.cluster]}
+        # Chains never end in the same instant, so `latest` usually lacks a node that has done nothing wrong.
+        since_ms = self.choice.clocks.wall_ms - times.LAG_MS
+        recent = {
+            chain.node
+            for chain in self.choice.chains
+            if self.request.wall_ms is None and chain.spans and chain.spans[-1].end.wall_ms >= since_ms
+        }
+        for node in cut.missing:
+            if node not in known:
+                self.faults.append(f"the archive of node {node[:8]} is missing. Has that node an archive-url?")
+            elif node in cut.left_out or node not in recent:
+                reason = cut.left_out.get(node, "its archive lacks that time")
+                self.warnings.append(f"warning: made without node {node[:8]}: {reason}")
+        if cut.coverage < Coverage.WHOLE:
+            self.faults.append("so many nodes are missing that acknowledged writes may be missing, too")
+        elif set(self.faults) - {RAGGED}:
+            self.warnings.append("all that was acknowledged until that time was found, but the archive has faults:")
+        return cut
+
+    def remarks(self) -> list[str]:
+        return [*self.warnings, *dict.fromkeys(self.faults)]
+
+
+def _records_in(log: BinaryIO) -> Iterator[tuple[int, bytes]]:
+    log.seek(0)
+    while header := log.read(_RECORD.size):
+        kind, size = _RECORD.unpack(header)
+        yield kind, log.read(size)
+
+
+def _read_shares(folder: Path, pieces: Sequence[ShareRange]) -> list[bytes]:
+    found = []
+    for node, offset, size in pieces:
+        with (folder / node).open("rb") as file:
+            file.seek(offset)
+            found.append(file.read(size))
+    return found

@@ -1,0 +1,51 @@
+"""Writes the data of one moment into an RDB file."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from respkv.cli.output import progress_bar
+from respkv.copying.tally import ONLY_NEWEST, Tally
+from respkv.datatypes.rdb import files
+from respkv.moments.cut import ConsistentCut
+from respkv.moments.export import entries_of
+from respkv.storage.files import replace_file
+
+
+def write_cut(cut: ConsistentCut, path: Path, tally: Tally, *, saved_by: str = "") -> None:
+    """Replace a file.
+
+    For SAVE, `saved_by` is the id of the node. Raises OSError, and what reading the cut raises.
+    """
+    with progress_bar("saving", total=len(cut.ring.partitions)) as show:
+
+        def records() -> Iterator[bytes]:
+            if saved_by:
+                yield files.packed_author(saved_by)
+            yield from map(files.packed_linearizable, cut.ring.linearizable)
+            yield from _libraries(cut, tally)
+            for entry in cut.config.indexes.defined():
+                yield files.packed_index(files.Index(entry.name, entry.words, entry.database))
+            database = None
+            for entries in entries_of(cut):
+                if entries.database != database:
+                    database = entries.database
+                    tally.enter(database)
+                    yield files.packed_database(database)
+                yield b"".join(entries.records)
+                tally.count += len(entries.records)
+                for key in entries.with_siblings:
+                    tally.fail_in_part(key, ONLY_NEWEST)
+                show(completed=entries.partition, said=f"{tally.count} keys")
+
+        replace_file(path, files.packed_file(records()))
+    tally.enter(0)
+
+
+def _libraries(cut: ConsistentCut, tally: Tally) -> Iterator[bytes]:
+    for name, text in cut.libraries().items():
+        if text is None:
+            tally.fail_in_part(f"the library {name}".encode(), "none of the nodes had its text")
+        else:
+            yield files.packed_library(text)

@@ -1,0 +1,89 @@
+"""Decides whether a key of the source and its copy are equal. Their payloads differ, because each server packs its own.
+
+What time alone changes does not count: keys and fields that are about to expire, and when a consumer was last seen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from respkv.copying.redis_source import Item
+from respkv.datatypes.dumps import restored
+from respkv.datatypes.kinds.base import Pieces
+from respkv.datatypes.kinds.streams import STREAM_KIND
+from respkv.datatypes.kinds.table import KINDS
+from respkv.datatypes.rdb.encoding import FOOTER_BYTES
+from respkv.datatypes.types.consumer_groups import groups_of
+from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID
+from respkv.datatypes.types.streams import Stream
+from respkv.errors import ClientError
+
+EXPIRY_SLACK_MS: Final = 2000
+"""A copy gets the remaining time of its key, so it expires later by the time that it was on its way."""
+
+
+def is_stream(item: Item) -> bool:
+    return KINDS.by_reader.get(item.payload[0]) is STREAM_KIND
+
+
+def are_expiries_equal(first: int | None, second: int | None, *, between_ms: int) -> bool:
+    """Compare remaining times that were read `between_ms` apart. 0 is no expiry, and None a missing key."""
+    if first == 0 or second == 0:
+        return first == second
+    return abs((first or 0) - (second or 0)) <= EXPIRY_SLACK_MS + between_ms
+
+
+def are_payloads_equal(first: bytes, second: bytes, *, now_ms: int) -> bool:
+    if first[:-FOOTER_BYTES] == second[:-FOOTER_BYTES]:
+        return True
+    try:
+        return content_of(first, now_ms=now_ms) == content_of(second, now_ms=now_ms)
+    except ClientError:
+        return False
+
+
+def content_of(payload: bytes, *, now_ms: int) -> object:
+    """Return what is equal for equal values. None stands for a hash whose fields are all about to expire."""
+    kind, value = restored(payload)
+    if isinstance(value, Stream):
+        return _content_of_stream(value)
+    if kind.pieces is None:
+        return kind.name, value
+    return Elements(kind.pieces, kind.pieces.divide(value)).content(now_ms)
+
+
+class Elements:
+    """The elements of a collection. Only a hash of each is kept, which saves memory."""
+
+    def __init__(self, pieces: Pieces[Any], elements: Iterable[tuple[bytes, ...]]) -> None:
+        self._scan = pieces.scan
+        self._lasting: list[int] = []
+        self._expiring: dict[int, int] = {}
+        for element in elements:
+            if len(element) > 2:
+                self._expiring[hash(element)] = int(element[2])
+            elif pieces.scan == b"ZSCAN":
+                # As text again, because Python gives -1.0 and -2.0 the same hash. Adding 0 drops the sign of -0.
+                self._lasting.append(hash((element[0], repr(float(element[1]) + 0))))
+            else:
+                self._lasting.append(hash(element))
+
+    def content(self, now_ms: int) -> object:
+        """Return what `content_of` would. The time has to be one after both sides were read."""
+        if self._scan == b"LRANGE":
+            return self._scan, self._lasting
+        hashes = {*self._lasting, *(each for each, at_ms in self._expiring.items() if at_ms > now_ms + EXPIRY_SLACK_MS)}
+        return (self._scan, hashes) if hashes else None
+
+
+def _content_of_stream(stream: Stream) -> object:
+    groups = {
+        group.name: (
+            group.position().last_id,
+            sorted(consumer.name for consumer in group.consumers()),
+            sorted(group.pending()),
+        )
+        for group in groups_of(stream)
+    }
+    return stream.entries(FIRST_ID, LAST_ID), stream.last_id(), groups

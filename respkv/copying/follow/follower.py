@@ -1,0 +1,311 @@
+"""Decides which keys are copied or compared next, and when all have to be compared again.
+
+Rule 1: A key that was written is compared afterwards, unless it is waiting to be copied again.
+Rule 2: A gap in either backlog begins the pass over all keys anew, on both sides.
+Rule 3: Nothing is written into a database that had keys of its own, unless the user has allowed it.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from respkv.client.redis_node import RedisNode
+from respkv.copying.follow.changes import Backlog, Listener
+from respkv.copying.follow.mirror import Mirror
+from respkv.copying.follow.source import LiveSource, Selection
+from respkv.copying.redis_databases import check_target, show_databases
+from respkv.errors import RefusedError
+
+BATCH_NAMES: Final = 2000
+PASS_AHEAD_NAMES: Final = 10 * BATCH_NAMES
+"""A pass goes on while fewer names are waiting."""
+ECHO_S: Final = 0.2
+"""Each replica names a key that was written. A comparison waits so long, to serve for all of them."""
+REST_FACTOR: Final = 10
+"""A large key that keeps changing rests this many times as long as its copy took, or nothing else would be copied."""
+FAILED_REST_S: Final = 5.0
+"""A key that cannot be copied rests too. Measuring a large document at each of its changes would slow the source."""
+COPIES_MAX: Final = 3
+"""How often a key is copied that differs again, although the source has not named it."""
+FAILED_MAX: Final = 100_000
+DIFFERENCES_MAX: Final = 10_000
+KEEPS_DIFFERING: Final = "it differs after each copy. Does the cluster evict it, or does a client write it there?"
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What the user has asked for."""
+
+    selection: Selection
+    database: int | None
+    """The one in the URL."""
+    into: int | None
+    may_replace: bool
+    may_replace_all: bool
+    """Whether whole databases, libraries and indexes are deleted that only the cluster has."""
+    has_definitions: bool
+    """Whether functions and search indexes are copied."""
+    advice: str
+    """How to copy one database into another."""
+
+    @property
+    def is_whole_server(self) -> bool:
+        """Whether all databases are followed, and keep their numbers."""
+        return self.database is None and self.into is None
+
+
+class Follower:
+    """The keys that wait, and the pass over all keys."""
+
+    def __init__(self, origin: RedisNode, cluster: RedisNode, plan: Plan, *, tell: Callable[[str], None]) -> None:
+        self._cluster, self._plan, self._tell = cluster, plan, tell
+        self._changed, self._unchecked = Backlog(), Backlog()
+        """The keys to copy, and those to compare."""
+        self.source = LiveSource(origin, self._changed, plan.selection)
+        self._listener: Listener | None = None
+        self.mirrors: dict[int, Mirror] = {}
+        self._unscanned: dict[int, bool] = {}
+        """The databases that the pass has yet to finish, and whether the cluster has none of their keys."""
+        self._scan: Iterator[None] | None = None
+        self._resting: dict[bytes, float] = {}
+        """Until when."""
+        self._copies: Counter[tuple[int, bytes]] = Counter()
+        self._unnamed: object = None
+        """`unnamed_changes` of the source when all streams were last equal."""
+        self._is_ending = False
+        self._differences: list[bytes] | None = None
+        self.scanned_at = 0.0
+        self.scanned_count = 0
+        self.copied_count = 0
+
+    def close(self) -> None:
+        self.source.close()
+        if self._listener:
+            self._listener.close()
+
+    # --- progress
+
+    @property
+    def is_scanning(self) -> bool:
+        return bool(self._unscanned)
+
+    @property
+    def waiting_count(self) -> int:
+        return len(self._changed) + len(self._unchecked)
+
+    @property
+    def failed_count(self) -> int:
+        return sum(len(mirror.failed) for mirror in self.mirrors.values())
+
+    def behind_s(self) -> float:
+        """Return the age of the oldest change that has not been copied."""
+        return max(time.monotonic() - self._changed.oldest(), 0)
+
+    def has_reached(self, moment: float) -> bool:
+        """Return whether all keys that waited at a moment are done, except for those that rest."""
+        oldest = min(self._changed.oldest(skipped=self._resting), self._unchecked.oldest())
+        has_gap = self._changed.has_gap or self._unchecked.has_gap
+        return not self._unscanned and not has_gap and oldest > max(moment, self.scanned_at)
+
+    # --- following
+
+    def look(self) -> None:
+        """Renew lost connections, and find new masters and databases."""
+        is_first = self._listener is None
+        self.source.look()
+        if self._listener is None or self._listener.is_lost:
+            address, selection = self._cluster.address, self._plan.selection
+            prefix = selection.prefix + selection.start
+            self._listener = Listener(
+                address, self._unchecked, prefix=prefix, chosen=selection.of_cluster, is_source=False
+            )
+            if not is_first:
+                self._unchecked.note_gap(f"the connection to {address} was lost")
+        if is_first:
+            self._unnamed = self.source.unnamed_changes()
+        for number, target in self._new_databases().items():
+            self._add_mirror(number, target)
+        self._close_gaps()
+
+    def step(self) -> bool:
+        """Do a share of each kind of work, and return whether there was any."""
+        self._close_gaps()
+        now = time.monotonic()
+        self._resting = {name: end for name, end in self._resting.items() if end > now}
+        has_scanned = bool(self._unscanned) and self.waiting_count < PASS_AHEAD_NAMES + len(self._resting)
+        if has_scanned:
+            self._scan_on()
+        with self._changed.taken(BATCH_NAMES, skipped=self._resting) as changed:
+            self._copy_changed(changed)
+        with self._unchecked.taken(2 * BATCH_NAMES, until=math.inf if self._is_ending else now - ECHO_S) as unchecked:
+            self._compare([name for name in unchecked if self._is_ending or name not in self._changed])
+        if self.failed_count > FAILED_MAX:
+            raise RefusedError(f"more than {FAILED_MAX} keys cannot be copied")
+        return bool(has_scanned or changed or unchecked)
+
+    def retry_failed(self) -> None:
+        for mirror in self.mirrors.values():
+            self._changed.add(mirror.failed)
+
+    def _copy_changed(self, names: list[bytes]) -> None:
+        for mirror in self.mirrors.values() if names else ():
+            for name in names if self._copies else ():
+                self._copies.pop((mirror.database, name), None)
+            if self._differences is not None:
+                # Keys that expire are named too, and so are those that move to another master.
+                self._note_differences(mirror.differing(names))
+            self._copy(mirror, names)
+
+    def _copy(self, mirror: Mirror, names: list[bytes]) -> None:
+        written, now = mirror.copy(names), time.monotonic()
+        self._unchecked.add(written)
+        self.copied_count += len(written)
+        if not self._is_ending:
+            self._resting |= {name: now + REST_FACTOR * took_s for name, took_s in written.items() if took_s}
+            self._resting |= {name: now + FAILED_REST_S for name in names if name in mirror.failed}
+
+    def _compare(self, names: list[bytes]) -> None:
+        for mirror in self.mirrors.values() if names else ():
+            compared = [name for name in names if name not in mirror.failed]
+            differing = set(mirror.differing(compared)) if compared else set()
+            for name in compared if self._copies else ():
+                if name not in differing:
+                    self._copies.pop((mirror.database, name), None)
+            self._note_differences(differing)
+            if again := [name for name in differing if name not in self._changed and self._may_copy(mirror, name)]:
+                self._copy(mirror, again)
+
+    def _may_copy(self, mirror: Mirror, name: bytes) -> bool:
+        """Count another copy of a key that differs, and give up after the last."""
+        self._copies[mirror.database, name] += 1
+        is_consumed = name in mirror.streams and not self._is_ending
+        if self._copies[mirror.database, name] <= (1 if is_consumed else COPIES_MAX):
+            return True
+        del self._copies[mirror.database, name]
+        if is_consumed:
+            self._unnamed = None
+        else:
+            mirror.give_up(name, KEEPS_DIFFERING)
+        return False
+
+    # --- databases
+
+    def targets(self) -> dict[int, int] | None:
+        """Return the database of the cluster for each that is followed, or None if all keep their numbers."""
+        if self._plan.is_whole_server:
+            return None
+        return {number: mirror.target.database for number, mirror in self.mirrors.items()}
+
+    def _new_databases(self) -> dict[int, int]:
+        """Return the databases that are not followed yet, each with the one that gets its keys."""
+        plan, counts = self._plan, self.source.counts()
+        if plan.database is not None:
+            return {} if self.mirrors else {plan.database: plan.into or 0}
+        if plan.into is not None and len(numbers := {*counts, *self.mirrors}) > 1:
+            shown = show_databases({number: counts[number] for number in numbers})
+            raise RefusedError(f"the source uses these databases: {shown}, and --into takes one. {plan.advice}")
+        new = sorted(counts.keys() - self.mirrors.keys())
+        return {number: number if plan.into is None else plan.into for number in new}
+
+    def _add_mirror(self, number: int, target: int) -> None:
+        outcome = f"database {number} cannot be followed" if self.copied_count else "nothing was written"
+        check_target(self._cluster, [target], advice=self._plan.advice, outcome=outcome)
+        mirror = Mirror(self.source, number, self._cluster.in_database(target), self._plan.selection)
+        is_empty = not any(mirror.scan_cluster())
+        if not is_empty and not self._plan.may_replace:
+            which = "keys" if self._plan.selection.is_everything else "keys with such names"
+            raise RefusedError(
+                f"{outcome}, because database {target} of the cluster has {which}. "
+                "With --replace, they are made equal to the source, and those that it lacks are deleted"
+            )
+        self.mirrors[number], self._unscanned[number] = mirror, is_empty
+
+    # --- the pass over all keys
+
+    def compare_all(self, reason: str) -> None:
+        self._tell(f"{reason}: comparing all keys again")
+        self._unscanned, self._scan, self.scanned_count = dict.fromkeys(self.mirrors, False), None, 0
+        self.scanned_at = time.monotonic()
+
+    def _close_gaps(self) -> None:
+        if gaps := [gap for backlog in (self._changed, self._unchecked) if (gap := backlog.take_gap())]:
+            self.compare_all(gaps[0])
+
+    def _scan_on(self) -> None:
+        # After an error the database is scanned anew.
+        scan, self._scan = self._scan or self._scan_database(next(iter(self._unscanned))), None
+        for _ in scan:
+            self._scan = scan
+            break
+        self.scanned_at = time.monotonic()
+
+    def _scan_database(self, number: int) -> Iterator[None]:
+        """Add the names of both sides to the backlogs, and yield after each few."""
+        mirror, is_empty, moves_count = self.mirrors[number], self._unscanned[number], self.source.moves_count
+        self._unscanned[number] = False
+        for names in self.source.scan(number):
+            (self._changed if is_empty else self._unchecked).add(names)
+            self.scanned_count += len(names)
+            yield
+        self.source.look()
+        if self.source.moves_count != moves_count:
+            # A whole slot can move without its keys being named, to a master that had been scanned.
+            self._tell("slots of the source have moved during the pass: comparing all keys again")
+            self.scanned_count = 0
+            return
+        for names in () if is_empty else mirror.scan_cluster():
+            self._unchecked.add(self.source.locate(number, names).absent if names else ())
+            yield
+        del self._unscanned[number]
+
+    # --- the end
+
+    def begin_round(self, *, is_watching: bool) -> float:
+        """Collect all changes until now, and return the moment for `has_reached`. From now on no key rests.
+
+        With `is_watching`, `take_differences` will tell which keys were not equal.
+        """
+        self._is_ending, self._resting, began = True, {}, time.monotonic()
+        self._differences = (self._differences or []) if is_watching else None
+        self.look()
+        assert self._listener is not None
+        self.source.wait_until_heard(began)
+        self._listener.wait_until_heard(began)
+        if self._unnamed != (unnamed := self.source.unnamed_changes()):
+            self._unnamed = unnamed
+            self._compare_streams()
+        self._close_gaps()
+        return time.monotonic()
+
+    def _note_differences(self, names: Iterable[bytes]) -> None:
+        if self._differences is not None and len(self._differences) < DIFFERENCES_MAX:
+            self._differences += names
+
+    def take_differences(self) -> list[bytes]:
+        found, self._differences = self._differences or [], None
+        return list(dict.fromkeys(found))
+
+    def _compare_streams(self) -> None:
+        self._copies.clear()
+        if not all(mirror.knows_all_streams for mirror in self.mirrors.values()):
+            self.compare_all("consumers were active, and there are too many streams to remember")
+        for mirror in self.mirrors.values():
+            self._unchecked.add(mirror.streams)
+
+    def miscounted(self) -> dict[int, str]:
+        """Return the databases whose numbers of keys cannot both be right. The source's are of the round's beginning.
+
+        Redis counts expired keys until it finds them, so with keys that expire there is only a range.
+        """
+        found: dict[int, str] = {}
+        keys, expiring = self.source.counts(), self.source.counts("expires")
+        for number, mirror in self.mirrors.items() if self._plan.selection.is_everything else ():
+            count = mirror.target.demand(b"DBSIZE")
+            if not mirror.failed and not keys[number] - expiring[number] <= count <= keys[number]:
+                found[number] = f"the source counts {keys[number]} keys, and the cluster {count}"
+        return found

@@ -1,0 +1,108 @@
+"""Deals with all that no server names when it changes: functions, indexes, and databases that are empty in the source.
+
+Rule: What only the cluster has may be left from a trial, or may belong to another program. It is deleted with
+`--replace-all`. Otherwise it is named, and the two sides are not equal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Final
+
+from respkv.cli.output import say
+from respkv.client.connection import refusal_of
+from respkv.client.redis_node import RedisNode
+from respkv.config.quoting import printable
+from respkv.copying.follow.follower import Follower, Plan
+from respkv.copying.redis_databases import databases_with_keys
+from respkv.copying.redis_indexes import Indexes, shown_index
+from respkv.copying.redis_libraries import Libraries
+from respkv.copying.redis_source import scan_names
+from respkv.copying.tally import Tally
+from respkv.databases import DATABASES
+
+_ONLY_KEYS: Final = (
+    "if a trial has left them, run FLUSHDB there or pass --replace-all. "
+    "If they belong to another program, name the source's database in the URL, and use --into"
+)
+_ONLY_DEFINITION: Final = "delete it there or pass --replace-all. To keep it, compare only keys with --match '*'"
+
+
+class Rest:
+    """All that the follower's backlogs do not cover."""
+
+    def __init__(self, follower: Follower, cluster: RedisNode, plan: Plan) -> None:
+        self._follower, self._cluster, self._plan = follower, cluster, plan
+        self._libraries, self._indexes = Libraries(cluster), Indexes(cluster, prefix=plan.selection.prefix)
+        self._owns_libraries = plan.is_whole_server and plan.selection.is_everything
+        """Libraries belong to no database and get no prefix, so other programs may have their own."""
+
+    @property
+    def uncompared(self) -> str:
+        """A line about what "equal" does not cover, or an empty string."""
+        if not self._plan.has_definitions:
+            return "functions and search indexes were not compared, because of --match"
+        if self._libraries.surplus and not self._owns_libraries:
+            names = ", ".join(map(printable, self._libraries.surplus))
+            return f"only a part of the cluster was followed, so it keeps its own function libraries: {names}"
+        return ""
+
+    def copy_definitions(self, tally: Tally) -> list[bytes]:
+        """Make functions and indexes equal, and return those that were not."""
+        if not self._plan.has_definitions:
+            return []
+        nodes = self._follower.source.nodes
+        libraries = self._libraries.copy(nodes, tally)
+        for name in self._libraries.surplus if self._owns_libraries else ():
+            if self._may_delete(_shown_library(name), tally) and self._libraries.delete(name, tally):
+                libraries.append(name)
+        indexes = self._indexes.copy(nodes[0], self._follower.targets(), tally)
+        for number, name in self._indexes.surplus(self._databases(), tally):
+            shown = shown_index(name) + (b" in database %d" % number if number else b"")
+            if self._may_delete(shown, tally) and self._indexes.drop((number, name), tally):
+                indexes.append(name)
+        return [*map(_shown_library, libraries), *map(shown_index, indexes)]
+
+    def _may_delete(self, shown: bytes, tally: Tally) -> bool:
+        if self._plan.may_replace_all:
+            say(f"deleting {printable(shown)}, which only the cluster has")
+        else:
+            tally.fail_as_surplus(shown, _ONLY_DEFINITION)
+        return self._plan.may_replace_all
+
+    def _databases(self) -> Container[int]:
+        """Return the databases of the cluster that have to become equal."""
+        return range(DATABASES) if self._plan.is_whole_server else [self._plan.into or 0]
+
+    def check_databases(self, tally: Tally) -> None:
+        """Name or empty the databases in which the source has never had a key, while the cluster has."""
+        if self._plan.database is not None:
+            return
+        numbers = databases_with_keys(self._cluster)
+        if numbers is None:
+            tally.fail(b"empty databases, if any", "the user of the cluster needs +select +dbsize to compare them")
+        followed = {mirror.target.database for mirror in self._follower.mirrors.values()}
+        for number in numbers or ():
+            if number in self._databases() and number not in followed:
+                self._check_database(number, tally)
+
+    def _check_database(self, number: int, tally: Tally) -> None:
+        database, shown = self._cluster.in_database(number), b"the keys of database %d" % number
+        batches = filter(None, scan_names(database, self._plan.selection.pattern_in_cluster))
+        deleted_count = 0
+        for names in batches:
+            if not self._plan.may_replace_all:
+                tally.fail_as_surplus(shown, _ONLY_KEYS)
+                return
+            (reply,) = database.ask([b"DEL", *names])
+            database.check_serving()
+            if isinstance(reply, Exception):
+                tally.fail(b"the deletion of " + shown, f"the cluster answered: {refusal_of(reply)}")
+                return
+            deleted_count += reply
+        if deleted_count:
+            say(f"deleted {deleted_count} keys in database {number} of the cluster, which is empty in the source")
+
+
+def _shown_library(name: bytes) -> bytes:
+    return b"the function library " + name

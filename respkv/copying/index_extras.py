@@ -1,0 +1,95 @@
+"""Names the parts of a source's search that no definition of an index carries, and that respkv lacks.
+
+Rule: What is known to be lost is a failure. What the source cannot show gets one warning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from redis.exceptions import NoPermissionError
+
+from respkv.cli.output import complain
+from respkv.client.connection import pairs_of
+from respkv.client.redis_node import RedisNode
+from respkv.copying.tally import Tally, show_keys
+
+_NO_ALIASES: Final = "respkv has no aliases. Let the clients use the name of the index"
+_NO_SYNONYMS: Final = "respkv has no synonyms, so queries find fewer documents"
+
+
+def is_redis(info: Mapping[str, str]) -> bool:
+    """Return whether INFO is that of Redis. The search of Valkey and of respkv differs from it."""
+    return "valkey_version" not in info and "respkv_version" not in info
+
+
+class Extras:
+    """Aliases, synonyms, dictionaries, PHONETIC and TEMPORARY."""
+
+    def __init__(self) -> None:
+        self._has_warned = False
+
+    def name_lost(
+        self, source: RedisNode, names: Mapping[int, list[bytes]], tally: Tally, *, shown: Callable[[bytes], bytes]
+    ) -> None:
+        """Look at some indexes, by database. `shown` describes one for the user."""
+        if not names:
+            return
+        (reply,) = source.ask([b"INFO", b"all"])
+        info = {name.lower(): text for name, text in pairs_of(reply).items()} if isinstance(reply, bytes) else {}
+        if "respkv_version" in info:
+            return
+        unseen = ["PHONETIC", "TEMPORARY", "dictionaries"] if is_redis(info) else []
+        for number, listed in names.items():
+            tally.enter(number)
+            node = source.in_database(number)
+            if (aliases := _aliases_of(node, listed)) is None:
+                unseen += _name_counted_aliases(info, tally)
+            elif aliases:
+                tally.fail_in_part(f"the aliases {show_keys(aliases, len(aliases))}".encode(), _NO_ALIASES)
+            for name in listed if is_redis(info) else ():
+                (synonyms,) = node.ask([b"FT.SYNDUMP", name])
+                if isinstance(synonyms, NoPermissionError):
+                    unseen.append("synonyms (the user lacks +ft.syndump)")
+                elif isinstance(synonyms, list) and synonyms:
+                    tally.fail_in_part(b"the synonyms of " + shown(name), _NO_SYNONYMS)
+        tally.enter(0)
+        if _calls(info, "dictadd"):
+            tally.fail_in_part(b"the dictionaries of FT.DICTADD", "respkv has no FT.SPELLCHECK, which uses them")
+        if unseen and not self._has_warned:
+            self._has_warned = True
+            complain(
+                f"warning: the source does not show {', '.join(dict.fromkeys(unseen))}. "
+                "If its indexes use any of these, they arrive without them"
+            )
+
+
+def _aliases_of(node: RedisNode, names: list[bytes]) -> list[bytes] | None:
+    """Return the aliases of some indexes, or None if the server cannot list them.
+
+    Redis does so for each index, from 8.10 on. Valkey and MemoryDB list pairs of an alias and its index.
+    """
+    replies = node.ask(*[[b"FT.ALIASLIST", name] for name in names])
+    if all(isinstance(reply, list) for reply in replies):
+        return [alias for reply in replies for alias in reply]
+    for reply in node.ask([b"FT.ALIASLIST"], [b"FT._ALIASLIST"]):
+        if isinstance(reply, list):
+            words: list[Any] = [word for each in reply for word in (each if isinstance(each, list) else [each])]
+            return words[::2]
+    return None
+
+
+def _name_counted_aliases(info: Mapping[str, str], tally: Tally) -> list[str]:
+    """Fail if INFO shows that aliases were made and not deleted. Otherwise return what stays unknown."""
+    if _calls(info, "aliasadd") + _calls(info, "aliasupdate") > _calls(info, "aliasdel"):
+        tally.fail_in_part(b"the aliases of FT.ALIASADD or FT.ALIASUPDATE", _NO_ALIASES)
+        return []
+    return ["aliases"] if is_redis(info) else []
+
+
+def _calls(info: Mapping[str, str], command: str) -> int:
+    """Return how often a command of search has succeeded since the server started."""
+    text = info.get(f"cmdstat_ft.{command}", "")
+    counts = dict(each.partition("=")[::2] for each in text.split(","))
+    return int(counts.get("calls", 0)) - int(counts.get("failed_calls", 0))

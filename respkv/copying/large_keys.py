@@ -1,0 +1,229 @@
+"""Writes a key in pieces, so that none of them holds up a node for long.
+
+Types that have `Pieces` are written with their ordinary commands. All others travel as their cells, with RESPKV PIECE.
+
+Rule 1: A key is complete, or it is deleted again and named. A part of one would look complete, and never expire.
+Rule 2: A piece is sent when the one before it is acknowledged. A node would run a pipeline of them in one turn.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final
+
+from respkv.cli.output import complain
+from respkv.client.connection import UnreachableError, refusal_of
+from respkv.client.redis_node import Command, RedisNode, batched
+from respkv.copying.interruptions import deferred_signals
+from respkv.copying.redis_source import MISSING, Large, LeftOutError
+from respkv.copying.tally import Tally, show_keys
+from respkv.datatypes.dumps import Value
+from respkv.errors import NO_PIECES, NOTHING_DONE
+
+WORK_MAX: Final = 1 << 20
+"""What the commands of one round trip may cost a node: about 10 ms. The unit is the work for a byte of a value."""
+CELL_WORK: Final = 512
+COMMAND_WORK: Final = 1024
+TOO_LONG: Final = (
+    "the value is longer than proto-max-bulk-len of the cluster. Send `CONFIG SET proto-max-bulk-len 512mb "
+    "peer-queue-limit 512mb client-query-buffer-limit 1gb request-timeout 30000` to this node, and run again "
+    "(restore: with --replace)"
+)
+CLOCK_DIFFERENCE_S: Final = 10
+"""By so much the clock that ends a field may be ahead of that of the node that is asked."""
+PUSHES_MAX: Final = 5
+"""How often a piece of a list is sent, if it times out."""
+_EVICTED: Final = "it was evicted, or clients removed from it, while it was written in pieces"
+_PUSHED_TWICE: Final = "a piece of it has timed out, and may have been added twice"
+_INTERRUPTED: Final = "the command was interrupted while it was written in pieces"
+_PART_LEFT: Final = "a part of it may be in the cluster"
+_NOT_OFFERED: Final = re.compile(
+    rf"has no permissions to run|{NO_PIECES}|unknown (sub)?command|does not know the command"
+)
+"""The last is what a leader of an earlier release answers."""
+
+Element = tuple[bytes, ...]
+
+
+class NotOfferedError(LeftOutError):
+    """The user may not run a command, or a node does not know it."""
+
+
+def is_not_offered(reply: Any) -> bool:
+    return isinstance(reply, Exception) and _NOT_OFFERED.search(str(reply)) is not None
+
+
+class LargeKeys:
+    """Replaces keys of a cluster, one at a time. Its methods raise LeftOutError once they have cleaned up."""
+
+    def __init__(self, cluster: RedisNode, tally: Tally, *, is_expiry_absolute: bool, word_bytes_max: int) -> None:
+        """`tally` is told of the key that was being written when the cluster stopped answering."""
+        self._cluster = cluster
+        self._tally = tally
+        self._is_expiry_absolute = is_expiry_absolute
+        self._word_bytes_max = word_bytes_max
+
+    def write_scanned(self, value: Large) -> bool:
+        """Write a collection while it is read. Returns False if it has gone from the source meanwhile."""
+        return self._replace(value.key, self._add_elements(value), value.expiry)
+
+    def write_value(self, key: bytes, value: Value, expiry: int) -> None:
+        """Write what a payload holds. It has to be a bitmap, or of a divisible type."""
+        kind = value.kind
+        if self._has_passed(expiry):
+            self._need([b"DEL", key])
+        elif kind.pieces is None:
+            self._replace(key, self._add_cells(key, value), lambda: expiry)
+        else:
+            self.write_scanned(Large(key, kind.pieces, kind.pieces.divide(value.elements), lambda: expiry))
+
+    def _has_passed(self, expiry: int) -> bool:
+        if not (expiry and self._is_expiry_absolute):
+            return False
+        (now,) = self._cluster.ask([b"TIME"])
+        return isinstance(now, list) and expiry <= int(now[0]) * 1000
+
+    def _replace(self, key: bytes, steps: Iterator[None], last_expiry: Callable[[], int | None]) -> bool:
+        """Return whether the key exists afterwards. `steps` yields after each piece that it has written."""
+        # Without this, the DEL of the cleanup could overtake a piece that is on its way.
+        with deferred_signals() as is_interrupted:
+            try:
+                self._need([b"DEL", key])
+                is_empty = True
+                for _ in steps:
+                    is_empty = False
+                    if is_interrupted():
+                        raise LeftOutError(_INTERRUPTED)
+                expiry = last_expiry()
+                if expiry is None or is_empty:
+                    self._need([b"DEL", key])
+                    return False
+                if expiry:
+                    self._need([b"PEXPIREAT" if self._is_expiry_absolute else b"PEXPIRE", key, expiry])
+            except LeftOutError as error:
+                # The refusal is about one piece. The key itself was replaced.
+                reason = str(error).removesuffix(NOTHING_DONE) + ("" if self._delete(key) else f"; {_PART_LEFT}")
+                if is_interrupted():
+                    complain(f"{show_keys([key], 1)} is missing: {reason}")
+                raise type(error)(reason) from None
+            except UnreachableError:
+                # It may be the source that is gone.
+                reason = "a server stopped answering while it was written in pieces"
+                self._tally.fail(key, reason if self._delete(key) else f"{reason}; {_PART_LEFT}")
+                raise
+        return True
+
+    def _delete(self, key: bytes) -> bool:
+        try:
+            return not isinstance(self._cluster.ask([b"DEL", key])[0], Exception)
+        except UnreachableError:
+            return False
+
+    # --- cells
+
+    def _add_cells(self, key: bytes, value: Value) -> Iterator[None]:
+        """A cell has the same name each time, so a piece that has timed out can be sent again."""
+        count = 0
+        for piece in self._pieces(value.kind.cells_of(value.elements)):
+            count += len(piece)
+            words = [word for cell in piece for word in cell]
+            if self._need([b"RESPKV", b"PIECE", key, value.kind.name.encode(), *words])[0] < count:
+                raise LeftOutError(_EVICTED)
+            yield
+
+    # --- ordinary commands
+
+    def _add_elements(self, value: Large) -> Iterator[None]:
+        return self._push(value) if value.pieces.write == b"RPUSH" else self._add_named(value)
+
+    def _push(self, value: Large) -> Iterator[None]:
+        """Write a list. An RPUSH that has timed out may have taken effect, so the list is cut before the next try."""
+        count, has_repeated = 0, False
+        for piece in self._pieces(value.elements):
+            (command,) = _writing(value, piece)
+            replies = self._cluster.ask(command)
+            for _ in range(PUSHES_MAX - 1):
+                if not str(replies[0]).startswith("TIMEOUT"):
+                    break
+                has_repeated = True
+                self._need([b"LTRIM", value.key, 0, count - 1] if count else [b"DEL", value.key])
+                replies = self._cluster.ask(command)
+            _checked(replies)
+            count += len(piece)
+            yield
+        (length,) = self._need([value.pieces.measure, value.key])
+        if length < count or (length > count and has_repeated):
+            raise LeftOutError(_EVICTED if length < count else _PUSHED_TWICE)
+
+    def _add_named(self, value: Large) -> Iterator[None]:
+        """Write a collection whose elements have names.
+
+        A cache may evict the key between two pieces, and the later ones then begin it anew. Its length shows that,
+        unless fields expire. Then the earlier field that lives longest shows it: it is missing if any is.
+        """
+        lasting_count, has_expiring = 0, False
+        witnesses: list[Element] = []
+        for piece in self._pieces(value.elements):
+            commands = _writing(value, piece)
+            for command, reply in zip(commands, self._need(*commands), strict=True):
+                lasting_count += 0 if command[0] == b"HSETEX" else int(reply)
+                has_expiring |= command[0] == b"HSETEX"
+            witnesses += piece
+            if has_expiring:
+                self._need_fields(value.key, witnesses)
+            witnesses = [max(witnesses, key=_expiry_ms_of)]
+            yield
+        if lasting_count and self._need([value.pieces.measure, value.key])[0] < lasting_count:
+            raise LeftOutError(_EVICTED)
+
+    def _need_fields(self, key: bytes, elements: list[Element]) -> None:
+        """Raise LeftOutError if a field is missing before its time."""
+        question: Command = [b"HPEXPIRETIME", key, b"FIELDS", len(elements), *(element[0] for element in elements)]
+        times, (now_s, _) = self._need(question, [b"TIME"])
+        due_ms = (int(now_s) + CLOCK_DIFFERENCE_S) * 1000
+        if any(time == MISSING and _expiry_ms_of(each) > due_ms for each, time in zip(elements, times, strict=True)):
+            raise LeftOutError(_EVICTED)
+
+    # --- both
+
+    def _pieces(self, elements: Iterable[Element]) -> Iterator[list[Element]]:
+        for piece in batched(elements, _work_of, WORK_MAX):
+            # Only the last element can be long, because that ends a piece. A node would close the connection.
+            if max(map(len, piece[-1])) > self._word_bytes_max:
+                raise LeftOutError(TOO_LONG)
+            yield piece
+
+    def _need(self, *commands: Command) -> list[Any]:
+        return _checked(self._cluster.ask(*commands))
+
+
+def _checked(replies: list[Any]) -> list[Any]:
+    for reply in replies:
+        if isinstance(reply, Exception):
+            error = NotOfferedError if is_not_offered(reply) else LeftOutError
+            raise error(f"the cluster answered: {refusal_of(reply)}")
+    return replies
+
+
+def _work_of(element: Element) -> int:
+    """A field that expires has a second cell, and may need a command of its own."""
+    return sum(map(len, element)) + (2 * CELL_WORK + COMMAND_WORK if element[2:] else CELL_WORK)
+
+
+def _expiry_ms_of(element: Element) -> float:
+    return int(element[2]) if element[2:] else math.inf
+
+
+def _writing(value: Large, piece: list[Element]) -> list[Command]:
+    """Return the commands that write some elements. Fields get their value and their expiry in one step."""
+    by_expiry: dict[tuple[bytes, ...], list[bytes]] = {}
+    for element in piece:
+        by_expiry.setdefault(element[2:], []).extend(element[:2])
+    return [
+        [b"HSETEX", value.key, b"PXAT", *expiry, b"FIELDS", len(words) // 2, *words]
+        if expiry
+        else [value.pieces.write, value.key, *value.pieces.arguments(words)]
+        for expiry, words in by_expiry.items()
+    ]

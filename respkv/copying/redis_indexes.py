@@ -1,0 +1,163 @@
+"""Reads the definitions of the search indexes of a source, and creates them in the cluster.
+
+Rule: An index that cannot be copied is named, and stops nothing else. No key depends on it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator, Mapping
+from functools import cache
+from typing import Any, Final
+
+from respkv import formats
+from respkv.client.connection import pairs_of, refusal_of
+from respkv.client.redis_node import RedisNode, is_unknown
+from respkv.copying.index_extras import Extras, is_redis
+from respkv.copying.index_words import are_equivalent, words_in
+from respkv.copying.tally import Tally
+from respkv.databases import DATABASES
+from respkv.datatypes.rdb.files import Index
+
+_RIGHTS: Final = "The user needs +ft._list +ft.info"
+
+Place = tuple[int, bytes]
+"""The database and the name of an index in the cluster."""
+
+
+def shown_index(name: bytes) -> bytes:
+    return b"the search index " + name
+
+
+def find_indexes(node: RedisNode, tally: Tally) -> dict[int, list[bytes]]:
+    """Return the names of the indexes in each database that has some."""
+    info = node.info()
+    if "respkv_version" in info and not formats.SEARCH.is_in(int(info.get("respkv_format", formats.BASE))):
+        return {}  # It has none, and SELECT could switch its format.
+    found: dict[int, list[bytes]] = {}
+    for number in range(DATABASES):
+        names = _listed_in(node, number)
+        if isinstance(names, Exception):
+            if not is_unknown(names) and not _says_it_has_none(node):
+                reason = f"{node.address} answered: {refusal_of(names)}. {_RIGHTS}"
+                tally.fail_in_part(b"search indexes, if any", reason)
+            break
+        # Redis has indexes only in database 0, but lists them in all.
+        if names and not (number and is_redis(info) and sorted(names) == found.get(0)):
+            found[number] = sorted(names)
+    return found
+
+
+def _listed_in(node: RedisNode, number: int) -> Any:
+    """Return the reply to FT._LIST. A database that cannot be selected counts as empty."""
+    if number == node.database:
+        return node.ask([b"FT._LIST"])[0]
+    selected, names, _ = node.ask([b"SELECT", number], [b"FT._LIST"], [b"SELECT", node.database], together=3)
+    return [] if isinstance(selected, Exception) else names
+
+
+def _says_it_has_none(node: RedisNode) -> bool:
+    (info,) = node.ask([b"INFO", b"everything"])
+    return isinstance(info, bytes) and pairs_of(info).get("search_number_of_indexes") == "0"
+
+
+def read_indexes(node: RedisNode, names: Mapping[int, list[bytes]], tally: Tally, *, prefix: bytes) -> list[Index]:
+    """Return the definitions of some indexes. Their names, and those of their keys, get a prefix."""
+    indexes: list[Index] = []
+    for number, listed in names.items():
+        tally.enter(number)
+        database = node.in_database(number)
+        for name in listed:
+            (reply,) = database.ask([b"FT.INFO", name])
+            if isinstance(reply, Exception):
+                tally.fail_in_part(shown_index(name), f"{node.address} answered: {refusal_of(reply)}")
+                continue
+            try:
+                indexes.append(Index(prefix + name, words_in(reply, prefix=prefix), number))
+            except ValueError as error:
+                tally.fail_in_part(shown_index(name), str(error))
+    tally.enter(0)
+    return indexes
+
+
+def _read_back(cluster: RedisNode, name: bytes) -> Index | None:
+    """Return the index of this name in the selected database."""
+    return next(iter(read_indexes(cluster, {cluster.database: [name]}, Tally("read"), prefix=b"")), None)
+
+
+def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
+    """Create an index in the selected database, in place of a different one. Return whether it is there."""
+    creation = [b"FT.CREATE", index.name, *index.words]
+    (reply,) = cluster.ask(creation)
+    # The cluster has checked the words before it says this, so the index that is dropped will be replaced.
+    if str(reply) == "Index already exists":
+        if (other := _read_back(cluster, index.name)) and are_equivalent(other, index):
+            return True
+        reply = cluster.ask([b"FT.DROPINDEX", index.name], creation, together=2)[1]
+    if isinstance(reply, Exception):
+        tally.fail(shown_index(index.name), f"the cluster answered: {refusal_of(reply)}")
+    return not isinstance(reply, Exception)
+
+
+class Indexes:
+    """The indexes that a source has had. Other indexes of the cluster are only dropped on request."""
+
+    def __init__(self, cluster: RedisNode, *, prefix: bytes) -> None:
+        self._cluster, self._prefix = cluster, prefix
+        self._in_database = cache(cluster.in_database)
+        self._extras = Extras()
+        self._written: dict[Place, tuple[Index, Index | None]] = {}
+        """Each as the source showed it, and as the cluster showed it afterwards."""
+        self._listed: set[Place] | None = None
+        """All that the source had at the last copy, or None if it did not tell."""
+
+    @property
+    def count(self) -> int:
+        return len(self._written)
+
+    def copy(self, source: RedisNode, targets: Mapping[int, int] | None, tally: Tally) -> list[bytes]:
+        """Create those that differ and drop those that are gone. Return the names of both.
+
+        `targets` has, for each database of the source that is copied, the one that gets its indexes. Without it, all
+        are copied and keep their numbers.
+        """
+        failed_count = tally.failed_count
+        found = find_indexes(source, tally)
+        targets = {number: number for number in found} if targets is None else targets
+        names = {number: each for number, each in found.items() if number in targets}
+        listed = {(targets[number], self._prefix + name) for number, each in names.items() for name in each}
+        self._listed = listed if tally.failed_count == failed_count else None
+        indexes = read_indexes(source, names, tally, prefix=self._prefix)
+        self._extras.name_lost(source, names, tally, shown=shown_index)
+        gone = [] if self._listed is None else sorted(self._written.keys() - listed)
+        dropped = [place[1] for place in gone if self.drop(place, tally)]
+        return [*dropped, *self._write({(targets[index.database], index.name): index for index in indexes}, tally)]
+
+    def surplus(self, databases: Container[int], tally: Tally) -> list[Place]:
+        """Return the indexes with the prefix that only the cluster had at the last copy, in some of its databases."""
+        if self._listed is None:
+            return []
+        ours = find_indexes(self._cluster, tally)
+        places = [(number, name) for number, names in ours.items() if number in databases for name in names]
+        return [place for place in places if place[1].startswith(self._prefix) and place not in self._listed]
+
+    def _write(self, indexes: Mapping[Place, Index], tally: Tally) -> Iterator[bytes]:
+        for place, index in indexes.items():
+            tally.enter(index.database)
+            cluster = self._in_database(place[0])
+            # A client of the cluster may have dropped or replaced it.
+            if self._written.get(place) == (index, _read_back(cluster, index.name)):
+                continue
+            if write_index(cluster, index, tally):
+                self._written[place] = index, _read_back(cluster, index.name)
+                yield index.name
+        tally.enter(0)
+
+    def drop(self, place: Place, tally: Tally) -> bool:
+        """Drop an index of the cluster, and return whether that has changed anything."""
+        cluster = self._in_database(place[0])
+        (reply,) = cluster.ask([b"FT.DROPINDEX", place[1]])
+        if isinstance(reply, Exception) and place[1] in cluster.demand(b"FT._LIST"):
+            tally.fail(b"the deletion of " + shown_index(place[1]), f"the cluster answered: {refusal_of(reply)}")
+        else:
+            self._written.pop(place, None)
+        return not isinstance(reply, Exception)

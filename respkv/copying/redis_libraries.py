@@ -1,0 +1,78 @@
+"""Reads the function libraries of a source, and keeps those of the cluster equal to them."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from respkv.client.connection import pairs_of, refusal_of
+from respkv.client.redis_node import RedisNode, is_unknown
+from respkv.copying.redis_target import Writer
+from respkv.copying.tally import Tally
+
+_NAME: Final = re.compile(rb"#!.*?\bname=[\"']?(\w+)", re.IGNORECASE)
+
+
+class Libraries:
+    """The libraries that a source has had. Other libraries of the cluster are only deleted on request."""
+
+    def __init__(self, cluster: RedisNode) -> None:
+        self._cluster = cluster
+        self._names: set[bytes] = set()
+        self.surplus: list[bytes] = []
+        """The names of those that only the cluster had at the last copy."""
+
+    def copy(self, nodes: list[RedisNode], tally: Tally) -> list[bytes]:
+        """Load those that differ and delete those that are gone. Return the names of both."""
+        failed_count, sources = tally.failed_count, libraries_of(nodes, tally)
+        self.surplus = []
+        if tally.failed_count > failed_count:
+            return []
+        theirs = {_name_of(source): source for source in sources}
+        for name in {_name_of(source) for source in sources if theirs[_name_of(source)] != source}:
+            tally.fail(b"the function library " + name, "the masters of the source have different ones of this name")
+        ours = {_name_of(source): source for source in libraries_of([self._cluster], tally, side="cluster")}
+        if tally.failed_count > failed_count:
+            return []
+        self._names = (self._names & ours.keys()) | theirs.keys()
+        self.surplus = sorted(ours.keys() - self._names)
+        # Deletions come first, because a function may have moved to another library.
+        changed = [name for name in sorted(self._names - theirs.keys()) if self.delete(name, tally)]
+        writer = Writer(self._cluster, tally, is_expiry_absolute=False)
+        return changed + [
+            name for name, text in theirs.items() if ours.get(name) != text and writer.write_library(text)
+        ]
+
+    def delete(self, name: bytes, tally: Tally) -> bool:
+        (reply,) = self._cluster.ask([b"FUNCTION", b"DELETE", name])
+        if isinstance(reply, Exception):
+            tally.fail(b"the deletion of the function library " + name, f"the cluster answered: {refusal_of(reply)}")
+        return not isinstance(reply, Exception)
+
+
+def _name_of(source: bytes) -> bytes:
+    found = _NAME.match(source)
+    return found[1] if found else source
+
+
+def libraries_of(nodes: list[RedisNode], tally: Tally, *, side: str = "source") -> list[bytes]:
+    """Return the sources of the function libraries, which Redis has had since 7.0.
+
+    Each master has its own, usually the same ones.
+    """
+    sources: dict[bytes, None] = {}
+    for node in nodes:
+        (libraries,) = node.ask([b"FUNCTION", b"LIST", b"WITHCODE"])
+        if not isinstance(libraries, Exception):
+            sources |= {dict(zip(each[::2], each[1::2], strict=True))[b"library_code"]: None for each in libraries}
+        elif _libraries_count(node) not in ({"0", None} if is_unknown(libraries) else {"0"}):
+            advice = "The user needs +function|list; --match '*' copies only the keys"
+            tally.fail(b"function libraries", f"the {side} answered: {refusal_of(libraries)}. {advice}")
+            break
+    return list(sources)
+
+
+def _libraries_count(node: RedisNode) -> str | None:
+    """Return what INFO says, or None. A server that has libraries lacks FUNCTION only if it was renamed."""
+    (info,) = node.ask([b"INFO", b"memory"])
+    return pairs_of(info).get("number_of_libraries") if isinstance(info, bytes) else None

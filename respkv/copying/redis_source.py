@@ -1,0 +1,391 @@
+"""Reads the keys of one server: a Redis, or a node of respkv.
+
+Small values travel in batches, with DUMP, and large ones in pieces.
+
+Rule 1: A value and its expiry belong to the same moment. A lock that is taken between two commands would otherwise
+never expire.
+Rule 2: The replies of one round trip to a Redis take about `REPLY_BYTES_MAX`. Redis counts them against `maxmemory`, so
+longer ones make it evict keys or refuse writes. What cannot be divided is only read if there is room for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import redis
+from redis.exceptions import AskError
+
+from respkv.client.connection import UnreachableError
+from respkv.client.redis_node import Command, RedisNode, batched, is_unknown
+from respkv.config.quoting import printable
+from respkv.copying import redis_streams
+from respkv.copying.redis_pieces import Pace, list_by_index, list_by_overlap, string_pieces
+from respkv.copying.redis_sizes import Sizes
+from respkv.copying.tally import ONLY_NEWEST, Tally
+from respkv.datatypes.dumps import WITHOUT_PRODUCERS, rereading_for
+from respkv.datatypes.kinds.base import Kind, Pieces, Rereading
+from respkv.datatypes.kinds.streams import STREAM_KIND
+from respkv.datatypes.kinds.strings import STRING_KIND, dump_string
+from respkv.datatypes.kinds.table import KINDS
+from respkv.datatypes.rdb.encoding import sealed
+from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
+from respkv.errors import ClientError, RespkvError
+from respkv.placement.slots import key_slot
+
+SCAN_COUNT: Final = 500
+READ_PIECE_BYTES: Final = 1 << 20
+BATCH_BYTES_MAX: Final = 4 << 20
+"""A batch ends when its values take this much memory. A collection that takes more travels in pieces."""
+REPLY_BYTES_MAX: Final = 256 << 10
+"""Both limits if the server is a Redis."""
+CHANGING_BYTES_MAX: Final = 4 << 20
+"""A string or a list whose pieces do not fit together is read at once, up to this size."""
+CHUNK_BYTES_MAX: Final = 16 << 20
+"""The longest reply to BF.SCANDUMP."""
+PASSES_MAX: Final = 3
+"""How often a large string or list is read that keeps changing."""
+READS_MAX: Final = 20
+"""How often a key is read that gains or loses its expiry each time."""
+NO_EXPIRY, MISSING = -1, -2
+"""What PTTL and similar commands return instead of a time."""
+_SCRIPT: Final = b"return {redis.call(ARGV[1], KEYS[1]), redis.call('DUMP', KEYS[1])}"
+_EXACT_IN_LUA: Final = range(MISSING, 1 << 53)
+_KEEPS_CHANGING: Final = (
+    "it changed whenever it was read in pieces, and reading it at once would harm the source. "
+    "Pause its writers, or use `import --follow`"
+)
+
+
+class LeftOutError(RespkvError):
+    """A collection cannot be copied whole. The text is the reason."""
+
+
+class Item(NamedTuple):
+    """A key on its way."""
+
+    key: bytes
+    expiry: int
+    """In milliseconds, as RESTORE takes it: 0 if the key does not expire."""
+    payload: bytes
+    """What DUMP returns."""
+
+
+class Large(NamedTuple):
+    """A collection that travels in pieces. Reading its elements or its expiry may raise LeftOutError."""
+
+    key: bytes
+    pieces: Pieces[Any]
+    elements: Iterable[tuple[bytes, ...]]
+    """As `pieces` describes them. A scan may return one twice."""
+    expiry: Callable[[], int | None]
+    """To be called after the last element. None means that the key is gone, so the elements are only a part of it."""
+
+
+class KeyReader:
+    """Reads the keys of a server, and notes those that it cannot read."""
+
+    def __init__(self, node: RedisNode, tally: Tally, *, expiry: bytes, is_followed: bool = False) -> None:
+        """`expiry` is PTTL, or PEXPIRETIME, which old servers lack.
+
+        `is_followed` says that a key which changes while it is read will be read again. Its pieces need not fit then.
+        """
+        self._node = node
+        self._tally = tally
+        self._expiry_verb = expiry
+        self._runs_scripts = True
+        (policies,) = node.ask([b"CONFIG", b"GET", b"conflict-resolution*"])
+        self._keeps_siblings = isinstance(policies, list) and b"siblings" in b" ".join(policies).split()
+        self._is_respkv = bool(policies) if isinstance(policies, list) else "respkv_version" in node.info()
+        self._is_followed = is_followed
+        self._batch_bytes = BATCH_BYTES_MAX if self._is_respkv else min(BATCH_BYTES_MAX, REPLY_BYTES_MAX)
+        self._piece_bytes = min(READ_PIECE_BYTES, self._batch_bytes)
+        self._sizes = Sizes(node, is_respkv=self._is_respkv, batch_bytes=self._batch_bytes)
+
+    def read(self, match: str | None, slots: Container[int] | None) -> Iterator[list[Item | Large]]:
+        """Yield the keys in batches that fit into memory: all, or those of some slots."""
+        for found in scan_names(self._node, (match or "*").encode("utf-8", "surrogateescape")):
+            yield from self.read_keys(found if slots is None else [key for key in found if key_slot(key) in slots])
+
+    def read_keys(self, keys: list[bytes]) -> Iterator[list[Item | Large]]:
+        """Yield those of some keys that exist, in batches that fit into memory."""
+        sizes = dict(zip(keys, self._sizes.of(keys), strict=True))
+        for key in [key for key, size in sizes.items() if size > self._batch_bytes]:
+            try:
+                items = self._read_large(key, sizes.pop(key))
+            except AskError:
+                continue  # The key has moved on.
+            except LeftOutError as error:
+                self._tally.fail(key, str(error))
+                continue
+            yield items
+        for batch in batched(sizes, sizes.__getitem__, self._batch_bytes):
+            yield self._read_whole(batch, small=[key for key in batch if sizes[key] <= READ_PIECE_BYTES])
+
+    def read_in_pieces(self, key: bytes) -> Large | None:
+        """Return a collection of any size, or None if the key is missing or has another type."""
+        return self._large(key, max(*self._sizes.of([key]), 1))
+
+    # --- whole values
+
+    def _read_whole(self, keys: list[bytes], *, small: list[bytes]) -> list[Item | Large]:
+        """Only the `small` keys are read in scripts, which copy each value once more."""
+        items = self._dump_in_scripts(small) if self._runs_scripts else {}
+        others = self._between_expiries([key for key in keys if key not in items], b"DUMP")
+        found = self._readable([*filter(None, items.values()), *others])
+        if self._keeps_siblings:
+            self._note_siblings(keys)
+        return found
+
+    def _dump_in_scripts(self, keys: list[bytes]) -> dict[bytes, Item | None]:
+        """Read each key atomically.
+
+        None means that it is gone. Keys for which the script has failed are missing in the result.
+        """
+        items: dict[bytes, Item | None] = {}
+        for key, reply in zip(
+            keys, self._node.ask(*[[b"EVAL_RO", _SCRIPT, b"1", key, self._expiry_verb] for key in keys]), strict=True
+        ):
+            if isinstance(reply, Exception):
+                # The error names the command if the server is older than 7.0, or the user may not run it.
+                self._runs_scripts &= "eval_ro" not in str(reply).lower()
+            elif reply[0] in _EXACT_IN_LUA:
+                items[key] = (
+                    None if reply[0] == MISSING or reply[1] is None else Item(key, expiry_of(reply[0]), reply[1])
+                )
+        return items
+
+    def _readable(self, items: list[Item]) -> list[Item | Large]:
+        """Read the values again whose payloads have a version that respkv does not know, if their type has a way."""
+        found: list[Item | Large] = []
+        again: dict[Rereading, list[bytes]] = {}
+        for item in items:
+            if (way := rereading_for(item.payload)) is None:
+                found.append(item)
+            else:
+                again.setdefault(way, []).append(item.key)
+        for way, keys in again.items():
+            read = self._between_expiries(keys, way.verb)
+            found += [item._replace(payload=sealed(way.dump(item.payload))) for item in read]
+        return found
+
+    def _between_expiries(self, keys: list[bytes], reading: bytes) -> Iterator[Item]:
+        """Read the expiry before and after each value, and again if the key has gained or lost it meanwhile."""
+        verbs = (self._expiry_verb, reading, self._expiry_verb)
+        for _ in range(READS_MAX):
+            if not keys:
+                return
+            replies = self._node.ask(*[[verb, key] for key in keys for verb in verbs], together=len(verbs))
+            changed: list[bytes] = []
+            for key, before, payload, after in zip(keys, replies[::3], replies[1::3], replies[2::3], strict=True):
+                if errors := [reply for reply in (payload, before, after) if isinstance(reply, Exception)]:
+                    if not _has_moved_on(errors[0]):
+                        self._tally.fail(key, self._answered(errors[0]))
+                elif payload is None or after == MISSING:
+                    continue
+                elif before == after or min(before, after) >= 0:
+                    yield Item(key, expiry_of(after), payload)
+                else:
+                    changed.append(key)
+            keys = changed
+        for key in keys:
+            self._tally.fail(key, "its expiry changed whenever it was read")
+
+    def _note_siblings(self, keys: list[bytes]) -> None:
+        """Name the strings of respkv that have concurrent values, because DUMP only returns the newest.
+
+        Other types answer WRONGTYPE.
+        """
+        for key, reply in zip(keys, self._node.ask(*[[b"RESPKV", b"SIBLINGS", key] for key in keys]), strict=True):
+            if isinstance(reply, Exception):
+                if not str(reply).startswith("WRONGTYPE"):
+                    self._tally.fail_in_part(key, f"it may have concurrent values, and {self._answered(reply)}")
+            elif len(set(reply[1])) > 1:
+                self._tally.fail_in_part(key, ONLY_NEWEST)
+
+    # --- pieces
+
+    def _kind_of(self, key: bytes) -> Kind[Any, Any] | None:
+        (name,) = self._node.ask([b"TYPE", key])
+        return KINDS.visible.get(KINDS.named(name)) if isinstance(name, bytes) else None
+
+    def _read_large(self, key: bytes, size: int) -> list[Item | Large]:
+        """Return a key that is too large for a batch, unless it is gone. Raises LeftOutError."""
+        if (large := self._large(key, size)) is not None:
+            return [large]
+        if (name := self._need(b"TYPE", key)) == b"none":
+            return []
+        kind = KINDS.visible.get(KINDS.named(name))
+        if kind is None:
+            raise LeftOutError(f"respkv cannot hold values of this type ({printable(name)})")
+        body = None
+        # If the commands of its type fail, DUMP is tried, which also says why.
+        with suppress(LeftOutError, ClientError):
+            body = self._in_chunks(key, size, kind)
+        if body is not None:
+            expiry = self._last_expiry(key)
+            return [] if expiry is None else [Item(key, expiry, sealed(body))]
+        if kind is STRING_KIND and not self._is_respkv and not self._may_read_changing(size):
+            raise LeftOutError(_KEEPS_CHANGING)
+        self._need_room(size)
+        return self._read_whole([key], small=[])
+
+    def _in_chunks(self, key: bytes, size: int, kind: Kind[Any, Any]) -> bytes | None:
+        """Return the payload of a value without its footer, or None if it has to be read with DUMP.
+
+        On respkv a string is one record, and only DUMP shows the late entries of a stream.
+        """
+        if kind is STRING_KIND and not self._is_respkv:
+            return self._string(key)
+        if kind is STREAM_KIND and not self._is_respkv:
+            self._need_room(redis_streams.summary_bytes(self._need, key))
+            body, has_producers = redis_streams.read_stream(self._need, key, self._pace(key, size, b"XLEN"))
+            if has_producers:
+                self._tally.fail_in_part(key, WITHOUT_PRODUCERS)
+            return body
+        self._need_room(min(size, CHUNK_BYTES_MAX))
+        return kind.dump_in_chunks(key, self._need)
+
+    def _string(self, key: bytes) -> bytes | None:
+        """Read a string until two passes agree. None means that it keeps changing."""
+        before = None
+        for _ in range(PASSES_MAX):
+            pieces = list(string_pieces(self._need, key, piece_bytes=self._piece_bytes))
+            if self._is_followed or pieces == before:
+                return dump_string(b"".join(pieces))
+            before = pieces
+        return None
+
+    def _pace(self, key: bytes, size: int, measure: bytes) -> Pace:
+        length = self._need(measure, key)
+        self._need_room(size // length if length else 0)
+        looks_ahead = not self._is_respkv and measure in {b"LLEN", b"XLEN"}
+        return Pace(size_bytes=size, length=length, piece_bytes=self._piece_bytes, looks_ahead=looks_ahead)
+
+    def _need_room(self, reply_bytes: int) -> None:
+        if reason := self._sizes.why_too_large(reply_bytes):
+            raise LeftOutError(reason)
+
+    def _may_read_changing(self, size: int) -> bool:
+        return size <= CHANGING_BYTES_MAX and not self._sizes.why_too_large(size)
+
+    def _large(self, key: bytes, size: int) -> Large | None:
+        kind = self._kind_of(key)
+        if kind is None or kind.pieces is None:
+            return None
+        return Large(key, kind.pieces, self._elements(key, size, kind.pieces), partial(self._last_expiry, key))
+
+    def _elements(self, key: bytes, size: int, pieces: Pieces[Any]) -> Iterator[tuple[bytes, ...]]:
+        with suppress(AskError):  # The key has moved on, and `_last_expiry` will say that it is gone.
+            if pieces.scan == b"LRANGE":
+                yield from zip(self._list_of_respkv(key, size) if self._is_respkv else self._list(key, size))
+                return
+            pace = self._pace(key, size, pieces.measure)
+            cursor: bytes | int = 0
+            while cursor != b"0":
+                cursor, words = self._need(pieces.scan, key, cursor, b"COUNT", pace.count)
+                found = list(zip(*[iter(words)] * pieces.words_count, strict=True))
+                pace.note(count=len(found), size_bytes=sum(map(len, words)))
+                yield from self._with_expiries(key, found) if pieces.scan == b"HSCAN" and found else found
+
+    def _with_expiries(self, key: bytes, pairs: list[tuple[bytes, ...]]) -> Iterator[tuple[bytes, ...]]:
+        """Yield the fields of a hash that still exist, with their expiry, which HSCAN does not tell."""
+        names = [name for name, _ in pairs]
+        (reply,) = self._node.ask(_asking_expiries(key, names))
+        if is_unknown(reply) or set(self._checked(reply)) == {NO_EXPIRY}:
+            yield from pairs
+            return
+        # The values are read again, between two looks at their expiry.
+        for _ in range(READS_MAX):
+            asking = _asking_expiries(key, names)
+            replies = self._node.ask(asking, [b"HMGET", key, *names], asking, together=3)
+            changed: list[bytes] = []
+            for name, before, value, after in zip(names, *map(self._checked, replies), strict=False):
+                if value is None or after == MISSING:
+                    continue
+                if before == after or min(before, after) >= 0:
+                    yield (name, value) if after == NO_EXPIRY else (name, value, b"%d" % min(after, DEADLINE_MS_MAX))
+                else:
+                    changed.append(name)
+            if not changed:
+                return
+            names = changed
+        raise LeftOutError("the expiry of a field changed whenever it was read")
+
+    def _list(self, key: bytes, size: int) -> list[bytes]:
+        """Return at least the elements that stay in a list while it is read, in their order."""
+        if self._is_followed:
+            return list_by_index(self._need, key, self._pace(key, size, b"LLEN"))
+        before = None
+        for number in range(PASSES_MAX):
+            pace = self._pace(key, size, b"LLEN")
+            # Consumers may have popped the short first pieces before the next ones were read.
+            pace.hurry(8**number)
+            found = list_by_overlap(self._need, key, pace)
+            # Pieces of repeated elements fit in several places, so only a second pass can confirm them.
+            if found is not None and (found[1] or found == before):
+                return found[0]
+            before = found
+        if not self._may_read_changing(size):
+            raise LeftOutError(_KEEPS_CHANGING)
+        return list(self._need(b"LRANGE", key, 0, -1))
+
+    def _list_of_respkv(self, key: bytes, size: int) -> list[bytes]:
+        """Return a list as it was at one moment, as a backup needs it. One that changes meanwhile is read at once."""
+        try:
+            with suppress(redis.RedisError), self._node.client.pipeline() as watcher:
+                watcher.watch(key)
+                words = list_by_index(self._need, key, self._pace(key, size, b"LLEN"))
+                # This raises WatchError if the list has changed.
+                watcher.execute()
+                return words
+            return list(self._need(b"LRANGE", key, 0, -1))
+        except (UnreachableError, LeftOutError) as error:
+            advice = (
+                "A long list that is in use is read at once, "
+                "and may need a higher request-timeout or client-output-buffer-limit."
+            )
+            raise type(error)(f"cannot read the list {printable(key)}: {str(error).rstrip('.')}. {advice}") from None
+
+    def _last_expiry(self, key: bytes) -> int | None:
+        with suppress(AskError):
+            reply = self._need(self._expiry_verb, key)
+            return None if reply == MISSING else expiry_of(reply)
+        return None
+
+    def _need(self, *command: bytes | int) -> Any:
+        """Run a command without which a collection cannot be copied."""
+        return self._checked(self._node.ask(command)[0])
+
+    def _checked(self, reply: Any) -> Any:
+        if isinstance(reply, Exception):
+            raise reply if _has_moved_on(reply) else LeftOutError(self._answered(reply))
+        return reply
+
+    def _answered(self, error: Exception) -> str:
+        return f"{self._node.address} answered: {error}"
+
+
+def scan_names(node: RedisNode, pattern: bytes) -> Iterator[list[bytes]]:
+    """Yield the names that match, as SCAN returns them."""
+    options: Command = [] if pattern == b"*" else [b"MATCH", pattern]
+    cursor: bytes | int = 0
+    while cursor != b"0":
+        cursor, names = node.demand(b"SCAN", cursor, *options, b"COUNT", SCAN_COUNT)
+        yield names
+
+
+def _asking_expiries(key: bytes, names: list[bytes]) -> Command:
+    return [b"HPEXPIRETIME", key, b"FIELDS", len(names), *names]
+
+
+def _has_moved_on(error: Exception) -> bool:
+    """Return whether a key has left a slot that is being migrated. The node that receives the slot is read later."""
+    return type(error) is AskError
+
+
+def expiry_of(reply: int) -> int:
+    """Return what RESTORE expects: 0 for a key that does not expire, and at least 1 for others."""
+    return 0 if reply == NO_EXPIRY else max(reply, 1)

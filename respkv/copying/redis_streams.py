@@ -1,0 +1,122 @@
+"""Reads a large stream of Redis with short replies, and returns what DUMP would.
+
+The last ID and the positions of the groups are those of one moment. Entries that are deleted or acknowledged after that
+moment may be missing, and later entries are left out.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Any, Final
+
+from respkv.client.redis_node import COUNT_MAX
+from respkv.copying.redis_pieces import Ask, Pace
+from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.datatypes.elements.cells import NO_VERSION
+from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.kinds.streams import STREAM_KIND
+from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, Pending
+from respkv.datatypes.types.entry_ids import NO_ID, format_id, id_after, pack_id
+from respkv.datatypes.types.streams import Stream, StreamState
+from respkv.resp.writer import bulks
+
+CONSUMER_BYTES: Final = 256
+"""About what a consumer takes in the reply to XINFO STREAM FULL."""
+
+
+def summary_bytes(ask: Ask, key: bytes) -> int:
+    """Estimate the reply that `read_stream` needs for the consumers. No command returns only some of them."""
+    return CONSUMER_BYTES * sum(int(_by_name(group)[b"consumers"]) for group in ask(b"XINFO", b"GROUPS", key))
+
+
+def read_stream(ask: Ask, key: bytes, pace: Pace) -> tuple[bytes, bool]:
+    """Return the payload without its footer, and whether the stream remembers producers of XADD IDMP."""
+    summary = _by_name(ask(b"XINFO", b"STREAM", key, b"FULL", b"COUNT", 1))
+    stream = Stream(Cells(is_ordered=True))
+    stream.version, stream.context = NO_VERSION, CausalContext()
+    groups = [_by_name(group) for group in summary[b"groups"]]
+    # Pending entries come first, because consumers change them sooner than the stream is trimmed.
+    pending = [_pending_of(ask, key, group) for group in groups]
+    last_id = _id_in(summary[b"last-generated-id"])
+    for entry_id, fields in _entries(ask, key, last_id, pace):
+        stream.put(entry_id, fields)
+    # Redis 6 has neither of these counters.
+    deleted_id = _id_in(summary.get(b"max-deleted-entry-id", b"0-0"))
+    stream.set_state(StreamState(last_id, deleted_id, max(summary.get(b"entries-added", 0) - len(stream), 0)))
+    for facts, entries in zip(groups, pending, strict=True):
+        _add_group(stream, facts, entries)
+    return STREAM_KIND.dump(stream, stream.context), bool(summary.get(b"pids-tracked"))
+
+
+def _entries(ask: Ask, key: bytes, last_id: bytes, pace: Pace) -> Iterator[tuple[bytes, bytes]]:
+    start = b"-"
+    while piece := ask(b"XRANGE", key, start, format_id(last_id), b"COUNT", pace.count):
+        entries = [(_id_in(entry_id), bulks(words)) for entry_id, words in piece]
+        yield from entries
+        if entries[-1][0] == last_id:
+            return
+        start = format_id(id_after(entries[-1][0]))
+        pace.note(count=len(entries), size_bytes=sum(len(fields) for _, fields in entries))
+
+
+def _pending_of(ask: Ask, key: bytes, group: dict[bytes, Any]) -> list[Pending]:
+    """Return the pending entries of a group.
+
+    XPENDING tells how long ago an entry was delivered, but not when. An entry whose time is known gives the exact time
+    of the server: the summary has the first of each consumer, and each piece begins with one of the piece before.
+    """
+    known = {
+        _id_in(entry_id): Pending(_id_in(entry_id), consumer[b"name"], delivered_ms, count)
+        for consumer in map(_by_name, group[b"consumers"])
+        for entry_id, delivered_ms, count in consumer[b"pending"]
+    }
+    found: dict[bytes, Pending] = {}
+    start, position = NO_ID, _id_in(group[b"last-delivered-id"])
+    # Entries behind the position are pending after XGROUP SETID, or were delivered while this function ran.
+    while start < position or len(found) < group[b"pel-count"]:
+        reply = ask(b"XPENDING", key, group[b"name"], format_id(start), b"+", COUNT_MAX)
+        # Here the time is that since the delivery. It is negative if XNACK has released the entry.
+        piece = [
+            Pending(_id_in(entry_id), consumer or b"", idle_ms, count) for entry_id, consumer, idle_ms, count in reply
+        ]
+        now_ms = _time_of_reply(piece, known)
+        for entry in piece:
+            if entry.entry_id <= position or len(found) < group[b"pel-count"]:
+                delivered_ms = now_ms - entry.delivered_ms if entry.delivered_ms >= 0 else 0
+                known[entry.entry_id] = found[entry.entry_id] = entry._replace(delivered_ms=delivered_ms)
+        if len(piece) < COUNT_MAX:
+            break
+        start = next((each for each in reversed(piece[1:]) if each.delivered_ms > 0), piece[-1]).entry_id
+    return list(found.values())
+
+
+def _time_of_reply(piece: list[Pending], known: dict[bytes, Pending]) -> int:
+    """Return the server's time. If consumers have changed all known entries, the local clock has to do."""
+    for entry in piece:
+        earlier = known.get(entry.entry_id)
+        if earlier and entry.delivered_ms > 0 and entry._replace(delivered_ms=earlier.delivered_ms) == earlier:
+            return earlier.delivered_ms + entry.delivered_ms
+    return time.time_ns() // 1_000_000
+
+
+def _add_group(stream: Stream, facts: dict[bytes, Any], pending: list[Pending]) -> None:
+    group, read_count = Group(stream, facts[b"name"]), facts.get(b"entries-read")
+    group.start(_id_in(facts[b"last-delivered-id"]), UNKNOWN if read_count is None else read_count)
+    for consumer in map(_by_name, facts[b"consumers"]):
+        seen_ms = consumer[b"seen-time"]
+        group.put_consumer(Consumer(consumer[b"name"], seen_ms, consumer.get(b"active-time", seen_ms)))
+    for entry in pending:
+        # A new consumer may have claimed it meanwhile, and an entry that XNACK has released has none.
+        if group.consumer(entry.consumer) is None:
+            group.put_consumer(Consumer(entry.consumer, entry.delivered_ms, UNKNOWN))
+        group.put_pending(entry)
+
+
+def _by_name(pairs: list[Any]) -> dict[bytes, Any]:
+    return dict(zip(pairs[::2], pairs[1::2], strict=True))
+
+
+def _id_in(text: bytes) -> bytes:
+    milliseconds, _, sequence = text.partition(b"-")
+    return pack_id(int(milliseconds), int(sequence))

@@ -1,0 +1,150 @@
+"""Writes keys, libraries and indexes into a cluster. Each is replaced as a whole, so it can be written again.
+
+Rule: The commands of a round trip cost a node at most `WORK_MAX`, because it may run them in one turn. That cost goes
+by elements, of which a short payload can have thousands. So each payload is read here first.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any, Final
+
+from respkv.client.connection import refusal_of
+from respkv.client.redis_node import Command, RedisNode, is_unknown
+from respkv.config.settings import Settings
+from respkv.copying import large_keys
+from respkv.copying.large_keys import CELL_WORK, COMMAND_WORK, TOO_LONG, LargeKeys, NotOfferedError, is_not_offered
+from respkv.copying.redis_indexes import write_index
+from respkv.copying.redis_source import Item, Large, LeftOutError
+from respkv.copying.tally import Tally
+from respkv.datatypes.dumps import Value, restored_with_size, why_incomplete, why_refused
+from respkv.datatypes.rdb.files import Index, dumped_library
+from respkv.errors import ClientError, MalformedDumpError
+from respkv.versions.records import STRING
+
+_LIBRARY_NAME: Final = re.compile(rb"#!.*?\bname=(\S+)")
+
+
+def _payload_bytes_max(cluster: RedisNode) -> int:
+    """Return `proto-max-bulk-len`, or its default if CONFIG is renamed, as it often is."""
+    question = (b"CONFIG", b"GET", b"proto-max-bulk-len")
+    (reply,) = cluster.ask(question)
+    if is_unknown(reply):
+        return Settings().proto_max_bulk_len
+    return int((reply if isinstance(reply, list) else cluster.demand(*question))[1])
+
+
+class Bitmap(Item):
+    """A string that respkv has held in pieces, and that gets this form again."""
+
+    __slots__ = ()
+
+
+class Writer:
+    """Writes into a cluster, and notes what it has refused."""
+
+    def __init__(self, cluster: RedisNode, tally: Tally, *, is_expiry_absolute: bool) -> None:
+        self._cluster = cluster
+        self._tally = tally
+        self._is_expiry_absolute = is_expiry_absolute
+        self._payload_bytes_max = _payload_bytes_max(cluster)
+        self._large = LargeKeys(
+            cluster, tally, is_expiry_absolute=is_expiry_absolute, word_bytes_max=self._payload_bytes_max
+        )
+
+    def write(self, items: Iterable[Item | Large]) -> None:
+        """Write some keys. Small ones share their round trips, and large ones take several."""
+        batch: list[Item] = []
+        batch_work = 0
+        for item in items:
+            try:
+                if isinstance(item, Large):
+                    self._tally.count += self._large.write_scanned(item)
+                    continue
+                value, work = _weighed(item.payload)
+                if work > large_keys.WORK_MAX:
+                    self._write_large(item, value)
+                    continue
+            except LeftOutError as error:
+                self._tally.fail(item.key, str(error))
+                continue
+            if batch_work + work > large_keys.WORK_MAX:
+                self._restore(batch)
+                batch, batch_work = [], 0
+            batch.append(item)
+            batch_work += work
+        self._restore(batch)
+
+    def write_library(self, source: bytes) -> bool:
+        """Load a library of functions, and return whether the cluster has accepted it."""
+        (reply,) = self._cluster.ask([b"FUNCTION", b"RESTORE", dumped_library(source), b"REPLACE"])
+        if isinstance(reply, Exception):
+            name = _LIBRARY_NAME.match(source)
+            self._tally.fail(
+                b"the function library " + (name[1] if name else b"without a name"),
+                f"the cluster answered: {refusal_of(reply)}",
+            )
+        return not isinstance(reply, Exception)
+
+    def write_index(self, index: Index) -> None:
+        write_index(self._cluster, index, self._tally)
+
+    def _write_large(self, item: Item, value: Value) -> None:
+        """A single command is also left for nodes of earlier releases, and for users who may run nothing else."""
+        is_string = value.kind.code == STRING
+        if is_string and len(value.elements[0]) > self._payload_bytes_max:
+            raise LeftOutError(TOO_LONG)
+        if value.kind.is_divisible or (is_string and isinstance(item, Bitmap)):
+            with suppress(NotOfferedError):
+                self._large.write_value(item.key, value, item.expiry)
+                self._note(item, None)
+                return
+        if is_string:
+            self._set(item, *value.elements)
+        else:
+            self._restore([item])
+
+    def _set(self, item: Item, text: bytes) -> None:
+        """A plain string is one record. SET copies it less often than RESTORE, and has no footer."""
+        expiry: Command = [b"PXAT" if self._is_expiry_absolute else b"PX", item.expiry] if item.expiry else []
+        (reply,) = self._cluster.ask([b"SET", item.key, text, *expiry])
+        # RESTORE also takes an expiry that is too far for SET.
+        if is_not_offered(reply) or "invalid expire time" in str(reply):
+            self._restore([item])
+        else:
+            self._note(item, reply)
+
+    def _restore(self, items: list[Item]) -> None:
+        sent: list[Item] = []
+        for item in items:
+            if len(item.payload) > self._payload_bytes_max:
+                self._tally.fail(item.key, TOO_LONG)
+            else:
+                sent.append(item)
+        options: Command = [b"REPLACE", b"ABSTTL"] if self._is_expiry_absolute else [b"REPLACE"]
+        replies = self._cluster.ask(*[[b"RESTORE", *item, *options] for item in sent]) if sent else []
+        for item, reply in zip(sent, replies, strict=True):
+            self._note(item, reply)
+
+    def _note(self, item: Item, reply: Any) -> None:
+        if not isinstance(reply, Exception):
+            self._tally.count += 1
+            if reason := why_incomplete(item.payload):
+                self._tally.fail_in_part(item.key, reason)
+        elif str(reply) == MalformedDumpError.text:
+            self._tally.fail(item.key, why_refused(item.payload))
+        else:
+            self._tally.fail(item.key, f"the cluster answered: {refusal_of(reply)}")
+
+
+def _weighed(payload: bytes) -> tuple[Value, int]:
+    """Return what a payload holds, and the work of its RESTORE. Raises LeftOutError if no node could read it."""
+    try:
+        value, size = restored_with_size(payload)
+    except MalformedDumpError:
+        raise LeftOutError(why_refused(payload)) from None
+    except ClientError as error:
+        raise LeftOutError(str(error)) from None
+    return value, COMMAND_WORK + CELL_WORK * value.kind.restore_cost(value.elements) + size

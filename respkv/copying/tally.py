@@ -1,0 +1,109 @@
+"""Counts what a backup, a restore or an import has copied, and names what it has not.
+
+The exit code is 0 only if nothing was left.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+from rich.text import Text
+
+from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, print_parts
+from respkv.client.units import show_duration
+from respkv.config.quoting import printable
+
+KEYS_SHOWN_MAX: Final = 3
+"""In the line of a reason. The others follow it, one in each line."""
+NAMES_MAX: Final = 10_000
+"""Further failures are only counted."""
+OTHER_REASONS: Final = "other reasons"
+ONLY_NEWEST: Final = "of its concurrent values only the newest was taken (see RESPKV RESOLVE)"
+
+
+class Tally:
+    """Which keys were copied, and which were not."""
+
+    def __init__(self, verb: str) -> None:
+        self._verb = verb
+        self._started = time.monotonic()
+        self.begin_again()
+
+    def begin_again(self) -> None:
+        """Forget all keys."""
+        self.count = 0
+        self._place = ""
+        self.failed_count = 0
+        self._partial_count = 0
+        self._counts: Counter[str] = Counter()
+        self._names: defaultdict[str, list[bytes]] = defaultdict(list)
+        """Both by the reason."""
+        self._surplus_reasons: set[str] = set()
+
+    def enter(self, database: int) -> None:
+        """Name this database of the source in the next failures, unless it is 0."""
+        self._place = f"in database {database}: " if database else ""
+
+    def fail(self, name: bytes, reason: str) -> None:
+        """Note a key, or something else, that was not copied."""
+        reason = self._place + reason
+        self.failed_count += 1
+        if self.failed_count > NAMES_MAX and reason not in self._counts and len(self._counts) >= NAMES_MAX:
+            reason = OTHER_REASONS  # The error of a server may contain the key.
+        self._counts[reason] += 1
+        if self.failed_count <= NAMES_MAX or self._counts[reason] <= KEYS_SHOWN_MAX:
+            self._names[reason].append(name)
+
+    def fail_in_part(self, key: bytes, reason: str) -> None:
+        """Note a key that was copied, but not whole."""
+        self._partial_count += 1
+        self.fail(key, reason)
+
+    def fail_as_surplus(self, name: bytes, advice: str) -> None:
+        """Note something that the cluster has, and the source does not."""
+        self._surplus_reasons.add(self._place + advice)
+        self.fail(name, advice)
+
+    @property
+    def has_gaps(self) -> bool:
+        """Whether anything is missing altogether."""
+        return self.failed_count > self._partial_count
+
+    def has_reason(self, words: str) -> bool:
+        return any(words in reason for reason in self._counts)
+
+    def summary(self, place: str) -> str:
+        return f"{self.count} keys {self._verb} {place} in {show_duration(time.monotonic() - self._started)}"
+
+    def report(self, place: str, *notes: str) -> int:
+        """Print the result, and return the exit code."""
+        return self.report_failures(self.summary(place), *notes)
+
+    def report_failures(self, *headings: str) -> int:
+        """Print some lines, then all that was not copied, and return the exit code."""
+        lines = list(headings)
+        for line, names in zip(self.failures(), self._names.values(), strict=True):
+            lines += [line, *[f"  {_show_key(name)}" for name in names[KEYS_SHOWN_MAX:]]]
+        if self.failed_count > NAMES_MAX:
+            lines.append(f"{self.failed_count} were not {self._verb}, too many to name them all")
+        print_parts(*map(Text, lines))
+        return EXIT_PROBLEM if self.failed_count else EXIT_OK
+
+    def failures(self) -> Iterator[str]:
+        """Yield a line for each reason."""
+        for reason, names in self._names.items():
+            heading = "only in the cluster" if reason in self._surplus_reasons else f"not {self._verb}"
+            yield f"{heading}: {show_keys(names, self._counts[reason])}: {printable(reason)}"
+
+
+def _show_key(key: bytes) -> str:
+    return printable(key) or '""'
+
+
+def show_keys(keys: list[bytes], count: int) -> str:
+    """Name the first of `count` keys."""
+    shown = ", ".join(map(_show_key, keys[:KEYS_SHOWN_MAX]))
+    return f"{shown} and {count - KEYS_SHOWN_MAX} more" if count > KEYS_SHOWN_MAX else shown

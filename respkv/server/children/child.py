@@ -1,0 +1,25 @@
+"""What each child process of a node does first. `launch` starts them."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from typing import Final
+
+from setproctitle import setproctitle
+
+NICENESS: Final = 5
+"""If processors are scarce, the node comes first."""
+
+
+def begin_child(title: str) -> None:
+    setproctitle(title)
+    os.nice(NICENESS)
+    threading.Thread(target=_end_with_node, daemon=True).start()
+
+
+def _end_with_node() -> None:
+    """End when the node has been killed. Its successor may write the same files."""
+    os.read(sys.stdin.fileno(), 1)
+    os._exit(1)

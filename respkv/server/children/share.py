@@ -1,0 +1,63 @@
+"""The child process of a node that builds its share of a backup.
+
+`server.shares` starts it with the hold, the name of the file and the moment. With an exit code other than 0, standard
+error has the reason.
+"""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+
+from respkv.config import shared_config
+from respkv.errors import DamageError, RespkvError
+from respkv.moments.replay import Log, Place, find_place, rows_at
+from respkv.moments.shares import write_share
+from respkv.server.children.child import begin_child
+from respkv.storage.log_recovery import LogRecovery
+from respkv.storage.mark import read_marks
+from respkv.storage.tables import Tables, TablesOptions
+
+_OPTIONS = TablesOptions(block_cache_bytes=4 << 20)
+
+
+def main() -> None:
+    hold, path, moment = Path(sys.argv[1]), Path(sys.argv[2]), int(sys.argv[3])
+    begin_child(f"respkv share {hold}")
+    try:
+        place = find_place(lambda: _read_log(hold / "log"), moment)
+        build_share(path, _without_secrets(place), log=lambda: _read_log(hold / "log"), tables=hold / "tables")
+    except (RespkvError, OSError) as error:
+        sys.exit(str(error))
+
+
+def build_share(path: Path, place: Place, *, log: Log, tables: Path) -> None:
+    """Write a share from the tables in some folder and the log since then. Raises StorageError or OSError."""
+    base = Tables(tables, _OPTIONS, is_read_only=True)
+    try:
+        with tempfile.TemporaryFile(dir=path.parent) as scratch, path.open("wb") as file:
+            write_share(file, place, rows_at(place, log=log, base=base, scratch=scratch))
+    finally:
+        base.close()
+
+
+def _read_log(folder: Path) -> Iterator[tuple[int, bytes]]:
+    recovery = LogRecovery(folder, owner=read_marks(folder)[0].owner)
+    for kind, body, _ in recovery.records():
+        if recovery.damages:
+            raise DamageError(str(recovery.damages[0]))
+        yield kind, body
+
+
+def _without_secrets(place: Place) -> Place:
+    """A client reads this share. It needs no users, and of the directives only the quorums."""
+    config = shared_config.decode(place.state.config)
+    # A config whose quorums exceed its N is invalid.
+    kept = (*shared_config.RULE, "replication-factor")
+    quorums = {name: text for name, text in config.settings.items() if name in kept}
+    left = shared_config.encode(msgspec.structs.replace(config, settings=quorums, users={}))
+    return place._replace(state=msgspec.structs.replace(place.state, config=left))

@@ -1,0 +1,75 @@
+"""The child process of a node that writes the file of SAVE, BGSAVE and SYNC, with the code of `respkv backup`.
+
+`server.snapshots` starts it with the path of the file and the id of the node. Exit code 0 means that the file was
+replaced. Then standard output has a summary and any warnings, and otherwise standard error has the reason.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from pathlib import Path
+from typing import Final
+
+import redis
+
+from respkv.client.connection import Address
+from respkv.client.redis_node import RedisNode
+from respkv.copying.backups import write_backup
+from respkv.copying.tally import Tally
+from respkv.datatypes.rdb import files
+from respkv.errors import RefusedError, RespkvError
+from respkv.server.children.child import begin_child
+
+WARNINGS_MAX: Final = 10
+
+
+class _InternalConnection(redis.UnixDomainSocketConnection):
+    """A connection that is handed to the node through standard input."""
+
+    def _connect(self) -> socket.socket:
+        ours, theirs = socket.socketpair()
+        with theirs, socket.socket(fileno=os.dup(sys.stdin.fileno())) as control:
+            socket.send_fds(control, [b"+"], [theirs.fileno()])
+        ours.settimeout(self.socket_timeout)
+        return ours
+
+
+def main() -> None:
+    path, node = Path(sys.argv[1]), sys.argv[2]
+    begin_child(f"respkv snapshot {path}")
+    options = {"connection_class": _InternalConnection, "path": "this node", "username": None}
+    tally = Tally("saved")
+    try:
+        kept = _keep_foreign_file(path, node)
+        warnings = write_backup(RedisNode(Address("", 0, options=options)), path, tally, saved_by=node)
+    except RespkvError as error:
+        sys.exit(str(error))
+    print(tally.summary(f"in {path}"), *[*kept, *warnings, *tally.failures()][:WARNINGS_MAX], sep="\n")
+
+
+def _keep_foreign_file(path: Path, node: str) -> list[str]:
+    """Give a second name to a file that this node has not saved, and return a warning about it.
+
+    A start does not load the file of a Redis, so it may be the only copy of its keys.
+    """
+    aside = path.with_name(f"{path.name}.set-aside")
+    try:
+        if not path.exists():
+            return []
+        start = b"not a regular file"
+        if path.is_file():
+            with path.open("rb") as opened:
+                start = opened.read(files.START_BYTES)
+        if not start or files.is_saved_by(start, node):
+            return []
+        if not files.is_rdb(start):
+            raise RefusedError(f"{path} exists and is no RDB file. Move it away, or choose another dbfilename")
+        if not aside.exists():
+            os.link(path.resolve(), aside)
+        elif not aside.samefile(path):
+            raise RefusedError(f"this node has not written {path}, and {aside.name} exists too. Move one of them away")
+    except OSError as error:
+        raise RefusedError(f"cannot keep {path}, which this node may not have written: {error.strerror}") from None
+    return [f"this node had not written the former {path.name}, so it is kept as {aside.name}"]
