@@ -32,4 +32,6 @@
 `forwarder`      is the process of that link
 `legacy`         decides when `--restart` starts a node again
 `readiness`      checks whether all nodes agree
+
+`share`, `shipper` and `snapshot` are the names by which a node of 0.6.0 starts the programs in `server.children`.
 """
