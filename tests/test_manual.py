@@ -76,6 +76,7 @@ INSTALL_BY_NAME = re.compile(r"""pipx?3? install (?:-\S+ +)*['"]?respkv(?![\w/-]
 NOT_DIRECTIVES = {
     *EVICTION_POLICIES,
     "allow-oom",
+    "built-in",
     *("archive-claims", "entries-added", "entries-read"),
     "sanitize-payload",
     "skip-sanitize-payload",

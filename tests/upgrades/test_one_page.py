@@ -1,4 +1,7 @@
-"""Earlier releases and formats stand only in docs/upgrading.md and the changelog. Other pages describe this release."""
+"""Earlier releases and formats stand only in docs/upgrading.md, its notes and the changelog.
+
+Other pages describe this release.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,7 @@ from respkv.formats import FORMATS
 from tools.generate_readme import README, ROOT
 
 UPGRADING = ROOT / "docs/upgrading.md"
+NOTES = ROOT / "docs/upgrading-notes.md"
 RELEASES = sorted({each.release for each in FORMATS.values()} - {__version__})
 COMMITS = re.findall(r"^\| \d+ \| [\d.]+ \| ([0-9a-f]{8}) \|", UPGRADING.read_text(), re.MULTILINE)
 EARLIER = re.compile(
@@ -38,6 +42,6 @@ def test_what_counts_as_a_mention(text: str, *, is_found: bool) -> None:
 
 
 def test_no_other_page_for_users_names_an_earlier_release_or_a_format() -> None:
-    pages = [README, *sorted(set(ROOT.glob("docs/*.md")) - {UPGRADING})]
+    pages = [README, *sorted(set(ROOT.glob("docs/*.md")) - {UPGRADING, NOTES})]
     found = [(page.name, words) for page in pages for words in EARLIER.findall(STATUS_LINE.sub("", page.read_text()))]
     assert found == [], "move it to docs/upgrading.md"
