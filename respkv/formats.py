@@ -52,6 +52,8 @@ class Feature:
     """What errors and the manual call it."""
     trigger: str
     """For the manual: what begins the switch to its format, or when it works without a switch."""
+    until: str = ""
+    """For the manual: what differs until the switch."""
 
     def is_in(self, number: int) -> bool:
         """Return whether a format has this feature."""
@@ -67,29 +69,41 @@ FOLDS: Final = Feature(
     "the fold of counters",
     "a number that more than six processes have incremented. That takes several restarts of its leader while the "
     "number stays in use; a single upgrade adds two or three",
+    until="A number grows with each restart of its leader",
 )
 DATABASES: Final = Feature(
     4,
     "a database other than 0",
     "the first `SELECT` of one, `MOVE` or `COPY` into one, or `CONFIG SET` of a `dbN-NAME`",
+    until="`dbN-NAME` in a file is ignored, with a warning",
 )
 LINEARIZABLE: Final = Feature(4, "a linearizable database", "`CONFIG SET dbN-consistency linearizable`")
 SHARED_EVICTION: Final = Feature(
     4,
     "eviction for the `maxmemory` of other replicas",
-    "nothing. Until the switch, each leader follows its own `maxmemory`, and counts the uses of its own clients",
+    "nothing",
+    until="Each leader evicts by its own `maxmemory`, and counts the uses of its own clients. Releases before 0.3.0"
+    " evict nothing",
 )
-REGIONS: Final = Feature(5, "a region", "the first name of a region, or `CONFIG SET write-regions`")
+REGIONS: Final = Feature(
+    5,
+    "a region",
+    "the first name of a region, or `CONFIG SET write-regions`",
+    until="A node with `region` keeps asking to join, and logs `region us needs format 5, but ...` or `regions need"
+    " format 5`. Upgrade all nodes, and start those that are down",
+)
 UNIONS: Final = Feature(
     5,
     "the merge of bitmaps and HyperLogLogs",
-    "a `SETBIT`, `PFADD` or `PFMERGE`. They write plain strings until the switch is done",
+    "a `SETBIT`, `PFADD` or `PFMERGE`",
+    until="They write the whole string, so the last write wins",
 )
 RECEIPTS: Final = Feature(
     5,
     "the exact reset of a number",
     "a command that removes or overwrites a number with increments of another process, such as those from before "
     "the upgrade",
+    until="When a number is deleted, the whole total of another leader that goes on adding to it returns",
 )
 FIELD_EXPIRY: Final = Feature(
     6,
@@ -97,10 +111,17 @@ FIELD_EXPIRY: Final = Feature(
     "`HEXPIRE`, `HSETEX`, `RESTORE` or another command that gives a field an expiry. It waits for the switch",
 )
 PATCHES: Final = Feature(
-    6, "a long script on a large collection, and the merge of its writes", "a script that takes more than 0.1 s"
+    6,
+    "a long script on a large collection, and the merge of its writes",
+    "a script that takes more than 0.1 s",
+    until="A long script writes its keys as a whole, which can undo concurrent writes, and cannot use large "
+    "collections",
 )
 MONITORED: Final = Feature(
-    6, "the calls of a script in `MONITOR` on the node of its client", "nothing. Send `RESPKV FORMAT 6`"
+    6,
+    "the calls of a script in `MONITOR` on the node of its client",
+    "nothing. Send `RESPKV FORMAT 6`",
+    until="The leader of its keys shows them",
 )
 REDIS_8: Final = Feature(
     6,
@@ -110,9 +131,15 @@ REDIS_8: Final = Feature(
 BOUNDS: Final = Feature(
     7,
     "`GT` and `LT` that hold between regions and after a cut",
-    "a `ZADD` or `HEXPIRE` that changes something with one of them. They make plain writes until the switch is done",
+    "a `ZADD` or `HEXPIRE` that changes something with one of them",
+    until="They make plain writes, so the later of two concurrent ones stays",
 )
-NO_TOUCH: Final = Feature(7, "`CLIENT NO-TOUCH` in scripts and `SORT`", "nothing. Send `RESPKV FORMAT 7`")
+NO_TOUCH: Final = Feature(
+    7,
+    "`CLIENT NO-TOUCH` in scripts and `SORT`",
+    "nothing. Send `RESPKV FORMAT 7`",
+    until="They count as uses of their keys",
+)
 FALLBACK_REPAIRS: Final = Feature(7, "the repair of a fallback with old records", "none is needed once it is upgraded")
 POOLED_POLICIES: Final = Feature(
     7,

@@ -142,8 +142,8 @@ def _names(names: Iterable[str]) -> str:
 
 def features_table() -> str:
     """Return the features, with their formats."""
-    rows = [f"{feature.format} | {feature.name} | {feature.trigger}" for feature in formats.FEATURES]
-    return _table("format | feature | what begins the switch", rows)
+    rows = [f"{feature.format} | {feature.name} | {feature.trigger} | {feature.until}" for feature in formats.FEATURES]
+    return _table("format | feature | what begins the switch | until the switch", rows)
 
 
 def metrics_table() -> str:
