@@ -19,6 +19,8 @@
 `restoring`     writes the keys of such a file into the cluster
 `going_back`    asks and deletes before a time of an archive is restored
 `archive`       shows and checks an archive
+`archive_options` parses the URL and the options that choose data in an archive
+`copy_commands` has the reporter and the final report of the commands that copy data
 `conf`          prints the files for configuration and deployment
 `conf_files`    says which these are, and where
 `compilation`   compiles the hot files

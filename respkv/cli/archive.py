@@ -16,6 +16,16 @@ from respkv.archive.chains import Chain
 from respkv.archive.choice import Choice, Reason, Refusal, Request
 from respkv.archive.layout import Flush
 from respkv.archive.storage import Storage
+from respkv.cli.archive_options import (
+    LATEST,
+    AtOption,
+    ChainsOption,
+    ClusterOption,
+    OccurrenceOption,
+    open_archive,
+    parse_request,
+)
+from respkv.cli.copy_commands import TERMINAL, report
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, complain, new_table, print_parts, progress_bar
 from respkv.client.units import show_bytes, show_databases
 from respkv.config import shared_config
@@ -23,18 +33,8 @@ from respkv.config.conf_file import line_for
 from respkv.config.database_directives import LINEARIZABLE
 from respkv.config.directives import SHARED
 from respkv.config.settings import Settings
-from respkv.copying.archive_words import (
-    LATEST,
-    AtOption,
-    ChainsOption,
-    ClusterOption,
-    OccurrenceOption,
-    explain,
-    parse_request,
-    show_stretches,
-    show_time,
-)
-from respkv.copying.archived import Archived, ArchivedMoment, open_archive, readable
+from respkv.copying.archive_words import explain, show_stretches, show_time
+from respkv.copying.archived import Archived, ArchivedMoment, readable
 from respkv.copying.cut_file import write_cut
 from respkv.copying.tally import Tally
 from respkv.databases import DATABASES
@@ -168,7 +168,7 @@ def _verify(storage: Storage, cluster: str, chains: Sequence[Chain]) -> tuple[in
     if not faults:
         return count, []
     # The nodes may have deleted old objects meanwhile.
-    now, paths = Archived(storage, cluster), {chain.path for chain in chains}
+    now, paths = Archived(storage, TERMINAL, cluster), {chain.path for chain in chains}
     chains = [chain for chain in now.chains[cluster] if chain.path in paths]
     found = [faults[name] for name in reading.object_names(chains) if name in faults]
     return count, [*found, *(fault.text for fault in now.faults_of(cluster, chains))]
@@ -178,10 +178,10 @@ def _write_file(moment: ArchivedMoment, path: Path) -> int:
     tally = Tally("saved")
     with moment.merged() as (cut, _):
         try:
-            write_cut(cut, path, tally)
+            write_cut(cut, path, tally, TERMINAL)
         except OSError as error:
             raise RefusedError(f"cannot write {path}: {error.strerror}") from None
-    code = tally.report(f"from {moment} in {path} ({show_bytes(path.stat().st_size)})", *moment.remarks())
+    code = report(tally, f"from {moment} in {path} ({show_bytes(path.stat().st_size)})", *moment.remarks())
     return EXIT_PROBLEM if moment.faults else code
 
 

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from typing import Final, TypeVar
 
+from respkv.cli.copy_commands import TERMINAL, report_failures
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, complain, progress_bar, say
 from respkv.client.connection import UnreachableError
 from respkv.client.redis_node import RedisNode
@@ -47,9 +48,9 @@ T = TypeVar("T")
 
 def run_following(origin: RedisNode, cluster: RedisNode, plan: Plan) -> int:
     """Follow until SIGINT or SIGTERM, and return the exit code."""
-    with closing(Follower(origin, cluster, plan, tell=say)) as follower:
+    with closing(Follower(origin, cluster, plan, TERMINAL)) as follower:
         follower.look()
-        run = _Run(follower, Rest(follower, cluster, plan))
+        run = _Run(follower, Rest(follower, cluster, plan, TERMINAL))
         try:
             with (
                 _signals(run.on_signal, signal.SIGINT, signal.SIGTERM),
@@ -61,7 +62,7 @@ def run_following(origin: RedisNode, cluster: RedisNode, plan: Plan) -> int:
             complain(f"given up: {NOT_EQUAL}. To go on, run again with --replace")
             return EXIT_PROBLEM
         except (RefusedError, UnreachableError):
-            run.failures().report_failures(NOT_EQUAL)
+            report_failures(run.failures(), NOT_EQUAL)
             raise
 
 
@@ -236,7 +237,7 @@ class _Run:
         elif source.is_replica:
             complain("warning: the source is a replica. What it has not received from its master is not copied")
         if tally.failed_count:
-            tally.report_failures("the two sides are not equal")
+            report_failures(tally, "the two sides are not equal")
             return EXIT_PROBLEM
         pairs = [(number, mirror.target.database) for number, mirror in sorted(self._follower.mirrors.items())]
         shown = ", ".join(str(number) if number == target else f"{number} as {target}" for number, target in pairs)

@@ -14,11 +14,16 @@ from typing import Final
 from redis.exceptions import NoPermissionError
 
 from respkv.archive.choice import Request, Target
+from respkv.cli.archive_options import (
+    open_archive,
+    parse_request,
+)
+from respkv.cli.copy_commands import TERMINAL
 from respkv.cli.output import say
 from respkv.client.redis_node import RedisNode, is_unknown
 from respkv.config.archive_url import is_bucket
-from respkv.copying.archive_words import parse_request, show_time
-from respkv.copying.archived import ArchivedMoment, open_archive
+from respkv.copying.archive_words import show_time
+from respkv.copying.archived import ArchivedMoment
 from respkv.copying.redis_databases import find_databases, show_databases
 from respkv.copying.redis_indexes import find_indexes
 from respkv.copying.redis_masters import Masters
@@ -48,7 +53,7 @@ def choose_moment(url: str, target: RedisNode, request: Request) -> ArchivedMome
     """The running cluster may ship to the same archive, beside another one or beside the one that it replaces."""
     archived = open_archive(url, cluster=request.cluster)
     if len(archived.chains) > 1:
-        databases = find_databases([target])
+        databases = find_databases([target], TERMINAL)
         is_empty = databases is not None and not any(databases.values())
         own = Target(str(target.info().get("respkv_cluster_id")), is_empty, now_ms=time.time_ns() // 1_000_000)
         request = request._replace(target=own)
@@ -57,7 +62,7 @@ def choose_moment(url: str, target: RedisNode, request: Request) -> ArchivedMome
 
 def ask(target: RedisNode, numbers: Collection[int] | None, *, is_confirmed: bool) -> list[RedisNode]:
     """Return where FLUSHDB deletes the keys and indexes of some databases, or of all, once the user has agreed."""
-    found = find_databases([target]) if numbers is None else numbers
+    found = find_databases([target], TERMINAL) if numbers is None else numbers
     if found is None:
         raise RefusedError("nothing was written: the user may not list the databases. Give it +select +dbsize")
     listing = Tally("deleted")

@@ -9,13 +9,14 @@ from typing import Annotated, Any, Final
 import redis
 import typer
 
+from respkv.cli.copy_commands import TERMINAL, IntoOption, report
 from respkv.cli.following import run_following
 from respkv.cli.output import progress_bar
 from respkv.client.connection import LOOPBACK, Address, UnreachableError, connect
 from respkv.client.redis_node import RedisNode
 from respkv.copying.follow.follower import Plan
 from respkv.copying.follow.source import Selection
-from respkv.copying.redis_databases import IntoOption, check_target, find_databases, show_databases
+from respkv.copying.redis_databases import check_target, find_databases, show_databases
 from respkv.copying.redis_indexes import Indexes
 from respkv.copying.redis_libraries import libraries_of
 from respkv.copying.redis_masters import Masters
@@ -115,20 +116,20 @@ def _copy_once(
         _refuse_same_cluster(origin, cluster, advice="Name a database in the URL, and another one with --into")
     check_target(cluster, targets.values(), advice=advice)
     place = f"from {', '.join(str(node.address) for node in first.nodes)}"
-    indexes = Indexes(cluster, prefix=prefix)
+    indexes = Indexes(cluster, TERMINAL, prefix=prefix)
     try:
         if not match:
             # They come first, so that they are complete when the last key is.
             is_whole = into is None and "db" not in source.options
             indexes.copy(first.nodes[0], None if is_whole else targets, tally)
         _copy_keys(origin, cluster, targets, tally, match=match, prefix=prefix)
-        writer = Writer(cluster, tally, is_expiry_absolute=False)
+        writer = Writer(cluster, tally, TERMINAL, is_expiry_absolute=False)
         count = 0 if match else sum(map(writer.write_library, libraries_of(first.nodes, tally)))
     except UnreachableError:
-        tally.report(place, "the import has not come to its end")
+        report(tally, place, "the import has not come to its end")
         raise
     counts = {("function library", "function libraries"): count, ("search index", "search indexes"): indexes.count}
-    return tally.report(place, *[f"{each} {names[each > 1]} copied" for names, each in counts.items() if each])
+    return report(tally, place, *[f"{each} {names[each > 1]} copied" for names, each in counts.items() if each])
 
 
 def _copy_keys(
@@ -138,7 +139,7 @@ def _copy_keys(
     with progress_bar("copying", total=None if match else sum(each.count() for each in sources.values())) as show:
         for number, masters in sources.items():
             tally.enter(number)
-            writer = Writer(cluster.in_database(targets[number]), tally, is_expiry_absolute=False)
+            writer = Writer(cluster.in_database(targets[number]), tally, TERMINAL, is_expiry_absolute=False)
             for items in masters.read(match, tally, expiry=b"PTTL"):
                 writer.write(item._replace(key=prefix + item.key) for item in items)
                 show(advance=len(items), said=f"{tally.count} keys")
@@ -176,7 +177,7 @@ def _choose_targets(source: Address, nodes: list[RedisNode], tally: Tally, *, in
     """Return, for each database of the source that is copied, the one that gets its keys."""
     if "db" in source.options:
         return {source.options["db"]: into or 0}
-    counts = find_databases(nodes)
+    counts = find_databases(nodes, TERMINAL)
     if counts is None:
         tally.fail(
             b"keys of other databases, if any", "neither INFO nor SELECT tells of them. Name the database in the URL"

@@ -17,13 +17,19 @@ from typing import Annotated, cast
 import typer
 
 from respkv.cli import going_back
+from respkv.cli.archive_options import (
+    AtOption,
+    ChainsOption,
+    ClusterOption,
+    OccurrenceOption,
+)
+from respkv.cli.copy_commands import TERMINAL, IntoOption, report
 from respkv.cli.output import EXIT_PROBLEM, complain, progress_bar, say
 from respkv.client.connection import Address, UnreachableError
 from respkv.client.redis_node import RedisNode, batched
-from respkv.copying.archive_words import AtOption, ChainsOption, ClusterOption, OccurrenceOption
 from respkv.copying.archived import ArchivedMoment
 from respkv.copying.cut_file import write_cut
-from respkv.copying.redis_databases import IntoOption, check_target, find_linearizable, show_databases
+from respkv.copying.redis_databases import check_target, find_linearizable, show_databases
 from respkv.copying.redis_masters import Masters
 from respkv.copying.redis_source import BATCH_BYTES_MAX, Item
 from respkv.copying.redis_target import Bitmap, Writer
@@ -102,7 +108,7 @@ def _restore_moment(
 
     try:
         with moment.merged() as (cut, folder):
-            write_cut(cut, folder / "moment.rdb", saved)
+            write_cut(cut, folder / "moment.rdb", saved, TERMINAL)
             # Functions belong to all databases, and the others go on.
             code = restore(folder / "moment.rdb", name=str(moment), prepare=prepare, has_libraries=is_whole)
     except (KeyboardInterrupt, UnreachableError):
@@ -145,9 +151,9 @@ def _restore_file(
     except (ClientError, ValueError) as error:
         raise RefusedError(f"{name}: {error}; {tally.count} keys were restored") from None
     except UnreachableError:
-        tally.report(f"from {name}", "the restore has not come to its end")
+        report(tally, f"from {name}", "the restore has not come to its end")
         raise
-    return tally.report(f"from {name}")
+    return report(tally, f"from {name}")
 
 
 def _count_keys(file: files.File) -> dict[int, int]:
@@ -218,7 +224,8 @@ def _restore(
 
 def _write(wanted: Iterable[files.Record], cluster: RedisNode, targets: dict[int, int], tally: Tally) -> Iterator[None]:
     writers = {
-        number: Writer(cluster.in_database(number), tally, is_expiry_absolute=True) for number in {0, *targets.values()}
+        number: Writer(cluster.in_database(number), tally, TERMINAL, is_expiry_absolute=True)
+        for number in {0, *targets.values()}
     }
     for number, records in groupby(wanted, _database_of):
         tally.enter(number or 0)

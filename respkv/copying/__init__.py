@@ -5,6 +5,7 @@ Backups and archives:
 `moments`          reads a point-in-time snapshot from a running cluster
 `archived`         reads such a snapshot from an archive
 `archive_words`    formats the times of an archive, and explains why a time cannot be restored
+`share_file`       builds the file with the rows that one node had at the time of a snapshot
 `cut_file`         writes a snapshot into an RDB file
 
 Reading from a Redis, a Valkey or a cluster of respkv:
@@ -25,6 +26,7 @@ Writing into the cluster:
 `follow/`          keeps copying what changes in the source, for `respkv import --follow`
 
 For all of them:
+`reporter`         shows messages and progress, in the way that the caller chooses
 `tally`            counts what was copied, and names what was not
 `interruptions`    lets work clean up before a signal ends the process
 """

@@ -1,78 +1,26 @@
-"""The options that choose data in an archive, and the words for its times and for refusals."""
+"""Formats the times of an archive, and explains why a requested time cannot be restored."""
 
 from __future__ import annotations
 
 import datetime as dt
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Annotated, Final
-
-import typer
+from typing import Final
 
 from respkv.archive import times
 from respkv.archive.chains import Chain
 from respkv.archive.choice import Reason, Refusal, Request
 from respkv.archive.copies import copied_nodes
-from respkv.errors import RefusedError
 from respkv.moments.coverage import Coverage
 from respkv.moments.notes import Clocks
 
-LATEST: Final = "latest"
 STRETCHES_SHOWN_MAX: Final = 5
-
-AtOption = Annotated[
-    str | None,
-    typer.Option(
-        metavar="TIME",
-        show_default=False,
-        help="`latest`, or a time in ISO 8601 such as 2026-03-01T14:05:00Z. Without a zone it is local time.",
-    ),
-]
-ClusterOption = Annotated[
-    str | None,
-    typer.Option("--cluster", metavar="ID", show_default=False, help="Whose data, if the archive has several."),
-]
-ChainsOption = Annotated[
-    str | None,
-    typer.Option(
-        "--chains",
-        metavar="ID,ID,...",
-        show_default=False,
-        help="Use only these chains, if copies of the nodes' directories have shipped to the archive, too.",
-    ),
-]
-OccurrenceOption = Annotated[
-    int | None,
-    typer.Option(
-        min=1, metavar="N", show_default=False, help="Which moment --at means, if the clocks have jumped around it."
-    ),
-]
-
-
-def parse_time(text: str) -> int | None:
-    """Return unix milliseconds, or None for `latest`."""
-    if text.lower() == LATEST:
-        return None
-    try:
-        time = dt.datetime.fromisoformat(text.strip().upper()).astimezone()
-    except (ValueError, OverflowError):
-        raise RefusedError(f"--at takes `latest`, or a time such as 2026-03-01T14:05:00Z, not '{text}'") from None
-    return (time - dt.datetime.fromtimestamp(0, dt.UTC)) // dt.timedelta(milliseconds=1)
 
 
 def show_time(wall_ms: int) -> str:
     """Return a local time in the form that `--at` takes."""
     time = dt.datetime.fromtimestamp(0, dt.UTC) + dt.timedelta(milliseconds=wall_ms)
     return time.astimezone().isoformat(timespec="milliseconds").replace("+00:00", "Z")
-
-
-def parse_request(at: str, *, cluster: str | None, chains: str | None, occurrence: int | None) -> Request:
-    wall_ms, named = parse_time(at), [] if chains is None else [each.strip() for each in chains.split(",")]
-    if "" in named:
-        raise RefusedError("--chains takes the ids of chains, with commas between them")
-    if occurrence is not None and wall_ms is None:
-        raise RefusedError("--occurrence needs --at with a time")
-    return Request(wall_ms, cluster, named, occurrence)
 
 
 def show_stretches(chains: Sequence[Chain]) -> list[str]:

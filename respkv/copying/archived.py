@@ -16,14 +16,13 @@ from typing import BinaryIO, Final
 import msgspec
 
 from respkv.archive import reading, times
-from respkv.archive.chains import Chain, Fault, Span, clusters_in, list_cluster
+from respkv.archive.chains import Chain, Fault, Span, list_cluster
 from respkv.archive.choice import SILENT_MS, Choice, Refusal, Request, choose
 from respkv.archive.storage import Storage
-from respkv.archive.urls import open_storage
-from respkv.cli.extras import install_command
-from respkv.cli.output import progress_bar
 from respkv.copying.archive_words import explain, show_time
 from respkv.copying.interruptions import signals_as_interrupts
+from respkv.copying.reporter import Reporter
+from respkv.copying.share_file import build_share
 from respkv.errors import DamageError, PeerProtocolError, RefusedError, StorageError
 from respkv.ids import NodeId
 from respkv.moments.coverage import Coverage
@@ -31,7 +30,6 @@ from respkv.moments.cut import ConsistentCut, ShareRange, summary_of
 from respkv.moments.notes import Clocks
 from respkv.moments.replay import Place, find_place
 from respkv.moments.shares import Summary
-from respkv.server.children.share import build_share
 
 NOTES_CACHED_MAX: Final = 32
 RAGGED: Final = (
@@ -46,8 +44,9 @@ _RECORD: Final = struct.Struct(">BI")
 class Archived:
     """The listing of some clusters in a storage."""
 
-    def __init__(self, storage: Storage, *clusters: str) -> None:
+    def __init__(self, storage: Storage, reporter: Reporter, *clusters: str) -> None:
         self.storage = storage
+        self.reporter = reporter
         self.chains: dict[str, list[Chain]] = {}
         self._strays: dict[str, list[Fault]] = {}
         for cluster in clusters:
@@ -79,7 +78,7 @@ class Archived:
         """Return a moment with all writes that the archive has now, if the cluster runs and its nodes ship them."""
         end = _end_of(choice.chains)
         for _ in range(CATCH_UP_LOOKS if time.time_ns() // 1_000_000 - end.wall_ms < SILENT_MS else 0):
-            with progress_bar("waiting for the nodes to ship their last writes"):
+            with self.reporter.progress_bar("waiting for the nodes to ship their last writes"):
                 time.sleep(times.LAG_MS / 2000)
                 self._list(choice.cluster)
             later = self.choose(request._replace(cluster=choice.cluster))
@@ -108,22 +107,6 @@ def readable() -> Iterator[None]:
         raise RefusedError(
             f"this release cannot read the archive, which a later one may have written: {error}"
         ) from None
-
-
-def open_archive(url: str, *, cluster: str | None) -> Archived:
-    """List the clusters in an archive, or the one whose id begins in some way."""
-    try:
-        storage = open_storage(url)
-    except ModuleNotFoundError as error:
-        raise RefusedError(f"an archive in S3 needs {error.name}: {install_command('s3')}") from None
-    clusters = clusters_in(storage)
-    if not clusters:
-        raise RefusedError(f"there is no archive at {url}. It needs the same URL as `archive-url` of the nodes")
-    chosen = [each for each in clusters if each.startswith(cluster or "")]
-    if not chosen:
-        raise RefusedError(f"the archive has no cluster {cluster}, but {', '.join(each[:8] for each in clusters)}")
-    with progress_bar("listing the archive"):
-        return Archived(storage, *chosen)
 
 
 @dataclass
@@ -158,7 +141,7 @@ class ArchivedMoment:
 
     def _share_of(self, spans: list[Span], folder: Path, *, has_rows: bool) -> Summary | None:
         """An earlier base may do without a chunk that is damaged."""
-        node = spans[0].chain.node
+        node, progress_bar = spans[0].chain.node, self.archived.reporter.progress_bar
         for span in spans:
             try:
                 with tempfile.TemporaryFile(dir=folder) as log, progress_bar(f"reading node {node[:8]}") as show:

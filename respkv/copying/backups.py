@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from respkv.cli.output import progress_bar
 from respkv.client.redis_node import RedisNode
 from respkv.copying.cut_file import write_cut
 from respkv.copying.moments import NoMomentError, ShareLostError, shares_of_now, show_reasons
@@ -14,6 +13,7 @@ from respkv.copying.redis_databases import find_databases, find_linearizable
 from respkv.copying.redis_indexes import find_indexes, read_indexes
 from respkv.copying.redis_masters import Masters
 from respkv.copying.redis_source import Item, Large, LeftOutError
+from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
 from respkv.datatypes.rdb import files
 from respkv.datatypes.rdb.encoding import sealed
@@ -25,29 +25,29 @@ MOMENTS_MAX: Final = 3
 """How often a backup begins, if nodes fail while their shares are read."""
 
 
-def write_backup(node: RedisNode, path: Path, tally: Tally, *, saved_by: str = "") -> list[str]:
+def write_backup(node: RedisNode, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str = "") -> list[str]:
     """Replace a file, and return warnings. Raises RefusedError or UnreachableError if the file stays as it was.
 
     For SAVE, `saved_by` is the id of the node. It answers for all keys then, whatever its `scan-scope` is.
     """
     try:
-        warnings = _write_moment(node, path, tally, saved_by=saved_by)
+        warnings = _write_moment(node, path, tally, reporter, saved_by=saved_by)
     except NoMomentError as error:
         warnings = [f"warning: the keys were read one by one, so they are not of one moment: {error}"]
-        _write_key_by_key(node, path, tally, saved_by=saved_by)
+        _write_key_by_key(node, path, tally, reporter, saved_by=saved_by)
     except (RefusedError, DamageError) as error:
         raise RefusedError(f"the backup has failed, and {path} was not changed: {error}") from None
     return warnings
 
 
-def _write_moment(node: RedisNode, path: Path, tally: Tally, *, saved_by: str) -> list[str]:
+def _write_moment(node: RedisNode, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str) -> list[str]:
     """Return warnings."""
     lost = ""
     for _ in range(MOMENTS_MAX):
         try:
             with shares_of_now(node) as shares:
                 cut = shares.wait_for_cut()
-                write_cut(cut, path, tally, saved_by=saved_by)
+                write_cut(cut, path, tally, reporter, saved_by=saved_by)
         except ShareLostError as error:
             lost = str(error)
             tally.begin_again()
@@ -64,15 +64,15 @@ def _write_moment(node: RedisNode, path: Path, tally: Tally, *, saved_by: str) -
     return warnings
 
 
-def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, *, saved_by: str) -> None:
+def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str) -> None:
     first = Masters(node, is_whole=bool(saved_by))
-    numbers = find_databases(first.nodes)
+    numbers = find_databases(first.nodes, reporter)
     if numbers is None:
         tally.fail_in_part(b"keys of other databases, if any", "the user may not ask for them. Give it +select +dbsize")
     databases = {0: first} | {
         number: Masters(node.in_database(number), is_whole=bool(saved_by)) for number in numbers or () if number
     }
-    with progress_bar("saving", total=sum(masters.count() for masters in databases.values())) as show:
+    with reporter.progress_bar("saving", total=sum(masters.count() for masters in databases.values())) as show:
 
         def records() -> Iterator[bytes]:
             if saved_by:

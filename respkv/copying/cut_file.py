@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
-from respkv.cli.output import progress_bar
+from respkv.copying.reporter import Reporter
 from respkv.copying.tally import ONLY_NEWEST, Tally
 from respkv.datatypes.rdb import files
 from respkv.moments.cut import ConsistentCut
@@ -13,12 +13,12 @@ from respkv.moments.export import entries_of
 from respkv.storage.files import replace_file
 
 
-def write_cut(cut: ConsistentCut, path: Path, tally: Tally, *, saved_by: str = "") -> None:
+def write_cut(cut: ConsistentCut, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str = "") -> None:
     """Replace a file.
 
     For SAVE, `saved_by` is the id of the node. Raises OSError, and what reading the cut raises.
     """
-    with progress_bar("saving", total=len(cut.ring.partitions)) as show:
+    with reporter.progress_bar("saving", total=len(cut.ring.partitions)) as show:
 
         def records() -> Iterator[bytes]:
             if saved_by:

@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from redis.exceptions import NoPermissionError
 
-from respkv.cli.output import complain
 from respkv.client.connection import pairs_of
 from respkv.client.redis_node import RedisNode
+from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally, show_keys
 
 _NO_ALIASES: Final = "respkv has no aliases. Let the clients use the name of the index"
@@ -27,7 +27,8 @@ def is_redis(info: Mapping[str, str]) -> bool:
 class Extras:
     """Aliases, synonyms, dictionaries, PHONETIC and TEMPORARY."""
 
-    def __init__(self) -> None:
+    def __init__(self, reporter: Reporter) -> None:
+        self._reporter = reporter
         self._has_warned = False
 
     def name_lost(
@@ -59,7 +60,7 @@ class Extras:
             tally.fail_in_part(b"the dictionaries of FT.DICTADD", "respkv has no FT.SPELLCHECK, which uses them")
         if unseen and not self._has_warned:
             self._has_warned = True
-            complain(
+            self._reporter.complain(
                 f"warning: the source does not show {', '.join(dict.fromkeys(unseen))}. "
                 "If its indexes use any of these, they arrive without them"
             )

@@ -13,11 +13,11 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
-from respkv.cli.output import complain
 from respkv.client.connection import UnreachableError, refusal_of
 from respkv.client.redis_node import Command, RedisNode, batched
 from respkv.copying.interruptions import deferred_signals
 from respkv.copying.redis_source import MISSING, Large, LeftOutError
+from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally, show_keys
 from respkv.datatypes.dumps import Value
 from respkv.errors import NO_PIECES, NOTHING_DONE
@@ -58,10 +58,13 @@ def is_not_offered(reply: Any) -> bool:
 class LargeKeys:
     """Replaces keys of a cluster, one at a time. Its methods raise LeftOutError once they have cleaned up."""
 
-    def __init__(self, cluster: RedisNode, tally: Tally, *, is_expiry_absolute: bool, word_bytes_max: int) -> None:
+    def __init__(
+        self, cluster: RedisNode, tally: Tally, reporter: Reporter, *, is_expiry_absolute: bool, word_bytes_max: int
+    ) -> None:
         """`tally` is told of the key that was being written when the cluster stopped answering."""
         self._cluster = cluster
         self._tally = tally
+        self._reporter = reporter
         self._is_expiry_absolute = is_expiry_absolute
         self._word_bytes_max = word_bytes_max
 
@@ -106,7 +109,7 @@ class LargeKeys:
                 # The refusal is about one piece. The key itself was replaced.
                 reason = str(error).removesuffix(NOTHING_DONE) + ("" if self._delete(key) else f"; {_PART_LEFT}")
                 if is_interrupted():
-                    complain(f"{show_keys([key], 1)} is missing: {reason}")
+                    self._reporter.complain(f"{show_keys([key], 1)} is missing: {reason}")
                 raise type(error)(reason) from None
             except UnreachableError:
                 # It may be the source that is gone.

@@ -4,33 +4,25 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
-from typing import Annotated, Final
+from typing import Final
 
-import typer
 from redis.exceptions import NoPermissionError
 
 from respkv import formats
-from respkv.cli.output import complain
 from respkv.client.redis_node import REPEATED, RedisNode, is_unknown
+from respkv.copying.reporter import Reporter
 from respkv.databases import DATABASES
 from respkv.errors import RefusedError
 
 PROBED_MAX: Final = 1024
 """How many databases are tried if the user may not run INFO."""
 
-IntoOption = Annotated[
-    int | None,
-    typer.Option(
-        min=0, max=DATABASES - 1, help="Write the keys of a single database into this one.", show_default=False
-    ),
-]
 
-
-def find_databases(nodes: Iterable[RedisNode]) -> dict[int, int] | None:
+def find_databases(nodes: Iterable[RedisNode], reporter: Reporter) -> dict[int, int] | None:
     """Return the number of keys in each database that has some, or None if the servers do not tell."""
     counts: Counter[int] = Counter()
     for node in nodes:
-        found = _databases_of(node)
+        found = _databases_of(node, warn=reporter.complain)
         if found is None:
             return None
         counts += Counter(found)
@@ -43,7 +35,7 @@ def databases_with_keys(cluster: RedisNode) -> list[int] | None:
     return None if counts is None else [number for number, count in counts.items() if count]
 
 
-def _databases_of(node: RedisNode, *, warn: Callable[[str], None] = complain) -> dict[int, int] | None:
+def _databases_of(node: RedisNode, *, warn: Callable[[str], None]) -> dict[int, int] | None:
     fields = node.info()
     if fields and "respkv_version" not in fields:
         return counts_in(fields)

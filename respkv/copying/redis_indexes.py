@@ -14,6 +14,7 @@ from respkv.client.connection import pairs_of, refusal_of
 from respkv.client.redis_node import RedisNode, is_unknown
 from respkv.copying.index_extras import Extras, is_redis
 from respkv.copying.index_words import are_equivalent, words_in
+from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
 from respkv.databases import DATABASES
 from respkv.datatypes.rdb.files import Index
@@ -101,10 +102,10 @@ def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
 class Indexes:
     """The indexes that a source has had. Other indexes of the cluster are only dropped on request."""
 
-    def __init__(self, cluster: RedisNode, *, prefix: bytes) -> None:
+    def __init__(self, cluster: RedisNode, reporter: Reporter, *, prefix: bytes) -> None:
         self._cluster, self._prefix = cluster, prefix
         self._in_database = cache(cluster.in_database)
-        self._extras = Extras()
+        self._extras = Extras(reporter)
         self._written: dict[Place, tuple[Index, Index | None]] = {}
         """Each as the source showed it, and as the cluster showed it afterwards."""
         self._listed: set[Place] | None = None

@@ -8,6 +8,7 @@ from typing import Final
 from respkv.client.connection import pairs_of, refusal_of
 from respkv.client.redis_node import RedisNode, is_unknown
 from respkv.copying.redis_target import Writer
+from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
 
 _NAME: Final = re.compile(rb"#!.*?\bname=[\"']?(\w+)", re.IGNORECASE)
@@ -16,8 +17,8 @@ _NAME: Final = re.compile(rb"#!.*?\bname=[\"']?(\w+)", re.IGNORECASE)
 class Libraries:
     """The libraries that a source has had. Other libraries of the cluster are only deleted on request."""
 
-    def __init__(self, cluster: RedisNode) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster: RedisNode, reporter: Reporter) -> None:
+        self._cluster, self._reporter = cluster, reporter
         self._names: set[bytes] = set()
         self.surplus: list[bytes] = []
         """The names of those that only the cluster had at the last copy."""
@@ -38,7 +39,7 @@ class Libraries:
         self.surplus = sorted(ours.keys() - self._names)
         # Deletions come first, because a function may have moved to another library.
         changed = [name for name in sorted(self._names - theirs.keys()) if self.delete(name, tally)]
-        writer = Writer(self._cluster, tally, is_expiry_absolute=False)
+        writer = Writer(self._cluster, tally, self._reporter, is_expiry_absolute=False)
         return changed + [
             name for name, text in theirs.items() if ours.get(name) != text and writer.write_library(text)
         ]

@@ -18,6 +18,7 @@ from respkv.copying import large_keys
 from respkv.copying.large_keys import CELL_WORK, COMMAND_WORK, TOO_LONG, LargeKeys, NotOfferedError, is_not_offered
 from respkv.copying.redis_indexes import write_index
 from respkv.copying.redis_source import Item, Large, LeftOutError
+from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
 from respkv.datatypes.dumps import Value, restored_with_size, why_incomplete, why_refused
 from respkv.datatypes.rdb.files import Index, dumped_library
@@ -45,13 +46,13 @@ class Bitmap(Item):
 class Writer:
     """Writes into a cluster, and notes what it has refused."""
 
-    def __init__(self, cluster: RedisNode, tally: Tally, *, is_expiry_absolute: bool) -> None:
+    def __init__(self, cluster: RedisNode, tally: Tally, reporter: Reporter, *, is_expiry_absolute: bool) -> None:
         self._cluster = cluster
         self._tally = tally
         self._is_expiry_absolute = is_expiry_absolute
         self._payload_bytes_max = _payload_bytes_max(cluster)
         self._large = LargeKeys(
-            cluster, tally, is_expiry_absolute=is_expiry_absolute, word_bytes_max=self._payload_bytes_max
+            cluster, tally, reporter, is_expiry_absolute=is_expiry_absolute, word_bytes_max=self._payload_bytes_max
         )
 
     def write(self, items: Iterable[Item | Large]) -> None:

@@ -1,7 +1,4 @@
-"""Counts what a backup, a restore or an import has copied, and names what it has not.
-
-The exit code is 0 only if nothing was left.
-"""
+"""Counts what a backup, a restore or an import has copied, and names what it has not."""
 
 from __future__ import annotations
 
@@ -10,9 +7,6 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from rich.text import Text
-
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, print_parts
 from respkv.client.units import show_duration
 from respkv.config.quoting import printable
 
@@ -78,19 +72,13 @@ class Tally:
     def summary(self, place: str) -> str:
         return f"{self.count} keys {self._verb} {place} in {show_duration(time.monotonic() - self._started)}"
 
-    def report(self, place: str, *notes: str) -> int:
-        """Print the result, and return the exit code."""
-        return self.report_failures(self.summary(place), *notes)
-
-    def report_failures(self, *headings: str) -> int:
-        """Print some lines, then all that was not copied, and return the exit code."""
-        lines = list(headings)
+    def all_failures(self) -> Iterator[str]:
+        """Yield the lines of `failures`, each followed by the names that did not fit into it."""
         for line, names in zip(self.failures(), self._names.values(), strict=True):
-            lines += [line, *[f"  {_show_key(name)}" for name in names[KEYS_SHOWN_MAX:]]]
+            yield line
+            yield from (f"  {_show_key(name)}" for name in names[KEYS_SHOWN_MAX:])
         if self.failed_count > NAMES_MAX:
-            lines.append(f"{self.failed_count} were not {self._verb}, too many to name them all")
-        print_parts(*map(Text, lines))
-        return EXIT_PROBLEM if self.failed_count else EXIT_OK
+            yield f"{self.failed_count} were not {self._verb}, too many to name them all"
 
     def failures(self) -> Iterator[str]:
         """Yield a line for each reason."""

@@ -11,6 +11,7 @@ from respkv.archive.choice import Request
 from respkv.archive.retention import NodeClocks, Retention
 from respkv.archive.shipping import Place, Shipper
 from respkv.archive.storage import Folder
+from respkv.cli.copy_commands import TERMINAL
 from respkv.config import shared_config
 from respkv.config.settings import Settings
 from respkv.copying.archived import Archived
@@ -100,7 +101,7 @@ def disks(folder, count):
 def moment_of(folder, at):
     """Return the moment of a time, or the latest one for None. None if it cannot be restored."""
     try:
-        return Archived(Folder(folder / "archive"), CLUSTER).demand(Request(at))
+        return Archived(Folder(folder / "archive"), TERMINAL, CLUSTER).demand(Request(at))
     except RefusedError:
         return None
 

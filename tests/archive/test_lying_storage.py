@@ -14,6 +14,7 @@ from respkv.archive.ownership import Ownership
 from respkv.archive.retention import NodeClocks
 from respkv.archive.shipping import give_up_chain
 from respkv.archive.storage import MissingError, StorageAwayError, StorageFullError
+from respkv.cli.copy_commands import TERMINAL
 from respkv.copying.archived import Archived
 from respkv.engine.archiving import Role
 from respkv.errors import DamageError
@@ -59,7 +60,7 @@ class Node:
         self.disk.add_base(self.now_s * 1000)
 
     def check_keys(self, *times_ms):
-        archived = Archived(self.disk.storage, CLUSTER)
+        archived = Archived(self.disk.storage, TERMINAL, CLUSTER)
         assert archived.faults_of(CLUSTER, archived.chains[CLUSTER]) == []
         for at in times_ms:
             assert keys_in(archived.find(at)) == [key for key in self.keys if key <= at]

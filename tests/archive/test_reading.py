@@ -18,9 +18,10 @@ from respkv.archive.layout import PieceName
 from respkv.archive.shipping import give_up_chain
 from respkv.archive.storage import Folder, Listed
 from respkv.archive.times import stretches_of
+from respkv.cli.archive_options import parse_time
 from respkv.config import shared_config
 from respkv.config.settings import Settings
-from respkv.copying.archive_words import parse_time, show_time
+from respkv.copying.archive_words import show_time
 from respkv.copying.archived import RAGGED
 from respkv.errors import RefusedError
 from respkv.moments.notes import Clocks, state_note

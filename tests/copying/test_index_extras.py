@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 import redis
 
+from respkv.cli.copy_commands import TERMINAL
 from respkv.client.connection import Address
 from respkv.client.redis_node import RedisNode
 from respkv.copying.index_extras import Extras
@@ -44,7 +45,7 @@ class Searching(RedisNode):
 def test_what_is_lost_fails_and_what_is_unseen_warns_once(
     replies: dict[bytes, Any], lost: str, unseen: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    extras, tally = Extras(), Tally("copied")
+    extras, tally = Extras(TERMINAL), Tally("copied")
     for _ in range(2):
         extras.name_lost(Searching(replies), {0: [b"i"]}, tally, shown=shown_index)
     assert (tally.failed_count, lost in "".join(tally.failures())) == (2 if lost else 0, True)

@@ -11,6 +11,7 @@ import lzf  # type: ignore[import-not-found]
 import pytest
 import redis
 
+from respkv.cli.copy_commands import TERMINAL
 from respkv.client import redis_node
 from respkv.client.connection import UnreachableError
 from respkv.copying import large_keys
@@ -64,7 +65,7 @@ class Target(SimulatedNode):
     def restore(self, *items: Item) -> list[str]:
         """Return the failures."""
         self.trips.clear()
-        Writer(self, self.tally, is_expiry_absolute=True).write(items)
+        Writer(self, self.tally, TERMINAL, is_expiry_absolute=True).write(items)
         return list(self.tally.failures())
 
     def fill(self, name: str) -> bytes:

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import redis
 
+from respkv.cli.copy_commands import TERMINAL, report
 from respkv.client import redis_node
 from respkv.client.connection import Address
 from respkv.client.redis_node import Command, RedisNode
@@ -98,7 +99,7 @@ def test_without_scripts_a_key_is_read_until_its_expiry_fits(
 def test_the_expiry_of_a_large_collection_is_read_after_its_last_piece(verb: bytes) -> None:
     node = RecordingNode()
     large = Large(b"list", LIST_KIND.pieces, [(b"element",)], lambda: 1000 * len(node.commands))
-    Writer(node, Tally("copied"), is_expiry_absolute=verb == b"PEXPIREAT").write([large])
+    Writer(node, Tally("copied"), TERMINAL, is_expiry_absolute=verb == b"PEXPIREAT").write([large])
     assert node.commands[2:] == [[b"RPUSH", b"list", b"element"], [b"LLEN", b"list"], [verb, b"list", 4000]]
 
 
@@ -108,7 +109,9 @@ def test_a_part_of_a_collection_is_not_left_behind() -> None:
         raise LeftOutError("the source refused")
 
     node, counts = RecordingNode(), Tally("copied")
-    Writer(node, counts, is_expiry_absolute=False).write([Large(b"list", LIST_KIND.pieces, elements(), lambda: 0)])
+    Writer(node, counts, TERMINAL, is_expiry_absolute=False).write(
+        [Large(b"list", LIST_KIND.pieces, elements(), lambda: 0)]
+    )
     assert [command[0] for command in node.commands[1:]] == [b"DEL", b"RPUSH", b"DEL"]
     assert (counts.count, list(counts.failures())) == (0, ["not copied: list: the source refused"])
 
@@ -126,7 +129,7 @@ def test_failures_are_named_as_text_and_up_to_a_limit(
     counts = Tally("copied")
     for number in range(7):
         counts.fail(b"\x1b[2J\n%d" % number, "it said \x1b]0;title\n")
-    assert counts.report("from there") == 1
+    assert report(counts, "from there") == 1
     assert capsys.readouterr().out.splitlines()[1:] == [
         r"not copied: \x1b[2J\n0, \x1b[2J\n1, \x1b[2J\n2 and 4 more: it said \x1b]0;title\n",
         r"  \x1b[2J\n3",

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from respkv.cli.copy_commands import TERMINAL
 from respkv.copying.redis_source import Item, KeyReader
 from respkv.copying.redis_target import Writer
 from respkv.copying.tally import Tally
@@ -462,7 +463,9 @@ def test_a_document_that_merging_has_made_too_long_passes_a_backup() -> None:
     two.do(f'JSON.SET k $.b "{half}"')
     exchange(one, two)
     node, tally = SimulatedNode(Scene(nodes=1), 0), Tally("restored")
-    Writer(node, tally, is_expiry_absolute=True).write([Item(b"k", 0, one("DUMP", "k").split(b"\r\n", 1)[1][:-2])])
+    Writer(node, tally, TERMINAL, is_expiry_absolute=True).write(
+        [Item(b"k", 0, one("DUMP", "k").split(b"\r\n", 1)[1][:-2])]
+    )
     ((item,),) = KeyReader(node, tally, expiry=b"PEXPIRETIME").read(None, None)
     assert isinstance(item, Item)
     assert (list(tally.failures()), restored(item.payload).elements) == ([], shown(two))

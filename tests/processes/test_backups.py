@@ -12,6 +12,7 @@ import pytest
 import redis
 
 from respkv.cli import restoring
+from respkv.cli.copy_commands import TERMINAL
 from respkv.client.connection import Address
 from respkv.client.redis_node import COUNT_MAX, Command, RedisNode
 from respkv.copying import large_keys, redis_source
@@ -179,7 +180,7 @@ def test_a_collection_that_is_evicted_between_its_pieces_is_named_and_not_left_i
 
     tally = Tally("restored")
     target = RedisNode(Address(cluster[0].host, cluster[0].port))
-    Writer(target, tally, is_expiry_absolute=True).write(
+    Writer(target, tally, TERMINAL, is_expiry_absolute=True).write(
         [Large(b"large", KINDS.visible[kind].pieces, elements(), lambda: 0)]
     )
     assert (tally.count, cluster[0].ask("EXISTS", "large")) == (0, 0)
@@ -198,7 +199,7 @@ def write_fields(cluster, expiry_of, *, evicted_at=None):
 
     tally = Tally("restored")
     target = RedisNode(Address(cluster[0].host, cluster[0].port))
-    Writer(target, tally, is_expiry_absolute=True).write(
+    Writer(target, tally, TERMINAL, is_expiry_absolute=True).write(
         [Large(b"large", KINDS.visible[HASH].pieces, elements(), lambda: 0)]
     )
     return tally

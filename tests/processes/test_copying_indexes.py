@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import redis
 
+from respkv.cli.copy_commands import TERMINAL
 from respkv.client.connection import Address
 from respkv.client.redis_node import RedisNode
 from respkv.copying import redis_indexes
@@ -138,7 +139,7 @@ def test_an_import_copies_the_indexes_of_its_databases(source, target, capsys):
 
 def test_followed_indexes_are_created_replaced_and_dropped(source, target, monkeypatch):
     """`--follow` refuses respkv as its source, and no Redis of the tests has search. So its steps are called here."""
-    indexes, tally = Indexes(RedisNode(Address(HOST, target.port)), prefix=b""), Tally("copied")
+    indexes, tally = Indexes(RedisNode(Address(HOST, target.port)), TERMINAL, prefix=b""), Tally("copied")
 
     def copy():
         return indexes.copy(RedisNode(Address(HOST, source.port)), None, tally)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,6 +19,7 @@ from respkv.copying.follow.changes import Backlog, Listener
 from respkv.copying.follow.mirror import Mirror
 from respkv.copying.follow.source import LiveSource, Selection
 from respkv.copying.redis_databases import check_target, show_databases
+from respkv.copying.reporter import Reporter
 from respkv.errors import RefusedError
 
 BATCH_NAMES: Final = 2000
@@ -62,8 +63,8 @@ class Plan:
 class Follower:
     """The keys that wait, and the pass over all keys."""
 
-    def __init__(self, origin: RedisNode, cluster: RedisNode, plan: Plan, *, tell: Callable[[str], None]) -> None:
-        self._cluster, self._plan, self._tell = cluster, plan, tell
+    def __init__(self, origin: RedisNode, cluster: RedisNode, plan: Plan, reporter: Reporter) -> None:
+        self._cluster, self._plan, self._reporter = cluster, plan, reporter
         self._changed, self._unchecked = Backlog(), Backlog()
         """The keys to copy, and those to compare."""
         self.source = LiveSource(origin, self._changed, plan.selection)
@@ -215,7 +216,9 @@ class Follower:
     def _add_mirror(self, number: int, target: int) -> None:
         outcome = f"database {number} cannot be followed" if self.copied_count else "nothing was written"
         check_target(self._cluster, [target], advice=self._plan.advice, outcome=outcome)
-        mirror = Mirror(self.source, number, self._cluster.in_database(target), self._plan.selection)
+        mirror = Mirror(
+            self.source, number, self._cluster.in_database(target), self._plan.selection, reporter=self._reporter
+        )
         is_empty = not any(mirror.scan_cluster())
         if not is_empty and not self._plan.may_replace:
             which = "keys" if self._plan.selection.is_everything else "keys with such names"
@@ -228,7 +231,7 @@ class Follower:
     # --- the pass over all keys
 
     def compare_all(self, reason: str) -> None:
-        self._tell(f"{reason}: comparing all keys again")
+        self._reporter.say(f"{reason}: comparing all keys again")
         self._unscanned, self._scan, self.scanned_count = dict.fromkeys(self.mirrors, False), None, 0
         self.scanned_at = time.monotonic()
 
@@ -255,7 +258,7 @@ class Follower:
         self.source.look()
         if self.source.moves_count != moves_count:
             # A whole slot can move without its keys being named, to a master that had been scanned.
-            self._tell("slots of the source have moved during the pass: comparing all keys again")
+            self._reporter.say("slots of the source have moved during the pass: comparing all keys again")
             self.scanned_count = 0
             return
         for names in () if is_empty else mirror.scan_cluster():

@@ -25,6 +25,7 @@ from respkv.copying.redis_source import (
     scan_names,
 )
 from respkv.copying.redis_target import Writer
+from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
 from respkv.datatypes.dumps import restored
 from respkv.datatypes.kinds.strings import STRING_KIND
@@ -57,14 +58,16 @@ class _Failures(Tally):
 class Mirror:
     """A database of the source, and the one in the cluster that gets its keys."""
 
-    def __init__(self, source: LiveSource, database: int, target: RedisNode, selection: Selection) -> None:
+    def __init__(
+        self, source: LiveSource, database: int, target: RedisNode, selection: Selection, *, reporter: Reporter
+    ) -> None:
         self.database, self.target = database, target
         self._source, self._selection = source, selection
         self._unread, self._unwritten = _Failures(), _Failures()
         self._reader_of = lru_cache(READERS_MAX)(
             partial(KeyReader, tally=self._unread, expiry=b"PTTL", is_followed=True)
         )
-        self._writer = Writer(target, self._unwritten, is_expiry_absolute=False)
+        self._writer = Writer(target, self._unwritten, reporter, is_expiry_absolute=False)
         self.failed: dict[bytes, str] = {}
         """The keys whose last copy has failed, with the reason."""
         self.streams: set[bytes] = set()

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Final
 
-from respkv.cli.output import say
 from respkv.client.connection import refusal_of
 from respkv.client.redis_node import RedisNode
 from respkv.config.quoting import printable
@@ -18,6 +17,7 @@ from respkv.copying.redis_databases import databases_with_keys
 from respkv.copying.redis_indexes import Indexes, shown_index
 from respkv.copying.redis_libraries import Libraries
 from respkv.copying.redis_source import scan_names
+from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
 from respkv.databases import DATABASES
 
@@ -31,9 +31,11 @@ _ONLY_DEFINITION: Final = "delete it there or pass --replace-all. To keep it, co
 class Rest:
     """All that the follower's backlogs do not cover."""
 
-    def __init__(self, follower: Follower, cluster: RedisNode, plan: Plan) -> None:
+    def __init__(self, follower: Follower, cluster: RedisNode, plan: Plan, reporter: Reporter) -> None:
         self._follower, self._cluster, self._plan = follower, cluster, plan
-        self._libraries, self._indexes = Libraries(cluster), Indexes(cluster, prefix=plan.selection.prefix)
+        self._reporter = reporter
+        self._libraries = Libraries(cluster, reporter)
+        self._indexes = Indexes(cluster, reporter, prefix=plan.selection.prefix)
         self._owns_libraries = plan.is_whole_server and plan.selection.is_everything
         """Libraries belong to no database and get no prefix, so other programs may have their own."""
 
@@ -65,7 +67,7 @@ class Rest:
 
     def _may_delete(self, shown: bytes, tally: Tally) -> bool:
         if self._plan.may_replace_all:
-            say(f"deleting {printable(shown)}, which only the cluster has")
+            self._reporter.say(f"deleting {printable(shown)}, which only the cluster has")
         else:
             tally.fail_as_surplus(shown, _ONLY_DEFINITION)
         return self._plan.may_replace_all
@@ -101,7 +103,9 @@ class Rest:
                 return
             deleted_count += reply
         if deleted_count:
-            say(f"deleted {deleted_count} keys in database {number} of the cluster, which is empty in the source")
+            self._reporter.say(
+                f"deleted {deleted_count} keys in database {number} of the cluster, which is empty in the source"
+            )
 
 
 def _shown_library(name: bytes) -> bytes:

@@ -7,22 +7,18 @@ error has the reason.
 from __future__ import annotations
 
 import sys
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
 
 from respkv.config import shared_config
+from respkv.copying.share_file import build_share
 from respkv.errors import DamageError, RespkvError
-from respkv.moments.replay import Log, Place, find_place, rows_at
-from respkv.moments.shares import write_share
+from respkv.moments.replay import Place, find_place
 from respkv.server.children.child import begin_child
 from respkv.storage.log_recovery import LogRecovery
 from respkv.storage.mark import read_marks
-from respkv.storage.tables import Tables, TablesOptions
-
-_OPTIONS = TablesOptions(block_cache_bytes=4 << 20)
 
 
 def main() -> None:
@@ -33,16 +29,6 @@ def main() -> None:
         build_share(path, _without_secrets(place), log=lambda: _read_log(hold / "log"), tables=hold / "tables")
     except (RespkvError, OSError) as error:
         sys.exit(str(error))
-
-
-def build_share(path: Path, place: Place, *, log: Log, tables: Path) -> None:
-    """Write a share from the tables in some folder and the log since then. Raises StorageError or OSError."""
-    base = Tables(tables, _OPTIONS, is_read_only=True)
-    try:
-        with tempfile.TemporaryFile(dir=path.parent) as scratch, path.open("wb") as file:
-            write_share(file, place, rows_at(place, log=log, base=base, scratch=scratch))
-    finally:
-        base.close()
 
 
 def _read_log(folder: Path) -> Iterator[tuple[int, bytes]]:

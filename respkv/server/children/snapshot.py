@@ -16,7 +16,9 @@ import redis
 
 from respkv.client.connection import Address
 from respkv.client.redis_node import RedisNode
+from respkv.config.quoting import printable_lines
 from respkv.copying.backups import write_backup
+from respkv.copying.reporter import Reporter, no_progress_bar
 from respkv.copying.tally import Tally
 from respkv.datatypes.rdb import files
 from respkv.errors import RefusedError, RespkvError
@@ -41,12 +43,17 @@ def main() -> None:
     begin_child(f"respkv snapshot {path}")
     options = {"connection_class": _InternalConnection, "path": "this node", "username": None}
     tally = Tally("saved")
+    reporter = Reporter(say=print, complain=_complain, progress_bar=no_progress_bar)
     try:
         kept = _keep_foreign_file(path, node)
-        warnings = write_backup(RedisNode(Address("", 0, options=options)), path, tally, saved_by=node)
+        warnings = write_backup(RedisNode(Address("", 0, options=options)), path, tally, reporter, saved_by=node)
     except RespkvError as error:
         sys.exit(str(error))
     print(tally.summary(f"in {path}"), *[*kept, *warnings, *tally.failures()][:WARNINGS_MAX], sep="\n")
+
+
+def _complain(text: str) -> None:
+    print(printable_lines(f"respkv: {text}"), file=sys.stderr, flush=True)
 
 
 def _keep_foreign_file(path: Path, node: str) -> list[str]:
