@@ -1,12 +1,14 @@
-"""Search in a cluster: the indexes of a node follow its store, and a query asks one replica of each partition. Pure.
+"""Search in a cluster: each node indexes its own store, and a query asks one replica of each partition. Pure.
 
 An index is never logged, sent or repaired. Only its definition is shared (`config.index_definitions`).
 
-`indexing` builds the parts, and imports numpy with the first index. `catalog` creates, finds and drops definitions.
+`indexing` builds the parts, and imports numpy when the first index is defined.
+`catalog` creates, finds and drops definitions.
 `documents` reads a hash or a JSON document for an index, or for a reply.
-`local_index` is one index of this node, with the keys that it has yet to read. `indexes` has all of them, listens to
-the store's feed, and limits their memory. `building` walks through the keys that a new index lacks.
-`questions` declares the RPCs. `coverage` chooses the nodes to ask, and `server` answers.
-`queries` runs a query: it asks, merges, and checks the page with the usual quorum.
-`slices` spreads long work over turns.
+`local_index` is one index of this node, with its backlog of changed keys.
+`indexes` holds all local indexes, listens to the store's change feed, and limits their memory.
+`building` scans the existing keys for a new index.
+`questions` declares the RPCs. `coverage` chooses the replicas to ask, and `server` answers on a replica.
+`queries` coordinates a query: it asks replicas, merges their hits, and checks the page with the usual quorum.
+`slices` spreads long work over turns of the event loop.
 """

@@ -1,7 +1,7 @@
-"""Walks through a database, and notes the keys that new indexes lack. Pure.
+"""Scans a database, and queues its existing keys for new indexes. Pure.
 
-The feed has every change from the moment at which an index is made, so the walk only has to meet the keys that exist
-from its beginning to its end.
+The change feed reports every change after an index is created. So the scan only has to find the keys that exist during
+the whole scan.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from respkv.transport.steps import Pause, Step, Steps, Until
 
 NAMES_PER_TURN: Final = 20_000
 ROWS_PER_TURN: Final = 2000
-"""How many names in memory are compared with the prefixes, and how many rows are read or noted."""
+"""The limits of one turn: key names in memory to compare with the prefixes, and rows to read or queue."""
 NAMES_PER_VISIT: Final = 8
-"""What a partition costs for each index, even if it has none of its keys."""
+"""The fixed cost of a partition for each index, counted in names. It applies even if no key matches."""
 BACKLOG_MAX: Final = 5000
 
 
 class Build:
-    """One walk, for some indexes of one database."""
+    """One scan of a database, shared by several of its indexes."""
 
     def __init__(self, local: LocalNode, indexes: list[LocalIndex]) -> None:
         self._local = local
@@ -71,7 +71,10 @@ class Build:
             yield from self._note(partition, rows)
 
     def _note(self, partition: int, rows: Rows) -> Generator[Step, Any, None]:
-        """The records may be old. An index only looks at their type, and has heard of later changes."""
+        """Queue the keys that each index covers.
+
+        The records may be stale. That is safe: an index only looks at their type, and the feed reports later changes.
+        """
         for start in range(0, len(rows) or 1, ROWS_PER_TURN):
             some = rows[start : start + ROWS_PER_TURN]
             for index in self._wanted():
@@ -85,7 +88,11 @@ class Build:
                 yield from self._wait_for(index)
 
     def _wait_for(self, index: LocalIndex) -> Generator[Step, Any, None]:
-        """Clients may write faster than it reads, so this waits for what is noted now, and not for a short backlog."""
+        """Pause the scan while the index has a long backlog.
+
+        The wait is for keys that are queued now. Clients may write faster than the index reads, so the backlog itself
+        may never get short.
+        """
         if index.backlog > BACKLOG_MAX:
             noted_total = index.noted_total - BACKLOG_MAX // 2
             yield Until(partial(index.has_read, noted_total), math.inf)

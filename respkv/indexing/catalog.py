@@ -20,7 +20,7 @@ Place = tuple[int, bytes]
 
 
 class NoIndexError(ClientError):
-    """Libraries recognise it by different words, so it has all of them."""
+    """The index does not exist. Client libraries look for different phrases, so the message has all of them."""
 
     def __init__(self, name: bytes) -> None:
         super().__init__(f"Unknown index name: no such index, '{as_text(name)}' not found")
@@ -35,7 +35,7 @@ class Catalog:
         self._parsed: dict[Place, Definition] = {}
 
     def follow_config(self) -> bool:
-        """Return whether a definition has changed."""
+        """Read the definitions from the shared config. Returns whether any has changed."""
         before, entries = self.defined, self._local.cluster.config.indexes.defined()
         self.defined = {(entry.database, entry.name): entry.words for entry in entries}
         self._parsed = {place: each for place, each in self._parsed.items() if each.words == self.defined.get(place)}
@@ -64,7 +64,7 @@ class Catalog:
             raise NoQuorumError("this node belongs to no cluster yet (RESPKV STATUS says why); nothing was done")
 
     def find(self, place: Place) -> Definition:
-        """Raises ClientError."""
+        """Return the definition of an index. Raises ClientError if there is none."""
         self.check_cluster()
         words = self.defined.get(place)
         if words is None:
@@ -81,7 +81,7 @@ class Catalog:
         return shared_config.with_indexes(config, indexes)
 
     def _do_all_agree(self) -> bool:
-        """Return whether all members and all live nodes have published that they have the config of this node."""
+        """Return whether all members and all live nodes have published the same config hash as this node."""
         cluster, value = self._local.cluster, self._local.membership.application_value
         own = value(cluster.me, published.CONFIG_HASH)
         return all(value(node, published.CONFIG_HASH) == own for node in cluster.members | self._local.live.usable())

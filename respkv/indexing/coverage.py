@@ -1,14 +1,16 @@
 """Asks one replica of each partition of a database. Pure.
 
-Rule 1: Each partition is in exactly one of the answers that count. A round asks only for those that are in none yet.
+Rule 1: Each partition is covered by exactly one accepted answer. A round asks only for the partitions still missing.
 Rule 2: The leader is asked first, because it has run every acknowledged write of a hash or a document. Another replica
-is asked while the leader lacks hinted writes, or if it refuses. A fallback and a replica that still copies never are.
+is asked while the leader lacks hinted writes, or if the leader refuses. Fallbacks and replicas that are still copying
+data are never asked.
 Rule 3: If a partition gets no answer in time, the query fails. A reply is never partial.
-Rule 4: A linearizable database has no hints, so nothing tells which writes another replica has missed. Its leader is
-passed over only if it gives no answer, lacks the index, or has returned while another replica is known to lack nothing.
-Rule 5: If all replicas lack hinted writes, the query waits a little for the hints, and then takes what they have. Later
-queries do not wait again while that lasts.
-Rule 6: A node of release 0.6.0 refuses a query that it may answer wrongly, because that has the option `UPGRADED_ONLY`.
+Rule 4: A linearizable database has no hints, so nothing shows which writes another replica has missed. Its leader is
+skipped only if it does not answer, lacks the index, or has come back after an absence while another replica is known to
+be up to date.
+Rule 5: If all replicas lack hinted writes, the query waits briefly for the hints, and then accepts stale answers. Later
+queries do not wait again while the replicas stay behind.
+Rule 6: A query that release 0.6.0 may answer wrongly carries the option `UPGRADED_ONLY`, which a 0.6.0 node refuses.
 Another replica is then asked, except in a linearizable database (rule 4).
 """
 
@@ -42,11 +44,11 @@ from respkv.transport.steps import Pause, Step
 
 Answer = TypeVar("Answer")
 Shares = dict[NodeId, bytes]
-"""The partitions for which each node is asked, packed."""
+"""For each node, the partitions to ask it for, packed by `pack_partitions`."""
 PATIENCE_TIMEOUTS: Final = 4
-"""How long further rounds begin, in units of `request-timeout`."""
+"""How long a query keeps retrying, in units of `request-timeout`."""
 HINTS_TIMEOUTS: Final = 0.5
-"""How long a query waits under rule 5, in the same unit."""
+"""How long a query waits for hints (rule 5), in units of `request-timeout`."""
 PLANS_MAX: Final = 64
 
 
@@ -60,7 +62,9 @@ class OutdatedError(RefusalError):
 def choose(
     table: RouteTable, partitions: Collection[int], *, behind: Collection[NodeId], refused: Sequence[NodeId]
 ) -> Shares:
-    """Return whom to ask. The nodes that have `refused` come last, and of them the one that was asked longest ago.
+    """Choose a replica for each partition.
+
+    The nodes in `refused` are the last choice. Among them, the one that refused earliest is preferred.
 
     Raises NoQuorumError if a partition has no live replica.
     """
@@ -82,16 +86,17 @@ def choose(
 
 
 class Coverage:
-    """Asks for this node's clients."""
+    """Sends the queries of this node's clients to replicas, and retries until all partitions are covered."""
 
     def __init__(self, local: LocalNode, catalog: Catalog) -> None:
         self._local = local
         self._catalog = catalog
         self._table: RouteTable | None = None
         self._plans: dict[tuple[range, frozenset[NodeId]], Shares] = {}
-        """The first rounds under that table."""
+        """A cache of the choices for the first round, valid for `_table`."""
         self._stale_at = {False: -math.inf, True: -math.inf}
-        """When a query has last given up waiting for hints, and one of a linearizable database for a comparison."""
+        """When a query last accepted stale answers: after waiting for hints (key False), or, in a
+        linearizable database, after waiting for an anti-entropy comparison (key True)."""
 
     def ask(
         self,
@@ -154,7 +159,11 @@ class Coverage:
         return frozenset() if is_decided else self._local.live.behind()
 
     def _next_round(self, missing: set[int], refused: dict[NodeId, ClientError], *, is_decided: bool) -> Shares:
-        """A node refuses with NOQUORUM while it has another ring or definition, which lasts only for a moment."""
+        """Choose the replicas for the missing partitions.
+
+        In a linearizable database, a node that refused with NOQUORUM keeps its priority. That error means that it has a
+        different ring or definition, which lasts only for a moment.
+        """
         last = [node for node, error in refused.items() if not (is_decided and error.code == NoQuorumError.code)]
         table, behind = self._local.table, self._behind(is_decided=is_decided)
         outdated = [node for node, error in refused.items() if isinstance(error, OutdatedError)]
@@ -189,5 +198,5 @@ def _why(node: NodeId, answer: bytes | None) -> ClientError:
 
 
 def _is_final(error: ClientError) -> bool:
-    """Return whether waiting does not help: the query is wrong or too large, or the index does not fit."""
+    """Return whether a retry is useless: the query is wrong or too large, or the index does not fit in memory."""
     return error.code not in {LOADING, NoQuorumError.code, QuorumTimeoutError.code}

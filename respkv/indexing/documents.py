@@ -1,4 +1,4 @@
-"""Reads hashes and JSON documents: from the store for an index, and on their leader for a reply. Pure."""
+"""Reads hashes and JSON documents: from the local store for an index, and on the key's leader for a reply. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from respkv.versions.records import FOREVER, HASH, has_timer, identity, is_colle
 Source = Any
 """A hash as a dictionary of bytes, or a JSON value."""
 UNKNOWN: Final = b""
-"""In place of an identity. That of a hash whose fields expire does not tell which of them are visible."""
+"""Replaces the identity of a hash with expiring fields, whose real identity does not show which fields are visible."""
 _ALL: Final = b"*"
 
 
@@ -29,9 +29,9 @@ class Held:
     def __init__(self, source: Source, *, size: int, changes_at_ms: int = FOREVER) -> None:
         self.source = source
         self.size = size
-        """About how many bytes it has."""
+        """The approximate size in bytes."""
         self.changes_at_ms = changes_at_ms
-        """When the first of the fields expires that were read."""
+        """The earliest expiry among the fields that were read."""
 
 
 def kind_for(*, is_json: bool) -> int:
@@ -39,12 +39,12 @@ def kind_for(*, is_json: bool) -> int:
 
 
 def identity_of(record: bytes) -> bytes:
-    """Return what two copies of a document have in common only if they show the same."""
+    """Return bytes that are equal for two copies of a document only if their contents are equal, or UNKNOWN."""
     return UNKNOWN if has_timer(record) else identity(record)
 
 
 def _collection(store: Store, partition: int, key: bytes) -> Collection:
-    """A packed one stays packed, because an index reads each key once."""
+    """Return the collection of a key. A packed record stays packed in the store: an index reads it only once."""
     record = store.held(partition, key)
     return open_record(record, is_divisible=False) if store.is_packed(partition, record) else store.open(partition, key)
 
@@ -59,7 +59,7 @@ def read_json(store: Store, partition: int, key: bytes, *, now_ms: int) -> Held 
 
 
 def read_hash(store: Store, partition: int, key: bytes, *, names: Sequence[bytes], now_ms: int) -> Held | None:
-    """Return the hash of a key that is in memory and visible. If there are `names`, it may lack other fields."""
+    """Return the hash of a key that is in memory and visible. If `names` are given, other fields may be left out."""
     record = store.held(partition, key)
     words = names_and_values(record) if store.is_packed(partition, record) else None
     if words is not None:
@@ -78,10 +78,10 @@ def read_hash(store: Store, partition: int, key: bytes, *, names: Sequence[bytes
 
 
 def asking_for(wanted: Sequence[bytes] | None, indexed: Sequence[bytes], *, is_json: bool) -> list[bytes]:
-    """Return the words of the command that follow the key and the identity that the asker expects.
+    """Return the arguments of DOCUMENT that follow the key and the expected identity.
 
-    The answer has the `wanted` fields, or all for None. If the identity is another, it also has the `indexed` ones.
-    A JSON document comes whole, or not at all.
+    The answer has the `wanted` fields, or all fields if `wanted` is None. If the identity is not the expected one, the
+    answer also has the `indexed` fields. A JSON document is sent whole, or not at all.
     """
     if wanted is None or (is_json and wanted):
         return [b"%d" % is_json, _ALL]
@@ -89,7 +89,7 @@ def asking_for(wanted: Sequence[bytes] | None, indexed: Sequence[bytes], *, is_j
 
 
 def answer_to(words: list[bytes], store: Store, *, now_ms: int) -> list[bytes]:
-    """Return the identity and the contents, or nothing if the key holds no such document."""
+    """Run DOCUMENT. Returns the identity and the contents, or an empty list if the key holds no such document."""
     if len(words) < 5 or not (words[4] == _ALL or (words[4].isdigit() and len(words[4]) < 10)):
         raise ClientError("malformed request for a document")
     _, key, expected, is_json, wanted_count, *names = words
@@ -114,7 +114,7 @@ def answer_to(words: list[bytes], store: Store, *, now_ms: int) -> list[bytes]:
 
 
 def source_in(answer: list[bytes], *, is_json: bool) -> Source:
-    """Return the document in an answer. One of JSON stays a text, and is None if the answer lacks it."""
+    """Return the document in an answer to DOCUMENT. JSON stays encoded, and is None if the answer lacks it."""
     if is_json:
         return answer[1] if len(answer) > 1 else None
     return dict(zip(answer[1::2], answer[2::2], strict=False))

@@ -1,9 +1,9 @@
-"""The indexes of this node: they follow their definitions and the store's feed, within `maxmemory`. Pure.
+"""Keeps this node's indexes in step with their definitions and the change feed, within `maxmemory`. Pure.
 
-Rule 1: An index has all documents that the node holds, so that it can answer at once when it takes over a partition.
-Rule 2: Indexes cannot leave memory. Once they fill `maxmemory`, leaders refuse to add to their keys (see
-`OpenCollections.pins`). Existing keys and the writes of other leaders cannot be refused, so far beyond the limit the
-node gives up its largest index, and other replicas have to answer.
+Rule 1: An index has all documents that the node holds, so the node can answer at once when it takes over a partition.
+Rule 2: Indexes cannot be evicted from memory. Once they fill `maxmemory`, leaders refuse writes that add to indexed
+keys (see `OpenCollections.pins`). Existing keys and writes replicated from other leaders cannot be refused. So when its
+indexes are far beyond the limit, the node discards the largest one, and other replicas have to answer.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ KEPT_S: Final = 60.0
 KEPT_MAX: Final = 8
 """A dropped index is kept for a while, because some libraries drop and create theirs whenever a program starts."""
 EXCESS_BYTES_MIN: Final = 16 << 20
-"""Indexes may take twice `maxmemory`, and at least so much more, before one is given up."""
+"""An index is discarded when all indexes exceed `maxmemory` by more than both `maxmemory` and this many bytes."""
 RETRY_S: Final = 60.0
-"""An index that was given up is built again when `maxmemory` changes, or for a query after this time."""
+"""A discarded index is rebuilt when `maxmemory` changes, or when a query needs it after this time."""
 DEAD_PARTS: Final = 8
-"""Dead rows may take one in this many bytes of `maxmemory`."""
+"""Compaction becomes eager when dead rows take more than `maxmemory` divided by this."""
 SLICES_PER_TURN_MAX: Final = 4
 BACKLOG_PER_SLICE: Final = 5000
-"""A turn gives indexes more time while writes are ahead of them."""
+"""Each turn runs one more slice of indexing for each this many keys of backlog, up to SLICES_PER_TURN_MAX."""
 
 
 class Indexes:
-    """It is a listener of the store while there is an index, and a machine of the node."""
+    """All indexes of this node. The node calls `tick`, and the store reports changes while any index exists."""
 
     def __init__(self, local: LocalNode) -> None:
         self._local = local
@@ -50,11 +50,11 @@ class Indexes:
         self._failures: dict[Place, tuple[ClientError, float]] = {}
         """Why this node lacks a defined index, and when it may try again."""
         self._listened: list[LocalIndex] = []
-        """The current and the kept ones."""
+        """The indexes that get changes from the feed: those in `_current` and in `_kept`."""
         self._by_database: dict[int, tuple[tuple[bytes, ...], list[LocalIndex]]] = {}
-        """Those, behind all their prefixes."""
+        """For each database, the key prefixes of all its indexes in `_listened`, and those indexes."""
         self._freeing: deque[Iterator[None]] = deque()
-        """The rest of the work of freeing closed indexes."""
+        """Generators that free the memory of closed indexes, one slice at a time."""
         self._next = 0
         self._is_building = False
         self._maxmemory = local.cluster.settings.maxmemory
@@ -137,7 +137,7 @@ class Indexes:
         self._count_memory()
 
     def _begin_build(self) -> None:
-        """One walk runs at a time, for all indexes of a database that need it."""
+        """Start a scan for all unbuilt indexes of one database, unless a scan is already running."""
         unbuilt = [index for index in self._listened if not index.is_built]
         if unbuilt and not self._is_building:
             self._is_building = True
@@ -174,7 +174,10 @@ class Indexes:
                         index.follow(partition, key, record)
 
     def on_flush(self, flush_stamps: dict[range, bytes]) -> None:
-        """Begin again. A flush removes the definitions, too, except for those that were made after it."""
+        """Discard the indexes of the flushed databases, and rebuild those that are still defined.
+
+        A flush also removes definitions, except for those that were created after it.
+        """
         flushed = {self._store.layout.database(partitions.start) for partitions in flush_stamps}
         self._current = {place: index for place, index in self._current.items() if index.database not in flushed}
         self._kept = {index: until for index, until in self._kept.items() if index.database not in flushed}
@@ -211,7 +214,7 @@ class Indexes:
         return self._store.elements.is_full or dead_bytes > self._maxmemory // DEAD_PARTS
 
     def _are_kept_in_the_way(self) -> bool:
-        """Return whether dropped indexes are kept while the node refuses writes, or is about to."""
+        """Return whether dropped indexes still hold memory while the node refuses writes, or is about to."""
         elements = self._store.elements
         return bool(self._kept) and (elements.is_full or 0 < self._maxmemory < elements.index_bytes)
 

@@ -1,7 +1,7 @@
 """Builds the parts of this package, and connects them with the rest of a node. Pure.
 
-Rule: A node without an index imports neither numpy nor the stemmer. So only `_build` imports the modules that need
-them, and a thread does that first, because it takes longer than a turn may.
+Rule: A node without an index imports neither numpy nor the stemmer. So only `_build` uses the modules that need them. A
+thread imports those modules first, because the import would block the event loop for too long.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ IMPORT_S: Final = 10.0
 
 
 class Parts(NamedTuple):
-    """What a node has from its first index on."""
+    """The objects that a node builds when its first index is defined."""
 
     indexes: Indexes
     server: IndexServer
@@ -39,7 +39,7 @@ class Parts(NamedTuple):
 
 
 class Indexing:
-    """What a node has for search. It is a machine of the node."""
+    """The node's entry point to search. The node calls `tick` when `next_due` has come."""
 
     def __init__(
         self,
@@ -77,7 +77,8 @@ class Indexing:
             for name in ("server", "queries"):
                 importlib.import_module(f"respkv.indexing.{name}")
         except Exception as error:
-            # numpy raises RuntimeError on too old a processor. That must not stop each node, and again at each start.
+            # numpy raises RuntimeError if the processor is too old. Uncaught, that would crash every such node, and
+            # again after each restart.
             self._import_problem = f"node {self._local.me[:8]} cannot search: {error}. Check its numpy and PyStemmer"
 
     def _build(self) -> None:
@@ -109,7 +110,7 @@ class Indexing:
             self.parts.server.follow_routes()
 
     def wait_for_queries(self) -> Generator[Step, Any, Queries]:
-        """Return what runs queries. Call it only while an index is defined. Raises ClientError."""
+        """Wait for the import, and return the `Queries`. Call only while an index is defined. Raises ClientError."""
         if self.parts is None:
             yield Until(lambda: self.parts is not None or bool(self._import_problem), self._local.turn.now + IMPORT_S)
         return self._built().queries

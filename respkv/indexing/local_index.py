@@ -1,7 +1,7 @@
-"""One index of this node, and the keys whose changes it has yet to read. Pure.
+"""One index of this node, with its backlog of changed keys. Pure.
 
-Rule 1: A write only notes its key. The key is read later as it is then, so no write waits for an index.
-Rule 2: Keys are read in the order in which they were noted. A query waits for those that were noted before it came.
+Rule 1: A write only queues ("notes") its key. The index reads the current value later, so no write waits for an index.
+Rule 2: Keys are read in the order in which they were noted. A query waits for the keys noted before it arrived.
 """
 
 from __future__ import annotations
@@ -30,18 +30,18 @@ KEY_US: Final = 40
 FIELD_US: Final = 10
 BYTES_PER_US: Final = 50
 TEXT_BYTES_PER_US: Final = 4
-"""Estimates of the time that a document takes. Pure code has no clock."""
+"""Estimates of the time to index a document. Pure code has no clock to measure it."""
 LOADED_MAX: Final = 100
 """How many keys are loaded from the tables at once."""
 TIMERS_PER_SLICE: Final = 2000
 NOTE_BYTES: Final = 120
-"""About the memory of a noted key or a timer."""
+"""The approximate memory of a noted key or a timer."""
 WARNING_INTERVAL_S: Final = 3600.0
-"""Between two warnings about documents that one index leaves out."""
+"""The least time between two warnings about documents that one index leaves out."""
 
 
 class LocalIndex:
-    """Follows the keys of one definition."""
+    """Keeps one index up to date with the keys that its definition covers."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class LocalIndex:
         turn: Turn,
         on_bug: Callable[[Exception], object],
     ) -> None:
-        """Raises ClientError if the words are no definition."""
+        """Raises ClientError if the words are not a valid definition."""
         self.database = database
         self.definition = definition = parse_definition(name, list(words))
         self.digest = digest_of(words)
@@ -67,17 +67,17 @@ class LocalIndex:
         self._bytes_per_us = TEXT_BYTES_PER_US if has_text else BYTES_PER_US
         self._noted: deque[bytes] = deque()
         self._partitions: dict[bytes, int] = {}
-        """Those of the noted keys."""
+        """The partition of each noted key."""
         self.noted_total = 0
         self._timers: list[tuple[int, bytes]] = []
-        """A heap: when an indexed field of a hash expires. The feed does not tell."""
+        """A heap of the times at which indexed hash fields expire. The change feed does not report these expiries."""
         self._timer_of: dict[bytes, int] = {}
         self._is_loading = False
         self._warned_at = -math.inf
         self.has_changed = False
-        """Since the last slice of work, which looks for rows to compact."""
+        """Whether the next slice of work has to look for rows to compact."""
         self.built_share = 0.0
-        """How much of the database has been walked through."""
+        """The fraction of the database that the initial scan has covered."""
         self.is_built = False
         self.is_closed = False
 
@@ -87,11 +87,15 @@ class LocalIndex:
 
     @property
     def memory_bytes(self) -> int:
-        """What counts for `maxmemory`. A compaction frees memory, so it must not evict keys or refuse writes."""
+        """The bytes that count towards `maxmemory`.
+
+        The temporary copies of a compaction are left out. Compaction frees memory, so it must not cause evictions or
+        refused writes.
+        """
         return self.rows.lasting_bytes + NOTE_BYTES * (len(self._noted) + len(self._timers))
 
     def follow(self, partition: int, key: bytes, record: bytes) -> None:
-        """Note a key that has one of the prefixes, unless it neither is nor was a document."""
+        """Note a changed key that has one of the prefixes, if it holds a document or is in the index."""
         if is_collection_of(record, self._kind) or key in self.rows:
             self._note(partition, key)
 
@@ -102,14 +106,14 @@ class LocalIndex:
             self.noted_total += 1
 
     def has_read(self, noted_total: int) -> bool:
-        """Return whether it has read that many noted keys, or never will."""
+        """Return whether the index has read the first `noted_total` noted keys, or is closed."""
         return self.noted_total - len(self._noted) >= noted_total or self.is_closed
 
     def lead(self, partitions: frozenset[int]) -> None:
         self.rows.lead(partitions)
 
     def close(self) -> Iterator[None]:
-        """Stop for good. Returns the slices that free the memory."""
+        """Close the index permanently. Returns a generator that frees its memory in slices."""
         self.is_closed = True
         return self.rows.clear()
 
@@ -123,7 +127,7 @@ class LocalIndex:
         self.rows.tidy(eagerly=is_short_of_memory)
 
     def read_noted(self, load_queue: LoadQueue) -> None:
-        """Read the first keys, or have them loaded. Those that are loaded are read before they can leave again."""
+        """Index the oldest noted keys, loading them from disk if needed. They are read before they can be evicted."""
         if self._noted and not self._is_loading:
             self._is_loading = True
             keys = () if self._store.resident else list(islice(self._noted, LOADED_MAX))
@@ -136,7 +140,7 @@ class LocalIndex:
             try:
                 size = self._read(self._partitions.pop(key), key)
             except Exception as error:
-                # Otherwise one document would stop all its replicas, and again after each start.
+                # Otherwise one document would crash all its replicas, and again after each restart.
                 self._on_bug(error)
                 size = 0
             left_us -= KEY_US + FIELD_US * len(self._names) + size // self._bytes_per_us
@@ -189,7 +193,7 @@ class LocalIndex:
         return bool(self._timers) and self._timers[0][0] <= now_ms
 
     def note_expired_fields(self, now_ms: int) -> Generator[None, None, None]:
-        """Note the hashes that have lost an indexed field by some time, in slices."""
+        """Note the hashes in which an indexed field has expired by `now_ms`, in slices."""
         count = 0
         while self.has_expired_fields(now_ms):
             at_ms, key = heapq.heappop(self._timers)

@@ -1,8 +1,9 @@
-"""Runs the queries of this node's clients: it asks, merges, and checks the page with the usual quorum. Pure.
+"""Coordinates queries: asks replicas, merges their hits, and checks the page with the usual quorum. Pure.
 
-Rule 1: A hit is in a reply only if its leader has confirmed its identity, or if the newer document still matches.
-Rule 2: Each node is asked for a few spare hits. If more of its hits have changed, one that it has left out may belong
-into the page, so all are asked again for more.
+Rule 1: A hit is returned only if the key's leader confirms the indexed identity, or if the newer document still
+matches.
+Rule 2: Each node is asked for a few spare hits. If more of a node's hits have changed than it sent spares, a hit that
+it left out may belong in the page. Then the query is repeated on all nodes with more spares.
 """
 
 from __future__ import annotations
@@ -34,16 +35,20 @@ SPARES: tuple[int, ...] = (2, 64, SPARE_MAX, SPARE_MAX)
 CHECKED_AT_ONCE: Final = 200
 CHECKED_FIRST = 16
 CHECKED_BYTES: Final = 2 << 20
-"""Documents are read in rounds of about this size, as far as those before them tell."""
+"""Documents are read in batches of about this size, estimated from the previous batch."""
 CHECKED_PER_SLICE: Final = 64
-"""Slices also pay for reading the documents: a node that leads them reads a round at once, and waits for nothing."""
+"""How many answers one slice processes.
+
+The number also allows for the time to read the documents: a node that leads the keys reads a whole batch at once,
+without yielding.
+"""
 HITS_PER_SLICE: Final = 5000
 Page = list[tuple[Hit, bytes, Any]]
 """Each hit, with its key as clients know it, and its document."""
 
 
 class Queries:
-    """The side of the node that a client asks."""
+    """The coordinator's side of a query. `IndexServer` is the replica's side."""
 
     def __init__(self, local: LocalNode, catalog: Catalog, slices: Slices) -> None:
         self._coverage = Coverage(local, catalog)
@@ -71,7 +76,7 @@ class Queries:
         return replies.info_reply(target.definition, statistics, progress, is_resp3=resp == 3)
 
     def some_keys(self, target: Target, count: int) -> Generator[Step, Any, tuple[int, list[bytes]]]:
-        """Return how many documents an index has, and the stored names of some."""
+        """Return the number of documents in an index, and the stored names of up to `count` of them."""
         words = [b"*", b"NOCONTENT", b"LIMIT", b"0", b"%d" % count]
         total, page = yield from self._page(FIND, target, parse_search(target.definition, words), words)
         return total, [hit.key for hit, _, _ in page]
@@ -91,7 +96,7 @@ class Queries:
 
 
 class _Checks:
-    """What the leaders have said about the hits of one query."""
+    """Checks the hits of one query with the leaders of their keys, and keeps the results."""
 
     def __init__(self, target: Target, search: Search, slices: Slices) -> None:
         self._search = search
@@ -99,13 +104,13 @@ class _Checks:
         self._budget = target.budget
         self._tail = _tail_for(search)
         self.sources: dict[bytes, Any] = {}
-        """The documents of all hits that were checked. None if the reply needs none."""
+        """The document of each checked hit, by key. A value is None if the reply needs no document."""
         self._hits: dict[bytes, Hit | None] = {}
-        """Those hits as they are now. None if they no longer match."""
+        """The current form of each checked hit, by key. A value is None if the document no longer matches."""
         self._count = CHECKED_FIRST
 
     def settle(self, founds: list[Found]) -> Generator[Step, Any, tuple[int, list[Hit]]]:
-        """Check hits until all of the page are checked. Each further round looks further beyond the page."""
+        """Merge and check hits until every hit in the page is checked. Each round checks further beyond the page."""
         offset, reach, ahead = self._search.offset, self._search.reach, 0
         while True:
             merged = yield from self._slices.run(self._merge(founds, reach + ahead))
@@ -118,14 +123,14 @@ class _Checks:
             ahead = 2 * ahead + 1
 
     def has_run_short(self, found: Found, spare: int) -> bool:
-        """Rule 2."""
+        """Return whether more of a node's hits have changed than it sent spares (rule 2)."""
         search, hits = self._search, self._hits
         if len(found.hits) < min(search.reach, search.nearest or search.reach) + spare:
             return False
         return sum([1 for hit in found.hits if hits.get(hit.key, hit) != hit]) > spare
 
     def _merge(self, founds: list[Found], count: int) -> Sliced[Found]:
-        """One answer at a time, because a large cluster can send many times as many hits as the page has."""
+        """Merge one answer at a time, because a large cluster can send many times more hits than the page needs."""
         search, known, merged, work = self._search, self._hits, Found(0, []), 0
         for found in founds:
             hits = [now for hit in found.hits if (now := known.get(hit.key, hit))] if known else found.hits
@@ -139,7 +144,7 @@ class _Checks:
         return merged
 
     def _check(self, hits: list[Hit]) -> Generator[Step, Any, bool]:
-        """Rule 1. Returns whether all are as their indexes said."""
+        """Check hits with their leaders (rule 1). Returns whether all of them are unchanged."""
         start = 0
         while some := hits[start : start + self._count]:
             start += len(some)
@@ -168,7 +173,7 @@ class _Checks:
 
 
 def _tail_for(search: Search) -> list[bytes]:
-    """Return the words of DOCUMENT that say what the reply needs, and what a second look at the query needs."""
+    """Return the arguments of DOCUMENT that name the fields for the reply, and those for rechecking a hit."""
     wanted: list[bytes] | None = None
     if not search.needs_documents:
         wanted = []

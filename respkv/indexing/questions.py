@@ -1,4 +1,4 @@
-"""What a node asks of the indexes of another one, and how that one refuses. Pure."""
+"""The RPCs with which a coordinator queries the indexes of a replica, and their error codes. Pure."""
 
 from __future__ import annotations
 
@@ -17,59 +17,62 @@ from respkv.transport.rpc_methods import RpcMethod, packed
 QUERY_TIMEOUTS: Final = 3
 """How long a node may work on a question, in units of `request-timeout`."""
 LOADING: Final = "LOADING"
-"""The error of a node that builds the index."""
+"""The error of a replica that is still building the index, or working off its backlog."""
 BEHIND: Final = "BEHIND"
-"""That of a node whose answer would be second best. No client gets it: in the end it is asked with `takes_stale`."""
+"""The error of a replica that may lack recent writes.
+
+Clients never see it: if no other replica answers, the coordinator asks again with `takes_stale`.
+"""
 
 
 class Question(msgspec.Struct, array_like=True):
-    """A request for some partitions."""
+    """A request to search some partitions of an index."""
 
     database: int
     name: bytes
     digest: int
-    """Of the definition. A node with another one refuses."""
+    """The digest of the definition. A replica with a different definition refuses."""
     epoch: int
-    """Of the ring. A node with another one refuses."""
+    """The epoch of the ring. A replica with a different ring refuses."""
     partitions: bytes
-    """A bit for each, from the lowest bit of the first byte on."""
+    """One bit for each partition, starting with the lowest bit of the first byte."""
     takes_stale: bool
-    """Whether the node is to answer even if it may lack writes, because no other replica does."""
+    """Whether the replica must answer even if it may lack writes, because no other replica answers."""
     words: list[bytes]
-    """Those of the command, behind the name of the index."""
+    """The arguments of the command that follow the name of the index."""
     count: Annotated[int, msgspec.Meta(ge=0)]
     """How many hits are wanted."""
     spare: Annotated[int, msgspec.Meta(ge=0, le=SPARE_MAX)]
-    """How many of them are spare. A KNN clause takes as many more."""
+    """How many of the `count` hits are spares. The K of a KNN clause is raised by this number."""
 
 
 class Target(NamedTuple):
-    """The index of a command."""
+    """The index that a command names, and the partitions to search."""
 
     database: int
     definition: Definition
     digest: int
     partitions: range
     budget: Budget
-    """For the documents that the command reads."""
+    """Limits the bytes of the documents that the command reads."""
 
     def question(self, words: list[bytes], *, count: int = 0, spare: int = 0) -> Question:
-        """`Coverage` fills in the rest for each node."""
+        """Return a question without epoch and partitions. `Coverage` fills those in for each replica."""
         name, digest = self.definition.name, self.digest
         return Question(self.database, name, digest, 0, b"", takes_stale=False, words=words, count=count, spare=spare)
 
 
 class Status(msgspec.Struct, array_like=True):
-    """What a node knows of an index. It also answers while it builds."""
+    """A replica's statistics of an index. A replica can report them while it is still building the index."""
 
     statistics: Statistics
     built_share: float
 
 
 FIND: Final = RpcMethod("index-find", argument=packed(Question), answer=packed(Found))
-"""The hits of FT.SEARCH."""
+"""Returns the hits of FT.SEARCH."""
 GATHER: Final = RpcMethod("index-gather", argument=packed(Question), answer=packed(Found))
-"""Those of an FT.AGGREGATE that needs the documents."""
+"""Returns the hits of an FT.AGGREGATE that needs the documents."""
 REDUCE: Final = RpcMethod("index-reduce", argument=packed(Question), answer=packed(Partial))
 STATUS: Final = RpcMethod("index-status", argument=packed(Question), answer=packed(Status))
 

@@ -1,12 +1,14 @@
 """Answers questions from the indexes of this node. Pure.
 
-Rule 1: A node answers only for partitions of which it is a complete replica, in the ring of the asker, both when it
-begins and when it is done.
-Rule 2: Before it answers, the index has read every change that the store had when the question came.
-Rule 3: A node that has not led all these partitions for a while may lack writes that are acknowledged, but still on
-their way. So it first asks the other nodes for their hints. Each answer comes behind all that its node has sent before.
-A node that has just started serves once it has a quorum, so its hints may also be on a member that it has yet to meet.
-Rule 4: A linearizable database has no hints. Its replica has all decided writes once it was compared with a majority.
+Rule 1: A node answers only for partitions of which it is a complete replica in the coordinator's ring. It checks this
+before and after the search.
+Rule 2: Before the node answers, the index has read every change that the store had when the question arrived.
+Rule 3: A node that has not led all these partitions for a while may lack writes that are acknowledged, but still in
+flight. So it first asks its peers whether they hold hints for it. Each peer's answer arrives after all writes that the
+peer sent earlier. A node that has just started serves as soon as it has a quorum, so hints for it may also be on a
+member that it has not reached yet.
+Rule 4: A linearizable database has no hints. A replica has all decided writes once anti-entropy has compared it with a
+majority.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ Share = tuple[frozenset[int], bool]
 
 
 class IndexServer:
-    """The side of a replica."""
+    """The replica's side of a query. `Queries` is the coordinator's side."""
 
     def __init__(
         self,
@@ -63,7 +65,7 @@ class IndexServer:
         has_unsent_changes: Callable[[], bool],
         started_at: float,
     ) -> None:
-        """`has_unsent_changes` tells whether commands of this turn have changed more than the store shows."""
+        """`has_unsent_changes` returns whether commands of this turn have made changes that the store lacks yet."""
         self._local = local
         self._turn = local.turn
         self._indexes = indexes
@@ -71,7 +73,7 @@ class IndexServer:
         self._has_unsent_changes = has_unsent_changes
         self._table: RouteTable | None = None
         self._shares: dict[bytes, Share] = {}
-        """Those that this node may answer for under that table."""
+        """A cache of the shares that `_check_share` has accepted, valid for `_table`."""
         self._changed_at = -math.inf
         self._started_at = started_at
         self._met: set[NodeId] = {local.me}
@@ -82,14 +84,17 @@ class IndexServer:
         self._met |= self._local.live.near() & self._local.membership.prompt()
 
     def _has_yet_to_meet(self, peers: list[NodeId]) -> bool:
-        """Return whether a member of this region may only be late to connect after the start of this node."""
+        """Return whether this node has just started, and has not yet reached every active member of its region."""
         local = self._local
         if self._turn.now > self._started_at + STEADY_TIMEOUTS * local.coordinator.request_timeout_s:
             return False
         return not local.table.ring.active <= self._met.union(peers)
 
     def _may_lack_decided_writes(self, partition: int) -> bool:
-        """Rule 4. Without anti-entropy, waiting would not help."""
+        """Return whether this replica has yet to be compared with a majority (rule 4).
+
+        Always False if anti-entropy is off, because waiting would not help.
+        """
         local = self._local
         replicas = local.table.primaries(partition)
         told = local.membership.application_value(local.me, published.UNCOMPARED)
@@ -150,7 +155,7 @@ class IndexServer:
         return index
 
     def _wait_for_build(self, index: LocalIndex, *, is_status: bool, takes_stale: bool) -> Generator[Step, Any, None]:
-        """Give a small index one turn. For a large one, the asker turns to another replica."""
+        """Wait one turn, in which a small index gets built. Otherwise refuse, so that another replica is asked."""
         yield Pause(self._turn.now)
         if not (index.is_built or (is_status and takes_stale)):
             name, percent = as_text(index.definition.name), int(100 * index.built_share)
@@ -158,7 +163,10 @@ class IndexServer:
             raise self._refusal(text, BEHIND if is_status else LOADING)
 
     def _wait_for_peers(self, *, takes_stale: bool) -> Generator[Step, Any, None]:
-        """Rule 3. A node that does not answer is a fault, under which documents may be missing."""
+        """Wait for writes in flight, and refuse if a peer holds hints for this node (rule 3).
+
+        A peer that does not answer is ignored. During such a fault, results may lack documents.
+        """
         local = self._local
         peers = sorted(local.live.near() & local.membership.prompt() - {local.me})
         if not takes_stale and self._has_yet_to_meet(peers):
@@ -173,7 +181,7 @@ class IndexServer:
         yield merged
 
     def _wait_for_index(self, index: LocalIndex, *, give_up_at: float) -> Generator[Step, Any, None]:
-        """Rule 2."""
+        """Wait until the index has read all changes that the store has now (rule 2)."""
         if self._has_unsent_changes() or self._local.store.feed.has_notes():
             yield Pause(self._turn.now)
         if index.has_expired_fields(self._turn.wall_ms):
@@ -189,7 +197,7 @@ class IndexServer:
 def _work_for(
     name: str, question: Question, index: LocalIndex, *, partitions: frozenset[int], turn: Turn
 ) -> Sliced[bytes]:
-    """Nothing of it runs before its first slice."""
+    """Compute the answer in slices. This is a generator, so nothing runs before the first slice."""
     rows, definition = index.rows, index.definition
     if index.is_closed:
         raise NoQuorumError(f"the index '{as_text(definition.name)}' was dropped on a node")

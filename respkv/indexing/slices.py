@@ -1,4 +1,4 @@
-"""Runs long work in slices, one in each turn, however many queries there are. Pure."""
+"""Runs long work in slices, one full slice in each turn, however many queries there are. Pure."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from respkv.transport.turn import Turn
 
 T = TypeVar("T")
 TURN_COST_MAX = 6
-"""A turn runs up to this many final slices of queries, which are usually short. Any other slice ends the turn."""
+"""How many final slices of queries one turn may run; they are usually short. Any other slice uses up the turn."""
 BEGUN_MAX: Final = 8
-"""This many pieces of work take turns. Later ones wait, because each holds memory once it has begun."""
+"""How many jobs run round-robin. Later jobs wait, because each job holds memory once it has begun."""
 WAITING_MAX: Final = 10_000
 
 
 class Slices:
-    """The work that waits for its next slice. It is a machine of the node."""
+    """The queue of jobs that wait for their next slice. `tick` resumes them."""
 
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
