@@ -1,4 +1,4 @@
-"""Search over hashes and JSON documents: the index of one node, and the queries on it. It knows no cluster.
+"""Search over hashes and JSON documents: the index of one node, and the queries on it. No cluster logic is here.
 
 Importing `definitions` or `results` loads neither numpy nor the stemmer, so a node without an index pays for neither.
 

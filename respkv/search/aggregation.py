@@ -1,8 +1,8 @@
 """Runs the steps of an aggregation.
 
-Each node runs the steps before the first GROUPBY, SORTBY or LIMIT on its own rows, and its share of that step. The node
-of the client joins the shares and runs the rest. With KNN, the nodes run no step: they send their K nearest rows,
-because only the K nearest of the whole cluster may go on.
+Each node runs the steps before the first GROUPBY, SORTBY or LIMIT on its own rows, and computes a partial result of
+that step. The coordinator merges the partial results and runs the remaining steps. With KNN, the nodes run no step:
+they send their K nearest rows, because only the K nearest of the whole cluster may enter the pipeline.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from respkv.search.steps import KEY, SCORE, Arrange, Compute, Group, Step
 from respkv.search.vectors import Rows
 
 Outcome = tuple[int, list[Row]]
-"""The count of rows before the last SORTBY or LIMIT has cut them, and the rows."""
+"""The number of rows before the last SORTBY or LIMIT was applied, and the resulting rows."""
 
 
 class _Stage:
-    """Some APPLY and FILTER steps, and the step that collects their rows. The last stage may lack that one."""
+    """A run of APPLY and FILTER steps, and the GROUPBY, SORTBY or LIMIT after it. The last stage may have none."""
 
     def __init__(self, steps: Sequence[Step]) -> None:
         count = next((place for place, step in enumerate(steps) if not isinstance(step, Compute)), len(steps))
@@ -75,7 +75,7 @@ class _Stage:
 
 
 def reduce(request: Aggregation, views: list[View]) -> Sliced[Partial]:
-    """Return the share of one node."""
+    """Return the partial result of this node."""
     search, effort = request.search, Effort()
     if search.query.nearest is not None:
         best = yield from best_rows(search, views, search.query.nearest, effort)
@@ -98,7 +98,7 @@ def reduce(request: Aggregation, views: list[View]) -> Sliced[Partial]:
 
 
 def join_partials(request: Aggregation, partials: Sequence[Partial]) -> Sliced[Outcome]:
-    """Join the shares of all nodes, and run the remaining steps."""
+    """Merge the partial results of all nodes, and run the remaining steps."""
     effort, steps = Effort(), request.pipeline.steps
     nearest = request.search.query.nearest
     if nearest is not None:
@@ -121,7 +121,7 @@ def join_documents(
 ) -> Sliced[Outcome]:
     """Run all steps on the hits of `request.search`, each with its key as clients know it, and its document.
 
-    They are not all matches if the first step keeps only a page.
+    If the first step is a SORTBY or LIMIT that keeps only a page, `documents` may be fewer than all matches.
     """
     if len(documents) > HITS_MAX:
         raise too_many_rows()
@@ -162,7 +162,7 @@ def _run(steps: Sequence[Step], total: int, rows: list[Row], effort: Effort) -> 
 def _start_rows(
     request: Aggregation, scorer: Scorer | None, view: View, rows: Rows, *, effort: Effort, nearness: list[float] | None
 ) -> Sliced[Iterable[Row]]:
-    """Return the rows of an aggregation for those of a segment. Each is made when it is needed."""
+    """Return the input rows of the aggregation for some rows of a segment. They are built lazily."""
     scores, distances = yield from measure(request.search, scorer, view, rows, effort=effort, nearness=nearness)
     keys, values = view.segment.keys, view.segment.values
     loaded = [(item, item.field.position if item.field else None) for item in request.pipeline.loaded.values()]

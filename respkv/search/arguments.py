@@ -9,7 +9,7 @@ from respkv.resp.numbers import parse_double, plain_number
 
 
 def quoted(word: bytes) -> str:
-    """Return the word of a client for an error. A long one is cut."""
+    """Quote a client's argument for an error message, truncated to 100 bytes."""
     return f"`{as_text(word[:100])}`"
 
 
@@ -19,7 +19,7 @@ def unsupported(what: str | bytes) -> ClientError:
 
 
 class Arguments:
-    """A position in the words. Each method is told the option that it reads for, which its errors name."""
+    """A cursor over the arguments of a command. The parameter `option` names the option in error messages."""
 
     __slots__ = ("_words", "position")
 
@@ -31,7 +31,7 @@ class Arguments:
         return self.position < len(self._words)
 
     def peek(self) -> bytes:
-        """Return the next word in capitals, or nothing at the end."""
+        """Return the next word in upper case, or empty bytes at the end."""
         return self._words[self.position][:100].upper() if self.position < len(self._words) else b""
 
     def skip(self, keyword: bytes) -> bool:

@@ -1,6 +1,6 @@
 """The searchable form of one field in one segment: tags, numbers or words.
 
-`add` returns the bytes that it has taken.
+Each `add` returns the bytes of memory that it has used.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from respkv.search.words import stem_of, tags_of
 Mask = NDArray[np.bool_]
 
 POSITION_BITS: Final = 32
-"""An entry of a word is its row, and in these low bits its position in the text."""
+"""A posting of a word is one integer: the row in the high bits, and the position in the text in these low bits."""
 _STEM_BYTES: Final = 130
 
 
@@ -67,14 +67,14 @@ class TextColumn:
         return size
 
     def forms_of(self, word: bytes, stem: bytes) -> tuple[bytes, ...]:
-        """Return the word and the others with its stem, each once."""
+        """Return the word and all other words with the same stem, without duplicates."""
         if not self._has_stems:
             return (word,)
         return tuple(dict.fromkeys((word, stem, *self._forms.get(stem, ()))))
 
 
 class NumberColumn:
-    """The first number of each row, or NaN. The further numbers of JSON arrays are listed apart."""
+    """The first number of each row, or NaN. The other numbers of a JSON array are stored separately."""
 
     __slots__ = ("_first", "_further", "_further_rows")
 

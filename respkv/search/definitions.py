@@ -47,14 +47,14 @@ _TUNING: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Space:
-    """What the vectors of a field are like."""
+    """The parameters of a vector field."""
 
     algorithm: str
     number_type: str
     dimensions: int
     metric: str
     tuning: dict[bytes, float]
-    """Has no effect, because each search is exact. FT.INFO shows it."""
+    """Options such as M and EF_RUNTIME. FT.INFO shows them, but they have no effect: every search is exact."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -69,7 +69,7 @@ class Field:
     kind: str
     flags: frozenset[bytes]
     separator: bytes
-    """Of tags. If it is empty, a value is one tag."""
+    """The separator of tags. If it is empty, each value is a single tag."""
     weight: float
     space: Space | None
 

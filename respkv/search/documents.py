@@ -17,20 +17,23 @@ from respkv.search.vectors import Vector, vector_from_bytes, vector_from_numbers
 Source: TypeAlias = dict[bytes, bytes] | bytes | Json
 """A hash, or a JSON document: its compact text, or its value."""
 Values = tuple[Any, ...]
-"""One for each field: None if it is missing, bytes for a tag or a text, a float for a number, and a tuple of these for
-several values in JSON. A vector is True here, and travels apart."""
+"""The indexed value of each field: None if it is missing, bytes for a tag or a text, a float for a number, and a
+tuple of these for several values in JSON.
+
+A vector field has only True here; its numbers are in `Vectors`.
+"""
 Vectors = list[Vector | None]
 """One for each vector field. Several vectors in JSON are one matrix."""
 
 TEXT_BYTES_MAX: Final = 1 << 20
-"""Of all tags and texts of a document."""
+"""The limit on the total size of the tags and texts of a document."""
 VALUES_MAX: Final = 4096
-"""Of all tags and all elements of arrays in a document. The vectors of one field have the same limit."""
+"""The limit on the number of tags and array elements in a document, and on the number of vectors in one field."""
 LOADED_BYTES_MAX: Final = 16 * 1024
-"""Of the words of RETURN or LOAD."""
+"""The limit on the total size of the arguments of RETURN or LOAD."""
 TRUE: Final = bytes(bytearray(b"true"))
 FALSE: Final = bytes(bytearray(b"false"))
-"""The tags of JSON's booleans. A reply shows them as 1 and 0, and tells them from strings by their identity."""
+"""The tags for JSON's booleans. A reply shows them as 1 and 0, and uses `is` to distinguish them from strings."""
 _JSON_BYTE_NS: Final = 15
 
 
@@ -39,7 +42,7 @@ class UnfitDocumentError(Exception):
 
 
 def extract(definition: Definition, source: Source) -> tuple[Values, Vectors]:
-    """Raises UnfitDocumentError."""
+    """Return the values and vectors of all fields. Raises UnfitDocumentError if the document cannot be indexed."""
     values: list[Any] = []
     vectors: Vectors = []
     size = count = 0
@@ -132,7 +135,7 @@ def are_same(old: Values, new: Values) -> bool:
 
 
 def first_value(value: Any) -> Any:
-    """Return the one of several values by which a document is sorted and grouped."""
+    """Return the first of several values, or the only one. A document is sorted and grouped by this value."""
     return (value[0] if value else None) if type(value) is tuple else value
 
 
@@ -143,7 +146,7 @@ def shown_value(value: Any) -> Any:
 
 
 def whole_value(value: Any) -> Any:
-    """The same, but the values of an array become its JSON text."""
+    """Like `shown_value`, but return an array as its JSON text."""
     if type(value) is not tuple:
         return shown_value(value)
     return encode([_json_of(each) for each in value])
@@ -159,9 +162,9 @@ class Loaded(NamedTuple):
     """One item of RETURN or LOAD."""
 
     name: bytes
-    """In the reply."""
+    """The name in the reply."""
     identifier: bytes
-    """As the client has written it, without `@`."""
+    """The field or path as the client wrote it, without `@`."""
     field: Field | None
     path: Path | None
     is_whole: bool = False
@@ -169,7 +172,7 @@ class Loaded(NamedTuple):
 
 
 def parse_loaded(definition: Definition, words: Sequence[bytes], option: str) -> list[Loaded]:
-    """Parse `identifier [AS name] ...`. Of two items with one name, the first counts."""
+    """Parse `identifier [AS name] ...`. If two items have the same name, the first one wins."""
     if sum(map(len, words)) > LOADED_BYTES_MAX:
         raise ClientError(f"the names and paths of {option} are limited to {LOADED_BYTES_MAX} bytes")
     arguments = Arguments(words)
@@ -198,7 +201,7 @@ class Reader:
         self._walk: Walk | None = None
         """The paths of one document share the limit on their work."""
         self.cost_ns = 0
-        """An estimate of the time that the last call has taken."""
+        """The estimated time of the last call."""
 
     def everything(self) -> dict[bytes, bytes]:
         if not self._is_json:
@@ -210,7 +213,7 @@ class Reader:
         return {b"$": text}
 
     def load(self, item: Loaded) -> list[Any]:
-        """Return a list of the value, or an empty one. The value is bytes, a number of JSON, or None for its null."""
+        """Return `[value]`, or `[]` if it is missing. The value is bytes, a JSON number, or None for JSON's null."""
         self.cost_ns = 1500
         if not self._is_json:
             value = self._source.get(item.field.identifier if item.field else item.identifier)
@@ -230,7 +233,7 @@ class Reader:
         return [text]
 
     def load_as_indexed(self, item: Loaded) -> list[Any]:
-        """The same, but a field has the value that an index has for it."""
+        """Like `load`, but convert a field of the schema as the index does."""
         field = item.field
         if field is None or field.space:
             return [float(value) if type(value) is int else value for value in self.load(item)]

@@ -24,7 +24,7 @@ EXPRESSION_BYTES_MAX: Final = 64 * 1024
 TOKENS_MAX: Final = 4096
 DEPTH_MAX: Final = 32
 WORK_BYTES_MAX: Final = 4 << 20
-"""Of all texts that the functions of one expression take for one row."""
+"""The limit on the bytes that the functions of one expression take and return for one row."""
 
 _token: Final = re.compile(
     rb"""\s*+((?:\d++\.?\d*+|\.\d++)(?:[eE][-+]?\d++)?|[@$]?%b|"(?>(?:[^"\\]++|\\[\s\S])*)"|'(?>(?:[^'\\]++|\\[\s\S])*)'"""
@@ -80,13 +80,16 @@ class Expression:
         self.token_count = parser.count
 
     def evaluate(self, row: Row) -> tuple[Value, int]:
-        """Return the value, and an estimate of the nanoseconds that it has taken."""
+        """Return the value, and the estimated cost in nanoseconds."""
         self._work[0] = 0
         return self._evaluate(row), 300 * self.token_count + 3 * self._work[0]
 
 
 class _Parser:
-    """Builds closures. A chain of operators of one level is a loop, so only brackets deepen the stack."""
+    """Compiles an expression to closures.
+
+    Operators of equal precedence are evaluated in a loop, so only brackets deepen the stack.
+    """
 
     def __init__(self, text: bytes, parameters: Mapping[bytes, bytes]) -> None:
         self._parameters = parameters
@@ -103,7 +106,7 @@ class _Parser:
         self.count = len(tokens)
         self.names: dict[bytes, None] = {}
         self.work = [0]
-        """The bytes that functions have taken in this evaluation."""
+        """The bytes that functions have taken and returned in the current evaluation."""
 
     def whole(self) -> Evaluate:
         evaluate = self._level(0, 0)

@@ -20,7 +20,7 @@ PARTS_MAX: Final = 1024
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _ISO: Final = b"%Y-%m-%dT%H:%M:%SZ"
 _is_time_format: Final = re.compile(rb"(?:[ -$&-~]|%[%aAbBdDeFGHIjmMpRSTuUVwWyYzZ]){0,200}").fullmatch
-"""No widths, which could ask for any amount of memory."""
+"""Field widths are not allowed, because a width could demand any amount of memory."""
 
 
 def number_or_none(value: Value) -> float | None:
@@ -66,7 +66,7 @@ def order_of(value: Value) -> tuple[int, Any]:
 
 
 def arithmetic(operation: Callable[..., float]) -> Callable[..., Value]:
-    """Make a function of values from one of numbers. What has no result gives NaN."""
+    """Wrap a function of numbers to take any values. An undefined result becomes NaN."""
 
     def apply(*values: Value) -> Value:
         if None in values:

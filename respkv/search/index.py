@@ -1,12 +1,13 @@
 """The index of one node: its documents in segments.
 
-Rule 1: A query sees the index as it was at its first step. Changes and compaction between its steps only append rows
-and stamp others dead, and a segment keeps its memory while a query holds it.
-Rule 2: No call but a generator's does work that grows with the index. That is why the keys are spread over several
-dictionaries: a large one takes long to grow.
+Rule 1: A query sees a snapshot of the index from its first slice. Changes and compaction between its slices only append
+rows and mark old rows dead, and a segment is not freed while a query uses it.
+Rule 2: Only generators may do work that grows with the size of the index. That is why the keys are spread over several
+dictionaries: resizing a large one takes long.
 
-Compaction moves the live rows of a segment to the open one, like new documents. In the same way rows move between the
-segments of led partitions and the others, so that a usual query scans whole blocks of vectors and skips the rest.
+Compaction moves the live rows of a segment to the open segment, like new documents. It also keeps the rows of the
+partitions that this node leads in separate segments, so that a typical query scans whole blocks of vectors and skips
+the other segments.
 """
 
 from __future__ import annotations
@@ -48,12 +49,12 @@ class Index:
         """For each key, the number of its segment and its row."""
         self._count = 0
         self._greatest_count = 0
-        """Since the dictionaries were last copied. They do not shrink by themselves."""
+        """The peak of `_count` since the dictionaries were last copied. Python's dictionaries do not shrink."""
         self._sparse_shards: list[int] = []
         self._segments: dict[int, Segment] = {}
         self._last_number = 0
         self._open: dict[bool, int] = {}
-        """The segments that take new rows, for led partitions and for the others."""
+        """The segments that take new rows: for the partitions that this node leads (True), and for the others."""
         self._led: frozenset[int] | None = None
         self._stamp = 0
         self._unfinished: deque[tuple[Segment, Iterator[None]]] = deque()
@@ -76,7 +77,8 @@ class Index:
     def put(self, key: bytes, source: Source, *, partition: int, identity: bytes, expires_ms: int) -> str:
         """Add or replace a document. `expires_ms` 0 is never.
 
-        One that cannot be indexed is counted and removed. Returns why, or else an empty text.
+        A document that cannot be indexed is removed, and counted as a failure. Returns the reason, or an empty string
+        on success.
         """
         try:
             values, vectors = extract(self.definition, source)
@@ -113,7 +115,7 @@ class Index:
                 self._greatest_count, self._sparse_shards = self._count, list(range(_SHARD_MASK + 1))
 
     def lead(self, partitions: Iterable[int]) -> None:
-        """Say which partitions most queries will ask for. `tidy` then moves their rows together."""
+        """Set the partitions that this node leads, which most queries ask for. `tidy` then groups their rows."""
         led = frozenset(partitions)
         if led != self._led:
             self._led = led
@@ -121,7 +123,7 @@ class Index:
 
     @property
     def lasting_bytes(self) -> int:
-        """The part of `memory_bytes` that is left when the present compaction is done. Until then, rows exist twice."""
+        """`memory_bytes` as it will be after the running compaction. Until then, moved rows exist twice."""
         leaving = sum([segment.memory_bytes for segment, _ in self._retired])
         if self._compaction:
             leaving += self._segments[self._compaction[0]].dead_bytes
@@ -129,7 +131,7 @@ class Index:
 
     @property
     def needs_tidy(self) -> bool:
-        """It also becomes true when a query ends that has held a compacted segment."""
+        """Whether `tidy` has work. This also becomes true when the last query on a compacted segment ends."""
         can_release = bool(self._retired) and not self._retired[0][0].readers
         return can_release or bool(self._unfinished or self._suspects or self._compaction or self._sparse_shards)
 
@@ -186,7 +188,7 @@ class Index:
             return (yield from ranking.find(search, views, min(count, HITS_MAX + SPARE_MAX)))
 
     def reduce(self, request: Aggregation, *, partitions: frozenset[int], now_ms: int) -> Sliced[Partial]:
-        """Return this node's share of an aggregation that needs no documents."""
+        """Return this node's partial result of an aggregation that needs no documents."""
         with self._views(partitions, now_ms=now_ms) as views:
             yield from self._catch_up()
             return (yield from aggregation.reduce(request, views))
@@ -233,7 +235,7 @@ class Index:
             self._suspects[place >> _ROW_BITS] = None
 
     def _catch_up(self) -> Sliced[None]:
-        """Finish the long texts that are there now."""
+        """Finish indexing the long texts that are queued now."""
         goal = self._finished_count + len(self._unfinished)
         while self._finished_count < goal:
             self._index_long_texts()
@@ -249,7 +251,7 @@ class Index:
         self.reclaimable_bytes += segment.dead_bytes - dead_bytes
 
     def _consider(self, number: int) -> None:
-        """Begin to compact a segment if half of it is dead, or if it holds rows of the wrong kind."""
+        """Begin to compact a segment if half of it is dead, or if its rows are misplaced after a change of leaders."""
         segment, led = self._segments.get(number), self._led
         if segment is None:
             return
@@ -265,7 +267,7 @@ class Index:
             self._close(number, is_compacted=segment.memory_bytes <= _LARGE_BYTES)
 
     def _close(self, number: int, *, is_compacted: bool) -> None:
-        """Let a segment take no more rows."""
+        """Stop appending to a segment. With `is_compacted`, also begin to compact it."""
         is_led = self._segments[number].is_led
         if self._open.get(is_led) == number:
             del self._open[is_led]

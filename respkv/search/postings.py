@@ -1,6 +1,6 @@
 """Maps the terms of one field in one segment to the places where they occur.
 
-Rule: No view of a list leaves this file. An `array` cannot grow while numpy looks at its memory.
+Rule: Never return a numpy view of a posting list. An `array` cannot grow while a view of its memory exists.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from respkv.search.effort import Effort, Sliced
 Entries = NDArray[np.int64]
 
 _TERM_BYTES: Final = 112
-"""A key, its place in the dictionary and an integer."""
+"""The memory of a term: its bytes object, its dictionary entry and an integer."""
 _LIST_BYTES: Final = 80
 _BETWEEN: Final = b"\xff"
 
 
 class Postings:
-    """Lists of integers that only grow. Most terms occur once, and have a plain integer in place of a list."""
+    """Append-only posting lists. Most terms occur once, and have a plain integer in place of a list."""
 
     __slots__ = ("_joined", "lists")
 
@@ -33,7 +33,10 @@ class Postings:
         """All terms. Searching these bytes finds prefixes, suffixes and infixes faster than a loop over the terms."""
 
     def add(self, terms: list[bytes], entry: int, step: int, new_terms: list[bytes]) -> int:
-        """Give each term an entry, which grows by `step`. Returns the bytes that this takes, and lists new terms."""
+        """Add the postings `entry`, `entry + step` and so on for the terms. Returns the bytes used.
+
+        Terms that were not known before are appended to `new_terms`.
+        """
         lists = self.lists
         size = 9 * len(terms)
         for term in terms:
@@ -66,7 +69,7 @@ class Postings:
         return np.frombuffer(gathered, np.int64) if gathered else None
 
     def containing(self, part: bytes, effort: Effort, *, is_start: bool, is_end: bool) -> Sliced[list[bytes]]:
-        """Return all terms that contain some bytes, perhaps only at their start or their end."""
+        """Return all terms that contain `part`. `is_start` and `is_end` anchor it at the start or end of the term."""
         joined, terms = self._joined, []
         needle = _BETWEEN * is_start + part + _BETWEEN * is_end
         position = 0

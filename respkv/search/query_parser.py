@@ -50,7 +50,7 @@ from respkv.search.vectors import is_finite, vector_from_bytes
 from respkv.search.words import WORD, folded, stem_of, tag_of, unescaped, without_escapes, words_of
 
 QUERY_BYTES_MAX: Final = 256 * 1024
-"""Including the parameters that stand for words and tags, each time that they are used."""
+"""A parameter that stands for a word or a tag counts towards this limit each time that it is used."""
 DEPTH_MAX: Final = 64
 TERMS_MAX: Final = 1024
 TAGS_MAX: Final = 8192
@@ -88,7 +88,7 @@ def parse_query(
     is_dialect_1: bool = False,
     fields: tuple[Field, ...] | None = None,
 ) -> Query:
-    """Parse a query. `fields` are those in which words are looked for, if not in all texts."""
+    """Parse a query. Words are searched in `fields`, or in all TEXT fields if that is None."""
     parser = _Parser(
         definition, text, parameters, is_verbatim=is_verbatim, has_stop_words=has_stop_words, is_dialect_1=is_dialect_1
     )
@@ -96,7 +96,7 @@ def parse_query(
 
 
 def field_named(definition: Definition, name: bytes, kind: str) -> Field:
-    """Return a field that can be searched in this way."""
+    """Return a searchable field of type `kind`, or of any type if `kind` is empty. Raises ClientError."""
     field = definition.by_name.get(name)
     if field is None:
         path = b"$." + name
@@ -197,7 +197,7 @@ class _Parser:
         self._skips_stop_words = has_stop_words
         self._is_dialect_1 = is_dialect_1
         self._in_fields: tuple[Field, ...] | None = None
-        """Those of INFIELDS."""
+        """The fields that INFIELDS names."""
         self._field_depth = 0
         """How many filters of text fields enclose the present position."""
         self._upgrade = Upgrade.NEEDLESS
@@ -225,7 +225,7 @@ class _Parser:
             if name in self._definition.by_name or names.count(name) > 1:
                 raise ClientError(f"Property {quoted(name)} already exists in the schema or in the query")
         query = Query(root, distances, nearest, self._upgrade)
-        # 0.6.0 does not index a document with several vectors.
+        # Release 0.6.0 does not index a document with several vectors.
         if any(field.space and field.path and not field.path.is_static for field in self._definition.fields):
             query.ask_for(Upgrade.PREFERRED)
         return query
@@ -285,7 +285,7 @@ class _Parser:
                 raise self._dialect_error("several terms on one side of `|`")
             kept = _skip_stop_words(children, all)
             if len(kept) > 1:
-                # Costly nodes come last, so that they read only the rows that the others have left.
+                # Costly nodes come last, so that they read only the rows that the other nodes have matched.
                 choices.append(AllOf(sorted(kept, key=_is_costly)))
             else:
                 choices += kept
@@ -305,7 +305,7 @@ class _Parser:
             if self._is_dialect_1 and self._next() not in {b"", b")", b"=", b"~", sign}:
                 raise self._dialect_error(f"a term behind one with {quoted(sign)}")
             if is_in_word and _is_bare(child):
-                # As a negation, the hyphen of `built-in` would exclude the documents that have this very word.
+                # Read as a negation, the hyphen in `built-in` would exclude the documents that contain `built-in`.
                 return child
             return Not(child) if sign == b"-" else Maybe(child)
         if sign == b"(":
@@ -378,12 +378,12 @@ class _Parser:
         found = _word(text, start)
         if not found:
             raise self._error()
-        # An apostrophe behind a word separates, as in a document.
+        # An apostrophe after a word is a separator, as in a document.
         self._position = found.end() + text.startswith(b"'", found.end())
         return self._word_node(fields, found)
 
     def _word_node(self, fields: tuple[Field, ...], found: re.Match[bytes]) -> Node:
-        """The groups of the match are a star, a dollar sign, the word, and a star."""
+        """Return the node for a match of `_word`. Its groups are `*`, `$`, the word, and `*`."""
         choices: list[Node] = []
         for reading in self._readings(b"$" + found[3]) if found[2] else [unescaped(found[3])]:
             word = folded(reading)
@@ -400,7 +400,7 @@ class _Parser:
     def _readings(self, parameter: bytes) -> list[bytes]:
         """Return the value of a parameter that stands for a word or a tag, with and without its escapes.
 
-        Redis removes them. Clients also pass values that they have not escaped, and whose backslashes are meant.
+        Redis removes the escapes. But clients also pass unescaped values, whose backslashes are literal.
         """
         value = self._value(parameter)
         plain = without_escapes(value)
@@ -470,7 +470,10 @@ class _Parser:
         return node
 
     def _check_reach_of_field(self, start: int) -> None:
-        """In dialect 1, `@field:` also covers the next word behind a word, and whatever follows `|`."""
+        """Raise if dialect 1 would apply `@field:` to more terms than dialect 2 does.
+
+        In dialect 1, `@field:word` also covers the next word, and whatever follows `|`.
+        """
         if self._next() == b"|":
             position = self._position
             self._position += 1

@@ -49,7 +49,7 @@ class Word:
     fields: tuple[Field, ...]
     word: bytes
     stem: bytes | None
-    """None if no other form matches."""
+    """The stem, or None if only the exact word matches."""
 
 
 @dataclass(slots=True)
@@ -70,7 +70,7 @@ class Phrase:
 
 @dataclass(slots=True)
 class Literal:
-    """Words that follow each other in one field, including stop words. No posting has these, so the texts are read."""
+    """Adjacent words in one field, including stop words. Those are not indexed, so the stored texts are scanned."""
 
     fields: tuple[Field, ...]
     words: list[bytes]
@@ -93,7 +93,7 @@ class Near:
     vector: Vector
     radius: float | None
     name: bytes = b""
-    """Of the distance in a reply."""
+    """The name of the distance in the reply."""
 
 
 @dataclass(slots=True)
@@ -142,7 +142,7 @@ class Query:
 
     root: Node
     distances: list[Near]
-    """Those that have a name. The one of a KNN clause is the first."""
+    """The vector clauses whose distance has a name. The KNN clause, if there is one, comes first."""
     nearest: int | None
     """The K of a KNN clause."""
     upgrade: Upgrade = Upgrade.NEEDLESS
@@ -162,12 +162,12 @@ class Search:
     has_scores: bool
     sort_field: Field | None = None
     sort_distance: int | None = None
-    """A place in `query.distances`."""
+    """The index in `query.distances` of the distance to sort by."""
     is_best_first: bool = True
-    """Whether scores give the order if neither a field nor a distance does. Otherwise the keys do."""
+    """Whether hits are sorted by score when no field or distance is sorted by. If False, they are sorted by key."""
     is_descending: bool = False
     returned: list[Loaded] | None = None
-    """None stands for the whole document. With an empty list, the reply has only keys."""
+    """The items of RETURN. None means the whole document, and an empty list means only keys."""
     needs_documents: bool = True
     is_aggregated: bool = False
     """Whether its hits are the input of FT.AGGREGATE."""
@@ -183,5 +183,5 @@ class Search:
 
     @property
     def reach(self) -> int:
-        """How many hits the page and those before it have at most."""
+        """How many hits are needed to reach the end of the page."""
         return self.offset + self.limit

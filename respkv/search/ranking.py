@@ -22,9 +22,9 @@ from respkv.search.selection import distances_of, select
 from respkv.search.vectors import Floats, Rows
 
 SORT_BYTES_MAX: Final = 256
-"""Texts that agree in this many bytes are a tie."""
+"""Sorting compares only this many bytes of a text."""
 Candidate = tuple[bool, Any, bytes, int, int, float]
-"""The first three fields of a hit, the place of its view, its row, and its number if it is ranked by one."""
+"""`Hit.is_last`, `Hit.rank`, `Hit.key`, the index of the view, the row, and the numeric rank if there is one."""
 
 _RUN: Final = 1024
 _FEW: Final = 48
@@ -60,7 +60,7 @@ def _itself(hit: Hit) -> Hit:
 def rank_of(
     search: Search, values: tuple[Any, ...], distances: tuple[float | None, ...], score: float
 ) -> tuple[bool, float | bytes]:
-    """Return the first two fields of a hit."""
+    """Return `Hit.is_last` and `Hit.rank` for a document."""
     field = search.sort_field
     if field and field.kind != NUMERIC:
         return _text_rank(field, values[field.position], is_descending=search.is_descending)
@@ -82,14 +82,14 @@ def _text_rank(field: Field, value: Any, *, is_descending: bool) -> tuple[bool, 
     text = text[:SORT_BYTES_MAX]
     if field.is_sorted_in_lower_case:
         text = lowered(text)
-    # In descending order, a text comes behind those that begin with it.
+    # In descending order, a text sorts after the longer texts that begin with it.
     return False, text.translate(_INVERTED).replace(b"\xff", b"\xff\x00") + b"\xff\xff" if is_descending else text
 
 
 def measure(
     search: Search, scorer: Scorer | None, view: View, rows: Rows, *, effort: Effort, nearness: list[float] | None
 ) -> Sliced[tuple[Any, Any]]:
-    """Return two iterables: the scores, and the named distances. `nearness` has those of KNN, if they are known."""
+    """Return two iterables: the scores, and the named distances. `nearness` has the KNN distances, if known."""
     scores = (yield from scorer.scores(view, rows, effort)).tolist() if scorer else repeat(0.0)
     columns: list[Any] = [] if nearness is None else [nearness]
     for near in search.query.distances[len(columns) :]:
@@ -128,7 +128,7 @@ class Best:
         self.candidates: list[Candidate] = []
 
     def by_view(self) -> list[tuple[View, list[int], Rows]]:
-        """Return for each view the places of its candidates, and their rows, in the order of the rows."""
+        """Group the candidates by view. Each group has their indexes in `candidates` and their rows, sorted by row."""
         found: dict[int, dict[int, int]] = {}
         for place, candidate in enumerate(self.candidates):
             found.setdefault(candidate[3], {})[candidate[4]] = place
@@ -198,7 +198,8 @@ class Best:
     def _offer_texts(self, place: int, rows: Rows, field: Field, effort: Effort) -> Sliced[None]:
         segment, is_descending = self._views[place].segment, self._search.is_descending
         keys, values, position = segment.keys, segment.values, field.position
-        # Keys that grow with time are often sorted from the newest. Beginning there spares most of the sorting.
+        # Keys that grow with time are often sorted newest first. Starting with the newest rows saves most of the
+        # sorting.
         listed = (rows[::-1] if is_descending else rows).tolist()
         for start in range(0, len(listed), _RUN):
             run = [
@@ -225,5 +226,5 @@ class Best:
 
 
 def _least(numbers: Any, count: int) -> Any:
-    """Return a mask of the least numbers, with all that tie with the last of them."""
+    """Return a mask of the `count` smallest numbers, including ties."""
     return numbers <= np.partition(numbers, count - 1)[count - 1]

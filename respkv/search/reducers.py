@@ -1,7 +1,8 @@
 """The reducers of GROUPBY.
 
-Each node folds its rows into a state for each group, and the states of all nodes are then joined. A row is folded in as
-a state of its own, so both use `join`. A state is None until it has a value, and msgpack can carry it.
+Each node folds its rows into one state for each group, and the coordinator merges the states of all nodes. A single row
+is first turned into a state, so both steps use `join`. A state is None until it has a value, and must be encodable in
+msgpack.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ class Reducer:
     start: Callable[[Row], Any]
     """Returns the state of one row, or None if the row does not count."""
     join: Callable[[Any, Any], Any]
-    """May change the first state."""
+    """Merges two states, and may modify the first."""
     result: Callable[[Any], Value]
     empty: Value
     """The result if no row counts."""
@@ -125,7 +126,7 @@ def _distinct(source: bytes) -> Callable[[Row], Any]:
 
 
 def _first_value(name: bytes, words: Sequence[bytes]) -> Reducer:
-    """Without BY, and among ties, the least value is the first, whichever node has it."""
+    """Return the reducer FIRST_VALUE. Without BY, and among ties, the least value wins, whichever node has it."""
     source, by = words[0], words[2] if len(words) > 1 else words[0]
     direction = words[3].upper() if len(words) == 4 else b"ASC"
     if (len(words) > 1 and words[1].upper() != b"BY") or direction not in {b"ASC", b"DESC"}:

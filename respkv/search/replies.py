@@ -33,7 +33,7 @@ _FLAGS: Final = b"CASESENSITIVE SORTABLE UNF NOSTEM NOINDEX WITHSUFFIXTRIE INDEX
 
 
 class _Output:
-    """Grows in place. Joining the parts of a long reply at its end would take longer than a slice."""
+    """A growing buffer for a reply. Joining all parts of a long reply at the end would take longer than a slice."""
 
     def __init__(self) -> None:
         self._buffer = BytesIO()
@@ -81,7 +81,7 @@ def search_reply(search: Search, total: int, page: Page, is_resp3: bool) -> Slic
 def _content(
     search: Search, hit: Hit, source: Source | None, *, key: bytes
 ) -> Iterator[tuple[bytes | None, bytes | None, int]]:
-    """Yield each name and value with its cost in nanoseconds. Distances come first. What is missing has no name."""
+    """Yield each name and value with its cost in nanoseconds, distances first. A missing item has the name None."""
     distances = {
         near.name: b"%.12g" % distance
         for near, distance in zip(search.query.distances, hit.distances, strict=True)
@@ -114,7 +114,7 @@ def _text_of(value: Any) -> bytes | None:
 
 
 def aggregate_reply(request: Aggregation, partials: Sequence[Partial], is_resp3: bool) -> Sliced[bytes]:  # noqa: FBT001
-    """Finish an aggregation from the shares of the nodes."""
+    """Finish an aggregation from the partial results of the nodes."""
     return (yield from _rows_reply((yield from join_partials(request, partials)), is_resp3=is_resp3))
 
 
@@ -143,7 +143,7 @@ def _encoded(value: Value, resp: int) -> bytes:
 
 
 def info_reply(definition: Definition, statistics: Statistics, progress: float, is_resp3: bool) -> bytes:  # noqa: FBT001
-    """`progress` is the share of the keys that the index has read, from 0 to 1."""
+    """Return the reply to FT.INFO. `progress` is the fraction of the keys that the index has read."""
     megabytes = statistics.memory_bytes / 2**20
     info: dict[str, Any] = {
         "index_name": _status(definition.name),
@@ -194,12 +194,12 @@ def _attribute(field: Field, *, is_resp3: bool) -> object:
 
 
 def _status(word: bytes) -> object:
-    """Return a client's word as a status, as Redis does, if a status can hold it."""
+    """Encode a client's word as a simple string, as Redis does, unless it has line breaks."""
     return word if b"\r" in word or b"\n" in word else writer.Encoded(b"+%b\r\n" % word)
 
 
 def _with_statuses(value: object, resp: int) -> bytes:
-    """Encode a nested value, in which each `str` is a status."""
+    """Encode a nested value. Each `str` becomes a simple string."""
     if isinstance(value, str):
         return writer.simple(value)
     if isinstance(value, dict):

@@ -22,7 +22,7 @@ LIMIT_MAX: Final = 1_000_000
 PARAMETERS_MAX: Final = 4096
 OPTIONS_MAX: Final = 128
 _SCORERS: Final = frozenset(b"BM25STD BM25 TFIDF".split())
-"""All three mean BM25STD. redis-py sends TFIDF unasked."""
+"""All three mean BM25STD. redis-py sends TFIDF by default."""
 _LEFT_OUT: Final = frozenset(
     b"HIGHLIGHT SUMMARIZE GEOFILTER INKEYS SLOP INORDER EXPANDER EXPLAINSCORE PAYLOAD WITHPAYLOADS WITHSORTKEYS "
     b"WITHCURSOR WITHSCHEMA FORMAT".split()
@@ -38,7 +38,7 @@ class Aggregation:
 
     @property
     def needs_documents(self) -> bool:
-        """Whether it loads what an index does not hold. Then it starts from the hits of `search`."""
+        """Whether the aggregation loads values that the index lacks. Its input is then the hits of `search`."""
         return self.pipeline.needs_documents
 
 
@@ -201,7 +201,10 @@ def parse_aggregate(definition: Definition, words: Sequence[bytes]) -> Aggregati
 
 
 def _leave_first_page_to_the_index(search: Search, pipeline: Pipeline) -> None:
-    """If the first step keeps a page, and an index has the same order, only the documents up to its end are read."""
+    """Push a leading SORTBY or LIMIT down into the search, if the index can sort in the same order.
+
+    Then only the documents up to the end of the page are read.
+    """
     first = pipeline.steps[0] if pipeline.steps else None
     if not isinstance(first, Arrange) or first.limit is None or len(first.keys) > 1:
         return

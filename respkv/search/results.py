@@ -1,4 +1,4 @@
-"""What travels between nodes, and how it is merged. The order of the fields is a part of the format.
+"""The results that nodes send each other, and their merging. The order of fields is part of the wire format.
 
 Rule: This file imports neither numpy nor the stemmer.
 """
@@ -16,12 +16,12 @@ import msgspec
 from respkv.errors import RefusalError
 
 HITS_MAX: Final = 10_000
-"""How far a search can reach into its hits, and how many rows an aggregation can collect."""
+"""The limit on the hits that a search can page through, and on the rows that an aggregation can collect."""
 SPARE_MAX: Final = 2000
 """How many more hits a node can be asked for, to replace those that no longer match."""
 
 UPGRADED_ONLY: Final = b"_NOT_FOR_0.6.0"
-"""An option that one node adds to a query for another. It has no effect, but release 0.6.0 refuses it as unknown."""
+"""An option that the coordinator adds to a query. It has no effect, but release 0.6.0 refuses it as unknown."""
 
 
 class Upgrade(IntEnum):
@@ -29,9 +29,9 @@ class Upgrade(IntEnum):
 
     NEEDLESS = 0
     PREFERRED = 1
-    """0.6.0 gives another answer for some documents. It is asked only if no later release can answer."""
+    """Release 0.6.0 answers differently for some documents. Such a replica is asked only if no newer one can answer."""
     REQUIRED = 2
-    """0.6.0 misreads the query, and is never asked."""
+    """Release 0.6.0 misreads the query, so such a replica must never answer it."""
 
 
 class Hit(msgspec.Struct, array_like=True, order=True, gc=False):
@@ -40,12 +40,12 @@ class Hit(msgspec.Struct, array_like=True, order=True, gc=False):
     is_last: bool
     """The document lacks the value by which hits are sorted."""
     rank: float | bytes
-    """That value, changed so that the least comes first."""
+    """The sort value, transformed so that ascending order is the order of the reply."""
     key: bytes
     identity: bytes
     score: float
     distances: tuple[float | None, ...]
-    """Those that the query names."""
+    """The distances that the query names."""
 
 
 class Found(msgspec.Struct, array_like=True):
@@ -56,18 +56,23 @@ class Found(msgspec.Struct, array_like=True):
 
 
 class Partial(msgspec.Struct, array_like=True):
-    """One node's share of an aggregation."""
+    """One node's partial result of an aggregation."""
 
     total: int
-    """The rows before SORTBY and LIMIT have cut them."""
+    """The number of rows before SORTBY and LIMIT were applied."""
     rows: list[dict[bytes, Any]]
     groups: list[bytes]
-    """Lists of groups in msgpack, each packed and unpacked within a slice. A group is its values, and then the state of
-    each reducer."""
+    """Batches of groups in msgpack, each small enough to encode or decode in one slice.
+
+    A group is a list of its values, followed by the state of each reducer.
+    """
 
 
 class Statistics(msgspec.Struct, array_like=True):
-    """For FT.INFO. The counts are those of some partitions, and the rest is about the whole index of a node."""
+    """The figures for FT.INFO.
+
+    `documents`, `words` and `failures` cover the requested partitions. The other fields cover the node's whole index.
+    """
 
     documents: int = 0
     words: int = 0

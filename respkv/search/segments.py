@@ -1,8 +1,8 @@
-"""A segment is a small index of its own, whose size bounds each step of a query and each growth of an array.
+"""A segment is a small index of its own. Its size bounds the time of a query step, and of resizing an array.
 
-Rule 1: Rows are only appended. A changed document gets a new row, and the old one keeps its values and is stamped dead.
-So a query that remembers the count of rows and the stamp sees the segment as it was, however long it runs.
-Rule 2: No numpy view of an `array` lives across a yield, because the array could not grow.
+Rule 1: Rows are only appended. A changed document gets a new row, and the old row keeps its values and is stamped dead.
+So a query that remembers the number of rows and the stamp sees a snapshot, however long it runs.
+Rule 2: No numpy view of an `array` may be held across a yield, because the array cannot grow while the view exists.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from respkv.search.words import pieces_of, words_of
 
 ROWS_MAX = 16_384
 SEARCHABLE_BYTES_MAX: Final = 10 << 20
-"""Of postings and numbers. This bounds the terms in a dictionary, and the entries of a term."""
+"""The limit on a segment's postings and numbers. It bounds the terms in a dictionary, and the entries of a term."""
 TEXT_BYTES_AT_ONCE = 8192
 """The words of a document with more text are indexed later, in pieces of this size."""
 NEVER: Final = 2**63 - 1
 
 _ROW_BYTES: Final = 300
-"""The objects of a key, an identity and a tuple, the columns here, and the entry in the index's dictionary."""
+"""The fixed memory of a row: the objects for key, identity and values, the arrays here, and the entry in `Index`."""
 _VALUE_GAP: Final = 100
-"""Between the positions of two texts in an array, so that no phrase spans them."""
+"""The gap between the word positions of two texts in an array, so that no phrase spans both."""
 
 
 class Segment:
@@ -46,7 +46,7 @@ class Segment:
         self.partitions = array("q")
         self.expiries_ms = array("q")
         self.deaths = array("q")
-        """The stamp of the change that ended each row."""
+        """For each row, the stamp of the change that replaced or removed it, or NEVER."""
         self.lengths = array("q")
         """The count of words in each row."""
         self._sizes = array("q")
@@ -54,19 +54,19 @@ class Segment:
         self.dead_count = 0
         self.dead_bytes = 0
         self.live_by_partition: dict[int, int] = {}
-        """Keeps the partitions whose rows are all dead."""
+        """The number of live rows in each partition. An entry stays when it reaches 0."""
         self.earliest_expiry_ms = NEVER
         self.readers = 0
         """The count of running queries that may still look at this segment."""
         self.memory_bytes = 1500 + 400 * len(definition.fields)
         self._searchable_bytes = 0
         self._further_vectors = 0
-        """Those behind the first of a row. They count as rows, which bounds what a compaction copies."""
+        """The number of vectors beyond the first in each row. They count as rows, to bound what compaction copies."""
         self._stop_words = definition.stop_words
         self._key_start = b""
-        """What all keys begin with."""
+        """The common prefix of all keys."""
         self._key_order = array("Q")
-        """The next eight bytes of each key, so that numpy can break most ties."""
+        """The eight bytes after the common prefix of each key, so that numpy can break most ties."""
         searchable = [field for field in definition.fields if b"NOINDEX" not in field.flags]
         self.tags = {field: TagColumn(field) for field in searchable if field.kind == TAG}
         self.texts = {field: TextColumn(field) for field in searchable if field.kind == TEXT}
@@ -80,7 +80,7 @@ class Segment:
     def append(
         self, key: bytes, values: Values, vectors: Vectors, *, partition: int, identity: bytes, expires_ms: int
     ) -> Iterator[None] | None:
-        """Add a row. If its texts are long, return the work that has to be done before any query sees it."""
+        """Add a row. For long texts, returns a generator that must finish before any query reads the row."""
         row = len(self.keys)
         if not row or not key.startswith(self._key_start):
             self._shorten_key_start(key)
@@ -138,7 +138,7 @@ class Segment:
         return [column.get(row) for column in self.vectors.values()]
 
     def key_order(self, rows: Rows) -> NDArray[np.uint64]:
-        """Return numbers that never contradict the order of the keys."""
+        """Return a number for each row that sorts like its key. Different keys may have the same number."""
         return np.frombuffer(self._key_order, np.uint64)[rows]
 
     def release(self) -> Iterator[None]:
@@ -189,7 +189,7 @@ class Segment:
         length = next((place for place in range(len(old)) if old[place : place + 1] != key[place : place + 1]), 256)
         self._key_start, lost = old[:length], old[length : length + 8]
         if self.keys:
-            # The bytes that the start has lost move to the front of each number.
+            # The bytes that are no longer in the common prefix move to the front of each number.
             order = np.frombuffer(self._key_order, np.uint64)
             order >>= np.uint64(4 * len(lost))
             order >>= np.uint64(4 * len(lost))

@@ -60,7 +60,7 @@ def select(view: View, query: Query, effort: Effort) -> Sliced[Rows]:
 
 
 def distances_of(view: View, near: Near, rows: Rows, effort: Effort) -> Sliced[tuple[Floats, Mask]]:
-    """Return the distances of some rows in ascending order, and which rows have one: a vector within the radius."""
+    """Return the distances of `rows`, which must be ascending, and a mask of those with a vector within the radius."""
     has_distance = _have_vectors(view, near.field)[rows]
     distances = np.full(len(rows), np.nan)
     column = view.segment.vectors[near.field]
@@ -88,7 +88,10 @@ def _have_vectors(view: View, field: Field) -> Mask:
 
 
 def _mask(view: View, node: Node, within: Mask | None, effort: Effort) -> Sliced[Mask | None]:
-    """The caller may change the result. It ignores the rows outside `within`, so their flags may be wrong."""
+    """Return the mask of the rows that match a query node.
+
+    The caller may modify the mask. The flags of rows outside `within` may be wrong, and the caller must ignore them.
+    """
     if effort.spend(_NODE_NS):
         yield
     match node:
@@ -146,7 +149,7 @@ def _any_mask(view: View, node: TextNode | AnyOf, within: Mask | None, effort: E
 
 
 def _literal_mask(view: View, node: Literal, within: Mask | None, effort: Effort) -> Sliced[Mask | None]:
-    """Read the texts of the rows that the rest of the query has left."""
+    """Match a `Literal` by scanning the stored texts of the rows in `within`."""
     mask = np.zeros(view.count, np.bool_)
     wanted = b"\xff%b\xff" % b"\xff".join(node.words)
     for row in view.visible(np.arange(view.count) if within is None else within.nonzero()[0]).tolist():
@@ -184,7 +187,7 @@ def _expanded(postings: Postings, part: Part, effort: Effort) -> Sliced[list[byt
 
 
 def _entries(postings: Postings, terms: Sequence[bytes], effort: Effort) -> Sliced[Entries | None]:
-    """The terms are distinct, so the size of a segment bounds the result."""
+    """Return the postings of all terms. The terms are distinct, so the size of a segment bounds the result."""
     parts = []
     for start in range(0, len(terms), _TERMS_AT_ONCE):
         some = terms[start : start + _TERMS_AT_ONCE]

@@ -18,16 +18,16 @@ from respkv.search.steps import Arrange, Group
 
 GROUPS_MAX: Final = 100_000
 COLLECTED_MAX: Final = 50_000
-"""Of the values that TOLIST, COUNT_DISTINCT and QUANTILE hold, in all groups."""
+"""The limit on the values that TOLIST, COUNT_DISTINCT and QUANTILE hold, in all groups together."""
 BYTES_MAX: Final = 16 << 20
-"""Of the rows in a list."""
+"""The limit on the size of the rows in a `Listing`."""
 GROUP_BYTES_MAX: Final = 64 << 20
 TIE: Final = b"\xff tie"
-"""A hidden property, by which rows are ordered if nothing else decides. It is the same on any node."""
+"""A hidden property that breaks ties between rows. Its value is the same on every node."""
 
 _EXPORTED_AT_ONCE: Final = 2048
 _NAN: Final = math.nan
-"""Dictionaries find this one NaN by its identity."""
+"""The one NaN object used in group keys. NaN is unequal to itself, but a dictionary finds it by identity."""
 
 
 def _folded(value: Value) -> Value:
@@ -43,7 +43,7 @@ class Groups:
         self._collected = self._bytes = 0
 
     def add(self, row: Row) -> int:
-        """Returns an estimate of the nanoseconds that it has taken. A list counts in the group of each element."""
+        """Add a row, and return the estimated cost in nanoseconds. A list counts in the group of each element."""
         for name in self._step.folded:
             row[name] = _folded(row.get(name))
         values = tuple(map(row.get, self._step.names))
@@ -60,7 +60,7 @@ class Groups:
         folded = [place for place, name in enumerate(self._step.names) if name in self._step.folded]
         for part in parts:
             for group in msgspec.msgpack.decode(part):
-                # A node of release 0.6.0 sends these values as they are stored.
+                # A node of release 0.6.0 sends these values without converting them to lower case.
                 for place in folded:
                     group[place] = _folded(group[place])
                 if effort.spend(1000 + self._join(tuple(group[:count]), group[count:])):
@@ -100,7 +100,7 @@ class Groups:
             raise RefusalError(f"TOLIST, COUNT_DISTINCT and QUANTILE are limited to {COLLECTED_MAX} values together")
 
     def export(self, effort: Effort) -> Sliced[list[bytes]]:
-        """Give the groups away."""
+        """Remove all groups, and return them encoded for `Partial.groups`."""
         parts, states = [], self._states
         count = max(1, _EXPORTED_AT_ONCE // (1 + len(self._step.reducers)))
         while states:
@@ -166,7 +166,7 @@ class Listing:
         return len(self._entries) > 2 * self._reach + 256 or self._bytes > 2 * BYTES_MAX
 
     def add(self, row: Row) -> int:
-        """Returns an estimate of the nanoseconds that it has taken."""
+        """Add a row, and return the estimated cost in nanoseconds."""
         self.total += 1
         if self._reach > HITS_MAX and self.total > HITS_MAX:
             raise too_many_rows()
@@ -182,7 +182,7 @@ class Listing:
         return 1000 + 1000 * len(self._keys)
 
     def cut(self, effort: Effort) -> Sliced[list[Row]]:
-        """Sort the rows, drop those behind the page, and return the others."""
+        """Sort the rows, drop those beyond the end of the page, and return the others."""
         entries = yield from sort_in_slices(
             self._entries, lambda entry: entry[0], effort, key_ns=3000 * len(self._keys)
         )

@@ -19,9 +19,9 @@ from respkv.search.results import Upgrade
 KEY: Final = b"__key"
 SCORE: Final = b"__score"
 PROPERTIES_MAX: Final = 256
-"""Of LOAD, and the reducers of all GROUPBYs."""
+"""The limit on the properties of LOAD, and on the reducers of all GROUPBY steps together."""
 KEYS_MAX: Final = 16
-"""Of one GROUPBY or SORTBY."""
+"""The limit on the keys of one GROUPBY or SORTBY."""
 
 
 @dataclass(slots=True)
@@ -67,9 +67,9 @@ class Pipeline:
 
     steps: list[Step] = dataclasses.field(default_factory=list)
     load_words: list[bytes] = dataclasses.field(default_factory=list)
-    """Of all LOADs, which share their limits."""
+    """The arguments of all LOAD options. The limits apply to all of them together."""
     loaded: dict[bytes, Loaded] = dataclasses.field(default_factory=dict)
-    """By name, with the fields that a step reads without LOAD. Set by `plan`."""
+    """The properties to load, by name, including the fields that a step reads without LOAD. Set by `plan`."""
     loads_all: bool = False
     has_scores: bool = False
     needs_documents: bool = False
@@ -109,7 +109,7 @@ def parse_step(pipeline: Pipeline, option: bytes, arguments: Arguments) -> bool:
 
 
 def _last_arrange(steps: list[Step]) -> tuple[Arrange | None, int]:
-    """Return the SORTBY or LIMIT that only APPLY and FILTER steps follow, if there is one, and its place."""
+    """Return the last step other than APPLY and FILTER if it is an `Arrange` (or else None), and its index."""
     place = max((place for place, step in enumerate(steps) if not isinstance(step, Compute)), default=-1)
     last = steps[place] if place >= 0 else None
     return last if isinstance(last, Arrange) else None, place
@@ -135,7 +135,7 @@ def _add_limit(pipeline: Pipeline, *, offset: int, limit: int) -> None:
             last.limit = None
             steps.append(last := Arrange([], 0, None))
         elif None in between:
-            # The page is cut from the rows that pass the FILTER, so sorting waits for those too.
+            # The page is taken from the rows that pass the FILTER, so the SORTBY moves after the FILTER.
             steps.append(steps.pop(place))
     last.offset, last.limit, last.has_limit = offset, limit, True
 

@@ -1,7 +1,7 @@
 """Holds the vectors of one field in one segment, and measures distances exactly.
 
-Rule: A distance depends on the two vectors alone, so that replicas agree. `numpy.vecdot` keeps this rule. A product of
-matrices does not: its rounding depends on the position of the row.
+Rule: A distance must depend only on the two vectors, so that replicas agree. `numpy.vecdot` satisfies this. A matrix
+product does not: its rounding depends on the position of the row.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ BLOCK_ROWS = 4096
 _BLOCK_BYTES_MAX: Final = 8 << 20
 _CACHED_BYTES: Final = 96 << 10
 _SQUARES: Final = (1e-18, 1e18)
-"""The squared lengths with which no step of a cosine overflows or underflows in 32 bits."""
+"""The range of squared lengths in which no step of a cosine overflows or underflows in 32 bits."""
 _SENT_AS: Final = {"FLOAT32": "<f4", "FLOAT64": "<f8", "FLOAT16": "<f2", "INT8": "i1", "UINT8": "u1"}
 
 
@@ -35,7 +35,7 @@ def held_as(space: Space) -> type[np.floating[Any]]:
 
 
 def vector_from_bytes(space: Space, blob: bytes) -> Vector:
-    """Raises ValueError if the size is wrong."""
+    """Decode a vector from a blob. Raises ValueError if the size is wrong."""
     size = space.dimensions * NUMBER_BYTES[space.number_type]
     if len(blob) != size:
         raise ValueError(f"vector blob size ({len(blob)}) does not match index's expected size ({size})")
@@ -76,7 +76,7 @@ def is_finite(vector: Vector) -> bool:
 
 
 def _rescaled(vectors: Vector) -> Vector:
-    """Multiply each vector by the power of two that brings its greatest number near 1. That keeps its cosines."""
+    """Scale each vector by the power of two that brings its largest component near 1. Cosines stay the same."""
     _, exponents = np.frexp(np.abs(vectors).max(axis=-1, keepdims=True))
     scaled: Vector = np.ldexp(vectors, -exponents)
     return scaled
@@ -138,7 +138,7 @@ class VectorColumn:
 
 
 class _Blocks:
-    """One vector in each row. Only the first block grows by copying, so that a small index stays small."""
+    """A list of vectors, stored in blocks. Only the first block grows by copying, so a small index stays small."""
 
     __slots__ = ("_block_rows", "_blocks", "_metric", "_row_bytes", "_squares", "_squares_known", "count")
 
@@ -215,10 +215,10 @@ class _Blocks:
             if self._metric != "L2":
                 products: Vector = np.vecdot(vectors, target)
                 return products
-            # Lengths and one product would be faster, but would lose the small distances to rounding.
+            # Computing L2 from the lengths and one product would be faster, but would lose small distances to rounding.
             sums = np.empty(len(vectors), vectors.dtype)
             step = max(1, _CACHED_BYTES // self._row_bytes)
-            # numpy subtracts arrays of one shape faster than it repeats a row.
+            # numpy subtracts arrays of equal shape faster than it broadcasts a row.
             targets = np.tile(target, (min(step, len(vectors)), 1))
             room = np.empty_like(targets)
             for start in range(0, len(vectors), step):
@@ -228,7 +228,10 @@ class _Blocks:
             return sums
 
     def _learn_squares(self, count: int, effort: Effort) -> Sliced[None]:
-        """Vectors whose squared length is outside `_SQUARES` are rescaled in place."""
+        """Compute the missing squared lengths of the first `count` vectors.
+
+        Vectors whose squared length is outside `_SQUARES` are rescaled in place.
+        """
         while self._squares_known < count:
             number, place = divmod(self._squares_known, self._block_rows)
             vectors = self._blocks[number][place : self.count - number * self._block_rows]

@@ -15,10 +15,10 @@ import Stemmer
 from respkv.search.definitions import Field, lowered
 
 SEPARATORS: Final = bytes(range(33)) + b"\x7f!\"#$%&'()*+,-./:;<=>?@[]^`{|}~"
-"""All of ASCII but letters, digits, the underscore and the backslash."""
+"""All ASCII characters except letters, digits, the underscore and the backslash."""
 WORD: Final = rb"(?>(?:[^%b\\]++|\\[\s\S])+)" % re.escape(SEPARATORS)
 STEM_BYTES: Final = range(4, 65)
-"""Shorter words have no stem, as in Redis."""
+"""The lengths of the words that are stemmed. Shorter words have no stem, as in Redis."""
 
 _TO_BLANKS: Final = bytes.maketrans(SEPARATORS, b" " * len(SEPARATORS))
 _find_words: Final = re.compile(WORD).findall

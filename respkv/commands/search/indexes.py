@@ -62,7 +62,7 @@ def drop(request: Request) -> Steps:
 
 
 def _has_option(request: Request, option: bytes) -> bool:
-    """Some releases of redis-py send an empty word in its place."""
+    """Return whether the command has its only option. Some releases of redis-py send an empty word for none."""
     options = [word.upper() for word in request.words[2:] if word]
     if options not in ([], [option]):
         raise SyntaxProblemError
@@ -70,7 +70,7 @@ def _has_option(request: Request, option: bytes) -> bool:
 
 
 def _drop(request: Request, *, deletes_keys: bool) -> Steps:
-    """The definition goes last, so that a client can repeat the command after an error."""
+    """Drop an index. The definition is deleted last, so that a client can repeat the command after an error."""
     definition = named_index(request, BOTH if deletes_keys else READ)
     if deletes_keys:
         yield from _delete_documents(request, definition)
@@ -78,7 +78,11 @@ def _drop(request: Request, *, deletes_keys: bool) -> Steps:
 
 
 def _delete_documents(request: Request, definition: Definition) -> Generator[Step, Any, None]:
-    """It ends even if clients go on writing: after as many rounds as the documents at its beginning need, and one."""
+    """Delete the documents of an index in rounds.
+
+    The number of rounds is fixed at the start: those that the initial documents need, plus one. So the command ends
+    even if clients keep writing.
+    """
     queries, target = yield from begin_query(request, definition)
     total, keys = yield from queries.some_keys(target, DELETED_PER_ROUND)
     for _ in range(total // DELETED_PER_ROUND + 2):
