@@ -56,7 +56,12 @@ class Decisions:
                     if key == self._proposal_key:
                         self._count(record, process)
         assert process.node is not None
-        if (process.index, process.incarnation) not in self._trusted and not process.node.rebuild.lacks_data:
+        # Only another member can expose a snapshot. Without one, the node is no majority.
+        counts = not process.node.rebuild.lacks_data and (
+            not process.has_snapshot or process.node.cluster.live_others()
+        )
+        if (process.index, process.incarnation) not in self._trusted and counts:
+            process.has_snapshot = False
             self._trusted.add((process.index, process.incarnation))
             self._check_memory(process)
         shards = process.node.store.shards

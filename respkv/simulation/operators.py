@@ -55,6 +55,7 @@ class Operator(Programs):
         process.kill()
         is_snapshot = self.rng.random() < SNAPSHOT_RATIO and self._is_known_to_be_old(process, copy)
         process.disk.put_back(copy, reuses_inode=self.rng.random() < 0.7, is_snapshot=is_snapshot)
+        process.has_snapshot = is_snapshot
         process.wipes.append(self.world.schedule.now)
         yield from self._start_copy(process)
 

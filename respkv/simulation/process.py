@@ -107,6 +107,8 @@ class Process(Machine):
         """With a lower one, the next process acts like an earlier release."""
         self.edits: dict[str, str] = {}
         """The lines of its configuration file that replace those of the scenario, from the next start on."""
+        self.has_snapshot = False
+        """Whether its directory is a restored snapshot that `decisions` has not checked yet."""
         self.lost_at = math.inf
         """When the machine was lost for ever."""
         self._formerly_reaped = 0
