@@ -14,13 +14,13 @@ from typing import Any
 import pytest
 import redis
 
+from respkv.cli.backup import run_backup
 from respkv.cli.importing import run_import
 from respkv.cli.restoring import run_restore
 from respkv.client import redis_node
 from respkv.client.connection import Address
 from respkv.client.redis_node import Command, RedisNode
 from respkv.copying import redis_source
-from respkv.copying.backups import run_backup
 from tests.support.certificates import Authority
 from tests.support.command_line import respkv
 from tests.support.sample_data import EXPIRY_MS, fill
