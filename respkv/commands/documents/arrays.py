@@ -111,7 +111,7 @@ def json_arrtrim(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _nearest(index: int, length: int) -> int:
-    """Return the index of the element nearest to one that may be negative or out of range. 0 if there is none."""
+    """Resolve a negative index, and clamp it to the elements of an array. Returns 0 for an empty array."""
     return max(index + length if index < 0 else min(index, length - 1), 0)
 
 
@@ -161,7 +161,7 @@ def _index_of(wanted: Json, elements: list[Json], *, start: int, stop: int) -> i
 
 
 def _have_same_types(left: Json, right: Json) -> bool:
-    """Python finds these values equal, but Redis tells 1 from 1.0 and from `true`."""
+    """Compare the types of two values that are equal in Python. Redis distinguishes 1, 1.0 and `true`."""
     if isinstance(left, dict):
         return all(_have_same_types(member, right[name]) for name, member in left.items())
     if isinstance(left, list):

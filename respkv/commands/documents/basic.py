@@ -56,7 +56,7 @@ def _unsupported(option: bytes) -> ClientError:
 
 
 def note_set(draft: Draft, path: Path, value: Json, *, search: Search, mode: bytes = b"") -> bool:
-    """Note the changes of JSON.SET. Returns whether there are any."""
+    """Record the changes of JSON.SET in the draft. Returns whether there are any."""
     if path.is_root:
         draft.put((), value, old=None)
         return True
@@ -71,7 +71,7 @@ def note_set(draft: Draft, path: Path, value: Json, *, search: Search, mode: byt
 
 
 def _note_new_member(draft: Draft, path: Path, value: Json, search: Search) -> bool:
-    """Add the value for a path without a match. Returns False if the object for it does not exist."""
+    """Add the value for a path without a match. Returns False if the parent object does not exist."""
     if not draft.exists:
         raise ClientError("new objects must be created at the root")
     if not path.is_static:
@@ -95,7 +95,7 @@ def json_merge(db: Keyspace, words: list[bytes]) -> bytes:
     if not matches and not note_set(draft, path, patch, search=search):
         return db.nil
     for location, _ in matches:
-        # The merge of a match inside this one may have changed it.
+        # An earlier merge into a nested match may have changed this value, so read it again.
         target = draft.value()
         for step in location:
             target = target[step]
@@ -105,7 +105,7 @@ def json_merge(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _note_merge(draft: Draft, location: Location, *, target: Json, patch: Json, search: Search) -> None:
-    """Only the members that the patch names are written, so that concurrent changes of the others stay."""
+    """Record a merge. Only the members in the patch are written, so concurrent changes of other members survive."""
     if not isinstance(patch, dict) or not isinstance(target, dict):
         draft.put(location, _without_nulls(patch, search), old=target)
         return

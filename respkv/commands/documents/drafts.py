@@ -1,7 +1,7 @@
 """Collects the changes of a command, and checks the limits of a document before it makes the first one.
 
-Rule: Changes are made in the order in which they were noted, so a location must be right after all earlier ones. A
-command therefore changes deeper values first (`deepest_first`).
+Rule: Changes are applied in the order in which they were recorded, so each location must be valid after all earlier
+changes. A command therefore changes deeper values first (`deepest_first`).
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from respkv.keyspace.keyspace import Keyspace
 
 _DELETED: Final = object()
 _WRITTEN_BYTES_MAX: Final = 2 * TEXT_BYTES_MAX
-"""A long value for many matches is refused before its copies take much time or memory."""
+"""Limits the bytes that one command writes, so that a long value is refused before it is copied to many matches."""
 CHANGES_MAX: Final = 50_000
 """Each value that a command sets, adds or increments is a cell, and so is each container that loses members. The
 node does nothing else while it writes them."""
 
 
 def deepest_first(matches: list[Match]) -> list[Match]:
-    """Return each match once. A change of one then moves none of the later ones."""
+    """Return each match once, deepest first. Changing one match then does not move any later one."""
     if len(matches) < 2:
         return matches
     return sorted(dict(matches).items(), key=lambda match: -len(match[0]))
@@ -65,17 +65,19 @@ class Draft:
         self._changes_count = 0
         self._written_bytes = 0
         self._growth_bytes = 0
-        """By how much the text grows at most."""
+        """An upper bound on the growth of the document's JSON."""
         self._root: Json = None
         self._unseen: list[Match] = []
-        """The values that were set or deleted, and that `_root` still lacks."""
+        """The values that were set or deleted, but not yet applied to `_root`."""
         self._copies: dict[int, Json] = {}
-        """The containers of `_root` that the document does not share, by id."""
+        """The containers in `_root` that are private copies and may be modified, by `id()`."""
 
     def value(self) -> Json:
-        """Return the document as it will be. Only `put` and `remove_member` count, because no command looks at others.
+        """Return the document as it will be after `commit`.
 
-        It copies the containers that differ, so it costs little unless it is called after a change.
+        It reflects only `put`, `add_member` and `remove_member`, because no command reads it after other changes.
+
+        Only the changed containers are copied, so a call without new changes costs little.
         """
         if self._root is None and self._document is not None:
             self._root = self._document.value()
@@ -133,7 +135,7 @@ class Draft:
         self.remove([(*location, index) for index in indexes])
 
     def remove(self, locations: list[Location]) -> None:
-        """Delete values of any containers. The locations are all as they were before."""
+        """Delete values from any containers. All locations refer to the document as it was before this call."""
         if locations:
             parents = {location[:-1] for location in locations}
             self._note(lambda document: document.delete(locations), count=len(parents))
@@ -160,7 +162,7 @@ class Draft:
         self._changes.append(change)
 
     def _admit(self, value: Json, *, depth: int) -> bytes:
-        """Return the text of a value that will be inside this many containers."""
+        """Encode a value that will be inside `depth` containers, and check the limits on size and depth."""
         text = encode(value)
         self._written_bytes += len(text)
         if self._written_bytes > _WRITTEN_BYTES_MAX:
@@ -179,7 +181,7 @@ class Draft:
             raise too_large()
 
     def commit(self) -> None:
-        """Check the size, and make the changes. Without any, the key is not written."""
+        """Check the size, and apply the changes. If there are none, the key is not written."""
         self.check()
         if self._changes:
             document = self._db.write(self._key, DOCUMENT_KIND)

@@ -1,8 +1,8 @@
-"""Finds the values for a command, and replies as the kind of its path demands.
+"""Finds the values that a command's path matches, and builds the reply for a JSONPath or a legacy path.
 
 For a path with `$`, the reply is a list with an element for each match, which is null if the value has the wrong type.
-For a legacy path, a command that reads replies for the first match, and one that writes for the last that it changed.
-The errors of legacy paths differ from command to command, as in Redis.
+For a legacy path, a read replies for the first match, and a write for the last match that it changed. The errors of
+legacy paths differ from command to command, as in Redis.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _TYPE_NAMES: Final[dict[type, str]] = {
 }
 
 Change = Callable[[Draft, Location, Json], bytes]
-"""Notes the change of one value, and returns its part of the reply."""
+"""Records the change of one value in the draft, and returns that value's part of the reply."""
 
 
 class NoDocumentError(ClientError):
@@ -69,7 +69,10 @@ def values_at(db: Keyspace, key: bytes, path: Path) -> list[Json] | None:
 
 
 def describe_each(db: Keyspace, values: list[Json], wanted: type, describe: Callable[[Json], bytes]) -> bytes:
-    """Return the reply of a command that reads, for a path with `$`. A union can name a long value many times."""
+    """Return the reply of a read for a path with `$`.
+
+    Descriptions are cached and charged to the budget, because a union can name a long value many times.
+    """
     budget = db.limits.budget()
     known: dict[int, bytes] = {}
     parts: list[bytes] = []
@@ -117,7 +120,7 @@ def reply_to_change(db: Keyspace, path: Path, parts: list[bytes | None], *, or_e
 
 
 def last_change(parts: list[bytes | None], *, text: str, or_else: str) -> bytes:
-    """Return the reply for a legacy path. If it raises, nothing was changed."""
+    """Return the reply for a legacy path: that for the last changed match. Raises ClientError if none changed."""
     for part in reversed(parts):
         if part is not None:
             return part

@@ -1,6 +1,6 @@
 """The commands on the numbers, strings and booleans of a document.
 
-Only JSON.NUMINCRBY adds up with concurrent changes. The others set the value, so the later one stays.
+Only JSON.NUMINCRBY adds up with concurrent changes. The other commands set the value, so the last writer wins.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def _power(base: Json, exponent: Json) -> Json:
 
 
 def _calculate(db: Keyspace, words: list[bytes], operation: Callable[[Json, Json], Json]) -> bytes:
-    """Two integers give an integer, and all else a double."""
+    """Apply an operation to the numbers at a path. Two integers give an integer, and anything else a double."""
     path, operand = parse_path(words[2]), decode(words[3])
 
     def change(draft: Draft, location: Location, old: Json) -> bytes:

@@ -86,7 +86,7 @@ def check_json(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _checked_drafts(db: Keyspace, words: list[bytes]) -> list[Draft]:
-    """A later path into the same key finds what the earlier ones have set."""
+    """Return a checked draft for each key. A later path into the same key sees what the earlier paths have set."""
     _check_triples(words)
     drafts: dict[bytes, Draft] = {}
     search = Search()

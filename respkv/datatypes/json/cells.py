@@ -1,8 +1,9 @@
 """The names and values of the cells of a document (format 7). Pure.
 
-A command stores the JSON that it was given as one *text*, and later changes lie over it. The *id* of a text is the
-version of its write and a counter (20 bytes). The id of a value inside it adds a *step* for each position on the way
-there. So an id names a value, not a path, and it begins with the ids of the containers around it in the same text.
+A command stores the JSON that it was given as one *text*. Later changes are separate cells that override parts of the
+text. The *id* of a text is the version of its write plus a counter (20 bytes). The id of a value inside the text
+appends one *step* for each position on the path to the value. So an id names a value, not a path, and the ids of the
+enclosing containers in the same text are prefixes of it.
 
     cell       name                       value
     root link  empty                      a link. It is the only cell of the type DOCUMENT; the others are of CONTENTS
@@ -11,13 +12,15 @@ there. So an id names a value, not a path, and it begins with the ids of the con
     mask       container, MASK, number    a bit for each deleted one of 1024 members of the text, the lowest byte first
     totals     number, TOTALS             no value, only totals (see `totals`)
 
-A *slot* is where a container has a member. For a member of the text it holds its position, for a new member of an
-object its key, and for a new element of an array a place (see `types.lists`). The *rank* orders the keys that were
-added to an object. It is the id of the text that has added the key, and empty while the key has its place in the text.
+A *slot* identifies a member within its container: the position for a member of the text, the key for a new member of an
+object, and a place (see `types.lists`) for a new element of an array. The *rank* orders the keys that were added to an
+object. It is the id of the text that added the key, and is empty while the key keeps its position in the text.
 
-A *blank* is a 0 in place of a member that was trimmed away. The blanks are masks by their names, in MessagePack.
+A *blank* is a 0 that replaces a dead member when a body is trimmed (see `documents`). A body lists its blanks in
+MessagePack, as a map from the names of masks to their bits.
 
-Rule: A member is the latest link in its slot. Without a link it is what the text has there, unless that is masked.
+Rule: The value of a member is the latest link in its slot. Without a link, it is the value in the text, unless a mask
+marks that value as deleted.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ from respkv.versions.records import VERSION_BYTES
 
 DOCUMENT: Final = ord("j")
 CONTENTS: Final = ord("c")
-"""The hidden type."""
+"""The hidden type, which has all cells except the root link."""
 ROOT: Final = b""
 ID_BYTES: Final = VERSION_BYTES + 4
 BODY: Final = b"\x01"
@@ -42,11 +45,11 @@ MASK: Final = b"\x03"
 TOTALS: Final = b"\x04"
 MASK_BITS: Final = 1024
 MIDDLE: Final = 1 << 63
-"""Elements that are put before those of the text get lower places, and appended ones higher places."""
+"""The place of the text's own elements. Prepended elements get lower places, and appended ones higher places."""
 
 _STEP_MIN: Final = 0x10
 _LONG_STEP: Final = 0xF0
-"""A step is one byte from `_STEP_MIN` on, or this byte and 4 more."""
+"""A step is one byte, `_STEP_MIN` plus the position. For a high position it is this byte and 4 more."""
 _WRITTEN: Final = MIDDLE.to_bytes(8, "big")
 _KEY: Final = b"k"
 _NO_BLANKS: Final = bytes(4)
@@ -64,7 +67,7 @@ def member_id(container: bytes, position: int) -> bytes:
 
 
 def step_at(name: bytes, at: int) -> tuple[int, int]:
-    """Return the position in the step that begins at an offset, and where it ends. The position is -1 at a tag."""
+    """Decode the step at offset `at` of a name. Returns its position (-1 for a tag), and the offset of its end."""
     first = name[at]
     if first == _LONG_STEP:
         return int.from_bytes(name[at + 1 : at + 5], "big"), at + 5
@@ -72,7 +75,7 @@ def step_at(name: bytes, at: int) -> tuple[int, int]:
 
 
 def split(name: bytes) -> tuple[bytes, bytes, bytes]:
-    """Return the id of the value that owns a cell, the tag, and the rest of its name. All are empty without an id."""
+    """Split the name of a cell into the owner's id, the tag, and the rest. All are empty if it has no id."""
     found = _OWNER.match(name)
     if found is None:
         return b"", b"", b""
@@ -132,7 +135,7 @@ def rank_of(link: bytes) -> bytes:
 
 
 def scalar_of(link: bytes) -> bytes:
-    """Return the JSON in the entry of a link, or nothing if its text is a container."""
+    """Return the JSON in the entry of a link, or empty bytes if its text is a container."""
     at = VERSION_BYTES + ID_BYTES
     return link[at + 1 + link[at] :]
 
@@ -145,7 +148,7 @@ def body_value(text: bytes, blanks: dict[bytes, bytes]) -> bytes:
 
 
 def body_of(cells: Cells, text_id: bytes) -> bytes:
-    """Return the entry of a body, or nothing. If several leaders have trimmed it, the latest one counts."""
+    """Return the entry of a body, or empty bytes. If several leaders have trimmed it, the latest trim wins."""
     entries = entries_of(cells.get(text_id + BODY))[0]
     return entries[-1] if entries else b""
 
@@ -178,11 +181,11 @@ def bits_in(cell: Cell | None) -> int:
     return bits
 
 
-# --- from other nodes
+# --- validating cells from other nodes
 
 
 def is_link(entry: bytes, *, above: bytes) -> bool:
-    """Return whether an entry is a link in the text `above`. It leads to a later text, so links form no circle."""
+    """Return whether an entry is a valid link in the text `above`. Links point to later texts, to rule out cycles."""
     at = VERSION_BYTES + ID_BYTES
     if len(entry) <= at or entry[at] not in {0, ID_BYTES} or len(entry) <= at + entry[at]:
         return False
@@ -191,7 +194,7 @@ def is_link(entry: bytes, *, above: bytes) -> bool:
 
 
 def is_content(name: bytes, cell: Cell) -> bool:
-    """Return whether a leader can have written a cell of CONTENTS."""
+    """Return whether a cell of CONTENTS is well-formed."""
     values, totals = entries_of(cell)
     if len(name) == ID_BYTES + 1 and name.endswith(BODY):
         return not totals and all(map(_is_body, values))

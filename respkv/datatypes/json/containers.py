@@ -1,6 +1,7 @@
-"""An object or an array of a document that has changes over its text. `tree` keeps them up to date. Pure.
+"""An object or an array of a document, with the changes that override its text. `tree` updates them. Pure.
 
-Rule: References lead only upwards. So a tree that is dropped is freed at once, without the garbage collector.
+Rule: References point only from child to parent. Without cycles, a dropped tree is freed at once, and does not wait for
+the garbage collector.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from respkv.datatypes.json.texts import Json
 
 
 class Text:
-    """The decoded text of a link that is shown."""
+    """The decoded text of a link that clients see."""
 
     __slots__ = ("blanks", "dead_bytes", "id", "rank", "size", "written")
 
@@ -22,11 +23,11 @@ class Text:
         self.size = size
         """The length of its JSON."""
         self.dead_bytes = 0
-        """How much of that a trim would free."""
+        """How many of those bytes a trim would free."""
 
 
 class Container(ABC):
-    """What both have in common."""
+    """The base class of objects (`Members`) and arrays (`Elements`)."""
 
     __slots__ = (
         "dead",
@@ -47,29 +48,32 @@ class Container(ABC):
     def __init__(self, value_id: bytes, written: Json, *, text: Text, parent: Container | None, slot: bytes) -> None:
         self.id, self.text, self.parent, self.slot = value_id, text, parent, slot
         self.written: Json = written
-        """What the text has. It never changes."""
+        """The value in the stored text. It never changes."""
         self.value: Json = written
         """What clients see."""
         self.epoch = -1
-        """When `value` was copied last. That of an earlier epoch may be in use, and must not change."""
+        """The tree's epoch when `value` was last copied.
+
+        A reader may hold the value of an earlier epoch, so copy first.
+        """
         self.masks: dict[int, int] = {}
-        """The masks by their numbers, together with the blanks."""
+        """The bits of the deleted positions, including blanks, by the number of their mask."""
         self.targets: dict[bytes, list[bytes]] = {}
         """For each slot with links, the ids of their texts."""
         self.linked: dict[bytes, Text] = {}
-        """The one of them that is shown."""
+        """For each slot with links, the text that clients see."""
         self.inner: dict[bytes, bytes] = {}
         """The ids of the members that have a `Container`, by slot."""
         self.incremented: set[bytes] = set()
         """The slots whose numbers have totals."""
         self.dead: dict[int, int] = {}
-        """Its share of `Text.dead_bytes`, by position."""
+        """The bytes that this container adds to `Text.dead_bytes`, by position."""
 
     def is_masked(self, position: int) -> bool:
         return bool(self.masks.get(position // MASK_BITS, 0) >> position % MASK_BITS & 1)
 
     def shows_written(self, position: int) -> bool:
-        """Return whether clients see what the text has at a position."""
+        """Return whether the member of the text at a position is neither deleted nor replaced."""
         is_there = 0 <= position < len(self.written)
         return is_there and not self.is_masked(position) and written_slot(position) not in self.targets
 
@@ -135,7 +139,7 @@ class Members(Container):
         return self.value[self._key(slot)]
 
     def rank_for(self, slot: bytes, *, text_id: bytes) -> bytes:
-        """Return the rank for a new link. A key keeps its place if it is overwritten."""
+        """Return the rank for a new link. An overwritten key keeps its position in the object."""
         key = self._key(slot)
         return self._ranks.get(key, b"") if key in self.value else text_id
 
@@ -170,7 +174,7 @@ class Members(Container):
 
 
 class Elements(Container):
-    """An array. Its slots are places, in their order."""
+    """An array. Its slots are places (see `types.lists`), which sort in the order of the elements."""
 
     __slots__ = ("_places",)
 

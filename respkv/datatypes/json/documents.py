@@ -1,11 +1,12 @@
 """A document as commands read and change it. Pure.
 
-Every change is an ordinary write or removal of `cells`. The leader also frees what is dead, which changes nothing that
-anybody sees. It *collects* the cells inside a value that is gone (see `orphans` for rules 1 to 3), and it *trims* a
-body: it writes it again with blanks in place of dead members.
+Every change is an ordinary write or removal of `cells`. The leader also frees dead data, in two ways that clients
+cannot see. It *collects* the cells inside a value that is gone (see `orphans` for rules 1 to 3). And it *trims* a body:
+it rewrites the body with blanks in place of dead members.
 
-Rule 4: A trim writes the body, never the link. Otherwise it would undo a concurrent deletion.
-Rule 5: A body lists its own blanks, and a deletion sets the mask even on a blank. Another leader's trim may win.
+Rule 4: A trim writes the body, never the link. Writing the link would undo a concurrent deletion.
+Rule 5: A body lists its own blanks, and a deletion sets the mask even on a blank. The reason is that another leader's
+trim, with different blanks, may win.
 """
 
 from __future__ import annotations
@@ -49,9 +50,12 @@ from respkv.datatypes.types.lists import between
 from respkv.versions.records import stamp_at
 
 TRIMMED_AT_ONCE_BYTES_MAX: Final = 4096
-"""Such a body is trimmed after each deletion, and a longer one when half of it is dead."""
+"""A body up to this size is trimmed after each deletion. A longer one is trimmed when half of it is dead."""
 TRIMMED_AT_ONCE_CELLS_MAX: Final = 256
-"""After a trim, the tree reads the cells over the body again. So in a long document with more, short bodies wait."""
+"""A long document with more cells than this trims even its short bodies only when they are half dead.
+
+The reason is that after each trim the tree has to read the cells that override the body again.
+"""
 _NO_CELLS: Final = Cells(is_ordered=True)
 
 
@@ -78,11 +82,11 @@ class Document:
         return contents.tree(root) if isinstance(contents, Contents) else Tree(_NO_CELLS, root)
 
     def exists(self) -> bool:
-        """Return whether there is a value. A root link has none while the delta that removes it is late."""
+        """Return whether there is a value. There is none if the body's removal has arrived before the root link's."""
         return bool(shown_link(self._contents(), self._links())[0])
 
     def _unchanged_text(self) -> bytes:
-        """Return the text of the root link, or nothing if anything may lie over it."""
+        """Return the stored text of the document, or empty bytes if any change may override it."""
         cells = self._contents()
         if len(cells) > 1:
             return b""
@@ -96,17 +100,17 @@ class Document:
         return self._unchanged_text() or encode(self.value())
 
     def value(self) -> Json:
-        """Return what clients see. The caller must not change it, and later changes of the document do not either."""
+        """Return the value that clients see. The caller must not modify it. Later writes leave it unchanged."""
         return self._tree().value()
 
     @property
     def size_max(self) -> int:
-        """How long `text` is at most, without making it. The keys of deleted members still count."""
+        """An upper bound on `len(self.text())`, without encoding it. The keys of deleted members still count."""
         cells = self._contents()
         return self._tree().size if len(cells) > 1 else cells.packed_bytes() + size_of(self._links()) + NUMBER_BYTES_MAX
 
     def _find(self, location: Location) -> tuple[Container, bytes]:
-        """Return the container that has a location, and its slot there."""
+        """Return the parent container of the value at a location, and the value's slot in it."""
         tree = self._tree()
         container, slot = tree.top, TOP_SLOT
         for step in location:
@@ -149,7 +153,7 @@ class Document:
         self._trim_if_due(contents, [container.text], has_deleted=False)
 
     def insert(self, location: Location, index: int, values: list[Json]) -> None:
-        """Add elements to an array, before the one with an index. Its length stands for the end."""
+        """Insert elements into an array before `index`. An index equal to the length appends them."""
         contents, root = self._begin(), self._root()
         container = self._container_at(location)
         start = b""
@@ -159,7 +163,7 @@ class Document:
             _write(contents, container.id + LINK + start + text_id, value, text_id=text_id, rank=b"")
 
     def delete(self, locations: list[Location]) -> None:
-        """Delete values other than the root. All locations mean what they did before the call."""
+        """Delete values other than the root. All locations refer to the document as it was before the call."""
         contents, wanted = self._begin(), dict.fromkeys(locations)
         steps: dict[Location, list[str | int]] = {}
         for location in wanted:
@@ -174,14 +178,14 @@ class Document:
         self._trim_if_due(contents, [container.text for container in slots], has_deleted=True)
 
     def clear(self, location: Location) -> None:
-        """Delete the members of an object or an array. Those that another leader adds meanwhile stay."""
+        """Delete the members of an object or an array. Members that another leader adds concurrently survive."""
         contents = self._begin()
         container = self._container_at(location)
         self._delete(contents, container, container.slots())
         self._trim_if_due(contents, [container.text], has_deleted=True)
 
     def add(self, location: Location, amount: Json) -> Json:
-        """Add to a number in a way that adds up with the increments of other leaders. Returns the result."""
+        """Increment a number so that concurrent increments of other leaders add up. Returns the result."""
         contents = self._begin()
         container, slot = self._find(location)
         value_id, _, written = self._tree().source_of(container, slot)
@@ -205,7 +209,7 @@ class Document:
         return contents
 
     def _begin(self) -> Contents:
-        """Return the contents to change them, without the cells that merges have left dead."""
+        """Return the contents for a write. If a search is due, first remove the cells that merges have left dead."""
         contents, root = self._changing(), self._links()
         if contents.is_search_due(root):
             self._collect(contents, root=root)
@@ -233,7 +237,7 @@ class Document:
                 contents.remove(name)
 
     def _remove_inside(self, contents: Contents, container: Container, slots: list[bytes]) -> None:
-        """Collect the cells of the values in some slots, also of those that have lost."""
+        """Remove the cells inside the values in some slots, including those below concurrent links that have lost."""
         value_ids: list[bytes] = []
         for slot in slots:
             if slot in container.targets:
@@ -272,7 +276,7 @@ def _write(contents: Contents, name: bytes, value: Json, *, text_id: bytes, rank
 
 
 def _free_place(array: Container, index: int, version: bytes) -> bytes:
-    """Return how the places of new elements begin. At the ends, concurrent ones stand in the order of their time."""
+    """Return the prefix for the places of new elements. Concurrent inserts at either end sort by their time."""
     count = len(array.value)
     before, after = array.slot_of(index - 1) if index else b"", array.slot_of(index) if index < count else b""
     if not after:
@@ -287,7 +291,7 @@ def _free_place(array: Container, index: int, version: bytes) -> bytes:
 
 
 def _trimmed(tree: Tree, value_id: bytes, written: Json, blanks: dict[bytes, int]) -> Json:
-    """Return a value of a text with blanks for its dead members, and add those to the masks in `blanks`."""
+    """Return a value of a text with blanks for its dead members, and record those positions in `blanks`."""
     container = tree.changed(value_id)
     if container is None:
         return written

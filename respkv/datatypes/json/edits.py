@@ -1,7 +1,8 @@
-"""What a long script has changed inside the copy of a document, and how the leader repeats that. Pure.
+"""The changes that a long script has made to its copy of a document, and how the leader applies them. Pure.
 
-The texts of the script have ids with its versions, which no replica will ever see. So the leader gives them new ids, in
-the same order. Everything else keeps its id, and so the changes merge as those of the commands would.
+The ids of the script's texts contain the script's own versions, which no replica will ever see. So the leader gives
+these texts new ids, in the same order. Everything else keeps its id, so the changes merge like those of ordinary
+commands.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class Edits(msgspec.Struct, array_like=True):
     removed: list[bytes]
     written: dict[bytes, bytes]
     increments: dict[bytes, tuple[bytes, bytes]]
-    """The amount and the result."""
+    """For each incremented number, the amount and the result."""
 
 
 _decode: Final = msgspec.msgpack.Decoder(Edits).decode
@@ -68,7 +69,7 @@ def packed_edits(differences: Iterable[tuple[bytes, Cell | None]], *, old: Cells
 
 
 def unpacked_edits(packed: bytes) -> Edits | None:
-    """Return the edits, or None unless a script can have made them."""
+    """Decode the edits of a script. Returns None if they are malformed."""
     try:
         edits = _decode(packed)
     except msgspec.MsgspecError:

@@ -1,9 +1,11 @@
-"""Finds the cells of a document that nobody can ever see again. It decodes no JSON. Pure.
+"""Finds the dead cells of a document, which can never become visible again. It decodes no JSON. Pure.
 
-Rule 1: A cell is dead only if this copy has seen the write of its text, and of every text above it. Deltas overtake
-each other, so any other cell is *early*: it belongs to a value that has yet to arrive.
-Rule 2: Deleting or replacing the whole document spares early cells, too. They are changes of a document that stays.
-Rule 3: The cells below a concurrent link that has lost stay alive. It is shown again if the winner alone is deleted.
+Rule 1: A cell is dead only if this copy has seen the write of its text, and of every text above it. Deltas can arrive
+out of order, so any other cell is *early*: it belongs to a value that has yet to arrive.
+Rule 2: Deleting or replacing the whole document also keeps early cells. They belong to a concurrent document that
+survives the deletion.
+Rule 3: The cells below a concurrent link that has lost stay alive. That link becomes visible if only the winner is
+deleted.
 """
 
 from __future__ import annotations
@@ -56,12 +58,12 @@ def dead_names(cells: Cells, seen: CausalContext, *, root: Cell | None) -> list[
 
 
 def early_texts(text_ids: list[bytes], seen: CausalContext) -> list[bytes]:
-    """Rule 1."""
+    """Return the texts whose write this copy has not seen (rule 1)."""
     return [text_id for text_id in text_ids if not seen.has_seen(text_id[:VERSION_BYTES])]
 
 
 def texts_kept_by(cell: Cell | None) -> list[bytes]:
-    """Rule 3."""
+    """Return the texts of all links in a cell, including the links that have lost (rule 3)."""
     return [target_of(link) for link in links_in(cell)]
 
 

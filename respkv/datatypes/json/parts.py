@@ -10,11 +10,14 @@ from respkv.datatypes.elements.sections import Cells, size_of
 from respkv.datatypes.json.tree import Tree
 
 FOLLOWED_MAX: Final = 4096
-"""If more cells change between two reads, the tree is built anew."""
+"""If more cells than this change between two reads, the tree is rebuilt instead of updated."""
 SEARCHED_AT_ONCE_MAX: Final = 256
 SEARCH_SHARE: Final = 8
-"""With more cells, the search for dead ones waits until this part of them has changed. So its cost per change is
-constant."""
+"""A document with more than SEARCHED_AT_ONCE_MAX cells is searched for dead ones only after 1/SEARCH_SHARE of its
+cells or bytes have changed.
+
+This keeps the amortized cost of a change constant.
+"""
 
 
 class Root(Part):
@@ -27,7 +30,7 @@ class Root(Part):
         self._counted, self._count = b"", 0
 
     def new_text_id(self) -> bytes:
-        """Return the id for a text of the present change. It is greater than all that this copy has seen."""
+        """Return a new id for a text of the current write. It is greater than all ids that this copy has seen."""
         if self._counted != self.version:
             self._counted, self._count = self.version, 0
         self._count += 1
@@ -35,7 +38,7 @@ class Root(Part):
 
 
 class Contents(Part):
-    """All other cells, and the tree that was decoded from them."""
+    """All cells except the root link, and the tree that was decoded from them."""
 
     __slots__ = ("_changed_bytes", "_changed_count", "_pending", "_tree", "is_tidy", "tidy_root")
 
@@ -45,11 +48,11 @@ class Contents(Part):
         self._pending: dict[bytes, None] = {}
         """The cells that have changed since the tree was read."""
         self.is_tidy = not len(cells)
-        """Whether only commands have changed it since the last search. They leave no dead cells."""
+        """Whether only commands have changed cells since the last search. Unlike merges, they leave no dead cells."""
         self.tidy_root: Cell | None = None
         """The root links at the last search."""
         self._changed_count = self._changed_bytes = 0
-        """Since the last search."""
+        """The changes since the last search for dead cells."""
 
     def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
         old = self.cells.remove(name) if cell is None else self.cells.put(name, cell)
@@ -69,7 +72,7 @@ class Contents(Part):
         return old
 
     def note_reset(self, name: bytes, totals: list[bytes]) -> None:
-        """These totals need no receipts (see `totals`)."""
+        """Do nothing: the totals of a document need no receipts (see `totals`)."""
 
     # --- dead cells
 

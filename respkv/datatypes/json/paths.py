@@ -55,7 +55,7 @@ class Path:
     def __init__(self, selectors: list[Selector], *, given: str, text: str) -> None:
         self.given = given
         self.text = text
-        """With `$`, also for a legacy path."""
+        """The path starting with `$`, even if it was given as a legacy path."""
         self.is_legacy = given != text
         self.is_root = not selectors
         self.is_static = all(isinstance(selector, (Name, Index)) for selector in selectors)
@@ -86,7 +86,7 @@ _cache: Final[dict[bytes, Path]] = {}
 
 
 def parse_path(text: bytes) -> Path:
-    """Raises ClientError."""
+    """Parse a path, or take it from the cache. Raises ClientError if it is invalid."""
     path = _cache.get(text)
     if path is None:
         path = _parse(text)
@@ -254,7 +254,7 @@ class _Parser:
 
 
 def _unescaped(escape: re.Match[str]) -> str:
-    """Return what an escape of JSON stands for. Before any other character, a backslash is itself."""
+    """Decode one escape in a quoted string. A backslash that starts no known escape is kept."""
     text = escape[0]
     if text == "\\'":
         return "'"

@@ -1,7 +1,7 @@
 """The parts of a path, and how they find values.
 
-A path is a list of selectors. Each turns the matches so far into the next ones. All work is charged to a `Search`,
-because `..`, unions and filters multiply it.
+A path is a list of selectors. Each selector maps the previous selector's matches to new matches. All work is charged to
+a `Search`, because `..`, unions and filters can multiply it.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ Location: TypeAlias = tuple[str | int, ...]
 Match: TypeAlias = tuple[Location, Json]
 
 STEPS_MAX: Final = 1_000_000
-"""The work of one search. A step is about one value that is visited or compared."""
+"""The limit on the work of one search. A step is about one value that is visited or compared."""
 _NOTHING: Final = object()
 """The operand of a path that has no match, or several."""
 
 
 class Search:
-    """The work that one command may still do, and the root of the document that it searches."""
+    """The remaining work budget of one command, and the root of the document that it searches."""
 
     def __init__(self) -> None:
         self.root: Json = None
@@ -34,7 +34,7 @@ class Search:
             raise RefusalError(f"the path needs more than {STEPS_MAX} steps in this document")
 
     def charge_members(self, location: Location, count: int) -> None:
-        """Deep members cost more, because each gets a copy of the location."""
+        """Charge for some members of a container. Deep ones cost more, because each gets a copy of the location."""
         self.charge(count * (1 + len(location) // 16))
 
     def run(self, selectors: list[Selector], start: Json) -> list[Match]:
@@ -132,7 +132,7 @@ class Descent(Selector):
 class Filter(Selector):
     """`[?(condition)]`: the members of an object or array for which the condition holds.
 
-    As in Redis, a scalar is tested itself, so that `$.stock[?(@ > 0)]` makes a change depend on the value.
+    As in Redis, a filter on a scalar tests the scalar itself. So a write to `$.stock[?(@ > 0)]` is conditional.
     """
 
     def __init__(self, condition: Condition) -> None:
@@ -189,7 +189,7 @@ class Query(Operand):
 
 
 class Condition:
-    """What a filter asks of a value."""
+    """The condition of a filter."""
 
     def holds(self, current: Json, search: Search) -> bool:
         raise NotImplementedError

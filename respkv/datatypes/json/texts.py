@@ -18,7 +18,7 @@ DEPTH_MAX: Final = 127
 """How many objects and arrays may be inside each other, as in Redis."""
 INTEGER_MIN: Final = -(1 << 63)
 INTEGER_MAX: Final = (1 << 64) - 1
-"""Other integers become doubles, as in Redis."""
+"""Integers outside this range become doubles, as in Redis."""
 
 _decode: Final = msgspec.json.Decoder().decode
 _encode: Final = msgspec.json.Encoder().encode
@@ -36,7 +36,7 @@ def too_large() -> ClientError:
 
 
 def too_deep() -> ClientError:
-    """Return an ordinary error and no refusal, because Redis has this limit, too."""
+    """Return a plain ClientError, not a RefusalError, because Redis has this limit too."""
     return ClientError(f"recursion limit exceeded: a JSON document can have at most {DEPTH_MAX} levels")
 
 
@@ -68,7 +68,7 @@ def encode(value: Json) -> bytes:
 
 
 def pieces_of(value: Json, *, indent: bytes, newline: bytes, space: bytes) -> Iterator[bytes]:
-    """Yield the text of a value with INDENT, NEWLINE and SPACE of JSON.GET. It can be far longer than the document."""
+    """Yield the JSON of a value, formatted with INDENT, NEWLINE and SPACE. It can be far longer than the document."""
 
     def walk(inner: Json, margin: bytes) -> Iterator[bytes]:
         if not inner or not isinstance(inner, (dict, list)):

@@ -1,11 +1,12 @@
 """The numbers of a document that were incremented. Pure.
 
-A number is what its text has, plus the totals of all leaders (see `elements.cells`).
+The value of a number is the value in its text, plus the totals of all leaders (see `elements.cells`).
 
-Rule 1: Clients add doubles, and totals add decimals exactly. So the amount of an increment is the exact distance to the
-result that the client was told. Then a leader's own view never differs from its reply.
-Rule 2: A number is a double from the first fraction on, as in Redis. The results in the totals say so.
-Rule 3: Totals need no receipts. A removal ends the id of the number, and nothing that is added to it is shown again.
+Rule 1: Clients expect the arithmetic of doubles, but totals add decimals exactly. So an increment stores the exact
+difference between the result in the reply and the previous sum. The leader's own value then always equals its reply.
+Rule 2: Once a fraction is involved, a number stays a double, as in Redis. The results in the totals record this.
+Rule 3: Totals need no receipts. The id of a removed number is never used again, so later additions to it stay
+invisible.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class DocumentNumbers(Decimals):
         return _is_amount(amount) is not None
 
     def sum_for(self, cell: Cell, replaced: list[bytes], *, header: bytes, versions: bytes) -> bytes:
-        # A sum has no result, so another total has to say that the number is a double.
+        # A sum has no result, so it cannot record that the number is a double. A remaining total has to record that.
         if _make_double(replaced) and not _make_double([total for total in cell[1] if total not in replaced]):
             return b""
         return super().sum_for(cell, replaced, header=header, versions=versions)
@@ -62,7 +63,7 @@ def in_range(number: Json) -> Json:
 
 
 def shown_number(written: Json, cell: Cell) -> Json:
-    """Return a number, given what its text has and the cell with its totals."""
+    """Return the visible value of a number, given its value in the text and the cell with its totals."""
     totals = counting(cell)[1]
     exact = _exact_sum(written, totals)
     is_double = isinstance(written, float) or exact != exact.to_integral_value() or _make_double(totals)

@@ -1,9 +1,10 @@
 """The decoded value of a document, which follows the changes of its cells. Pure.
 
-Rule 1: The tree learns only from the cells. Commands, merges and undos all name the cells that they have changed, and
-`follow` reads those again. So it is always what a new tree of the same cells would be.
-Rule 2: A value that `value` has returned never changes. A later change copies the containers on its way, once.
-Rule 3: A container that is shown has a `Container` if any cell or blank lies inside it.
+Rule 1: The tree is updated only from the cells. Commands, merges and undos all report the cells that they have changed,
+and `follow` reads those again. So the tree always equals one that is newly built from the same cells.
+Rule 2: A value that `value` has returned never changes. A later write copies the containers on its path, once
+(copy-on-write).
+Rule 3: A visible object or array has a `Container` if any cell or blank lies inside it.
 """
 
 from __future__ import annotations
@@ -46,13 +47,13 @@ TOP_SLOT: Final = b"root"
 NUMBER_BYTES_MAX: Final = 24
 TREE_BYTES_PER_BYTE: Final = 8
 LINK_BYTES: Final = 600
-"""About what a tree takes in memory: for each byte of JSON, and for each link."""
+"""The approximate memory of a tree: for each byte of JSON, and for each link."""
 
 
 def shown_link(cells: Cells, cell: Cell | None) -> tuple[bytes, bytes]:
     """Return the latest link in a cell, and its body if it has one. Both are empty if there is nothing to show.
 
-    A link without its body is dead: the removal of the body has overtaken that of the link.
+    A link without its body is dead: the removal of the body has arrived before the removal of the link.
     """
     for link in reversed(links_in(cell)):
         if scalar_of(link):
@@ -63,7 +64,7 @@ def shown_link(cells: Cells, cell: Cell | None) -> tuple[bytes, bytes]:
 
 
 class Tree:
-    """The value that some root links and the cells of CONTENTS show."""
+    """The visible value of a document, decoded from its root links and the cells of CONTENTS."""
 
     __slots__ = ("_cells", "_containers", "_epoch", "_homes", "_texts_bytes", "_unsorted", "root", "size", "top")
 
@@ -72,11 +73,11 @@ class Tree:
         self._epoch = 0
         self._containers: dict[bytes, Container] = {}
         self._homes: dict[bytes, tuple[Container, bytes]] = {}
-        """For each text with a link in a container that is shown: that container, and the slot."""
+        """For each text that a visible container links to: that container, and the slot of the link."""
         self._unsorted: list[Members] = []
         self._texts_bytes = 0
         self.size = 0
-        """How long the JSON of the value is at most."""
+        """An upper bound on the length of the value's JSON."""
         self.top: Container = Elements(b"", [], text=Text(b"", [], rank=b"", size=0, blanks={}), parent=None, slot=b"")
         """An array whose only element is the document."""
         self._show(self.top, TOP_SLOT)
@@ -94,7 +95,7 @@ class Tree:
         return self._containers.get(value_id)
 
     def inner(self, parent: Container, slot: bytes) -> Container | None:
-        """Return the member in a slot, or None unless that is a container."""
+        """Return the `Container` of the member in a slot, or None if the member is not an object or an array."""
         if slot not in parent.inner:
             value_id, text, written = self.source_of(parent, slot)
             if not isinstance(written, (dict, list)):
@@ -103,7 +104,7 @@ class Tree:
         return self._containers[parent.inner[slot]]
 
     def source_of(self, container: Container, slot: bytes) -> tuple[bytes, Text, Json]:
-        """Return the id of a member, its text, and what that has for it. The id is empty if there is no member."""
+        """Return a member's id, the text that holds it, and its value in that text. The id is empty if it is absent."""
         text = container.linked.get(slot)
         if text is not None:
             return text.id, text, text.written
@@ -115,7 +116,7 @@ class Tree:
     # --- following the cells
 
     def follow(self, names: Iterable[bytes]) -> None:
-        """Take in the changes of some cells."""
+        """Update the tree for the cells that have changed."""
         for name in names:
             home = self._homes.get(name[:ID_BYTES])
             if home is not None:
@@ -145,7 +146,7 @@ class Tree:
             parent, slot = container, written_slot(position)
 
     def _follow_mask(self, container: Container, number: int) -> None:
-        """Members without any change inside are dropped together. Each drop moves the rest of an array."""
+        """Apply a changed mask. Unchanged members are dropped in one batch, because each drop shifts an array."""
         before = container.masks.get(number, 0)
         after = container.masks[number] = self._mask(container, number)
         dropped: list[int] = []
@@ -175,7 +176,10 @@ class Tree:
     # --- showing members
 
     def _show(self, container: Container, slot: bytes, names: list[bytes] | None = None) -> None:
-        """Read a member anew. `names` are those of the cells and blanks inside what the text has there, if known."""
+        """Rebuild a member from the cells.
+
+        `names`, if the caller knows them, are the cells and blanks inside the text's own value for this slot.
+        """
         self._forget(container, slot)
         self._read_links(container, slot)
         value_id, text, written = self.source_of(container, slot)
@@ -250,7 +254,7 @@ class Tree:
                 self._show(container, written_slot(position), inside)
 
     def _forget(self, container: Container, slot: bytes) -> None:
-        """Drop what is kept about a member, and about everything inside it."""
+        """Drop the cached state of a member, and of everything inside it."""
         for text_id in container.targets.pop(slot, ()):
             self._homes.pop(text_id, None)
         if slot in container.incremented:
@@ -267,7 +271,7 @@ class Tree:
                 self._forget(inner, each)
 
     def _count_dead(self, container: Container, position: int) -> None:
-        """Note whether the text still has a member that is not shown."""
+        """Update the count of dead bytes for one position: a member that is still in the text, but not visible."""
         if not 0 <= position < len(container.written):
             return
         if container.shows_written(position):
@@ -281,7 +285,7 @@ class Tree:
         self.size -= size
 
     def _own(self, container: Container) -> None:
-        """Make sure that nobody else has the value of a container, to change it (rule 2)."""
+        """Copy the value of a container before a change, if a reader may hold it (rule 2)."""
         if container.epoch != self._epoch:
             container.value, container.epoch = container.value.copy(), self._epoch
             if container.parent is not None:
