@@ -1,7 +1,6 @@
-"""One class for each type, which answers all that the rest of respkv asks about it. Pure.
+"""One class for each data type, with everything that the rest of respkv needs to know about the type. Pure.
 
-`base`   what such a class has to answer
-`table`  lists all of them
+`base` defines the interface of these classes, and `table` lists all of them.
 
 `strings`, `hashes`, `sets`, `sorted_sets`, `lists`, `streams`, `filters` and `documents` have the types that clients
 see, and `hidden` has receipts and deadlines. docs/internals/extending.md says how to add one.

@@ -1,11 +1,11 @@
-"""What the class of a type has to answer. Pure.
+"""The interface that the class of each data type implements. Pure.
 
 Merging, storing and repair are the same for all types. A type says what its cells mean.
 
-Rule 1: Nothing here has a default if a wrong answer could lose data.
-Rule 2: Code outside `commands` asks the class, and does not compare types. The exceptions are strings and the timer of
-a hash, because the head of a record has them (see `versions.records`); the hidden part for receipts; and the code that
-serves blocked commands, each of which waits for one type.
+Rule 1: No method has a default if a wrong default could lose data.
+Rule 2: Code outside `commands` calls these methods, and does not compare type codes. There are three exceptions:
+strings and the timer of a hash, which are in the head of a record (see `versions.records`); the hidden part for
+receipts; and the code that serves blocked commands, each of which waits for one type.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from respkv.formats import Feature
 P = TypeVar("P")
 """The class through which commands read and change the elements of a type: its part, or a view of its parts."""
 E = TypeVar("E", bound=Part)
-"""The same for a type whose elements are cells."""
+"""Like `P`, for a type whose elements are cells."""
 V = TypeVar("V")
-"""A value as a payload of DUMP has it, without versions. It is false if it has no elements."""
+"""A value decoded from a payload of DUMP, without versions. It is falsy if it has no elements."""
 
 LISTPACK_ELEMENT_BYTES_MAX: Final = 64
 """Redis does not keep a hash, a set or a sorted set in a listpack if one of its elements is longer."""
@@ -44,12 +44,12 @@ class PartKind(ABC):
         self.code = code
         """The letter that stands for it in records."""
         self.is_ordered = is_ordered
-        """Whether its cells are in the order of their names. If not, they are in the order of hashes."""
+        """Whether the cells are sorted by name. If not, they are sorted by the hashes of their names."""
         self.numbers = numbers
-        """How its totals are written, or None if it is never incremented. Replicas refuse totals then."""
+        """The encoding of its totals, or None if the type is never incremented. Replicas then refuse totals."""
 
     def packed_bytes_max(self) -> int:
-        """Return the length above which a key of this type stays open between changes, although it has few cells."""
+        """Return the size above which a key of this type stays open between changes, even if it has few cells."""
         return sections.BYTES_MAX
 
     @abstractmethod
@@ -68,24 +68,24 @@ class PartKind(ABC):
 
 
 class HiddenKind(PartKind):
-    """A type whose cells belong to other parts. A key with nothing else does not exist."""
+    """A type whose cells support those of other parts. A key that has only hidden parts does not exist."""
 
     def __init__(self, *, code: int, is_ordered: bool, numbers: Numbers | None) -> None:
         super().__init__(code=code, is_ordered=is_ordered, numbers=numbers)
         self.followed: dict[int, PartKind] = {}
-        """The types that it `follows`, by code. Set by the table."""
+        """The types that this type `follows`, by code. Set by `table.Kinds`."""
 
     @abstractmethod
     def follows(self, kind: PartKind) -> bool:
-        """Return whether its cells belong to the elements of a type."""
+        """Return whether the hidden cells belong to the elements of `kind`."""
 
     @abstractmethod
     def link(self, parts: dict[int, Part]) -> None:
-        """Connect its part with those that it follows. Any of them may have come or gone."""
+        """Connect the hidden part with the parts that it follows. Any of these parts may be new or missing."""
 
     @abstractmethod
     def early_cells(self, part: Part, seen: CausalContext) -> dict[bytes, Cell]:
-        """Return the cells that a deletion of the key spares, because they belong to writes that it has not seen."""
+        """Return the cells that survive a deletion of the key, because the deletion has not seen their writes."""
 
 
 class Pieces(ABC, Generic[V]):
@@ -103,7 +103,7 @@ class Pieces(ABC, Generic[V]):
 
     @abstractmethod
     def dump(self, elements: Iterable[tuple[bytes, ...]]) -> bytes | None:
-        """Return what `Kind.dump` would for these elements, or None without any. A scan may repeat them."""
+        """Return the payload that `Kind.dump` would, or None if there are no elements. Elements may be repeated."""
 
     def arguments(self, words: list[bytes]) -> list[bytes]:
         """Return the words of some elements in the order in which `write` takes them."""
@@ -116,7 +116,7 @@ class Rereading(NamedTuple):
     verb: bytes
     """A command that takes the key and returns one string."""
     dump: Callable[[bytes], bytes]
-    """Returns what `Kind.dump` would, given that string."""
+    """Converts that string to the payload that `Kind.dump` would return."""
 
 
 class Kind(PartKind, Generic[P, V]):
@@ -140,14 +140,18 @@ class Kind(PartKind, Generic[P, V]):
         self.feature = feature
         """What a cluster needs before such a key is created, or None if every format has this type."""
         self.is_patched_whole = is_patched_whole
-        """Whether a long script writes back the whole value, as RESTORE would, instead of the changed cells. It has to
-        if the type has hidden cells, or if its cells name versions (see `keyspace.patches`). With `edits_between`, such
-        a type can still keep the changes of other leaders."""
+        """Whether a long script writes back the whole value, as RESTORE would, instead of the changed cells.
+
+        This is required if the type has hidden cells, or if its cells contain versions (see `keyspace.patches`). With
+        `edits_between`, such a type can still keep the concurrent changes of other leaders.
+        """
         self.readers = readers
-        """What reads a payload of DUMP, by the number of its type in Redis, or by the name of its module. That of a
-        module begins with the module's id. They raise MalformedDumpError."""
+        """The decoders for payloads of DUMP, by Redis's number of the type, or by the name of its module.
+
+        The decoder for a module starts reading at the module's id. All decoders raise MalformedDumpError.
+        """
         self.pieces = pieces
-        """None if a large value is read with one DUMP, and written as its cells."""
+        """How to move a large value in pieces. None if it is read with one DUMP, and written as its cells."""
         self.empty = cast("P", self.empty_part())
         """Stands for a missing key in commands that read. It must not be changed."""
 
@@ -162,7 +166,7 @@ class Kind(PartKind, Generic[P, V]):
         return self.pieces is not None or self.travels_as_cells
 
     def restore_cost(self, value: V) -> int:
-        """Return about how much time RESTORE takes for a value, in members of a set. The default needs its `len`."""
+        """Estimate the time of RESTORE for a value, in units of one set member. The default is `len(value)`."""
         return len(cast("Sized", value))
 
     def cells_of(self, value: V) -> Iterable[tuple[bytes, bytes]]:
@@ -173,9 +177,9 @@ class Kind(PartKind, Generic[P, V]):
         return part.values().items()
 
     def dump_in_chunks(self, key: bytes, ask: Callable[..., Any]) -> bytes | None:
-        """Return what `dump` would for a large key of a server, read with short commands that `ask` runs there.
+        """Return the payload of a large key on another server, read with short commands that `ask` runs there.
 
-        None means that it has to be read with DUMP. Only a type without `pieces` is asked.
+        None means that the key has to be read with DUMP. This is called only for a type without `pieces`.
         """
         return None
 
@@ -191,22 +195,22 @@ class Kind(PartKind, Generic[P, V]):
         return None
 
     def are_edits(self, edits: bytes) -> bool:
-        """Return whether `edits_between` can have returned this."""
+        """Return whether `edits` is a well-formed result of `edits_between`."""
         return False
 
     def repeat_edits(self, edits: bytes, part: P) -> None:
-        """Make the changes on the leader, in the state that the script has copied."""
+        """Apply the edits on the leader, to the same state that the script had copied."""
         raise NotImplementedError
 
     def part_in(self, parts: Parts) -> P:
         return cast("P", parts.parts[self.code])
 
     def for_reading(self, parts: Parts, now_ms: int) -> P | None:
-        """Return what commands read of a key of this type, or None if nothing of it is left to see."""
+        """Return the object through which commands read a key, or None if the key has no visible contents."""
         return self.part_in(parts)
 
     def for_writing(self, part: Part, parts: Parts) -> P:
-        """Return what commands change, given the part on which a change has begun."""
+        """Return the object through which commands write, given the part on which a change has begun."""
         return cast("P", part)
 
     def may_grow(self, *, written_count: int, removed_count: int) -> bool:
@@ -227,7 +231,7 @@ class Kind(PartKind, Generic[P, V]):
 
     @abstractmethod
     def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
-        """Write the elements of a key into an empty one, on whose part a change has begun. They get new versions."""
+        """Copy the elements of a key, with new versions, into an empty key on whose part a change has begun."""
 
 
 def have_short_names(cells: Cells, *, count_max: int) -> bool:

@@ -23,15 +23,18 @@ from respkv.errors import ClientError, MalformedDumpError
 
 MODULE_NAME: Final = "ReJSON-RL"
 MODULE_ID: Final = 0x45E25238DF912C03
-"""The name, and version 3: one string with the JSON. Redis 8.8 writes a binary version 4, and still reads this one."""
+"""Encodes the name and version 3, which is one string of JSON.
+
+Redis 8.8 writes a binary version 4, and still reads 3.
+"""
 RESTORED_BYTES_MAX: Final = 8 * TEXT_BYTES_MAX
-"""Merging can make a document longer than commands would, and a backup has to bring it back."""
+"""Merges can grow a document beyond the limit for commands, and a backup must still be able to restore it."""
 PACKED_BYTES_MAX: Final = 16 << 10
 """A longer document stays open, so that a change neither copies nor decodes it again."""
 _STRING_FIELD: Final = 5
 _END: Final = 0
 _BYTES_PER_MEMBER: Final = 100
-"""RESTORE takes about as long for so much JSON as for a member of a set."""
+"""RESTORE takes about as long for this many bytes of JSON as for one member of a set."""
 
 
 def dump_text(text: bytes) -> bytes:
@@ -53,7 +56,7 @@ def _read(reader: Reader) -> bytes:
 
 
 class DocumentKind(Kind[Document, bytes]):
-    """The value in a payload is compact JSON. DUMP and copies take the document as it is shown, as one text."""
+    """JSON documents. A payload holds compact JSON. DUMP and copies flatten the visible document into one text."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -119,7 +122,7 @@ class DocumentKind(Kind[Document, bytes]):
 
 
 class ContentKind(HiddenKind):
-    """The links, bodies, masks and totals. Those of one value are neighbours."""
+    """The links, bodies, masks and totals of a document. They are sorted, so the cells of one value are adjacent."""
 
     def __init__(self) -> None:
         super().__init__(code=CONTENTS, is_ordered=True, numbers=NUMBERS)
@@ -137,7 +140,7 @@ class ContentKind(HiddenKind):
         return kind.code == DOCUMENT
 
     def link(self, parts: dict[int, Part]) -> None:
-        """A `Document` finds both parts whenever it needs them."""
+        """Do nothing: a `Document` looks up both parts whenever it needs them."""
 
     def early_cells(self, part: Part, seen: CausalContext) -> dict[bytes, Cell]:
         return orphans.early_cells(part.cells, seen)

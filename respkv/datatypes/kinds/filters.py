@@ -17,7 +17,7 @@ from respkv.datatypes.types.filters import COUNT_MAX, FILTER_PIECE_BYTES, Filter
 
 
 class FilterKind(Kind[Filter, list[SavedLayer]]):
-    """It has no hidden cells, so long scripts and restores write its cells one by one."""
+    """Bloom filters. They have no hidden cells, so long scripts and restores write their cells one by one."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -45,7 +45,10 @@ class FilterKind(Kind[Filter, list[SavedLayer]]):
         return packed_filter(layers, [part.read_bits(layer, 0, layer.size_bytes) for layer in layers])
 
     def dump_in_chunks(self, key: bytes, ask: Callable[..., Any]) -> bytes | None:
-        """Bits are never cleared, so the chunks have at least the items of the moment at which the header was read."""
+        """Read a filter with BF.SCANDUMP.
+
+        Bits are never cleared, so the chunks contain at least the items that the filter had when its header was read.
+        """
         cursor, header = ask(b"BF.SCANDUMP", key, 0)
         layers = read_header(header)
         bitmaps: list[bytes] = []
@@ -58,7 +61,7 @@ class FilterKind(Kind[Filter, list[SavedLayer]]):
             if cursor != end:
                 return None
             bitmaps.append(b"".join(chunks))
-        # A merge can put a layer between the others, which moves the chunks.
+        # A merge can insert a layer between the others, which shifts the offsets of the chunks.
         is_unmoved = list(read_header(ask(b"BF.SCANDUMP", key, 0)[1]))[: len(layers)] == list(layers)
         return packed_filter(layers, bitmaps) if is_unmoved else None
 

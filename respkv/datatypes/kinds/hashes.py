@@ -1,6 +1,6 @@
 """Hashes. The name of a cell is the field. Pure.
 
-Commands get `Fields` in place of the part if fields have deadlines. For writes `keyspace.hashes` sees to that.
+If any field has a deadline, commands get `Fields` in place of the part. For writes, `keyspace.hashes` does this.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from respkv.versions.records import HASH
 LISTPACK_FIELDS_MAX: Final = 512
 _DEADLINE_COST: Final = 3
 _EXPIRING_HASH: Final = b"\x18"
-"""What respkv writes for a hash whose fields expire. Redis reads it since 7.4, and Valkey does not."""
+"""The RDB type that respkv writes for a hash whose fields expire. Redis reads it since 7.4; Valkey does not."""
 
 
 class HashKind(Kind[Part, dict[bytes, bytes]]):
-    """The value in a payload has the fields and their values. It is `ExpiringFields` if some of them expire."""
+    """Hashes. A payload decodes to a dict of fields and values, or to `ExpiringFields` if some fields expire."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -74,7 +74,7 @@ class HashKind(Kind[Part, dict[bytes, bytes]]):
         return _dump(part.values(), part.expiries() if isinstance(part, Fields) else {})
 
     def restore(self, value: dict[bytes, bytes], part: Part) -> None:
-        """`ExpiringFields` need `Fields` as the part."""
+        """Write the fields. If `value` is `ExpiringFields`, `part` must be `Fields`."""
         for name, text in value.items():
             part.put(name, text)
         if isinstance(value, ExpiringFields):
@@ -93,7 +93,7 @@ class HashKind(Kind[Part, dict[bytes, bytes]]):
 
 
 class HashPieces(Pieces[dict[bytes, bytes]]):
-    """An element is a field and its value. One that expires also has the digits of that time, in unix ms."""
+    """An element is a field and its value. A field that expires has a third word: its expiry in unix ms."""
 
     def divide(self, value: dict[bytes, bytes]) -> Iterable[tuple[bytes, ...]]:
         expiries: dict[bytes, int] = value.expiries if isinstance(value, ExpiringFields) else {}
@@ -137,7 +137,10 @@ def _listpack(reader: Reader) -> dict[bytes, bytes]:
 
 
 def _expiring_strings(reader: Reader) -> dict[bytes, bytes]:
-    """Read the earliest expiry, and then each field behind its own: 0 for none, otherwise 1 more than the distance."""
+    """Read the earliest expiry, and then each field preceded by its own expiry.
+
+    A field's expiry is 0 for none, and otherwise its distance from the earliest expiry plus 1.
+    """
     first_ms = int.from_bytes(reader.take(8), "little")
     fields = [(reader.length(), reader.string(), reader.string()) for _ in range(reader.length())]
     return _expiring([(name, value, first_ms + later - 1 if later else None) for later, name, value in fields])
@@ -161,7 +164,7 @@ def _expiring_strings_of_valkey(reader: Reader) -> dict[bytes, bytes]:
 
 
 def _expiring(fields: list[tuple[bytes, bytes, int | None]]) -> dict[bytes, bytes]:
-    """Valkey allows later times than Redis and respkv. They become the latest possible one."""
+    """Return a hash with expiries. Valkey allows later times than Redis and respkv, so those are clamped."""
     expiries = {name: min(at_ms, DEADLINE_MS_MAX) for name, _, at_ms in fields if at_ms is not None}
     if min(expiries.values(), default=0) < 0:
         raise MalformedDumpError

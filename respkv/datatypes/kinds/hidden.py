@@ -15,7 +15,7 @@ from respkv.versions.records import HASH, VERSION_BYTES
 
 
 class ReceiptKind(HiddenKind):
-    """How much of each total a reset has removed."""
+    """Receipts, which record how much of each total a reset has removed."""
 
     def __init__(self) -> None:
         super().__init__(code=RECEIPTS, is_ordered=False, numbers=None)
@@ -45,7 +45,7 @@ class ReceiptKind(HiddenKind):
             part.use_receipts(kind, self._numbers_of(kind), None if receipts is None else receipts.cells)
 
     def early_cells(self, part: Part, seen: CausalContext) -> dict[bytes, Cell]:
-        # A deletion does not touch this part at all.
+        # A deletion never touches the receipts, so no cell needs protection from it.
         return {}
 
     def _numbers_of(self, kind: int) -> Numbers:
@@ -55,7 +55,7 @@ class ReceiptKind(HiddenKind):
 
 
 class DeadlineKind(HiddenKind):
-    """When the fields of a hash expire."""
+    """Deadlines, which record when the fields of a hash expire."""
 
     def __init__(self) -> None:
         super().__init__(code=DEADLINES, is_ordered=False, numbers=None)

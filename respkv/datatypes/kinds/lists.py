@@ -24,7 +24,7 @@ _PLAIN_NODE: Final = 1
 
 
 class ListKind(Kind[List, list[bytes]]):
-    """The value in a payload has the elements in their order."""
+    """Lists. A payload decodes to the elements in order."""
 
     def __init__(self) -> None:
         super().__init__(

@@ -22,7 +22,7 @@ INTSET_MEMBERS_MAX: Final = 512
 
 
 class SetKind(Kind[Part, dict[bytes, bytes]]):
-    """The value in a payload has the members, each with an empty value."""
+    """Sets. A payload decodes to a dict of the members, each with an empty value."""
 
     def __init__(self) -> None:
         super().__init__(

@@ -23,7 +23,7 @@ _TEXTS_OF_SCORES: Final = {253: "nan", 254: "inf", 255: "-inf"}
 
 
 class SortedSetKind(Kind[SortedSet, dict[bytes, bytes]]):
-    """The value in a payload has the members and their packed scores."""
+    """Sorted sets. A payload decodes to a dict of the members and their packed scores."""
 
     def __init__(self) -> None:
         super().__init__(

@@ -28,13 +28,13 @@ from respkv.versions.records import STREAM, VERSION_BYTES
 _VERSIONS: Final = {15: 1, 19: 2, 21: 3, 26: 4, 27: 5}
 """The versions of `rdb.streams`, by the number of the type in Redis."""
 _WRITTEN: Final = b"\x13"
-"""The oldest type lacks some of the counters."""
+"""The RDB type that respkv writes (19). The oldest type, 15, lacks some of the counters."""
 _ENTRY_COST: Final = 4
-"""An entry is also unpacked from its listpack."""
+"""The extra cost of an entry in RESTORE, which also has to unpack it from its listpack."""
 
 
 class StreamKind(Kind[Stream, Stream]):
-    """The value in a payload is a part of its own, whose cells have no real versions."""
+    """Streams. A payload decodes to a detached `Stream`, whose cells have no real versions."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -55,7 +55,7 @@ class StreamKind(Kind[Stream, Stream]):
         return all(_is_of_stream(name, entry[VERSION_BYTES:]) for name in cells for entry in entries_of(cells[name])[0])
 
     def may_grow(self, *, written_count: int, removed_count: int) -> bool:
-        # It also writes its state when entries are removed.
+        # Removing entries also writes one cell, the stream's state.
         return written_count > removed_count
 
     def encoding(self, part: Stream) -> bytes:
@@ -71,7 +71,10 @@ class StreamKind(Kind[Stream, Stream]):
         return len(value) + _ENTRY_COST * value.length()
 
     def cells_of(self, value: Stream) -> Iterable[tuple[bytes, bytes]]:
-        """Groups come last. They would take later entries for late ones, and consumers would begin too early."""
+        """Return the entries first, and the consumer groups last.
+
+        A group that arrived earlier would treat the following entries as late, and consumers would start too early.
+        """
         others = [name for names, _ in value.cells.walk(left=True, start=b"", end=FIRST_ID) for name in names]
         ordered = [name for name in others if not name.startswith(GROUP)] + value.group_names()
         return value.entries(FIRST_ID, LAST_ID) + [(name, value.get(name) or b"") for name in ordered]
@@ -89,7 +92,7 @@ def _is_of_stream(name: bytes, value: bytes) -> bool:
 
 
 def _are_fields(value: bytes) -> bool:
-    """Return whether clients can be sent this as the fields of an entry."""
+    """Return whether a value is valid RESP for the fields and values of an entry."""
     words = value.split(b"\r\n")[2::2]
     if bulks(words) != value:
         # One of the words has line breaks.

@@ -32,7 +32,7 @@ EMBSTR_BYTES_MAX: Final = 44
 
 
 class StringKind(Kind[Part, list[bytes]]):
-    """The value in a payload is a list of one element, so that an empty string is not taken for nothing."""
+    """Strings. A decoded payload is a list of one element, so that an empty string is not falsy."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -48,7 +48,11 @@ class StringKind(Kind[Part, list[bytes]]):
 
     @property
     def travels_as_cells(self) -> bool:
-        """A plain string has none. As a bitmap it could never leave memory, so it has to be known to be one."""
+        """False, because a plain string has no cells.
+
+        Written as cells, a string becomes a bitmap, which can never leave memory. So a restore does that only for a
+        string that is known to be a bitmap.
+        """
         return False
 
     def cells_of(self, value: list[bytes]) -> Iterable[tuple[bytes, bytes]]:

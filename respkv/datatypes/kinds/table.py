@@ -19,19 +19,19 @@ from respkv.datatypes.kinds.strings import STRING_KIND
 from respkv.versions.records import COLLECTION
 
 COLLECTION_FORMS: Final = [bytes((COLLECTION, code)) for code in range(256)]
-"""The form and the type in the record of a collection, by its type."""
+"""For each type code, the two bytes (form and type) in the record of such a collection."""
 _CODE_MAX: Final = 127
 """`storage.section_rows` relies on MessagePack writing a code as one byte."""
 
 
 class Kinds:
-    """The types by code. Keep nothing that is derived from it, because tests `fill` it with further types."""
+    """The types by code. Do not cache anything derived from this table: tests `fill` it with further types."""
 
     def __init__(self, kinds: list[PartKind]) -> None:
         self.fill(kinds)
 
     def fill(self, kinds: list[PartKind]) -> None:
-        """Replace all types. If a key holds several after a cut, clients see the one that comes first here."""
+        """Replace all types. If a key has several after a network partition, clients see the first in this list."""
         by_code = {kind.code: kind for kind in kinds}
         assert len(by_code) == len(kinds), "two types have the same code"
         assert all(0 < code <= _CODE_MAX for code in by_code)
@@ -47,13 +47,13 @@ class Kinds:
         }
         for hidden in self.hidden:
             hidden.followed = {kind.code: kind for kind in kinds if hidden.follows(kind)}
-            # Patches have fields for deadlines, and the leader leaves the receipts itself.
+            # Patches have their own fields for deadlines, and the leader writes the receipts itself.
             if not isinstance(hidden, (DeadlineKind, ReceiptKind)):
                 owners = [kind for kind in self.visible.values() if kind.code in hidden.followed]
                 assert all(kind.is_patched_whole for kind in owners), "a type with hidden cells must be patched whole"
 
     def named(self, name: bytes) -> int:
-        """Return the code for a reply to TYPE, in any case, or 0 if no type has that name."""
+        """Return the code for a name that TYPE replies, ignoring case, or 0 if no type has that name."""
         for kind in self.visible.values():
             if kind.name.lower().encode() == name.lower():
                 return kind.code
@@ -90,7 +90,7 @@ def numbers_of(kind: int) -> Numbers:
 
 
 def first_kind(parts: dict[int, Any]) -> int:
-    """Return the type that clients see, or 0 without any. No part is empty."""
+    """Return the code of the type that clients see, or 0 if there is none. `parts` must have no empty part."""
     for kind in KINDS.order:
         if kind in parts:
             return kind
