@@ -41,7 +41,7 @@ def restored(payload: bytes, budget: Budget | None = None) -> Value:
 
 
 def restored_with_size(payload: bytes, budget: Budget | None = None) -> tuple[Value, int]:
-    """Return what `restored` does, and about how many bytes the payload has without compression."""
+    """Return the result of `restored`, and the approximate size of the payload without compression."""
     body = opened(payload)
     reader = Reader(body, 1)
     reader.budget = budget or reader.budget
@@ -84,11 +84,11 @@ def why_refused(payload: bytes) -> str:
 def why_incomplete(payload: bytes) -> str:
     """Explain what `restored` leaves out of a payload that it has accepted.
 
-    Returns an empty string if that is nothing.
+    Returns an empty string if nothing is left out.
     """
     try:
         is_complete = not remembers_producers(Reader(payload))
     except MalformedDumpError:
-        # `restored` does not read so far.
+        # The damage is in a trailing part of the payload, which `restored` does not read.
         is_complete = False
     return "" if is_complete else WITHOUT_PRODUCERS

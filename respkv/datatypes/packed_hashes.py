@@ -5,8 +5,9 @@ replica. These functions make the same bytes as `Collection` does. In MessagePac
 
     [{HASH: {name: cell, ...}}, []]
 
-Rule: `_first_field` and `find_field` decide what is left to `Collection`: a hash that is large or long, that has
-deadlines, receipts or early removals, or a field with totals or concurrent values before the one that is wanted.
+Rule: `_first_field` and `find_field` decide which hashes fall back to `Collection`: those with too many fields or
+bytes; those with deadlines, receipts or early removals; and those in which a field with totals or concurrent values
+precedes the wanted field.
 """
 
 from __future__ import annotations
@@ -44,20 +45,20 @@ from respkv.versions.records import (
 )
 
 RECORD_BYTES_MAX: Final = 16 << 10
-"""Each write copies the record."""
+"""The largest record that is handled here. Each write copies the whole record."""
 
 # The first bytes of values in MessagePack:
 _SHORT_MAP: Final = 0x80
-"""The number of its items is added to this."""
+"""A map of up to 15 items. The number of items is added to this byte."""
 _SHORT_MAP_MAX: Final = 15
 _MAP: Final = 0xDE
-"""The number of its items follows (2 bytes)."""
+"""A longer map. The number of items follows (2 bytes)."""
 _EMPTY_LIST: Final = 0x90
 _PAIR: Final = 0x92
 _SHORT_BYTES: Final = 0xC4
-"""Their length follows (1 byte)."""
+"""A short byte string. Its length follows (1 byte)."""
 _BYTES: Final = 0xC5
-"""Their length follows (2 bytes)."""
+"""A longer byte string. Its length follows (2 bytes)."""
 
 _MAP_AT: Final = 3
 """Where the map of the fields begins in the elements."""
@@ -65,7 +66,7 @@ _DELTA_FORM: Final = COLLECTION_FORMS[HASH] + NO_FLOOR
 _BEFORE_FIELD: Final = bytes((_PAIR, _SHORT_MAP + 1, HASH, _SHORT_MAP + 1))
 """How the elements of a delta with one field begin."""
 _FIELD_AT: Final = 96
-"""In such a delta."""
+"""The offset of the field's name in a delta with one field."""
 _NO_REMOVAL: Final = bytes((_EMPTY_LIST,))
 _encode: Final = msgspec.msgpack.Encoder().encode
 _OVERWRITTEN: Final = _encode([(-HASH, b"", bytes(VERSION_BYTES))])[:-VERSION_BYTES]
@@ -88,7 +89,7 @@ def _first_field(record: bytes) -> int:
 
 
 def _may_end_with_removal(record: bytes) -> bool:
-    """An early removal ends with a version. A value may look the same."""
+    """Return whether a record ends with a version, as an early removal does. A value can look the same."""
     return record[-VERSION_BYTES - 2] == _SHORT_BYTES and record[-VERSION_BYTES - 1] == VERSION_BYTES
 
 
@@ -113,7 +114,10 @@ def _end_of(record: bytes, at: int) -> int:
 
 
 def find_field(record: bytes, name: bytes) -> int:
-    """Return where the cell of a field begins, the last place of the record if there is none, or 0 (see the rule)."""
+    """Return the offset of a field's cell.
+
+    Returns `len(record) - 1` if the field is absent, and 0 if the hash has to be opened (see the rule above).
+    """
     at = _first_field(record)
     last = len(record) - 1
     size = len(name)
@@ -190,7 +194,10 @@ def _has_room(record: bytes, place: int, size: int) -> bool:
 
 
 def _spliced(record: bytes, place: int, *, last_at: int, version: bytes, name: bytes, cell: bytes) -> bytes:
-    """Return a record with a packed name and cell. The interval whose last stamp is at `last_at` gets their version."""
+    """Return the record with an encoded name and cell written at `place`.
+
+    The interval of the causal context whose last stamp is at `last_at` is extended to `version`.
+    """
     newest = version if version > record else record[:VERSION_BYTES]
     head = b"%b%b%b" % (newest, record[FORM_AT:last_at], version[:STAMP_BYTES])
     if place < len(record) - 1:

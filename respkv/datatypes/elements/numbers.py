@@ -1,4 +1,4 @@
-"""How a type writes the numbers in its totals, sums and receipts (see `cells`). Pure.
+"""How a type encodes the numbers in its totals, sums and receipts (see `cells`). Pure.
 
 Each type that can be incremented names one of these classes. `Doubles` is in `types.sorted_sets`.
 """
@@ -22,11 +22,11 @@ from respkv.datatypes.elements.cells import (
 from respkv.versions.records import VERSION_BYTES
 
 _is_decimal: Final = re.compile(rb"[+-]?(?:[0-9.]+(?:[eE][+-]?[0-9]{1,5})?|[0.]+[eE][+-]?[0-9]+)").fullmatch
-"""A longer exponent would make the sum of a few bytes very long."""
+"""The exponent is limited to five digits. Otherwise a few bytes of input could produce a huge sum."""
 
 
 class Numbers(ABC):
-    """An *increment* is what follows the header of a total: the amount, and the result."""
+    """The encoding of one type's numbers. An *increment* follows the header of a total: the amount, and the result."""
 
     @abstractmethod
     def amount_in(self, total: bytes) -> bytes:
@@ -34,7 +34,7 @@ class Numbers(ABC):
 
     @abstractmethod
     def replaced_at(self, total: bytes) -> int:
-        """Return where the versions begin that a sum has replaced."""
+        """Return the offset in a sum of the list of versions that it has replaced."""
 
     def replaced_by(self, total: bytes) -> list[bytes]:
         """Return the versions of the totals that a sum has replaced, as long as a replica may still hold them."""
@@ -42,7 +42,7 @@ class Numbers(ABC):
             return []
         return [total[at : at + VERSION_BYTES] for at in range(self.replaced_at(total), len(total), VERSION_BYTES)]
 
-    # --- from other nodes
+    # --- validating cells from other nodes
 
     @abstractmethod
     def is_amount(self, amount: bytes) -> bool:
@@ -55,12 +55,12 @@ class Numbers(ABC):
     # --- receipts
 
     def need_receipts(self) -> bool:
-        """Return whether the name of a removed number can be shown again, so that its removed totals would count."""
+        """Return whether a removed number's name can be reused. Without receipts, its old totals would count again."""
         return True
 
     @abstractmethod
     def beyond(self, total: bytes, amount: bytes) -> bytes:
-        """Return the increment of a total without an amount that was removed. It has no result."""
+        """Return the increment of a total minus an amount that was removed. The increment has no result."""
 
     @abstractmethod
     def nothing(self) -> bytes:
@@ -74,7 +74,7 @@ class Numbers(ABC):
 
     @abstractmethod
     def sum_for(self, cell: Cell, replaced: list[bytes], *, header: bytes, versions: bytes) -> bytes:
-        """Return the sum that replaces some totals of a cell, or nothing if each would change the number."""
+        """Return the sum that replaces some totals of a cell, or empty bytes if no sum preserves the cell's value."""
 
     # --- patches
 
@@ -88,11 +88,11 @@ class Numbers(ABC):
 
     @abstractmethod
     def bound_in(self, entry: bytes) -> bytes:
-        """Return the byte that makes a value a bound, or nothing."""
+        """Return the byte that marks a value as a bound (see `types.sorted_sets`), or empty bytes."""
 
 
 class Decimals(Numbers):
-    """Digits with a blank between them, which add up exactly. A plain `Part` reads and writes them."""
+    """Two decimal numbers separated by a space. They add up exactly. A plain `Part` reads and writes them."""
 
     def amount_in(self, total: bytes) -> bytes:
         return total[TOTAL_HEADER_BYTES : total.index(b" ", TOTAL_HEADER_BYTES)]

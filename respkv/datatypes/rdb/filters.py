@@ -1,8 +1,8 @@
-"""Bloom filters as the module of Redis saves them, and the header that BF.SCANDUMP sends. Pure.
+"""Bloom filters in the format of the Redis module, and the header that BF.SCANDUMP sends. Pure.
 
-Redis saves the parameters with each layer, and a lookup asks all of them. So it can also hold the layers of a merged
-filter, although it would never have made such a chain. Only the expansion belongs to the whole filter: that of the last
-layer, which is the only one that grows.
+Redis saves the parameters with each layer, and a lookup checks all layers. So Redis can also load the layers of a
+merged filter, although it would never create such a chain itself. Only the expansion is saved once for the whole
+filter. respkv saves the expansion of the last layer, because the filter grows only from that layer.
 
 Filters of RedisBloom before 2.2, and those with hashes of 32 bits, are refused as malformed.
 """
@@ -21,9 +21,9 @@ from respkv.errors import MalformedDumpError, RefusalError
 
 MODULE_NAME: Final = "MBbloom--"
 _MODULE_ID: Final = 0x3016E5A289BEF804
-"""The name, and version 4."""
+"""Encodes the name of the module, and version 4."""
 _END, _UNSIGNED, _DOUBLE, _STRING = 0, 2, 4, 5
-"""What a module has saved begins with one of these."""
+"""The type tags that precede each field that a module saves."""
 _NOT_ROUNDED, _HASHES_OF_64_BITS, _NOT_SCALING = 1, 4, 8
 _HEADER: Final = struct.Struct("<QIII")
 _HEADER_OF_LAYER: Final = struct.Struct("<QQQddIQB")
@@ -54,7 +54,7 @@ def _expansion_in(options: int, growth: int) -> int:
 
 
 def _check_layer(layer: Layer, *, items_count: int, size_bytes: int, power: int) -> None:
-    """A `power` other than 0 says that the layer has 2 ** power bits."""
+    """Raise if a saved layer is malformed or too large. A nonzero `power` means that it has 2 ** power bits."""
     if size_bytes > BYTES_MAX:
         raise RefusalError(_TOO_LARGE)
     has_size = (layer.bits + 7) // 8 <= size_bytes <= layer.size_bytes
@@ -131,7 +131,8 @@ def packed_header(layers: dict[Layer, int]) -> bytes:
 def read_header(header: bytes) -> dict[Layer, int]:
     """Return the layers with their counts. Raises MalformedDumpError, or RefusalError if they are too large.
 
-    Chunks are placed by their offset in all layers together. So these must be in the order in which a filter has them.
+    Chunks are addressed by their offset in the bytes of all layers. So the header must list the layers in the filter's
+    own order.
     """
     if len(header) < _HEADER.size:
         raise MalformedDumpError

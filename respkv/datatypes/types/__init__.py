@@ -1,4 +1,4 @@
-"""The parts of the types, and what only one of them needs.
+"""The classes that hold the elements of each data type, and the code that only one type needs.
 
 `lists`            the part of a list, and the places of its elements
 `sorted_sets`      the part of a sorted set, and its scores; `ranking` has the members in their order
@@ -9,7 +9,7 @@
 `unions`           the cells of bitmaps and HyperLogLogs, whose concurrent values are united
 `filters`          the part of a Bloom filter; `filter_layers` has the sizes of its layers, and the bits of an item
 
-What strings and scores stand for:
+Interpretations of strings and scores:
 
 `bitmaps`       the bits of strings, and numbers of any size in them
 `hyperloglog`   estimates of how many different elements were added

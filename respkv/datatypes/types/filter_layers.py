@@ -1,4 +1,4 @@
-"""The layers of a Bloom filter: their sizes, and the bits of an item. They are those of Redis. Pure.
+"""The layers of a Bloom filter: their sizes, and the bits of an item. Both are the same as in Redis. Pure.
 
 A filter is a chain of layers. An item is added to the last one. When that is full, the next one gets `expansion` times
 its capacity and half its error rate, so the error rates of all layers add up to that of the filter.
@@ -17,16 +17,16 @@ from respkv.errors import ClientError, RefusalError
 BYTES_MAX: Final = 128 << 20
 """A filter does not grow beyond this size."""
 LAYERS_MAX: Final = 256
-"""Nor beyond this number of layers. A lookup asks each of them."""
+"""A filter does not grow beyond this number of layers. A lookup checks every layer."""
 MERGED_FACTOR: Final = 4
-"""A filter that is loaded may exceed both limits this many times, because a merge adds the layers of all sides."""
+"""A loaded filter may exceed both limits by this factor, because a merge keeps the layers of all copies."""
 EXPANSION_MAX: Final = (1 << 32) - 1
 TOO_LARGE: Final = f"a Bloom filter can take at most {BYTES_MAX >> 20} MB, in {LAYERS_MAX} layers"
 LAYER: Final = b"l"
 """The names of the cells of layers begin with this."""
 
 _HASHES_MAX: Final = 1075
-"""What the smallest double needs as an error rate."""
+"""The number of hash functions that the smallest possible error rate needs."""
 _SEED: Final = 0xC6A4A7935BD1E995
 _LN_2: Final = 0.693147180559945
 _LN_2_SQUARED: Final = 0.480453013918201
@@ -36,7 +36,7 @@ _SHAPE: Final = struct.Struct(">HI")
 
 
 class Layer(NamedTuple):
-    """The parameters of a layer. Layers are in the order of these fields."""
+    """The parameters of a layer. The layers of a filter are sorted by these fields."""
 
     capacity: int
     hashes: int
@@ -56,7 +56,7 @@ class Layer(NamedTuple):
 
     @property
     def shape(self) -> bytes:
-        """All that decides which bits an item has. Layers of the same shape share their bits."""
+        """The parameters that decide which bits an item sets. Layers of the same shape share their bits."""
         return _SHAPE.pack(self.hashes, self.bits)
 
     def is_valid(self) -> bool:

@@ -8,11 +8,12 @@ Copies merge as those of a hash do. No item is lost in a merge, for these reason
 
 Rule 1: A piece is the OR of its concurrent values. A write replaces the values that it has read by one that includes
 them.
-Rule 2: The name of a piece has the shape of its layer, and a lookup asks all layers. So filters that were created with
-different sizes stand side by side. Items are added to the last layer, which has the greatest capacity.
-Rule 3: An addition writes the cell of its layer and all pieces of the item, even those that have the bit. So it
-outlasts a deletion of the key that has not seen it, and needs no other cell.
-Rule 4: No cell names a version. So long scripts and restores write single cells, which merge like additions.
+Rule 2: The name of a piece contains the shape of its layer, and a lookup checks all layers. So filters that were
+created concurrently with different sizes coexist. Items are added to the last layer, which has the greatest capacity.
+Rule 3: An addition writes the cell of its layer and all pieces of the item, even those in which the bit is already set.
+So the item survives a concurrent deletion of the key, and depends on no other cell.
+Rule 4: No cell contains a version in its name or value. So long scripts and restores write single cells, which merge
+like additions.
 """
 
 from __future__ import annotations
@@ -37,13 +38,13 @@ from respkv.versions.records import VERSION_BYTES
 
 PIECE: Final = b"p"
 FILTER_PIECE_BYTES: Final = 128
-"""Each bit of an item is in another piece, and all of them travel to the replicas. So they are short."""
+"""Pieces are short, because each bit of an item is usually in a different piece, and each is sent to the replicas."""
 WORK_MAX: Final = 1_000_000
 """How many bits one command may test and set. Hashing counts, too: 8 bytes of an item as one bit."""
 COUNT_MAX: Final = (1 << 53) - 1
 _PIECE_BITS: Final = 8 * FILTER_PIECE_BYTES
 _NUMBER_AT: Final = 7
-"""Where the name of a piece has its number. The size of its layer stands in the 4 bytes before it."""
+"""The offset of the number in the name of a piece. The 4 bytes before it are the number of bits in the layer."""
 _MASK: Final = (1 << 64) - 1
 _TOO_MUCH_WORK: Final = "too many or too long items for one command on a Bloom filter; send them in smaller batches"
 _is_count: Final = re.compile(rb"[0-9]{1,18}").fullmatch
@@ -65,9 +66,12 @@ class Filter(Part):
         return count if _is_count(count) else b"0"
 
     def layers(self) -> dict[Layer, int]:
-        """Return the layers in their order, with the number of their items. Of one shape, the last counts for all.
+        """Return the layers in order, each with its number of items.
 
-        A deletion between deltas that have overtaken each other can leave pieces alone. They are a default filter.
+        Layers of the same shape are reported as the last of them, with the sum of their counts.
+
+        If deltas arrive out of order around a deletion, pieces can remain without a layer. Such a key reads as a filter
+        with the default parameters.
         """
         by_shape: dict[bytes, tuple[Layer, int]] = {}
         for names, _ in self.cells.walk(left=True, start=LAYER, end=PIECE):
@@ -85,7 +89,7 @@ class Filter(Part):
     def count_items(self, layer: Layer, amount: int, *, is_merged: bool) -> None:
         """Add to the count of a layer, which is created if it is missing.
 
-        Even a new one gets a total, because a plain value would undo the concurrent counts of other leaders.
+        Even a new layer gets a total, because a plain value would override the concurrent counts of other leaders.
         """
         name = layer.name
         result = b"%d" % (self._count_of(name) + amount)
@@ -141,7 +145,7 @@ class Batch:
         return self._has(start, step)
 
     def add(self, item: bytes) -> bool | None:
-        """Return whether an item is new, or None if it is but the filter is full."""
+        """Add an item. Returns whether it is new, or None if it is new but the filter is full."""
         start, step = self._hashes_of(item)
         if self._has(start, step):
             return False
@@ -215,7 +219,7 @@ def _packed(bits: int) -> bytes:
 
 
 def pieces_of(layer: Layer, start: int, bits: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the cells for the bytes of a layer from `start` on. Those without a bit are left out."""
+    """Yield the cells for the bytes of a layer from `start` on. Pieces that are all zero are left out."""
     prefix, padded = PIECE + layer.shape, bytes(start % FILTER_PIECE_BYTES) + bits
     nothing = bytes(FILTER_PIECE_BYTES)
     for at in range(0, len(padded), FILTER_PIECE_BYTES):
@@ -225,7 +229,7 @@ def pieces_of(layer: Layer, start: int, bits: bytes) -> Iterator[tuple[bytes, by
 
 
 def is_of_filter(name: bytes, cell: Cell) -> bool:
-    """Return whether a filter can have a cell from another node. The caller has checked its versions."""
+    """Return whether a cell from another node is valid for a filter. The caller has checked its versions."""
     if len(name) != _NUMBER_AT + 4 or not name.startswith(PIECE):
         values, totals = entries_of(cell)
         return (

@@ -4,11 +4,11 @@ A value is a double. One that `ZADD GT` or `LT` has written is a *bound*, and en
 7). Bounds merge like all entries of a cell. Only reading differs:
 
 Rule 1: Concurrent values count as if they had been written in the order of their versions. So a plain value replaces
-all earlier ones, and a bound only one that it exceeds.
-Rule 2: Only a plain value overrides totals. The leader of a bound has removed the increments that it had seen, and the
-others add to it.
-Rule 3: An increment keeps all values from the latest plain one on. Which of them wins depends on what a leader has
-seen, so two leaders could remove each other's winner.
+all earlier values, while a bound replaces only a lower score (GT) or a higher score (LT).
+Rule 2: Only a plain value overrides totals. The leader that wrote a bound has removed the increments that it had seen,
+and concurrent increments add to the bound.
+Rule 3: An increment keeps all values from the latest plain one on, not just the winner. The winner depends on what a
+leader has seen, so two leaders could otherwise remove each other's winner.
 """
 
 from __future__ import annotations
@@ -61,14 +61,17 @@ class SortedSet(Part):
         super().__init__(cells)
         self._ranking: Ranking | None = None
         self._reduced: dict[bytes, bytes] | None = None
-        """The scores in the ranking that receipts have changed. A cell alone does not tell where its member is."""
+        """The ranked scores that receipts have changed.
+
+        Such a member cannot be found in the ranking by its cell alone.
+        """
 
     def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
         old, ranking = super().replace(name, cell), self._ranking
         if ranking is not None:
             self._move(ranking, name, old, cell)
         elif self.cells.is_divided:
-            # Later this would take too long.
+            # Build the ranking now. Once the set has grown further, that would take too long.
             self.ranking()
         return old
 
@@ -129,14 +132,14 @@ class SortedSet(Part):
         return self.put(name, pack_score(score))
 
     def put_bound(self, name: bytes, score: float, bound: bytes) -> None:
-        """Write a member. With AT_LEAST or AT_MOST as `bound`, a concurrent score beyond this one stays."""
+        """Write a member. With AT_LEAST as `bound` a concurrent higher score wins, and with AT_MOST a lower one."""
         self.put(name, pack_score(score) + bound)
 
     def add(self, name: bytes, amount: bytes, result: bytes) -> None:
         self.increase(name, unpack_score(amount), unpack_score(result))
 
     def increase(self, name: bytes, amount: float, result: float | None = None) -> float:
-        """Add to a score, and return the new one. The caller has checked that it is a number.
+        """Add to a score, and return the new score. The caller has checked that the result is not NaN.
 
         An amount that stands for several increments comes with their `result`, which may be rounded differently.
         """
@@ -150,7 +153,8 @@ class SortedSet(Part):
         if before:
             total: float = SCORE_TOTAL.unpack(before)[0]
             if counted is not old and amount and (isinf(total) or total + amount == total):
-                # What was removed is so large that it would swallow this increment. So a new total takes the rest.
+                # The removed amount is so large that this increment would be lost in rounding. So start a new total
+                # with only the amount that was not removed.
                 total = SCORE_TOTAL.unpack(next_total(None, scoring(counted)[1], self.version)[2])[0]
                 header = self.version + self.version[:STAMP_BYTES] + NO_RESULT
             amount += total
@@ -209,7 +213,7 @@ class Doubles(Numbers):
 
     def beyond(self, total: bytes, amount: bytes) -> bytes:
         left = unpack_score(self.amount_in(total)) - unpack_score(amount)
-        # Nothing is known of what was added to an infinite total.
+        # Infinity minus infinity is NaN: the remainder of an infinite total is unknown, and counts as 0.
         return self.nothing() if isnan(left) else SCORE_TOTAL.pack(left, 0.0)
 
     def nothing(self) -> bytes:
@@ -223,7 +227,7 @@ class Doubles(Numbers):
         amount = 0.0
         for total in replaced:
             amount += unpack_score(self.amount_in(total))
-        # Doubles that are added in another order may be rounded differently. The sum makes up for that.
+        # Adding doubles in a different order may round differently. Adjust the sum until the score is unchanged.
         for _ in range(_ROUNDINGS_MAX):
             if isnan(amount):
                 break
@@ -250,8 +254,8 @@ DOUBLES: Final = Doubles()
 
 
 def is_score_at(packed: bytes, at: int) -> bool:
-    """Return whether the double that begins at this place is a number."""
-    # Most numbers are neither infinite nor NaN.
+    """Return whether the double at offset `at` is not NaN."""
+    # The first byte alone rules out NaN for most numbers.
     return packed[at] & 127 != 127 or not isnan(_SCORE.unpack_from(packed, at)[0])
 
 
@@ -286,7 +290,7 @@ def _overrides(value: bytes, total: bytes) -> bool:
 
 
 def winner_of(values: list[bytes]) -> bytes | None:
-    """Return the value that stays of those that `scoring` has returned."""
+    """Return the value that wins by rule 1, among those that `scoring` has returned."""
     if not values:
         return None
     winner = values[0]
