@@ -26,10 +26,10 @@ from respkv.resp.numbers import INTEGER_MAX, parse_double, parse_integer
 from respkv.resp.writer import OK, ZERO, array, boolean, bulk, integer, mapping, simple
 
 CHUNK_BYTES_MAX: Final = 256 << 10
-"""What BF.SCANDUMP returns at a time. BF.LOADCHUNK writes that in a few milliseconds."""
+"""The largest chunk that BF.SCANDUMP returns. BF.LOADCHUNK writes such a chunk in a few milliseconds."""
 _FILTER_BYTES: Final = 32
 _LAYER_BYTES: Final = 64
-"""What Redis adds to the bits for the `Size` of BF.INFO."""
+"""The overhead of a filter and of each layer that Redis adds to the `Size` of BF.INFO."""
 _NOT_FOUND: Final = "not found"
 _BAD_DATA: Final = "received bad data"
 _FULL: Final = ClientError("non scaling filter is full")
@@ -77,7 +77,10 @@ def bf_reserve(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _reserved_expansion(words: list[bytes]) -> int:
-    """Return 0 for a filter that does not grow. Unlike Redis, refuse unknown words: a typo would go unnoticed."""
+    """Parse the options of BF.RESERVE, and return the expansion: 0 for a filter that does not grow.
+
+    Unlike Redis, this refuses unknown words, because a typo would go unnoticed.
+    """
     options = parse_options(
         words,
         {b"EXPANSION": lambda word: parse_integer(word, "bad expansion"), b"NONSCALING": None},
@@ -179,7 +182,7 @@ def _parse_insert(words: list[bytes]) -> tuple[dict[bytes, Any], list[bytes]]:
 
 
 def _look_up(db: Keyspace, key: bytes, items: list[bytes]) -> list[bytes]:
-    """As in Redis, a key of another type has no items."""
+    """Return a reply for each item. As in Redis, a key of another type counts as an empty filter."""
     part = db.read(key, FILTER_KIND) if db.kind(key) in {0, FILTER_KIND.code} else None
     batch = None if part is None else Batch(part, part.layers())
     return [boolean(batch is not None and batch.has(item), db.resp) for item in items]
@@ -230,7 +233,7 @@ def bf_info(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _place_of(part: Filter, offset: int) -> tuple[Layer, int] | None:
-    """Return the layer that has a byte, and the offset in it."""
+    """Return the layer that contains an offset into the bytes of all layers, and the offset within that layer."""
     for layer in part.layers():
         if 0 <= offset < layer.size_bytes:
             return layer, offset

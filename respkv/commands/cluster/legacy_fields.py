@@ -41,7 +41,7 @@ def describe_resize(context: Context) -> dict[str, int | str] | None:
 
 
 def resize_of(context: Context, node: NodeId) -> str:
-    """Return how far a node is with this stage of a change of N: a percentage, `done`, or nothing if N stays."""
+    """Return a node's progress in this stage of a change of N: a percentage, `done`, or "" if N is not changing."""
     ring, (present, wanted) = context.cluster.ring, _replica_counts(context)
     if present == wanted:
         return ""

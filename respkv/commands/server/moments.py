@@ -1,4 +1,4 @@
-"""RESPKV MOMENT: the commands with which `respkv backup` and SAVE read the data of one moment (`moments.taking`)."""
+"""RESPKV MOMENT, with which `respkv backup` and SAVE read a consistent snapshot (see `moments.taking`)."""
 
 from __future__ import annotations
 
@@ -70,7 +70,10 @@ def _begin(request: Request) -> Steps:
 
 
 def _end_with_client(request: Request, backup: int) -> Steps:
-    """Free the nodes at once if the child of SAVE or SYNC is killed. Other clients may connect again."""
+    """Release the snapshot as soon as the child process of SAVE or SYNC disconnects, as when it is killed.
+
+    This is not done for other clients, because they may reconnect.
+    """
     client, clients = request.connection, request.context.clients
     yield Until(lambda: client.backup != backup or client.id not in clients, math.inf)
     return (yield from _end(request, backup)) if client.backup == backup else OK
@@ -81,7 +84,7 @@ def _live_members(request: Request) -> list[NodeId]:
 
 
 def _sizes(request: Request, backup: int) -> Steps:
-    """The reply has in JSON for each live member the size of its share, 0 until that is built, or why it has none."""
+    """Reply with JSON that has, for each live member, the size of its share (0 while it is built) or an error."""
     answers = yield taking.SIZE.to(_live_members(request), backup, timeout_s=BASE_S)
     return bulk(msgspec.json.encode({node: reason_in(answer) or answer[0] for node, answer in answers.items()}))
 

@@ -1,7 +1,7 @@
 """What `redis-cli --rdb` sends to get a snapshot: REPLCONF and SYNC. `engine.syncs` has their state.
 
-Rule: Only a client that has said that it wants nothing else gets the snapshot. A replica would delete its keys for it,
-and do that again after each end of the connection.
+Rule: A client gets the snapshot only after `REPLCONF rdb-only 1`. A Redis replica would delete its keys to load the
+snapshot, and would do so again after every disconnect.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ def sync(request: Request) -> Steps:
         raise ClientError("Command not allowed inside a transaction")
     if not options.is_snapshot_only:
         return (yield from syncs.refuse_sync(client))
-    # The size is known, but redis-cli only cuts off the rest of a longer, former file if it gets a mark.
+    # The size is known, but redis-cli truncates an existing longer file only if the snapshot has an end mark.
     mark = request.context.rng.randbytes(files.MARK_BYTES // 2).hex().encode() if options.knows_end_mark else b""
     if not options.has_keys:
         libraries = (yield from packed_libraries(request)) if options.has_functions else b""

@@ -1,6 +1,7 @@
 """The modules of Redis 8 whose commands respkv has built in, as MODULE LIST, INFO and HELLO name them.
 
-Rule: a module is named only once all members can run its commands. Libraries decide by the list, and some remember it.
+Rule: A module is listed only once all members can run its commands. Client libraries choose features by this list, and
+some cache it.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from respkv import formats
 from respkv.engine.context import Context
 
 VERSION: Final = 80400
-"""The modules of Redis 8.4 have its version."""
+"""The version that the modules of Redis 8.4 report."""
 
 
 class Module(NamedTuple):

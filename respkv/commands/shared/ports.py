@@ -1,9 +1,9 @@
-"""Which nodes have the ports with one mode, and which of them stand in for the nodes that lack them.
+"""Which nodes have a port with a given mode, and which of them stand in for the nodes without such a port.
 
-Rule 1: The client of such a port is only sent to a port of the same kind, in the same region, and with TLS only if this
-node's has TLS. A node of an earlier release has none.
+Rule 1: A client of such a port is redirected only to a port of the same kind, in the same region, and with the same use
+of TLS as this node's port. A node of an earlier release has no such ports.
 Rule 2: Every node serves every key. So a node with the port can stand in for one without it, at the cost of a hop.
-Rule 3: Nodes that see the same members choose the same stand-in. So the shares of all masters add up to the whole.
+Rule 3: Nodes that see the same members choose the same stand-in. So each partition has exactly one master.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from respkv.pubsub.subscriptions import Subscriber
 
 
 def offered_ports(context: Context, kind: str) -> dict[NodeId, int]:
-    """Return the nodes that have a kind of port, and its number (rule 1). This node must have one."""
+    """Return the port number of each node that has this kind of port (rule 1). This node must have one."""
     cluster, value_of = context.cluster, context.membership.application_value
     near = {node: value_of(node, PORTS) for node in (context.me, *cluster.members) if node not in cluster.far_members}
 
@@ -35,7 +35,7 @@ def offered_ports(context: Context, kind: str) -> dict[NodeId, int]:
 
 
 def stand_in(context: Context, wanted: NodeId, *, partition: int, among: Collection[NodeId]) -> NodeId:
-    """Return the wanted node if it is among these, or else a live one of them, if possible a replica."""
+    """Return `wanted` if it is in `among`, or else a live node of `among`, preferably a replica, or this node."""
     if wanted in among:
         return wanted
     table = context.coordinator.table
@@ -59,7 +59,7 @@ def slot_masters(context: Context, mode: PortMode) -> Sequence[NodeId]:
 
 
 def master_of_name(masters: Sequence[NodeId], name: bytes) -> NodeId:
-    """Return the one of `slot_masters` that has the slot of a key or a shard channel."""
+    """Return the master of the slot of a key or a shard channel. `masters` is the result of `slot_masters`."""
     return masters[key_slot(name) * len(masters) // SLOT_COUNT]
 
 
