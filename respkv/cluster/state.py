@@ -1,5 +1,12 @@
 """The ring and the shared config as this node knows them, and how they reach the other nodes. Pure.
 
+All nodes have to agree on two things: the *ring*, which names the members and the replicas of each partition, and the
+*shared config*, which has the cluster-wide directives, the users and the flush stamps. `ClusterState` holds this node's
+copy of both, and saves them in small files. A new ring is chosen elsewhere, by Paxos, and replaces a ring with a lower
+epoch. Any node may change the config, and sends the result to all live nodes, which merge it into their own. A node
+that was away catches up because every frame carries its sender's epoch and a hash of its config: a peer that sees an
+older epoch or another hash sends its own copy.
+
 Rule 1: a shared config is merged and saved before it is confirmed.
 Rule 2: while quorums change, the stricter one of the old and the new quorum applies on all nodes.
 Rule 3: a fresh node, which belongs to no cluster yet, follows the first one that it meets. Any other node stays in its

@@ -1,5 +1,11 @@
 """The config that all nodes share: directives, the stamps of the last flushes, users, indexes, and changes in progress.
 
+CONFIG SET, ACL SETUSER or FLUSHALL on one node must take effect on all nodes, including those that are down or cut off,
+and two nodes may make changes at the same time. There is no vote on such changes. Instead the config is one immutable
+value in which each change carries a stamp of the hybrid clock. Nodes exchange whole configs, and `merge` keeps the
+later version of each part, so all nodes end with the same config. This file has that value, its changes, its merge and
+its encoding. `cluster.state` saves it and sends it.
+
 Rule 1: Configs are totally ordered, and merging takes the greater one. But a directive that the other one has set later
 is carried over, into a config that is greater than both. Releases before 0.6.0 only compare, and so take that one too.
 Rule 2: The flush stamps, the marks for rebuilding, libraries, users and indexes are merged, whichever config wins.

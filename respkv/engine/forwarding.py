@@ -1,5 +1,10 @@
 """Brings commands to the leaders of their keys, and runs those that other nodes send here. Pure.
 
+A client may connect to any node, but a command like INCR has to run on the *leader* of its key, the first live replica
+of the key's partition, so that such commands run one at a time. `Forwarding` looks up the leader. If that is this node,
+it hands the command to the executor. Otherwise it sends the command to the leader in an RPC, and passes the reply back.
+While the leader is suspected to be down, commands wait here for a limited time.
+
 Rule 1: The commands of a turn for one leader travel in one RPC, in order. Their replies come back as they are ready.
 Rule 2: A command that was sent is never sent again, because the leader may have carried it out. So it is not sent while
 the leader is suspected to be away: soon the leader is heard again, or another node leads.

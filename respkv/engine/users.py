@@ -1,5 +1,11 @@
 """Users, the rules of ACL SETUSER, and what a user may do. Pure.
 
+This is the access control of Redis (ACL). A user is described by a list of rules, such as `on >password ~cache:* +get`.
+Applying them in order gives a `User`: its passwords, and one or more *selectors*, each a set of commands with the keys
+and channels that they may use. A command may run if one selector allows all of it. Users are the same on all nodes: the
+shared config carries each user as the text of its rules, and `Users` holds what this node has parsed from them. Nodes
+of earlier releases parse that text too, which is the reason for rules 5 and 6.
+
 Rule 1: Users do not change. `User.with_rules` applies the rules to a copy, so nobody sees a user between two rules.
 Rule 2: `User.rules` is the form in which users are stored and sent, and `read_user` makes the same user from it.
 Rule 3: Of passwords there are only hashes.

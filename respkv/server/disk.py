@@ -1,5 +1,10 @@
 """Carries out the disk work of each turn and reports the results as arrivals.
 
+A node never touches a file or waits. Each of its turns returns the disk work that it needs: records to append to the
+log, a sync, keys to load, rows to scan, small files to save, or a *freeze*, which is a part of memory to write to the
+tables. `Disk.obey` appends to the log at once, and queues the rest for trio tasks and threads, so that a slow disk does
+not hold up the event loop. Each result goes back to the node as an *arrival*, an input of a later turn.
+
 Rule 1: `obey` writes the log before the frames and replies of the turn are sent. All other work is done by the tasks of
 `run`.
 Rule 2: Calls that hold the GIL (writing and scanning tables) run on the event loop in short batches. Calls that release

@@ -1,5 +1,11 @@
 """The connection of one client: runs its commands and sends the replies in order. Pure.
 
+A client may send many commands without waiting for their replies, and most commands have to wait for other nodes.
+Running them one after the other would cost a round trip each. So a `Session` begins many commands at once, and keeps a
+slot for each reply in a queue. Replies fill their slots in any order, and leave from the front of the queue. Commands
+that cannot begin yet wait in a backlog. Common commands take a shortcut (see `shortcuts`). All others take the *general
+path*, which makes every check: rights, transactions, redirects and so on.
+
 Rule 1: Replies leave in the order of the commands. A command waits for earlier ones of its connection that use the same
 key, and the commands behind it wait with it. Scripts that follow each other keep their order in `script_pipelines`.
 Rule 2: A plain GET or SET uses no generator, closure, dataclass or exception.
