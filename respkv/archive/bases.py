@@ -1,10 +1,10 @@
-"""Adds bases to the chain of a running node.
+"""Adds bases, which are snapshots of the tables, to the chain of a running node.
 
-Rule 1: A base serves only the moments after it was complete. So it names a note that was logged later.
+Rule 1: A base can restore only moments after it was complete. So it carries the clocks of a note that was logged later.
 Rule 2: A base has its own copy of the log up to that note. An idle node keeps a segment for days, and a restore would
 otherwise need all pieces of that time.
-Rule 3: A listing may still show a chunk that was deleted. So a chunk is used again only if the index names it, too, or
-this process has stored it.
+Rule 3: A listing may still show a chunk that was deleted. So a listed chunk is reused only if the index names it, too,
+or this process has stored it.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from respkv.storage.mark import read_marks
 
 AGE_MIN_S: Final = 600
 AGE_MAX_S: Final = 6 * 3600
-"""A restore reads all pieces since a base."""
+"""The longest time between two bases. It bounds the work of a restore, which reads all pieces since a base."""
 BASES_IN_RETENTION_MIN: Final = 4
-"""The archive is deleted base by base."""
+"""Old data is deleted one base at a time, so the retention period has to contain several bases."""
 LOG_BYTES_MIN: Final = 64 << 20
 
 
 def is_base_due(index: ChainIndex, *, position: int, wall_ms: int) -> bool:
-    """A base is worth its size once the log since the last one is as large."""
+    """Return whether to add a base: the last one is old, or the log since then has grown as large as that base."""
     if not index.bases:
         return True
     last = index.bases[-1]
@@ -44,9 +44,9 @@ def is_base_due(index: ChainIndex, *, position: int, wall_ms: int) -> bool:
 
 
 def add_base(shipper: Shipper, *, wait_for_state: Callable[[int], StateNoted]) -> None:
-    """Store the chunks that the chain lacks, and name them in the index. Raises what the shipper raises.
+    """Store the chunks that the chain lacks, and add the base to the index. Raises what the shipper raises.
 
-    `wait_for_state` has the node log its state behind a position, and returns when that was shipped.
+    `wait_for_state` makes the node log a state note after a log position, and returns once that note is shipped.
     """
     hold = hold_path(shipper.directory, ARCHIVE_BASE_HOLD)
     chunks = _Chunks(shipper)
@@ -73,7 +73,7 @@ def add_base(shipper: Shipper, *, wait_for_state: Callable[[int], StateNoted]) -
 
 
 class _Chunks:
-    """Stores each content once, so that tables which have not changed are not shipped again."""
+    """Stores each distinct chunk once, so that table files which have not changed are not shipped again."""
 
     def __init__(self, shipper: Shipper) -> None:
         self._storage = shipper.storage
@@ -95,7 +95,7 @@ class _Chunks:
         return names
 
     def is_lost(self, base: Base) -> bool:
-        """Return whether a base has a chunk that the storage neither lists nor returns."""
+        """Return whether the storage has lost a base. Of the chunks that are not listed, only the first is read."""
         try:
             for name in sorted(base.chunks() - self._stored)[:1]:
                 self._storage.get(f"{self._folder}/{name}")

@@ -79,7 +79,7 @@ class Bucket(Storage):
     def _put(self, name: str, data: bytes) -> None:
         with self._explained():
             tag = self._store.put(name, data, use_multipart=False)["e_tag"] or ""
-        # With encryption by KMS, the tag is no MD5.
+        # With encryption by KMS, the ETag is not the MD5, so the object has to be read back.
         if tag.strip('"') != hashlib.md5(data, usedforsecurity=False).hexdigest():
             with suppress(MissingError):
                 if self._get(name) == data:
@@ -144,7 +144,10 @@ def _directly_in(folder: str, page: Sequence[ObjectMeta]) -> Iterator[Listed]:
 
 
 def _check_variables(*, endpoint: str) -> None:
-    """With these, obstore would panic. A secret that was read from a file often ends with a line break."""
+    """Refuse values of the AWS variables that would make obstore panic.
+
+    A secret that was read from a file often ends with a line break.
+    """
     for name in _REQUEST_VARIABLES:
         if not _WORD.fullmatch(os.environ.get(name, "")):
             raise StorageAwayError(f"{name} has a space, a line break or a character that is not ASCII")
@@ -153,7 +156,10 @@ def _check_variables(*, endpoint: str) -> None:
 
 
 def _check_credentials(*, has_endpoint: bool) -> None:
-    """Without any, obstore asks the metadata service of EC2. That is only right for Amazon's own S3."""
+    """Require credentials where obstore must not fall back on the metadata service of EC2.
+
+    Without credentials obstore asks that service, which is only right for Amazon's own S3.
+    """
     if any(map(os.environ.get, ("AWS_ACCESS_KEY_ID", "AWS_SKIP_SIGNATURE", *_ROLE_VARIABLES))):
         return
     is_disabled = os.environ.get("AWS_EC2_METADATA_DISABLED", "").lower()
@@ -162,12 +168,16 @@ def _check_credentials(*, has_endpoint: bool) -> None:
 
 
 def _reason_in(text: str) -> str:
-    """Return one short line. obstore adds a dump of the error, and S3 repeats the id of a key that it refuses."""
+    """Return the reason in an error of obstore as one short line, without secrets.
+
+    obstore adds a dump of the error, and S3 repeats the id of an access key that it refuses.
+    """
     answer = _S3_ERROR.search(text)
     reason = ": ".join(filter(None, answer.groups())) if answer else text.strip().partition("\n")[0]
     for name, value in os.environ.items():
         if value and _SECRET_NAME.fullmatch(name):
             reason = reason.replace(value, "(hidden)")
-    # The name of the object and the time that was waited differ each time, and the same problem is logged only once.
+    # Remove the object's name and the time waited. They differ on each try, and the same problem should be logged only
+    # once.
     reason = re.sub(r"(://[^/\s]+)/\S*|( in [\d.]+\S*s\b)", lambda found: found[1] or "", _USER_IN_URL.sub("", reason))
     return " ".join(reason.split())[:_TEXT_LEN_MAX]

@@ -1,4 +1,7 @@
-"""Lists the chains of an archive, and finds what is missing or foreign in them. It reads only pieces that overlap."""
+"""Lists the chains of an archive, and finds missing and foreign objects in them.
+
+The names of pieces tell enough, so pieces are downloaded only if they overlap.
+"""
 
 from __future__ import annotations
 
@@ -22,12 +25,12 @@ THREADS: Final = 8
 
 
 class Fault(NamedTuple):
-    """Something that is damaged, missing or foreign."""
+    """A damaged or missing object of the archive, or a foreign one, which respkv has not written there."""
 
     text: str
     first: int = 0
     last: int = 1 << 64
-    """The moments between these stamps may lack something because of it."""
+    """A restore of a moment between the stamps `first` and `last` may be affected."""
 
 
 class Span(NamedTuple):
@@ -36,11 +39,11 @@ class Span(NamedTuple):
     chain: Chain
     base: Base
     run: Run
-    """It can begin before the base."""
+    """The run can begin before the base."""
 
     @property
     def end(self) -> Clocks:
-        """It has the moments before this stamp."""
+        """The last clock note of the span, which can restore only the moments before that note."""
         return self.run.clocks(-1)
 
     def has(self, moment: int) -> bool:
@@ -63,7 +66,7 @@ class Chain:
     faults: list[Fault] = field(default_factory=list)
     size_bytes: int = 0
     is_mixed: bool = False
-    """Whether a node and a copy of its directory have both written into it."""
+    """Whether a node and a copy of its directory have both written into this chain."""
 
     @property
     def node(self) -> NodeId:
@@ -75,7 +78,7 @@ class Chain:
 
     @property
     def reach(self) -> tuple[Clocks, Clocks] | None:
-        """The clocks of its first and its last piece. Pieces before the first clock note have none."""
+        """The clocks of the chain's first and last piece. Pieces before the first clock note do not count."""
         noted = [run for run in self.runs if run.stamps[-1]]
         return (noted[0].clocks(bisect_right(noted[0].stamps, 0)), noted[-1].clocks(-1)) if noted else None
 
@@ -84,7 +87,7 @@ class Chain:
 
 
 def clusters_in(storage: Storage) -> list[str]:
-    """Other things may be at the top, such as `lost+found`."""
+    """Return the ids of the clusters in the archive. Other folders, such as `lost+found`, are skipped."""
     return [name for name in storage.folders("") if ID.fullmatch(name)]
 
 
@@ -153,14 +156,17 @@ class _Listing:
 
     def finish(self) -> Chain:
         if not self._has_others and not self._rows:
-            # It is just being begun or deleted.
+            # The chain is being created or deleted right now.
             return Chain(self.path)
         rows, self._rows = self._rows, []
         add_pieces(self._chain, sort_into_runs(rows, differ=self._differ), chunks=self._chunks)
         return self._chain
 
     def _differ(self, earlier: PieceName, later: PieceName) -> bool:
-        """A damaged piece proves nothing. The restore that needs it names it."""
+        """Return whether two overlapping pieces have different bytes at the same positions.
+
+        A damaged piece counts as equal. A restore that needs the piece reports the damage.
+        """
         try:
             first, second = (get_piece(self.storage, f"{self.path}/{LOG}/{name}") for name in (earlier, later))
         except DamageError:
@@ -170,7 +176,7 @@ class _Listing:
 
 
 def _checked_twice(listing: _Listing) -> Chain:
-    """The node may add and delete objects meanwhile, so a fault counts only if a second listing finds one, too."""
+    """Return the listed chain. List it again if it has faults: its node may have added or deleted objects meanwhile."""
     chain = listing.finish()
     return _Listing(listing.storage, listing.path).finish() if chain.faults else chain
 
@@ -180,7 +186,7 @@ def get_piece(storage: Storage, name: str) -> LogPiece:
 
 
 def add_pieces(chain: Chain, pieces: Sorted, *, chunks: AbstractSet[str]) -> None:
-    """Give a chain that has its index the runs, the spans, and the faults that follow from them. Pure."""
+    """Fill in the runs, the spans and the faults of a chain whose index is loaded. Pure."""
     runs, bases = pieces.runs, chain.index.bases
     chain.runs, chain.is_mixed = runs, pieces.mixed_at is not None
     for base, following in zip(bases, [*bases[1:], None], strict=False):

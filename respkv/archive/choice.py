@@ -1,7 +1,7 @@
 """Chooses what to restore from an archive: the cluster, its chains, and the moment. Pure.
 
-Rule 1: If the request can mean different data, the result is a refusal with the choices.
-Rule 2: The cluster is chosen first. That only one cluster has the wanted time does not show that it is meant.
+Rule 1: An ambiguous request is refused, and the refusal lists the choices.
+Rule 2: The cluster is chosen before the time. A cluster is not chosen merely because no other one covers the time.
 Rule 3: `latest` is the last moment with all acknowledged writes, and is refused if the archive has later writes.
 """
 
@@ -20,13 +20,13 @@ from respkv.moments.coverage import Coverage
 from respkv.moments.notes import Clocks
 
 NEW_CLUSTER_MS: Final = 24 * 3_600_000
-"""For how long a cluster without keys can count as the replacement of a lost one."""
+"""Up to this age, an empty cluster can count as the replacement of a lost one."""
 SILENT_MS: Final = 60_000
-"""A cluster that has shipped nothing for this long has ended."""
+"""A cluster that has shipped nothing for this long counts as ended."""
 
 
 class Target(NamedTuple):
-    """The running cluster that gets the keys."""
+    """The running cluster into which the keys are restored."""
 
     cluster: str
     is_empty: bool
@@ -40,9 +40,9 @@ class Request(NamedTuple):
     """None means `latest`."""
     cluster: str | None = None
     chains: Sequence[str] = ()
-    """If there are any, all other chains are left out."""
+    """The ids of the chains to use. Empty means all chains."""
     occurrence: int | None = None
-    """Which of the moments that the time can mean, counted from 1."""
+    """If the time can mean several moments: which of them to restore, counted from 1."""
     target: Target | None = None
 
 
@@ -64,7 +64,7 @@ class Reason(enum.Enum):
     WHICH_CHAINS = enum.auto()
     """Copies of directories have shipped beside the originals."""
     WHICH_OCCURRENCE = enum.auto()
-    """Clocks have jumped around the wanted time. `Refusal.moments` has what the time can mean."""
+    """Clocks have jumped around the wanted time. `Refusal.moments` lists the moments that the time can mean."""
     LATER_WRITES = enum.auto()
     """`Refusal.moments` has the last moment with all acknowledged writes, and a later one if that can be restored."""
     NO_DATA = enum.auto()
@@ -80,7 +80,10 @@ class Refusal(NamedTuple):
 
 
 def choose(archive: Mapping[str, Sequence[Chain]], request: Request, notes_of: NotesOf) -> Choice | Refusal:
-    """`archive` has the chains of each cluster. `notes_of` is asked about a few pieces, and about some repeatedly."""
+    """Return what to restore for a request, or why the request is refused.
+
+    `archive` maps each cluster to its chains. `notes_of` is called for a few pieces, and for some of them repeatedly.
+    """
     cluster = _choose_cluster(archive, request, notes_of)
     if cluster is None:
         return Refusal(Reason.WHICH_CLUSTER)
@@ -103,7 +106,7 @@ def choose(archive: Mapping[str, Sequence[Chain]], request: Request, notes_of: N
 
 
 def named_chains(chains: Sequence[Chain], prefixes: Sequence[str]) -> Sequence[Chain]:
-    """Return the chains whose ids begin in these ways, or all if none is named."""
+    """Return the chains whose ids begin with one of the prefixes, or all chains if there is no prefix."""
     return [chain for chain in chains if chain.id.startswith(tuple(prefixes))] if prefixes else chains
 
 
@@ -139,7 +142,7 @@ def _choose_cluster(archive: Mapping[str, Sequence[Chain]], request: Request, no
 def _replaces(target: Target, *, own: Sequence[Chain], lost: Sequence[Chain]) -> bool:
     """Return whether the target was started after the other cluster had ended, and is empty because it is new.
 
-    A flushed cluster is empty, too. Its archive names the flush, unless retention has deleted that.
+    A flushed cluster is empty, too. But its archive lists the flush, until retention deletes that entry.
     """
     if not target.is_empty or times.flushes_in(own):
         return False

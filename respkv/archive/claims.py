@@ -1,7 +1,10 @@
-"""Remembers in a data directory how far it has written each chain, so that it recognizes the pieces of another one.
+"""Records in a data directory how far the directory has written each chain. Such a record is called a claim.
 
-Rule 1: A piece is claimed before it is stored. So no crash leaves an own piece that looks foreign.
-Rule 2: The file outlives the hold and a change of `archive-url`. A start empties it if the directory is a copy.
+A piece beyond the claim must come from another directory with the same node id: from a copy, or from the original.
+
+Rule 1: A piece is claimed before it is stored. So after a crash, no piece of this directory looks like another's.
+Rule 2: The file of claims outlives the hold and a change of `archive-url`. A node empties the file when it starts on a
+directory that is a copy.
 """
 
 from __future__ import annotations
@@ -18,17 +21,18 @@ from respkv.storage.files import read_checked, write_atomic
 from respkv.storage.holds import ARCHIVE_CLAIMS
 
 CHAINS_MAX: Final = 1000
-"""The oldest claims are dropped. Their chains have long been deleted, unless a node begins one every few minutes."""
+"""Beyond this number, the oldest claims are dropped. Their chains were deleted long ago, unless a node begins a chain
+every few minutes."""
 
 
 class Claim(NamedTuple):
-    """How far a chain reaches. Claims sort by that."""
+    """The log position up to which a chain is written. Claims sort by that position."""
 
     end: int = 0
     start: int = 0
     """Where the last piece begins."""
     piece: str = ""
-    """Its name, if that is known."""
+    """The name of the last piece, if it is known."""
 
 
 def claim_on(name: PieceName) -> Claim:
@@ -47,7 +51,7 @@ class Claims:
         self._path = directory / ARCHIVE_CLAIMS
         self._saved = _Saved()
         self.is_copy = False
-        """Whether the directory has claimed nothing since it was copied. A damaged file counts as that, too."""
+        """Whether the directory was copied, and has claimed nothing since. Also true if the file is damaged."""
         try:
             if (content := read_checked(self._path)) is not None:
                 self._saved = msgspec.json.decode(content, type=_Saved)
@@ -58,14 +62,17 @@ class Claims:
         return self._saved.chains.get(chain, Claim())
 
     def next_chain(self, folder: str) -> str:
-        """Return the name for a new chain. It stays the same until it is claimed, so failed tries leave only one."""
+        """Return the name for a new chain.
+
+        The name stays the same until it is claimed, so repeated failures leave only one unfinished chain behind.
+        """
         if not self._saved.next_chain.startswith(f"{folder}/"):
             self._saved.next_chain = f"{folder}/{secrets.token_hex(8)}"
             self.add_all({})
         return self._saved.next_chain
 
     def add(self, chain: str, name: PieceName | None) -> None:
-        """Claim a chain up to a piece, or one that has none yet."""
+        """Claim a chain up to a piece. `name` is None for a chain that has no piece yet."""
         self.add_all({chain: claim_on(name) if name else Claim()})
 
     def add_all(self, claims: dict[str, Claim]) -> None:

@@ -18,7 +18,7 @@ from respkv.versions.clock import LOGIC_BITS
 
 
 class _Reach(NamedTuple):
-    """The stamps and positions of a chain's log."""
+    """The first and the last stamp of a chain, and the log positions at which it starts and ends."""
 
     first: int
     last: int
@@ -27,7 +27,7 @@ class _Reach(NamedTuple):
 
 
 def _successive(chains: Sequence[Chain]) -> Iterator[tuple[NodeId, _Reach, _Reach]]:
-    """Yield each pair of chains of one node of which the second begins next."""
+    """Yield each pair of consecutive chains of the same node, the earlier one first."""
     reaches = sorted(
         (chain.node, _Reach(reach[0].stamp, reach[1].stamp, chain.runs[0].starts[0], chain.runs[-1].ends[-1]))
         for chain in chains
@@ -44,8 +44,9 @@ def overlapping_nodes(chains: Sequence[Chain]) -> set[NodeId]:
 def copied_nodes(chains: Sequence[Chain]) -> set[NodeId]:
     """Return the nodes that have more than one history.
 
-    A log that goes back to an earlier position is that of a copy, too. If the cluster ran on meanwhile, the copy has
-    replaced the original as a member, and there is still only one history.
+    A chain that starts at a log position before the end of the previous chain comes from a copy, too. But if the
+    cluster kept running between the two chains, the copy has replaced the original as a member, and there is still only
+    one history.
     """
     set_back = {
         node
@@ -59,14 +60,14 @@ def copied_nodes(chains: Sequence[Chain]) -> set[NodeId]:
 
 
 def _has_cluster_run(chains: Sequence[Chain], *, first: int, last: int) -> bool:
-    """Return whether some node ran from one stamp to another, or retention has deleted what would show that."""
+    """Return whether some node ran from stamp `first` to `last`, or retention has deleted the evidence."""
     reaches = [(chain.node, reach[0].stamp) for chain in chains if (reach := chain.reach)]
     is_deleted = {node for node, _ in reaches} > {node for node, began in reaches if began <= first}
     return is_deleted or any(_runs_through(chain, first=first, last=last) for chain in chains)
 
 
 def _runs_through(chain: Chain, *, first: int, last: int) -> bool:
-    """Return whether the node of a chain was running at one stamp, and the same chain goes on beyond another."""
+    """Return whether the node of a chain was running at stamp `first`, and the chain goes on until `last`."""
     if chain.reach is None or chain.reach[1].stamp < last:
         return False
     margin = LAG_MS << LOGIC_BITS

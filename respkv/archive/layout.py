@@ -50,7 +50,7 @@ T = TypeVar("T")
 
 
 class LaterFormatError(DamageError):
-    """An object is whole, but a later release has written it."""
+    """An object is intact, but has the format of a later release."""
 
 
 class LogPiece(msgspec.Struct, frozen=True):
@@ -89,7 +89,7 @@ class PieceName(NamedTuple):
     start: int
     end: int
     clocks: Clocks
-    """Those of the last clock note up to its end."""
+    """The last clock note up to the end of the piece. It may lie in an earlier piece."""
     digest: str
 
     def __str__(self) -> str:
@@ -110,12 +110,12 @@ def name_chunk(content: bytes) -> str:
 
 
 class Base(msgspec.Struct, frozen=True):
-    """The tables of a node, and the log that they may lack. Chunks are named by their digests."""
+    """A snapshot of a node's tables, with the log that they may still lack. Chunks are named by their digests."""
 
     clocks: Clocks
-    """It serves the moments from this stamp on."""
+    """The base can restore the moments from this stamp on."""
     position: int
-    """Where the pieces of the chain take over from `log`."""
+    """The log position at which `log` ends, and the pieces of the chain take over."""
     files: dict[str, list[str]]
     log: list[str]
     size_bytes: int
@@ -125,7 +125,7 @@ class Base(msgspec.Struct, frozen=True):
 
 
 class Standing(msgspec.Struct, frozen=True):
-    """As much of a state note as tells which nodes a moment needs. It holds until the next one."""
+    """The fields of a state note that say which nodes a restore needs. They are valid until the next standing."""
 
     clocks: Clocks
     position: int
@@ -133,7 +133,7 @@ class Standing(msgspec.Struct, frozen=True):
 
 
 class Flush(msgspec.Struct, frozen=True):
-    """A FLUSHDB or FLUSHALL, and when the node has heard of it."""
+    """A FLUSHDB or FLUSHALL, and the time at which the node learnt of it."""
 
     stamp: int
     databases: list[int]
@@ -141,7 +141,7 @@ class Flush(msgspec.Struct, frozen=True):
 
 
 class ChainIndex(msgspec.Struct, frozen=True):
-    """What a chain has besides its pieces, each in the order of time."""
+    """The index of a chain: its bases, standings and flushes, each in the order of time."""
 
     retention_s: int
     bases: list[Base] = []
@@ -150,14 +150,14 @@ class ChainIndex(msgspec.Struct, frozen=True):
 
 
 def seal(name: str, content: bytes) -> bytes:
-    """Return the object that has some content."""
+    """Return the bytes to store for an object: the header, the name, the compressed content and the checksum."""
     compressed = zstandard.ZstdCompressor(level=_LEVEL).compress(content)
     sealed = _HEADER.pack(MAGIC, FORMAT, len(name)) + name.encode() + compressed
     return sealed + xxh3_64_digest(sealed)
 
 
 def unseal(name: str, data: bytes) -> bytes:
-    """Return the content of an object. Raises DamageError, with its name."""
+    """Return the content of an object. Raises DamageError, which names the object."""
     if len(data) < _HEADER.size + _CHECKSUM_BYTES or not data.startswith(MAGIC):
         raise DamageError(f"{name} is damaged, or was not written by respkv")
     _, number, size = _HEADER.unpack_from(data)
@@ -179,7 +179,7 @@ def pack(value: LogPiece | ChainIndex) -> bytes:
 
 
 def unpack(name: str, content: bytes, kind: type[T]) -> T:
-    """Raises DamageError, with the name."""
+    """Decode the content of an object. Raises DamageError, which names the object."""
     try:
         return msgspec.msgpack.decode(content, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

@@ -1,8 +1,8 @@
 """Reads the log of a running node for the archive.
 
-Rule 1: Only synced bytes are read. A start cuts the rest off, and uses its positions again.
-Rule 2: A segment is looked for in the node's log first, and then in a hold. The node links it there before it deletes
-it. It never links one that a start has rejected.
+Rule 1: Only synced bytes are read. After a restart, the node cuts off the rest and writes other records there.
+Rule 2: A segment is looked for in the node's log first, and then in a hold. The node links each segment into the hold
+before deleting it, except segments that it has rejected when starting.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from respkv.storage.mark import read_marks
 
 
 class LocalLog:
-    """The segments of a node, and those that a hold keeps. Methods raise DamageError or OSError."""
+    """The segments in a node's log and in a hold. Methods raise DamageError or OSError."""
 
     def __init__(self, directory: Path, hold: Path) -> None:
         self._folders = directory / "log", hold / "log"
@@ -78,7 +78,7 @@ class LocalLog:
         return [(name, header) for name, header in self._headers.items() if header.salt == self.salt]
 
     def _header_of(self, name: str) -> SegmentHeader | None:
-        """A segment that was just begun may have none yet."""
+        """Return the header of a segment, or None. A segment that was just created may have no header yet."""
         with suppress(DamageError, FileNotFoundError), self._open(name) as file:
             return SegmentHeader.unpack(file.read(SEGMENT_HEADER_BYTES))
         return None
@@ -91,7 +91,7 @@ class LocalLog:
 
 
 def _read_records(file: BinaryIO, *, offset: int, size_max: int) -> bytes:
-    """Return whole records of about the size of an object, or nothing if the file does not have them."""
+    """Return whole records, about `OBJECT_BYTES` at most, or no bytes if the file does not have them."""
     file.seek(offset)
     if size_max <= OBJECT_BYTES:
         data = file.read(size_max)

@@ -1,9 +1,10 @@
-"""Finds out whether a directory is the one that has written the chains of its node. It stores no object.
+"""Finds out whether this data directory has written the chains of its node, or is a copy. It stores no object.
 
-A restored snapshot of a volume looks like the original. But the archive has pieces that it has never claimed.
+A restored snapshot of a volume looks like the original. But the archive then has pieces that the snapshot has never
+claimed (see `claims`).
 
-Rule 1: A listing may lack objects. It has to show the chain and the piece that the directory has written last, if they
-exist, and an index with a later base counts like a later piece.
+Rule 1: A listing may be incomplete. It is trusted only if it shows the chain and the piece that this directory has
+written last, or if those really are gone. A later base in an index counts like a later piece.
 Rule 2: A copy takes over only after the other directory has written nothing for `SILENCE_S`.
 """
 
@@ -36,12 +37,12 @@ class Ownership:
         self._place = place
         self._folder = f"{place.cluster}/{place.node}"
         self._foreign: dict[str, Claim] = {}
-        """How far each chain reaches that another directory has written to."""
+        """The chains that another directory has written to, and how far each reaches."""
         self._grown_at = 0.0
         self._is_silent = self._has_grown = False
 
     def look(self, now: float) -> Role:
-        """Call it again and again to learn whether the other directory still writes. `now` is monotonic."""
+        """Return this directory's role. Repeated calls show whether another one still writes. `now` is monotonic."""
         claims, chains = Claims(self._directory), self._chains()
         progress = last_progress(self._directory)
         if progress and not progress.is_claimed and progress.chain in chains and not claims.is_copy:
@@ -59,7 +60,7 @@ class Ownership:
         return Role.ORIGINAL if chains else Role.NEW
 
     def take_over(self) -> bool:
-        """Claim what the last look has found. Returns False if rule 2 forbids that yet."""
+        """Claim the pieces that the last `look` has found. Returns False if rule 2 does not allow that yet."""
         if not self._is_silent:
             return False
         progress = last_progress(self._directory)
@@ -79,7 +80,7 @@ class Ownership:
         return chains
 
     def _reach(self, chain: str, known: Claim) -> Claim:
-        """Return how far a chain reaches, if that is further than what is known."""
+        """Return how far a chain reaches in the archive, or `known` if it reaches no further."""
         reach, is_listed = known, False
         for claim in map(claim_on, pieces_in(self.storage, chain, start=known.start)):
             reach, is_listed = max(reach, claim), is_listed or claim == known
@@ -100,7 +101,10 @@ class Ownership:
         return ChainIndex(0)
 
     def _claims_of_earlier_release(self, progress: Progress, chains: list[str]) -> dict[str, Claim]:
-        """Release 0.6.0 keeps no claims. Its directory has written its present chain, and those that began earlier."""
+        """Return the claims for a directory of release 0.6.0, which kept none.
+
+        The directory counts as the writer of its current chain, and of all chains that began earlier.
+        """
         own = Claim(progress.position, progress.position)
         with suppress(DamageError):
             log = LocalLog(self._directory, hold_path(self._directory, ARCHIVE_HOLD))

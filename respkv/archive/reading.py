@@ -1,4 +1,4 @@
-"""Gives back the tables and the log of a node from an archive. All raises DamageError or StorageAwayError."""
+"""Reads the tables and the log of a node back from an archive. Functions raise DamageError or StorageAwayError."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 def read_ahead(read: Callable[[str], T], names: Iterable[str]) -> Iterator[T]:
-    """Read objects in order, and a few at once. Most pieces are small, so their time is that of the round trip."""
+    """Yield objects in order, but read several at once. Most pieces are small, so round trips take most of the time."""
     with ThreadPoolExecutor(THREADS) as threads:
         begun: deque[Future[T]] = deque()
         for name in names:
@@ -36,7 +36,7 @@ def read_ahead(read: Callable[[str], T], names: Iterable[str]) -> Iterator[T]:
 
 
 def notes_of(storage: Storage, chain: Chain, name: PieceName) -> Notes | None:
-    """Return the clock notes of a piece, or None if it is damaged. The restore names it, if it needs that piece."""
+    """Return the clock notes of a piece, or None if it is damaged. A restore that needs the piece reports that."""
     clocks: list[Clocks] = []
     changes: set[int] = set()
     try:
@@ -52,7 +52,7 @@ def notes_of(storage: Storage, chain: Chain, name: PieceName) -> Notes | None:
 
 
 def log_names(span: Span, moment: int) -> list[str]:
-    """Return the objects that have the log from a base up to the first note after a moment."""
+    """Return the names of the objects with the log from a base up to the first note after a moment."""
     path = span.chain.path
     return [
         *(f"{path}/{BASE}/{chunk}" for chunk in span.base.log),
@@ -61,7 +61,7 @@ def log_names(span: Span, moment: int) -> list[str]:
 
 
 def read_log(storage: Storage, names: Iterable[str], *, on_read: Callable[[], None]) -> Iterator[tuple[int, bytes]]:
-    """Yield (kind, body) of the records in some objects."""
+    """Yield (kind, body) of the log records in the named objects, skipping records that overlap."""
     position = None
     for name, piece in read_ahead(lambda name: (name, get_piece(storage, name)), names):
         position = piece.start if position is None else position
@@ -101,7 +101,7 @@ def log_chunk_names(chain: Chain) -> set[str]:
 
 
 def fault_of(storage: Storage, log_chunks: Container[str], name: str) -> tuple[str, str]:
-    """Read an object, and return its name with what is wrong with it, or with an empty string."""
+    """Read and check an object. Returns its name and its fault, which is an empty string if the object is intact."""
     try:
         content = storage.get(name)
         if name.split("/")[-2] == LOG or name in log_chunks:

@@ -1,7 +1,7 @@
 """Deletes from an archive what is older than `archive-retention`.
 
-Rule 1: An object is old only if the clock of the storage and that of the node agree. One wrong clock deletes nothing.
-Rule 2: The index stops naming an object before that is deleted, unless the storage refuses the new index.
+Rule 1: An object is old only if both the storage's clock and the node's say so. One wrong clock deletes nothing.
+Rule 2: An object is removed from the index before it is deleted, unless the storage refuses the new index.
 Rule 3: A node keeps its newest base, and never touches the archive of another cluster.
 Rule 4: A listing may lack objects. Nothing is deleted only because something else is not listed.
 """
@@ -37,7 +37,7 @@ from respkv.errors import DamageError
 from respkv.placement.decoding import decode_ring
 
 DELETIONS_MAX: Final = 1000
-"""How many names are in memory."""
+"""How many objects are deleted at once. This limits the names in memory."""
 
 
 class NodeClocks(NamedTuple):
@@ -48,7 +48,7 @@ class NodeClocks(NamedTuple):
 
 
 class _Survey:
-    """What one pass over the pieces of a chain tells. Its size does not depend on their number."""
+    """Totals from one pass over the pieces of a chain. Their memory does not grow with the number of pieces."""
 
     def __init__(self, storage: Storage, chain: str, index: ChainIndex) -> None:
         positions = [base.position for base in index.bases]
@@ -56,7 +56,7 @@ class _Survey:
         self.end = 0
         self.first_end = math.inf
         self.oldest_s = [math.inf] * (len(positions) + 1)
-        """The time of the oldest piece before the first base, and of the oldest one behind each base."""
+        """The time of the oldest piece before the first base, and then of the oldest piece after each base."""
         self.tail_bytes = 0
         """The size of the pieces that the newest base does not need."""
         for name, listed in _pieces(storage, chain):
@@ -69,7 +69,7 @@ class _Survey:
 
 
 class Retention:
-    """Deletes for one node. Methods raise StorageAwayError. No other thread may add a base meanwhile."""
+    """Applies the retention for one node. Methods raise StorageAwayError. No other thread may add a base meanwhile."""
 
     def __init__(self, storage: Storage, place: Place, *, retention_s: int, clocks: Callable[[], NodeClocks]) -> None:
         self._storage = storage
@@ -77,22 +77,24 @@ class Retention:
         self._retention_s = retention_s
         self._clocks = clocks
         self._storage_ahead_s = -math.inf
-        """The clock of the storage is at least this far ahead of the monotonic one."""
+        """The storage's clock is at least this far ahead of this machine's monotonic clock."""
 
     def delete_old(self, shipper: Shipper) -> None:
-        """Shorten the node's own chain, and delete those that have ended long ago."""
+        """Shorten the node's current chain, and delete the chains that ended long ago."""
         survey, _ = self._shorten_own(shipper, is_full=False)
         if shipper.index.bases:
-            # While this node cannot write, the others may be in the same state. So their chains age only with its own.
+            # While this node cannot write to the storage, other nodes may be unable to as well. So the age of their
+            # chains is measured against this node's newest piece.
             now_s = min(survey.newest_s, self._clocks().wall_s)
             for chain in chains_of(self._storage, self._place.cluster):
                 if chain != shipper.chain:
                     self._delete_if_ended(chain, now_s=self._now_s() if self._is_own(chain) else now_s)
 
     def make_room(self, shipper: Shipper | None) -> None:
-        """Delete all that is due in a storage that is full. Without a shipper, it had no room for a new chain.
+        """Delete everything that has expired from a full storage.
 
-        Raises DamageError if the chain of the shipper had to end.
+        `shipper` is None if the storage had no room to begin a chain. Raises DamageError if the shipper's chain had to
+        be given up.
         """
         chains = [
             each for each in chains_of(self._storage, self._place.cluster) if not shipper or each != shipper.chain
@@ -122,7 +124,10 @@ class Retention:
         return survey
 
     def _now_s(self) -> float:
-        """The newest object shows the clock of the storage, which also runs while nothing can be stored."""
+        """Return the present time by the storage's clock or the node's, whichever is earlier.
+
+        The storage's time is estimated from its newest object, so it advances even while nothing can be stored.
+        """
         clocks = self._clocks()
         return min(clocks.monotonic_s + self._storage_ahead_s, clocks.wall_s)
 
@@ -130,7 +135,10 @@ class Retention:
         return time_s <= self._now_s() - self._retention_s
 
     def _shorten_own(self, shipper: Shipper, *, is_full: bool) -> tuple[_Survey, int]:
-        """Return the survey, and how many objects were deleted. A failed base stays unless `is_full`."""
+        """Shorten the shipper's chain. Returns its survey, and how many objects were deleted.
+
+        Recent chunks of an unfinished base are kept for the next try, unless `is_full`.
+        """
         chain, before = shipper.chain, shipper.index
         survey = self._survey(chain, before)
         if (first := self._first_base(before, survey)) and first is not before.bases[0]:
@@ -150,7 +158,7 @@ class Retention:
 
         count = self._delete_before(chain, first, survey) + self._delete_chunks(chain, is_unneeded)
         if is_full and first is None:
-            # No restore can use the log before the first base, and it takes the room of that base.
+            # No restore can use the log before the first base, and that log takes the room which the base needs.
             count += self._delete(f"{chain}/{LOG}/{each.name}" for _, each in _pieces(self._storage, chain))
         if is_refused:
             shipper.change_index(lambda index: index)
@@ -177,15 +185,15 @@ class Retention:
         return count
 
     def _first_base(self, index: ChainIndex, survey: _Survey) -> Base | None:
-        """Return the base that the first second of the retention needs."""
+        """Return the oldest base to keep: the one that restores the first second of the retention period."""
         old = [base for base, time_s in zip(index.bases, survey.oldest_s[1:], strict=True) if self._is_old(time_s)]
         return [None, *index.bases[:1], *old][-1]
 
     def _delete_before(self, chain: str, first: Base | None, survey: _Survey) -> int:
-        """Delete the pieces before a base, or the old ones of a chain without one."""
+        """Delete the pieces before the base `first`. If the chain has no base, delete its expired pieces."""
         if first and survey.first_end >= first.position:
             return 0
-        # The piece that ends at the base tells how far its copy of the log reaches.
+        # The piece that ends exactly at the base is kept: its name tells how far the base's copy of the log reaches.
         return self._delete(
             f"{chain}/{LOG}/{listed.name}"
             for name, listed in _pieces(self._storage, chain)
@@ -197,7 +205,10 @@ class Retention:
         return self._delete(f"{chain}/{BASE}/{each.name}" for each in chunks if is_unneeded(each))
 
     def _end_if_stuck(self, shipper: Shipper, survey: _Survey) -> None:
-        """A new base needs the log that waits, and that needs room which only a new base would free."""
+        """Give up the chain if a full storage has deadlocked it.
+
+        A new base needs the waiting log to be shipped, and that log needs room which only a new base would free.
+        """
         with shipper.paused():
             if survey.end >= shipper.progress.position and self._is_tail_in_the_way(
                 shipper.chain, shipper.index, survey
@@ -208,7 +219,7 @@ class Retention:
                 raise DamageError("the storage has been full for longer than archive-retention")
 
     def _is_tail_in_the_way(self, chain: str, index: ChainIndex, survey: _Survey) -> bool:
-        """Return whether all pieces behind the newest base are old, and take the room of a base."""
+        """Return whether all pieces after the newest base have expired, and take at least as much room as that base."""
         if not index.bases or not self._is_old(survey.newest_s) or self._has_later_piece(chain, survey.end):
             return False
         needed = index.bases[-1].chunks()
@@ -221,27 +232,33 @@ class Retention:
         return self._delete(f"{chain}/{LOG}/{each.name}" for each in tail if self._is_old(each.modified_s))
 
     def _has_later_piece(self, chain: str, position: int) -> bool:
-        """Ask again, in case a listing has ended too early."""
+        """Return whether a piece starts at a position or later. It lists again, because a listing may end too early."""
         return any(parse_piece_name(each.name) for each in self._storage.names(f"{chain}/{LOG}", f"{position:020d}"))
 
     def _last_index_of(self, chain: str) -> ChainIndex | None:
-        """An outdated index would lack the newest bases, and their objects would seem unneeded."""
+        """Return the newest index of a chain, or None if it is damaged.
+
+        An outdated index from a cache would lack the newest bases, and their objects would seem unneeded.
+        """
         with suppress(DamageError):
             return layout.unpack(INDEX, self._storage.get_newest(f"{chain}/{INDEX}"), ChainIndex)
         return None
 
     def _index_of(self, chain: str) -> ChainIndex | None:
-        """Return None for the chain of a later release."""
+        """Return the index of a chain, an empty one if it is damaged, or None if a later release has written it."""
         try:
             return layout.unpack(INDEX, self._storage.get(f"{chain}/{INDEX}"), ChainIndex)
         except LaterFormatError:
             return None
         except DamageError:
-            # Nothing can be restored from such a chain, and each restore would name it for ever.
+            # Nothing can be restored from such a chain. Unless it is deleted, every restore reports it for ever.
             return ChainIndex(self._retention_s)
 
     def _delete_if_ended(self, chain: str, *, now_s: float) -> int:
-        """Delete a chain whose last object is too old. For that of another node, the longer retention counts."""
+        """Delete a chain whose newest object has expired, and return how many objects were deleted.
+
+        For another node's chain, the longer of the two nodes' retention periods counts.
+        """
         index, name = self._index_of(chain), f"{chain}/{INDEX}"
         if index is None:
             return 0

@@ -22,7 +22,7 @@ _NAME_LEN: Final = len(str(PieceName(0, 0, Clocks(0, 0), bytes(8).hex())))
 
 
 def row_of(name: str) -> bytes | None:
-    """Return the name of a piece in its short form, or None for any other name.
+    """Pack the name of a piece into a row of 40 bytes. Returns None if it is not the name of a piece.
 
     This takes half the time of `layout.parse_piece_name`, which builds two named tuples.
     """
@@ -73,8 +73,9 @@ class Sorted(NamedTuple):
 
 
 def sort_into_runs(rows: list[bytes], *, differ: Callable[[PieceName, PieceName], bool]) -> Sorted:
-    """Pieces overlap if one was stored again after a timeout, or if a node and its copy have continued the same chain.
+    """Sort the pieces of a chain, and divide them into runs without a gap.
 
+    Pieces overlap if one was stored again after a timeout, or if a node and its copy have continued the same chain.
     `differ` tells these cases apart: it returns whether two pieces have different bytes at the same positions.
     """
     rows.sort()
@@ -96,7 +97,7 @@ def sort_into_runs(rows: list[bytes], *, differ: Callable[[PieceName, PieceName]
 
 
 def _joined(rows: list[bytes]) -> bytes:
-    """`bytes.join` would take 80 more bytes for each row meanwhile."""
+    """Join rows. `bytes.join` would temporarily take 80 more bytes for each row."""
     buffer = io.BytesIO()
     buffer.writelines(rows)
     return buffer.getvalue()
@@ -113,7 +114,7 @@ def _overlaps_in(rows: list[bytes]) -> Iterator[tuple[PieceName, PieceName]]:
 
 
 def _runs_in(rows: list[bytes]) -> list[Run]:
-    """Divide sorted pieces at the gaps, and leave out those that add nothing."""
+    """Divide sorted pieces at the gaps, and leave out pieces that earlier ones cover completely."""
     runs: list[bytearray] = []
     reached = -1
     for row in rows:

@@ -1,13 +1,14 @@
 """Adds the log of a running node to its chain.
 
 Rule 1: A chain has no gap, and each of its segments begins with a clock note. Otherwise the node has run without notes,
-for instance as an earlier release, and nobody can tell when those records were written. A new chain begins then.
+for instance with an earlier release, and nobody can tell when those records were written. A new chain begins then.
 Rule 2: A chain goes on only with the log that it was made from. A machine that was set back to a snapshot writes other
 records at the same positions.
-Rule 3: The index has a standing before the piece with its note is stored, and the chunks of a base before that base.
-Rule 4: Storing a piece again is harmless, also with another end. Readers skip what they have had.
-Rule 5: No answer of the storage ends a chain, because the log that waits for it would be lost. The hold has a copy of
-the index, and the stored one is replaced if it differs.
+Rule 3: A standing is added to the index before the piece with its state note is stored. The chunks of a base are stored
+before the base is added to the index.
+Rule 4: Storing a piece again is harmless, even with a different end. Readers skip records that they have read.
+Rule 5: No answer of the storage ends a chain, because the log that is not shipped yet would be lost. The hold has a
+copy of the index, which replaces the stored index if the two differ.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ from respkv.storage.log_format import LOG_CONFIRMED, SEGMENT_HEADER_BYTES
 FLUSHES_MAX: Final = 20
 """How many of the last flushes the index names."""
 CHECKED_PIECES_MAX: Final = 200
-"""Among how many of its last pieces a shipper looks for those of another process."""
+"""How many of its latest pieces a shipper remembers, to notice pieces of another process among them."""
 
 
 class SecondWriterError(DamageError):
@@ -58,7 +59,7 @@ class SecondWriterError(DamageError):
 
 
 class Place(NamedTuple):
-    """Whose chain goes where."""
+    """The URL of an archive, and the cluster and the node that ship to it."""
 
     url: str
     cluster: str
@@ -66,17 +67,17 @@ class Place(NamedTuple):
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """How far a chain is stored. The node's hold keeps this for the next start."""
+    """How far a chain is shipped. It is saved in the node's hold, so that the next process can continue."""
 
     place: Place
     chain: str
     salt: bytes
     position: int
     segment: int
-    """The one that has the last byte before `position`."""
+    """The segment that has the last byte before `position`."""
     clocks: Clocks = Clocks(0, 0)
     has_base: bool = False
-    """Whether a piece follows a base. Until then, no moment can be restored."""
+    """Whether a piece was shipped after a base. Until then, no moment can be restored."""
     is_claimed: bool = False
     """Whether the directory has a claim on the chain and a copy of its index. Release 0.6.0 keeps neither."""
 
@@ -105,7 +106,7 @@ def _index_path(directory: Path) -> Path:
 
 
 def last_progress(directory: Path) -> Progress | None:
-    """Return how far an earlier process has come, wherever it has shipped to."""
+    """Return the progress that an earlier process has saved, for whichever archive it shipped to."""
     try:
         return msgspec.msgpack.decode(read_checked(_progress_path(directory)) or b"", type=Progress)
     except (DamageError, msgspec.DecodeError):
@@ -113,7 +114,7 @@ def last_progress(directory: Path) -> Progress | None:
 
 
 def saved_progress(directory: Path, place: Place) -> Progress | None:
-    """Return how far an earlier process has come, if it has shipped to the same place."""
+    """Return the progress that an earlier process has saved, if it shipped to the same place."""
     progress = last_progress(directory)
     return progress if progress and progress.place == place else None
 
@@ -136,7 +137,7 @@ def give_up_chain(directory: Path) -> None:
 
 
 class Shipper:
-    """The chain of one node. Methods raise StorageAwayError, and DamageError if the chain cannot go on.
+    """Ships a node's log to its chain. Methods raise StorageAwayError, and DamageError if the chain cannot go on.
 
     One thread calls `ship`. Another one may read the attributes, and call the other methods.
     """
@@ -151,9 +152,9 @@ class Shipper:
         self._tried: deque[PieceName] = deque(maxlen=CHECKED_PIECES_MAX)
         self.index = ChainIndex(retention_s)
         self.was_index_missing = False
-        """If so, the next base is due, and the earlier ones may be gone."""
+        """Whether the storage has lost the index. Then a new base is due, because the earlier ones may be lost, too."""
         self.unnamed_chunks: set[str] = set()
-        """Those that this process has stored for a base that is not complete yet."""
+        """The chunks that this process has stored for a base that is not complete yet."""
         self.state_noted = StateNoted(-1, Clocks(0, 0))
         """The last state note that was shipped."""
         self._flush_stamps: dict[int, bytes] | None = None
@@ -169,7 +170,7 @@ class Shipper:
         chain = self._claims.next_chain(f"{place.cluster}/{place.node}")
         self.storage.begin_chain(chain)
         self.storage.put(f"{chain}/{INDEX}", layout.pack(self.index))
-        # Segments are only kept from here on, when the storage has answered once.
+        # The node keeps segments in the hold only from here on, now that the storage has answered once.
         make_directory(hold_path(self.directory, ARCHIVE_HOLD) / "log")
         self._save_index(self.index)
         self._claims.add(chain, None)
@@ -190,7 +191,10 @@ class Shipper:
         return self._save(replace(saved, is_claimed=True))
 
     def _is_of_this_log(self, saved: Progress) -> bool:
-        """Rule 2. The last process may have stored a piece, and been killed before it had saved that."""
+        """Return whether the chain was made from the node's present log (rule 2).
+
+        The last process may have stored a piece, and been killed before it saved its progress.
+        """
         synced = self._log.mark().position
         if saved.position > synced or self._log.segment_before(saved.position) not in {0, saved.segment}:
             return False
@@ -225,7 +229,7 @@ class Shipper:
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """Ship nothing meanwhile."""
+        """Block `ship` while the context is open."""
         with self._ship_lock:
             yield
 
@@ -246,7 +250,10 @@ class Shipper:
             self.storage.put(name, layout.pack(self.index))
 
     def _check_pieces(self) -> None:
-        """Two snapshots of one directory that start at the same time both pass for the original."""
+        """Raise SecondWriterError if the chain has recent pieces that this process has not stored.
+
+        Two snapshots of one directory that start at the same time both pass for the original.
+        """
         if not self._tried:
             return
         listed = set(islice(pieces_in(self.storage, self.chain, start=self._tried[0].start), 2 * CHECKED_PIECES_MAX))
@@ -259,7 +266,10 @@ class Shipper:
             raise SecondWriterError("a copy of this directory writes to the same chain of the archive")
 
     def _read_notes(self, piece: LogPiece) -> tuple[Clocks, StateNoted]:
-        """Check the records, add their standings and flushes to the index, and return the last notes of both kinds."""
+        """Check the records of a piece, and add their standings and flushes to the index.
+
+        Returns the last clock note and the last state note.
+        """
         clocks, state_noted = self.progress.clocks, self.state_noted
         needs_clocks = piece.offset == SEGMENT_HEADER_BYTES
         for kind, body, position in piece.records():
@@ -303,19 +313,22 @@ class Shipper:
             self._save_index(index)
 
     def trust_bases(self) -> None:
-        """Note that the bases which were lost with the index are no longer in it."""
+        """Clear `was_index_missing`, now that the index no longer lists bases that the storage has lost."""
         with self._index_lock:
             self.was_index_missing = False
             self._save_index(self.index)
 
     def shorten_index(self, change: Callable[[ChainIndex], ChainIndex]) -> None:
-        """Change only the copy of the index. `check` stores it, which a full storage may refuse until it has room."""
+        """Change only the local copy of the index, since a full storage may refuse it. `check` stores it later."""
         with self._index_lock:
             self._save_index(change(self.index))
 
 
 def _deciding(state: NodeState) -> object:
-    """Return what tells which nodes a moment needs. The stamp of the config does not: it changes with every flush."""
+    """Return the parts of a node's state that say which nodes a restore needs.
+
+    The stamp of the config is not among them: it changes with every flush.
+    """
     config = shared_config.decode(state.config)
     return state.ring, state.distrust, config.settings, config.transition, config.rebuilds
 

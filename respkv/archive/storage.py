@@ -1,4 +1,4 @@
-"""Where the objects of an archive are stored: what a storage does, and the one that is a folder."""
+"""The interface of a storage for the objects of an archive, and its implementation for a folder."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from respkv.storage.files import free_disk_bytes, make_directory, replace_file
 
 
 class StorageAwayError(RespkvError):
-    """The storage does not answer, or refuses. The text has no credentials."""
+    """The storage does not answer, or refuses a request. The message contains no credentials."""
 
 
 class StorageFullError(StorageAwayError):
@@ -53,7 +53,10 @@ class Storage(ABC):
         return unseal(name, self._get(name))
 
     def get_newest(self, name: str) -> bytes:
-        """Like `get`, for an object that is no longer replaced. An earlier version from a cache has another size."""
+        """Like `get`, but refuse an outdated version from a cache, which is noticed by its size in the listing.
+
+        Use it only for an object that is no longer being replaced.
+        """
         folder, _, own = name.rpartition("/")
         data = self._get(name)
         if (own, len(data)) not in {listed[:2] for listed in self.objects(folder)}:
@@ -68,9 +71,10 @@ class Storage(ABC):
 
     @abstractmethod
     def names(self, folder: str, after: str = "") -> Iterator[Listed]:
-        """Yield the objects that are directly in a folder and sort behind `after`, in any order.
+        """Yield the objects that are directly in a folder and sort after `after`, in any order.
 
-        It holds one page in memory. A bucket also reads the folders below, so use `objects` for a folder that has some.
+        Only one page of the listing is in memory. A bucket also lists all subfolders to do this, so use `objects` for a
+        folder that has subfolders.
         """
 
     def objects(self, folder: str, *, after: str = "") -> list[Listed]:
@@ -98,16 +102,16 @@ class Storage(ABC):
 class Folder(Storage):
     """A folder on this machine, or one that is mounted from another.
 
-    Only `make_root` and `begin_chain` make folders, and only on the mount of the last chain. So a mount that has gone
-    is not replaced by the disk below it.
+    Only `make_root` and `begin_chain` make folders, and only on the mount of the last chain. So if a mount disappears,
+    the archive is not silently continued on the disk below the mount point.
     """
 
     def __init__(
         self, root: Path, *, free_bytes_min: Callable[[Path], int] = lambda _: 0, mount_file: Path | None = None
     ) -> None:
-        """`free_bytes_min` says how much space has to stay free in a folder. Its disk may be that of a node.
+        """`free_bytes_min` says how much space has to stay free in a folder, which may share its disk with a node.
 
-        A node remembers the mount in `mount_file`.
+        A node remembers the mount point of the folder in `mount_file`.
         """
         self._root = root
         self._mount_file = mount_file
@@ -149,7 +153,7 @@ class Folder(Storage):
         self._check_root()
         with self._explained():
             is_full = free_disk_bytes(self._root) - len(data) < self._free_bytes_min(self._root)
-            # Old objects can only be deleted after the index has been replaced.
+            # Replacing an object is allowed on a full disk: old objects are deleted only after the index is replaced.
             if not is_full or (self._root / name).exists():
                 replace_file(self._root / name, data)
                 return
@@ -163,7 +167,7 @@ class Folder(Storage):
         raise MissingError(name)
 
     def _entries(self, folder: str) -> Iterator[os.DirEntry[str]]:
-        """Unfinished files, and the hidden ones that file managers and NFS leave, are no objects."""
+        """Yield the entries of a folder, without unfinished files and the hidden ones of file managers and NFS."""
         self._check_root()
         with self._explained(), suppress(FileNotFoundError), os.scandir(self._root / folder) as entries:
             yield from (each for each in entries if not each.name.startswith(".") and not each.name.endswith(".tmp"))
@@ -197,7 +201,7 @@ class Folder(Storage):
         path = self._root / chain
         self.make_root()
         with self._explained():
-            # One by one, so that other users of the machine may read none of them.
+            # Each level is made separately, so that none of them is readable by other users of the machine.
             for folder in (path.parents[1], path.parent, path, path / LOG, path / BASE):
                 make_directory(folder)
             self._remember_mount()

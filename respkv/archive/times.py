@@ -1,7 +1,7 @@
 """Which moments of an archive can be restored, and which writes were logged after them. Pure.
 
-Rule 1: A node counts for a moment only if its chain reaches beyond it. One that ends earlier may have run on, and let
-tombstones be reaped.
+Rule 1: A node counts for a moment only if its chain reaches beyond it. If the chain ends earlier, the node may have
+kept running and let tombstones be reaped, so its old records could bring deleted keys back.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from respkv.moments.shares import Summary
 from respkv.versions.clock import LOGIC_BITS
 
 TOGETHER_MS: Final = 5000
-"""Notes that are further apart show that a node was away, or that its clock has jumped."""
+"""Two consecutive clock notes that are further apart show that the node was down, or that its clock has jumped."""
 LAG_MS: Final = 7000
 """How far apart the chains of running nodes can end: the intervals of notes, syncs and pieces, and a margin."""
 TAIL_PIECES_MAX: Final = 1200
-"""How many pieces of a chain are searched for writes. An idle node stores these in an hour."""
+"""How many pieces of a chain are searched for writes. An idle node stores this many in an hour."""
 _MILLISECOND: Final = 1 << LOGIC_BITS
 
 
 class Notes(NamedTuple):
-    """What a piece says about time."""
+    """The clock notes of a piece, and where changes were logged between them."""
 
     clocks: list[Clocks]
     changes: Container[int]
@@ -42,11 +42,11 @@ class Notes(NamedTuple):
 
 
 NotesOf = Callable[[Chain, PieceName], Notes | None]
-"""Returns None for a damaged piece."""
+"""Reads the notes of a piece. Returns None if the piece is damaged."""
 
 
 class Stretch(NamedTuple):
-    """Moments that can be restored."""
+    """A range of moments that can be restored, all with the same coverage."""
 
     first: Clocks
     last: Clocks
@@ -54,7 +54,7 @@ class Stretch(NamedTuple):
 
 
 def spans_at(chains: Iterable[Chain], moment: int) -> dict[NodeId, list[Span]]:
-    """Return for each node that has a moment the spans that have it, with the newest base first."""
+    """Return the spans that contain a moment, by node, with the newest base first."""
     found: dict[NodeId, list[Span]] = {}
     spans = [span for chain in chains for span in chain.spans if span.has(moment)]
     for span in sorted(spans, key=lambda span: span.base.clocks, reverse=True):
@@ -63,7 +63,7 @@ def spans_at(chains: Iterable[Chain], moment: int) -> dict[NodeId, list[Span]]:
 
 
 def attendance_at(chains: Iterable[Chain], moment: int) -> ConsistentCut | None:
-    """Return a cut without rows, which tells who is missing at a moment, or None if no node has it."""
+    """Return a cut without rows, which tells which nodes are missing at a moment. None if all of them are."""
     states = {node: spans[0].chain.standing_at(moment) for node, spans in spans_at(chains, moment).items()}
     summaries = {node: Summary(state, 0, {}) for node, state in states.items() if state is not None}
     return ConsistentCut(summaries, read=lambda _: []) if summaries else None
@@ -80,7 +80,7 @@ def just_before(clocks: Clocks) -> Clocks:
 
 
 def stretches_of(chains: Sequence[Chain]) -> list[Stretch]:
-    """Return what can be restored, in the order of time."""
+    """Return the ranges of moments that can be restored, in the order of time."""
     changes = {span.end for chain in chains for span in chain.spans}
     changes |= {each.clocks for chain in chains for each in chain.index.standings}
     for chain in chains:
@@ -97,13 +97,13 @@ def stretches_of(chains: Sequence[Chain]) -> list[Stretch]:
 
 
 class Tail(enum.IntEnum):
-    """What the chains have behind a moment."""
+    """Which writes the chains have after a moment."""
 
     NO_WRITES = 0
     RAGGED = 1
-    """Writes of the next `LAG_MS`. If all nodes are lost at once, some have always shipped more than others."""
+    """Only writes within `LAG_MS`. If all nodes are lost at once, some have always shipped more than others."""
     LATER_WRITES = 2
-    """Writes after that, or a part of a log that may have some."""
+    """Writes more than `LAG_MS` later, or a part of a log that may contain such writes."""
 
 
 def tail_of(chains: Iterable[Chain], moment: Clocks, notes_of: NotesOf) -> Tail:
@@ -113,11 +113,12 @@ def tail_of(chains: Iterable[Chain], moment: Clocks, notes_of: NotesOf) -> Tail:
 
 def _tail_of(chain: Chain, run: Run, moment: Clocks, notes_of: NotesOf) -> Tail:
     first = bisect_right(run.stamps, moment.stamp)
-    # A run that begins behind the moment with a base has all the writes of the gap before it.
+    # If a run begins after the moment and has a base, that base contains any writes of the gap before the run.
     is_new = not first and any(span.run is run and span.base.clocks.stamp > moment.stamp for span in chain.spans)
     if is_new or len(run) - first > TAIL_PIECES_MAX:
         return Tail.LATER_WRITES
-    # The steps of one node's wall clock are added up, because it may differ from the others, or be set back.
+    # Time is measured by adding up the steps of this node's wall clock, which may differ from other nodes' clocks, or
+    # be set back.
     elapsed_ms, wall_ms = 0, moment.wall_ms
     found, has_moment = Tail.NO_WRITES, False
     for clocks, has_changes in _notes_from(chain, run, first, notes_of):
@@ -147,7 +148,7 @@ def _notes_from(chain: Chain, run: Run, first: int, notes_of: NotesOf) -> Iterat
 
 
 def flushes_in(chains: Iterable[Chain]) -> list[Flush]:
-    """Return the last flushes, each with the earliest time at which a node has heard of it."""
+    """Return the latest flushes, each with the earliest time at which a node learnt of it."""
     heard = sorted((flush for chain in chains for flush in chain.index.flushes), key=lambda flush: -flush.wall_ms)
     earliest = {(flush.stamp, *flush.databases): flush for flush in heard}
     return sorted(earliest.values(), key=lambda flush: (flush.stamp, flush.wall_ms))

@@ -1,11 +1,13 @@
-"""Turns a wall time into a moment, by the clock notes of the nodes. Pure.
+"""Turns a wall-clock time into a moment, by the clock notes of the nodes. Pure.
 
-Hybrid clocks cannot do that: after one wrong wall clock, those of all nodes can be hours ahead. And a wall clock can
-pass the same time more than once, because it can jump in both directions.
+The time cannot be read from the hybrid clock: after one wrong wall clock, the hybrid clocks of all nodes can be hours
+ahead. And a wall clock can pass the same time more than once, because it can jump in both directions. So this file
+finds each occasion at which a node's clock passed the time, and compares the nodes.
 
-Rule 1: A clock that jumps over a time has not shown it.
-Rule 2: A time that one node has shown counts only if at least half of the running nodes showed about the same then.
-Rule 3: A moment is certain only if nothing suggests that the time came on another occasion, such as in a gap.
+Rule 1: A clock that jumps over a time has not shown that time.
+Rule 2: A time on one node's clock counts only if at least half of the running nodes showed about the same time then.
+Rule 3: A moment is certain only if nothing suggests that the time also came on another occasion, such as during a gap
+in the archive.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from respkv.moments.notes import Clocks, moment_of
 from respkv.versions.clock import LOGIC_BITS, STEP_MS_MAX_MIN
 
 _STEP_MS: Final = STEP_MS_MAX_MIN
-"""A clock that is set back by less than this, as NTP does, does not show a time twice."""
+"""If a clock is set back by less than this, as by NTP, that does not count as showing a time twice."""
 
 
 class Occurrence(NamedTuple):
@@ -41,7 +43,7 @@ class _How(enum.Enum):
     RUNNING = enum.auto()
     RESTART = enum.auto()
     JUMP = enum.auto()
-    """Its clock has jumped, or its process was paused."""
+    """The node's clock has jumped, or its process was paused."""
     UNSEEN = enum.auto()
     """Other notes may lie between the two."""
 
@@ -54,7 +56,10 @@ class _Step(NamedTuple):
     how: _How
 
     def moment(self, wall_ms: int) -> int:
-        """For one node, all moments between two of its notes are the same."""
+        """Return the moment within this step that is nearest to a wall time.
+
+        The node has the same data at all moments between two of its notes.
+        """
         wanted = moment_of(wall_ms << LOGIC_BITS)
         return max(min(wanted, just_before(self.after).stamp), moment_of(self.before.stamp))
 
@@ -71,7 +76,10 @@ class _Pass(NamedTuple):
 
 
 def occurrences_of(chains: Sequence[Chain], wall_ms: int, notes_of: NotesOf) -> list[Occurrence]:
-    """Return the moments that have all that was logged up to a time, in order. Usually there is one."""
+    """Return the moments that a wall time can mean, in order. Usually there is one.
+
+    Each of them includes all that was logged up to that time.
+    """
     passes = sorted(
         (
             each
@@ -85,7 +93,7 @@ def occurrences_of(chains: Sequence[Chain], wall_ms: int, notes_of: NotesOf) -> 
 
 
 def wall_time_at(chains: Sequence[Chain], clocks: Clocks, notes_of: NotesOf) -> Clocks:
-    """Return the clocks of one node, with the wall time of the others if most of them disagree."""
+    """Return `clocks`, with the median wall time of the running nodes if its own wall time is far from that."""
     steps = _steps_at(chains, clocks.stamp, notes_of).values()
     walls_ms = [step.before.wall_ms for step in steps if step.how is _How.RUNNING]
     usual_ms = median_high(walls_ms or [clocks.wall_ms])
@@ -121,7 +129,10 @@ def _shown(chains: Sequence[Chain], passes: list[_Pass], wall_ms: int, notes_of:
 
 
 def _skipped(chains: Sequence[Chain], passes: list[_Pass], notes_of: NotesOf) -> list[Occurrence]:
-    """No node has shown the time. If the cluster was down then, its data was that of the node that stopped last."""
+    """Return the candidate moments for a time that no node's clock has shown.
+
+    If the whole cluster was down at that time, the right moment is when its last node stopped.
+    """
     found = []
     for each, following in zip(passes, [*passes[1:], None], strict=False):
         if following is None or following.moment >= each.until:
@@ -176,7 +187,7 @@ def _passes_of(chains: list[Chain], wall_ms: int, notes_of: NotesOf) -> list[_Pa
 
 
 def _history(chains: list[Chain], wall_ms: int, notes_of: NotesOf) -> Iterator[_Step]:
-    """Yield the course of one node's clock: note by note where it may pass a time, and otherwise in long steps."""
+    """Yield the steps of one node's clock: note by note where it may pass `wall_ms`, and elsewhere in long steps."""
     last = Clocks(0, 0)
     runs = sorted(((chain, run) for chain in chains for run in chain.runs), key=lambda each: each[1].stamps[-1])
     for chain, run in runs:
@@ -193,13 +204,13 @@ def _history(chains: list[Chain], wall_ms: int, notes_of: NotesOf) -> Iterator[_
 
 
 def _turning_points(walls_ms: Iterable[int], wall_ms: int) -> list[int]:
-    """Return the first piece of a run, and those in which the clock goes past a time, or back."""
+    """Return the indexes of a run's first piece, and of the pieces in which the clock passes a time or is set back."""
     pairs = enumerate(pairwise(walls_ms), start=1)
     return [0, *(index for index, (old, new) in pairs if old <= wall_ms < new or new < old - _STEP_MS)]
 
 
 def _steps_in(chain: Chain, run: Run, index: int, notes_of: NotesOf) -> list[_Step]:
-    """Return the steps to each note of a piece."""
+    """Return the steps that end at the clock notes of a piece."""
     notes = notes_of(chain, run[index])
     if notes is None:
         return []
