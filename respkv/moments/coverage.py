@@ -11,12 +11,12 @@ from respkv.placement.ring import Ring
 
 
 class Coverage(enum.IntEnum):
-    """From the worst to the best."""
+    """How completely some nodes hold the cluster's data, from the worst to the best."""
 
     NONE = 0
-    """Some keys are on none of the nodes, or a linearizable database lacks its majority."""
+    """All replicas of some keys are missing, or a linearizable database lacks its majority."""
     DOUBTFUL = 1
-    """In some region, enough nodes are missing to have acknowledged a write: replicas of its key, or fallbacks."""
+    """In some region, the missing nodes (replicas or fallbacks) could have formed a write quorum by themselves."""
     WHOLE = 2
 
 

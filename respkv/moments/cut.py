@@ -1,8 +1,11 @@
 """Merges the shares of one moment into what the cluster would agree on if all nodes had stopped then. Pure.
 
-Rule 1: The configs are merged, and the newest ring counts. Some nodes may not have heard of a flush or a mark yet.
-Rule 2: Nodes that are marked, or are no members, are left out. They may have keys whose tombstones are gone.
-Rule 3: All other shares are merged, also those of fallbacks and of other regions, because hints travel key by key.
+Rule 1: The configs are merged, and the newest ring counts. Some nodes may not have heard of a flush or a rebuild mark
+yet.
+Rule 2: Nodes that are marked for rebuilding, or are not members, are left out. They may have keys whose tombstones are
+gone.
+Rule 3: All other shares are merged, including the shares of fallbacks and of other regions, because hints travel key by
+key.
 Rule 4: Both writes of the highest proposal of a linearizable database are applied. The last write that was decided is
 logged nowhere else.
 """
@@ -30,7 +33,7 @@ from respkv.storage.row_keys import row_key
 from respkv.storage.store import Store
 
 AHEAD_BYTES: Final = 1 << 20
-"""How much is asked for at once, if the blocks are small."""
+"""Small blocks are read together, in requests of up to this size."""
 
 
 class ShareRange(NamedTuple):
@@ -42,11 +45,11 @@ class ShareRange(NamedTuple):
 
 
 ReadPieces = Callable[[Sequence[ShareRange]], list[bytes]]
-"""Reads from shares, in files or on nodes."""
+"""Returns the bytes of some ranges of shares, which may be in local files or on nodes."""
 
 
 def summary_of(node: NodeId, *, size: int, read: ReadPieces) -> Summary:
-    """Read the summary of a share of some size. Raises DamageError."""
+    """Read the summary at the end of a node's share, which has `size` bytes. Raises DamageError."""
     if size < TRAILER_BYTES:
         raise DamageError("its share is too short")
     (trailer,) = read([ShareRange(node, size - TRAILER_BYTES, TRAILER_BYTES)])
@@ -61,14 +64,14 @@ class ConsistentCut:
     """The data of a cluster at one moment."""
 
     def __init__(self, summaries: Mapping[NodeId, Summary], *, read: ReadPieces) -> None:
-        """There is at least one summary. Of equal partitions, the one of the earlier node is read."""
+        """`summaries` must not be empty. If nodes have equal copies of a partition, the first node's copy is read."""
         states = [summary.state for summary in summaries.values()]
         self.config = reduce(shared_config.merge, [shared_config.decode(state.config) for state in states])
         self.ring = max([decode_ring(state.ring) for state in states], key=lambda ring: ring.epoch)
         self.wall_ms = median_low([summary.wall_ms for summary in summaries.values()])
-        """The time at which keys count as expired."""
+        """The wall time against which the expiry of keys is checked."""
         self.left_out = {node: reason for node, each in summaries.items() if (reason := self._distrust(node, each))}
-        """Why some of the shares are not used."""
+        """The nodes whose shares are not used, each with the reason."""
         self._summaries = {node: summary for node, summary in summaries.items() if node not in self.left_out}
         self.missing = sorted(self.ring.holders - self._summaries.keys())
         self.coverage = coverage_of(frozenset(self._summaries), ring=self.ring, config=self.config)
@@ -134,7 +137,7 @@ class ConsistentCut:
                 yield names, records
 
     def _proposed_in(self, partition: int, block: Block) -> dict[int, dict[bytes, bytes]]:
-        """Return the rows that the proposal among some hidden rows writes, by partition."""
+        """Return the rows that a linearizable database's proposal writes, by partition, if `block` has the proposal."""
         name = row_key(in_tables(partition), proposal_key(self.ring.layout.database(partition)))
         proposal = dict(zip(*block, strict=True)).get(name)
         if proposal is None:

@@ -17,7 +17,8 @@ from respkv.storage.row_keys import KEY_AT
 from respkv.versions import records
 
 MARKED_BYTES_MIN: Final = 1 << 20
-"""A bitmap of this length is marked, so that it is restored in pieces. A shorter one takes a single command anyway."""
+"""A bitmap of at least this length is marked, so that it is restored in pieces. A shorter one needs only one
+command."""
 
 
 class Entries:
@@ -27,13 +28,13 @@ class Entries:
         self.partition = partition
         self.database = database
         self.records: list[bytes] = []
-        """One for each key."""
+        """One RDB record for each key."""
         self.with_siblings: list[bytes] = []
-        """The keys of whose concurrent values only the newest was taken."""
+        """The keys that have concurrent values (siblings), of which only the newest was exported."""
 
 
 def entries_of(cut: ConsistentCut) -> Iterator[Entries]:
-    """Yield the keys of all databases. Those of a database follow each other."""
+    """Yield the keys of all databases, one database after the other."""
     ring = cut.ring
     for partition, block in cut.blocks():
         database = ring.layout.database(partition)

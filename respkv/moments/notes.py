@@ -1,11 +1,11 @@
-"""Notes: the records of the log that tell where a moment lies in it, and what the node knew then. Pure.
+"""Notes: log records that tell where a moment lies in the log, and the node's ring and config at that time. Pure.
 
     clock   b"c" | the hybrid clock at the end of the turn (u64) | the wall time in unix ms (u64)
     state   b"s" | `NodeState` in msgpack
     flush   b"f" | a byte for each database, which is 1 if the node now begins to delete its keys one by one
 
 Notes have the kind LOG_CONFIRMED, whose other records have 8 bytes. All earlier releases take a longer body for the
-number of an unknown checkpoint and ignore it, so notes need no format.
+number of an unknown checkpoint and ignore it, so notes need no new format number.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _decode_state: Final = msgspec.msgpack.Decoder(NodeState).decode
 
 
 def check_state(state: NodeState) -> None:
-    """Raise DamageError unless the ring and the config can be decoded. Those of a later format cannot."""
+    """Raise DamageError if the ring or the config cannot be decoded, for example because it has a later format."""
     try:
         decode_ring(state.ring)
         shared_config.decode(state.config)
@@ -88,7 +88,7 @@ def clocks_in(kind: int, body: bytes) -> Clocks | None:
 
 
 def flushed_in(kind: int, body: bytes) -> list[int]:
-    """Return the databases that a flush note names, or none for any other record."""
+    """Return the databases that a flush note names, or an empty list for any other record."""
     if not is_note(kind, body) or not body.startswith(_FLUSH_TAG):
         return []
     return [database for database, is_flushed in enumerate(body[len(_FLUSH_TAG) :]) if is_flushed]

@@ -1,10 +1,11 @@
 """Adds notes to the log of a node, while a backup or the archive needs them. Pure.
 
-Rule 1: A turn that logs begins with a clock note, unless the last one has the same millisecond. The note has the clock
-at the end of the turn, which is also in the frames of that turn. So no record before a moment depends on one after it.
+Rule 1: The log records of a turn begin with a clock note, unless the last note has the same millisecond. The note has
+the clock at the end of the turn, which is also in the frames of that turn. So no record before a moment depends on one
+after it.
 Rule 2: A change of the ring or the config is noted in the turn in which it happens.
-Rule 3: The clock moves on by a millisecond before each regular note. After a wrong wall clock it can be hours ahead,
-and would stand still for that long, so that no moment lay between the writes of those hours.
+Rule 3: The hybrid clock is advanced by a millisecond before each regular note. After a wrong wall clock it can be hours
+ahead. It would then stay in one millisecond for hours, and no moment would separate the writes of that time.
 """
 
 from __future__ import annotations
@@ -19,11 +20,11 @@ from respkv.moments.notes import NodeState, clock_note, flush_note, moment_of, s
 from respkv.transport.turn import Turn
 
 REGULAR_S: Final = 0.5
-"""How long the log stays without a clock note."""
+"""The longest time without a clock note, while notes are needed."""
 
 
 class Recorder:
-    """The notes of one node."""
+    """Decides which notes a node logs in each turn."""
 
     def __init__(
         self, cluster: ClusterState, *, distrust: Callable[[], str], find_text: Callable[[bytes], bytes | None]
@@ -45,7 +46,7 @@ class Recorder:
         """The SHA1s of the libraries whose texts the last state note lacks."""
 
     def begin(self) -> None:
-        """Log notes from this turn on, until `end` is called as often as this."""
+        """Log notes from this turn on, until each call of `begin` is matched by a call of `end`."""
         self.users_count += 1
         self.note_state()
 
@@ -54,7 +55,10 @@ class Recorder:
         self.users_count -= 1
 
     def note_state(self) -> None:
-        """Log both notes in this turn. A base needs them after it is complete, because older segments may be gone."""
+        """Log a clock note and a state note in this turn.
+
+        A base needs both after it is complete, because the segments with earlier notes may be gone.
+        """
         self._is_clock_due = self._is_state_due = True
 
     def note_clocks(self) -> None:
@@ -62,20 +66,20 @@ class Recorder:
         self._is_clock_due = True
 
     def note_flush(self, database: int) -> None:
-        """Say that a flush begins which sets no flush stamp. Its deletions look like any others."""
+        """Log the start of a flush that deletes key by key. Without a note, it would look like ordinary deletions."""
         if self.users_count:
             self._turn.log.append(flush_note(database))
             self._is_clock_due = True
 
     def last_notes(self) -> list[tuple[int, bytes]]:
-        """Return what ends the log of a node that stops, so that a moment has all its records."""
+        """Return the notes that end the log of a stopping node, so that some moment includes all its records."""
         if not self.users_count:
             return []
         self.pass_moment(moment_of(self._clock.last))
         return [clock_note(self._clock.last, self._turn.wall_ms + 1)]
 
     def pass_moment(self, moment: int) -> None:
-        """Let everything from this turn on come after a moment, and say so in the log."""
+        """Advance the clock past a moment, and log a clock note, so that this turn and all later ones come after it."""
         self._clock.absorb(moment + 1)
         self._is_clock_due = True
 
@@ -87,7 +91,7 @@ class Recorder:
         self._regular_at = self._turn.now + REGULAR_S
 
     def with_notes(self, log: list[tuple[int, bytes]]) -> list[tuple[int, bytes]]:
-        """Return the records of this turn behind their notes. The clock must not change afterwards in this turn."""
+        """Return the records of this turn with their notes in front. The clock must not change later in this turn."""
         if self._is_state_due or self._has_state_changed():
             log = [state_note(self._take_state()), *log]
         stamp = self._clock.last

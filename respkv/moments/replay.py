@@ -1,10 +1,11 @@
-"""The rows that one node had at a moment, from a base and the log since then.
+"""Computes the rows that one node had at a moment, from a base and the log since that base.
 
-The log is merged in stretches, each into an empty store, as a start would do. Each is written to a scratch file as a
-sorted run. So memory holds a stretch of the log, or a block of each run, and one key whole.
+This is an external merge sort. Each stretch of the log is replayed into an empty store, as when a node starts, and
+written to a scratch file as a sorted run. Then the runs are merged with the base. So memory holds one stretch of the
+log, or one block of each run, and one whole key.
 
-Rule 1: The log counts up to the first clock note after the moment. Without that note, it is unknown what is missing.
-Rule 2: The flush stamps are those of the moment. The small files of the node may have later ones.
+Rule 1: The log is replayed up to the first clock note after the moment. Without that note, records may be missing.
+Rule 2: The flush stamps come from the log at the moment. The node's small files may have later ones.
 """
 
 from __future__ import annotations
@@ -54,11 +55,11 @@ class Place(NamedTuple):
     """How many records come before it."""
     state: NodeState
     wall_ms: int
-    """About what the wall clock of the node showed."""
+    """Roughly what the node's wall clock showed at the moment."""
 
 
 def find_place(log: Log, moment: int) -> Place:
-    """Raises DamageError if the log does not include the moment."""
+    """Return where a moment lies in a log. Raises DamageError if the log does not include the moment."""
     state = None
     for count, (kind, body) in enumerate(log()):
         clocks = clocks_in(kind, body)
@@ -73,7 +74,7 @@ def find_place(log: Log, moment: int) -> Place:
 
 
 def rows_at(place: Place, *, log: Log, base: Base, scratch: BinaryIO) -> Run:
-    """Return the rows of all partitions, with large collections whole. Reading them raises DamageError."""
+    """Return the rows of all partitions, with each large collection in one row. Iterating can raise DamageError."""
     ring_size = decode_ring(place.state.ring).size
     flush_stamps = shared_config.flush_stamps_in(shared_config.decode(place.state.config))
     runs = [in_blocks(_rows_of_base(base, Store(ring_size=ring_size, flush_stamps=flush_stamps).flush_stamps))]
@@ -87,7 +88,7 @@ def rows_at(place: Place, *, log: Log, base: Base, scratch: BinaryIO) -> Run:
 
 
 def _replay_stretch(records: Iterator[tuple[int, bytes]], store: Store, dropped: dict[bytes, bytes]) -> bool:
-    """Merge the next records of the log, and note the rows that they drop. Returns whether these were the last."""
+    """Replay the next stretch of the log, and add the rows that it drops to `dropped`. Returns True at the end."""
     size = 0
     for kind, body in records:
         if kind == LOG_WRITES:
@@ -115,7 +116,7 @@ def _rows_of_store(store: Store) -> dict[bytes, bytes]:
 
 
 def _set_aside(run: Run, scratch: BinaryIO) -> Run:
-    """Write a run to the end of a file, and return one that reads it from there."""
+    """Append a run to the scratch file, and return a run that reads it back from there."""
     ranges = [(scratch.seek(0, 2), scratch.write(pack_block(block))) for block in run]
     return _read_back(ranges, scratch)
 

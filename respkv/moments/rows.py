@@ -1,8 +1,8 @@
-"""Rows in the order of the tables, in blocks, and the merge of several such runs. Pure.
+"""Sorted runs of rows, divided into blocks, and the merge of several runs. Pure.
 
 The *name* of a row is its key in the tables: the partition, the hash of the key, and the key (see `storage.row_keys`).
-A *run* yields blocks whose names rise. A row without a record says that the node has dropped the key: it hides the rows
-of earlier runs.
+A *run* yields blocks in ascending order of names. A row with an empty record says that the node has dropped the key: it
+hides that key's rows in earlier runs.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from respkv.versions import vectors
 from respkv.versions.records import FORM_AT, PLAIN_FORM_MAX, identity, is_collection
 
 Block = tuple[list[bytes], list[bytes]]
-"""The names of some rows, and their records. It is not empty."""
+"""The names of some rows, and their records. A block is never empty."""
 Run = Iterator[Block]
 
 BLOCK_BYTES: Final = 256 << 10
@@ -63,7 +63,7 @@ def in_blocks(rows: Iterable[tuple[bytes, bytes]]) -> Run:
 
 
 def run_of(records: dict[bytes, bytes]) -> Run:
-    """Return the run of some records, given by their names."""
+    """Return a sorted run of the records in a dict from names to records."""
     return in_blocks([(name, records[name]) for name in sorted(records)])
 
 
@@ -82,7 +82,7 @@ class _Cursor:
         self._at = 0
 
     def take(self, last: bytes) -> Block:
-        """Return the next rows of the present block, up to a name. There may be none."""
+        """Return the next rows of the current block, up to and including the name `last`. There may be none."""
         start, end = self._at, bisect_right(self.names, last, self._at)
         taken = self.names[start:end], self._records[start:end]
         self._at = end
@@ -92,7 +92,7 @@ class _Cursor:
 
 
 def merge_runs(runs: Sequence[Run]) -> Run:
-    """Merge runs, given the earliest first. Memory holds one block of each."""
+    """Merge runs, which are given with the earliest first. Memory holds one block of each run."""
     cursors = [_Cursor(run) for run in runs]
     while cursors := [cursor for cursor in cursors if cursor.names]:
         last = min([cursor.names[-1] for cursor in cursors])
@@ -121,7 +121,7 @@ def _merge_blocks(blocks: list[Block]) -> Block:
 
 
 def merge_records(first: bytes, others: list[bytes]) -> bytes:
-    """Return what `collection.merge` makes of whole records. It opens and packs a collection only once."""
+    """Merge whole records as `collection.merge` would, but open and pack a collection only once."""
     for index, other in enumerate(others):
         if first[FORM_AT] <= PLAIN_FORM_MAX and other[FORM_AT] <= PLAIN_FORM_MAX:
             first = max(first, other)

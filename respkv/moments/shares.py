@@ -4,7 +4,8 @@
     summary  `Summary` in msgpack
     trailer  the size of the summary (u64) | its checksum (u64) | magic 8
 
-A share lives for one backup or restore. But `respkv backup` may be of another release than the node that it reads.
+A share is kept only for one backup or restore. Its layout still has to stay compatible, because `respkv backup` may be
+of another release than the node that it reads.
 """
 
 from __future__ import annotations
@@ -28,25 +29,25 @@ MAGIC: Final = b"respkvs1"
 _TRAILER: Final = struct.Struct(">QQ8s")
 TRAILER_BYTES: Final = _TRAILER.size
 SHARE_BLOCK_BYTES: Final = 2 << 20
-"""Most partitions have one block then, so that the blocks of many can be asked for at once."""
+"""At this size most partitions fit into one block, so that many partitions can be requested at once."""
 
 
 class Partition(msgspec.Struct, frozen=True, array_like=True):
     """The rows of a partition in a share."""
 
     digest: bytes
-    """Of the rows. It does not depend on how they are divided into blocks."""
+    """A hash of the rows. It does not depend on how they are divided into blocks."""
     blocks: list[tuple[int, int]]
-    """The offset and the size of each."""
+    """The offset and the size of each block."""
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """What a share says besides its rows."""
+    """The table of contents of a share, with the node's state and wall time at the moment."""
 
     state: NodeState
     wall_ms: int
     partitions: dict[int, Partition]
-    """Those that have rows."""
+    """Only the partitions that have rows."""
 
 
 def write_share(file: BinaryIO, place: Place, rows: Run) -> None:

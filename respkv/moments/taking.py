@@ -1,12 +1,13 @@
-"""Takes a moment of the running cluster: has each node build its share, and reads the shares. Pure.
+"""Takes a snapshot of the running cluster: chooses a moment, has each node build its share, and reads them. Pure.
 
-1. Each node makes a base, and then tells its clock.
-2. The moment is the highest of these clocks. Each node passes it, and builds its share in a child process.
+1. Each node makes a base, and then reports its hybrid clock.
+2. The moment is the highest of these clocks. Each node advances its clock past the moment, and builds its share in a
+child process.
 3. The client waits for the shares, reads what it needs of them, and ends the backup.
 
-Rule 1: A base is complete before the moment, because tables get what memory holds at any later time.
+Rule 1: A base is complete before the moment, because live tables may get later writes from memory at any time.
 Rule 2: The moment comes from hybrid clocks. The wall clock of one node can be behind acknowledged writes.
-Rule 3: The node of the client keeps no state. A share is deleted if nobody has asked for it for `LEASE_S`.
+Rule 3: The node that coordinates for the client keeps no state. A share is deleted after `LEASE_S` without a request.
 """
 
 from __future__ import annotations
@@ -31,15 +32,16 @@ from respkv.transport.steps import RpcRequest, Step
 from respkv.versions.clock import highest_credible
 
 SHARES_MAX: Final = 4
-"""In how many backups a node takes part at once."""
+"""How many backups a node takes part in at once."""
 LEASE_S: Final = 60.0
 BASE_S: Final = 10.0
 """How long a node may take for its base, and for reading from its share."""
 READ_BYTES_MAX: Final = 1 << 20
-"""Of one request. Passing them on takes a node a few milliseconds."""
+"""The most bytes that one request may read. Passing them on takes a node a few milliseconds."""
 RANGES_MAX: Final = 1024
 DISK_MARGIN_BYTES: Final = 32 << 20
-"""Backups are given up this far above `min-free-disk`, so that they do not make the node refuse writes."""
+"""A node abandons its backups when its free disk space is less than this far above `min-free-disk`, so that they do not
+make it refuse writes."""
 DISK_SHORT: Final = "the free disk space would fall below min-free-disk"
 AWAY: Final = "it does not answer"
 NO_SHARE: Final = "it has no share of this backup: it has restarted, or was not asked for a minute"
@@ -49,8 +51,8 @@ Range = tuple[int, int]
 """The offset and the size of some bytes of a share."""
 
 BASE: Final = RpcMethod("share-base", argument=packed(int), answer=packed(tuple[int]))
-"""Each of these names the backup by a number. The answer is the clock. It is in a tuple, because a number alone could
-look like an error."""
+"""This RPC and the following ones identify the backup by a number. The answer is the node's hybrid clock. It is in a
+tuple, because a number alone could look like an error."""
 BUILD: Final = RpcMethod("share-build", argument=packed(tuple[int, int]), answer=RAW)
 SIZE: Final = RpcMethod("share-size", argument=packed(int), answer=packed(tuple[int]))
 """The answer is 0 while the share is being built."""
@@ -59,7 +61,7 @@ DROP: Final = RpcMethod("share-drop", argument=packed(int), answer=RAW)
 
 
 class MakeBase(NamedTuple):
-    """Keep the tables as they are, and the log from there on. The result is None."""
+    """Keep a copy of the tables as they are now, and the log from here on. The result is None."""
 
     backup: int
 
@@ -72,7 +74,7 @@ class Build(NamedTuple):
 
 
 class Read(NamedTuple):
-    """The result is a list of bytes."""
+    """Read ranges of the share. The result is a list of bytes."""
 
     backup: int
     ranges: list[Range]
@@ -85,7 +87,8 @@ class Drop(NamedTuple):
 
 
 Order = MakeBase | Build | Read | Drop
-"""What the process around the node does. It passes the result, or a ClientError, to a function in a later turn."""
+"""Work that the node asks its server process to do. In a later turn, the process passes the result, or a ClientError,
+to an `OnResult`."""
 OnResult = Callable[[Any], None]
 
 
@@ -95,16 +98,16 @@ class Moment(msgspec.Struct, frozen=True):
     backup: int
     stamp: int
     nodes: list[NodeId]
-    """Those that build a share, the nearest first."""
+    """The nodes that build a share, the nearest first."""
     absent: dict[NodeId, str]
-    """Why the other members do not."""
+    """The other members, each with the reason why it builds no share."""
 
 
 @dataclass(slots=True)
 class _Share:
     asked_at: float
     is_recorded: bool = True
-    """Whether the log needs notes for it. That ends with its moment."""
+    """Whether the node still logs notes for this share. It stops once it has passed the share's moment."""
     size: int = 0
     error: ClientError | None = None
 
@@ -161,7 +164,7 @@ class Shares:
             request.answer(error.reply())
             return
         self._recorder.note_state()
-        # The notes get the clock of the end of this turn, which can be later than the present one.
+        # The notes get the clock of the end of this turn, which can be later than now. So read the clock afterwards.
         self._turn.when_durable(lambda: request.answer(BASE.encode_answer((self._cluster.clock.last,))))
 
     def _serve_build(self, request: RpcRequest, argument: tuple[int, int]) -> None:
@@ -170,7 +173,7 @@ class Shares:
         if not share.is_recorded or not 0 < moment <= highest_credible(self._turn.wall_ms):
             raise PeerProtocolError("asks for a share of a wrong moment")
         self._recorder.pass_moment(moment)
-        # The note of this turn is needed still.
+        # The share needs this turn's clock note, so the build waits until that note is durable.
         self._turn.when_durable(partial(self._build, backup, moment))
         request.answer(OK)
 
@@ -232,11 +235,11 @@ class Shares:
 
 
 def _ignore(_: object) -> None:
-    """Nobody waits for this result."""
+    """Discard the result of an order."""
 
 
 def check_ranges(ranges: Sequence[Range], *, size: float = math.inf) -> None:
-    """Raise ClientError unless one request may read these parts of a share of some size."""
+    """Raise ClientError if the ranges are too much for one request, or lie outside a share of `size` bytes."""
     if len(ranges) > RANGES_MAX or sum(count for _, count in ranges) > READ_BYTES_MAX:
         raise ClientError(f"at most {READ_BYTES_MAX} bytes in {RANGES_MAX} ranges can be read at once")
     if not all(0 <= offset <= offset + count <= size for offset, count in ranges):
@@ -244,7 +247,7 @@ def check_ranges(ranges: Sequence[Range], *, size: float = math.inf) -> None:
 
 
 def reason_in(answer: object) -> str:
-    """Return why a node has not done what it was asked for, or an empty string if it has."""
+    """Return why a node's answer to an RPC is a failure, or an empty string if it is a success."""
     if answer is None:
         return AWAY
     if not isinstance(answer, bytes) or not answer.startswith(b"-"):
@@ -254,7 +257,7 @@ def reason_in(answer: object) -> str:
 
 
 def _choose_moment(cluster: ClusterState, clocks: list[int]) -> int:
-    """Rule 2."""
+    """Return the first moment that includes the hybrid clocks of all nodes (rule 2)."""
     return moment_of(max([cluster.clock.last, *clocks]))
 
 
