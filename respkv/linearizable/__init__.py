@@ -1,9 +1,10 @@
-"""Linearizable databases, above the Paxos of `consensus`. Pure.
+"""Linearizable databases, built on the Paxos of `consensus`. Pure.
 
-`linearizable`   builds the following parts, and is what a node holds.
-`leadership`     runs the batches of such a database on its leader.
-`majority_read`  gets their keys from a majority.
-`lagging`        completes the large collections that the leader lacks; by `abstention`, another one leads meanwhile.
-`switching`      makes a database linearizable, or available again.
-`closings`       is the part of each member in that.
+`linearizable`   builds the parts below. A node holds this one object.
+`leadership`     runs batches of commands on the leader of such a database.
+`majority_read`  reads the keys of a batch from a majority of the replicas.
+`lagging`        fetches the large collections that the leader lacks.
+`abstention`     lets the next replica lead, for example while those collections are fetched.
+`switching`      coordinates the change of a database from available to linearizable, or back.
+`closings`       is what each member does during that change.
 """

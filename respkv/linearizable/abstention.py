@@ -1,8 +1,8 @@
-"""A replica publishes that it does not want to lead a linearizable database. All nodes then follow the next one. Pure.
+"""Lets a replica abstain: it publishes that it will not lead a linearizable database, and the next one leads. Pure.
 
-Rule 1: Safety does not depend on this. The next replica takes over like any leader, and may abstain in its turn. If all
-do, the first one leads.
-Rule 2: No node abstains while a live one is of a release that would ignore it.
+Rule 1: Safety does not depend on abstention. The next replica takes over like any new leader, and may abstain too. If
+all replicas abstain, the first one leads.
+Rule 2: No node abstains while a live node runs a release that ignores abstentions.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class Abstention:
     """Whether this node abstains from leading one database, and why."""
 
     def __init__(self, database: int, local: LocalNode, *, announce: Callable[[], None]) -> None:
-        """`announce` applies what was published to the routes, and tells all nodes."""
+        """`announce` updates this node's routes after it has published an abstention, and tells all other nodes."""
         self._database = database
         self._local = local
         self._value = local.membership.application_value
@@ -35,14 +35,20 @@ class Abstention:
         return not is_unwilling and self._is_understood()
 
     def _is_understood(self) -> bool:
-        """A node that has just started may have published nothing yet."""
+        """Return whether all live nodes understand abstentions (rule 2).
+
+        A node that has just started may have published nothing yet, and does not count.
+        """
         return not any(
             self._value(node, FORMAT) is not None and self._value(node, ABSTAINS) is None
             for node in self._local.live.usable()
         )
 
     def follow(self, reason: str, *, applies: bool) -> None:
-        """Note whether a reason applies now. Do not call this while a frame is handled, because routes may change."""
+        """Record whether a reason to abstain applies now, and publish any change.
+
+        Do not call this while a frame is handled, because routes may change.
+        """
         self.reasons = self.reasons | {reason} if applies else self.reasons - {reason}
         local, database = self._local, self._database
         published = decode_databases(self._value(local.me, ABSTAINS))

@@ -1,12 +1,15 @@
-"""A member's part in a change of `dbN-consistency`: it closes the database, and tells what it has of it. Pure.
+"""What each member does during a change of `dbN-consistency`: close the database, and report what it holds. Pure.
 
-A *closed* database refuses new writes of this node's clients, while those that have begun go on. A *sealed* one is also
-empty here, has no write under way, and its leader runs no write of other nodes.
+`switching` is the coordinator's side. A *closed* database refuses new writes from this node's clients, while writes
+that have begun go on. A *sealed* database is closed, is empty on this node, and has no write under way. Its leader also
+refuses the writes that other nodes forward.
 
-Rule 1: A database is sealed only if it has been closed without a break. A closing ends by itself, or with the process.
-Rule 2: A seal is on the disk before it is confirmed, and never ends by time: any node may finish a ring that a single
-voter has accepted. It ends with the next ring, or when the coordinator knows that it has proposed none.
-Rule 3: If the coordinator is silent, a member with a seal has the next ring chosen: the coordinator's, or an equal one.
+Rule 1: A database is sealed only if it has been closed without a break. A closing ends by timeout, or with the process.
+Rule 2: A seal is on the disk before it is confirmed, and never times out, because any node may finish choosing a ring
+that a single voter has accepted. A seal ends with the next ring, or when the coordinator knows that it has proposed no
+ring.
+Rule 3: If the coordinator stops sending requests, a member with a seal runs Paxos for the next ring itself. The result
+is the coordinator's ring, or one that changes nothing.
 """
 
 from __future__ import annotations
@@ -41,34 +44,34 @@ class Action(enum.IntEnum):
     CLOSE = 1
     LOOK = 2
     UNBLOCK = 3
-    """End the commands like BLPOP, which would not end by themselves."""
+    """End blocked commands like BLPOP, which would not end by themselves."""
     SEAL = 4
     OPEN = 5
 
 
 class Closing(msgspec.Struct, array_like=True, frozen=True):
-    """A request about a database while the ring of an epoch is in use."""
+    """A coordinator's request about a database. It applies to the ring of `epoch`."""
 
     database: Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
     epoch: int
     is_closed: bool
-    """All that release 0.5.0 reads of the action."""
+    """Release 0.5.0 reads this field instead of `action`."""
     action: Action = Action.UNKNOWN
     number: int = 0
-    """Tells the changes of one coordinator apart."""
+    """Distinguishes the changes of one coordinator."""
 
 
 class Holding(msgspec.Struct, array_like=True):
-    """The epoch of a member's routes, and what it has of the database."""
+    """A member's answer: the epoch of its routes, and the keys and writes that it has in the database."""
 
     epoch: int
     keys_count: int
     is_closed: bool | None = None
     """Release 0.5.0 sends neither this field nor the following ones."""
     has_commands: bool = False
-    """Whether commands of its clients may still write."""
+    """Whether commands of the member's clients may still write."""
     has_writes: bool = False
-    """Whether it knows of writes that may not be in the stores of all replicas yet."""
+    """Whether the member knows of writes that may not have reached the stores of all replicas yet."""
 
     def is_empty_at(self, epoch: int) -> bool:
         return self.epoch == epoch and not (self.keys_count or self.has_commands or self.has_writes)
@@ -82,10 +85,10 @@ class RunningCommands(Protocol):
     """The commands of this node's clients that have begun and have no reply yet."""
 
     def may_write_to(self, database: int) -> bool:
-        """Return whether any of them may still write to a database."""
+        """Return whether any running command may still write to a database."""
 
     def unblock(self, database: int, reply: bytes) -> None:
-        """End those that may write to a database and are blocked, like BLPOP."""
+        """End the blocked commands, like BLPOP, that may write to a database."""
 
 
 @dataclass(slots=True, eq=False)
@@ -109,10 +112,10 @@ class Closings:
         self._commands = commands
         self._held: list[_Held] = []
         self.closed: frozenset[int] = frozenset()
-        """The databases whose clients may not begin to write. Each turn reads this."""
+        """The databases in which clients may not begin a write. This is read in every turn."""
 
     def restore(self, content: bytes) -> None:
-        """Load the seals of the last process."""
+        """Load the seals that were saved before a restart."""
         try:
             seals = _SEALS.decode(content) if content else []
         except PeerProtocolError as error:
@@ -148,7 +151,7 @@ class Closings:
         self._file.write(_SEALS.encode([(each.coordinator, each.closing) for each in self._held if each.is_sealed]))
 
     def _watch(self, held: _Held) -> Steps:
-        """End a closing whose coordinator is silent."""
+        """End a closing if its coordinator stops sending requests. A seal needs the next ring for that (rule 3)."""
         turn, cluster = self._turn, self._local.cluster
         while held in self._held and turn.now < held.until:
             yield Until(lambda: held not in self._held, held.until)
@@ -182,7 +185,7 @@ class Closings:
             self._carry_out(held, closing.action)
         holding = self._holding(closing.database, is_closed=self._find(request.source, closing) is not None)
         answer = partial(request.answer, CLOSE.encode_answer(holding))
-        # Once CONFIG SET has replied, no node may start again with the former ring.
+        # Answer only when the ring is saved: once CONFIG SET has replied, no node may restart with the former ring.
         self._file.when_saved(partial(self._local.cluster.when_ring_saved, answer))
 
     def _refuse(self, request: RpcRequest, closing: Closing) -> None:

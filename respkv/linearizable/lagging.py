@@ -1,10 +1,10 @@
-"""Completes the large collections that a linearizable database's leader lacks, while another replica leads. Pure.
+"""Fetches the large collections that a linearizable database's leader lacks, while another replica leads. Pure.
 
 No command may run on an incomplete collection, and completing one can take minutes.
 
 Rule 1: The leader abstains (see `abstention`) if a replica that has the collection can lead instead.
-Rule 2: It leads again when it has these collections, and was compared with the replicas that had them. Otherwise each
-further collection would change the leader twice.
+Rule 2: The node leads again once it has these collections, and anti-entropy has compared it with the replicas that had
+them. Otherwise each further incomplete collection would change the leader twice.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ COMPARISON_S_MAX: Final = 60.0
 """How long a node waits for the comparison of rule 2. Anti-entropy may be turned off."""
 
 Sources = Mapping[bytes, set[NodeId]]
-"""For each collection, the replicas that have more of it than this node."""
+"""For each collection, the replicas that have parts of it which this node lacks."""
 
 
 class Lagging:
-    """What this node lacks of one database."""
+    """Fetches the collections that this node lacks in one database."""
 
     def __init__(self, database: int, local: LocalNode, syncs: CollectionSyncs, abstention: Abstention) -> None:
         self._home = local.store.layout.first(database)
@@ -38,13 +38,14 @@ class Lagging:
         self._syncs = syncs
         self._abstention = abstention
         self._wanted: dict[bytes, set[NodeId]] = {}
-        """The collections that are being taken, one after the other."""
+        """The collections that are being fetched, one after the other, each with the replicas to fetch it from."""
         self._since = 0.0
 
     def complete(self, sources: Sources) -> Generator[Step, Any, bool]:
-        """Take some collections. Returns False if commands cannot wait for that; it goes on without them.
+        """Fetch some collections. Returns False if commands cannot wait any longer; the fetching then goes on.
 
-        Later commands get no time of their own, because all commands of the database wait behind them.
+        The time limit counts from the first fetch. It does not start again for later commands, because all commands of
+        the database wait behind them.
         """
         was_idle = not self._wanted
         for key, peers in sources.items():
@@ -72,7 +73,7 @@ class Lagging:
         return b""
 
     def has_deputy(self, sources: Sources) -> bool:
-        """Return whether a replica that has more of these collections would lead if this node abstained."""
+        """Return whether a replica that has what this node lacks would lead if this node abstained."""
         local = self._local
         able = set(local.table.primaries(self._home)) & local.table.usable & set().union(*sources.values())
         return any(map(self._abstention.is_willing, able))

@@ -1,21 +1,25 @@
-"""Runs the batches of a linearizable database on its leader, one at a time. Pure.
+"""Runs the batches of commands of a linearizable database on its leader, one batch at a time. Pure.
 
-    take over   unless this node has a ballot, or finish a round that was late (see `consensus.proposer`)
-    ask         a majority about the keys that were not used under this ballot (see also `lagging`)
-    rehearse    run the commands, take what they have changed, and undo it in the same turn
-    decide      have a majority hold that write, and merge it. Without a write, have the ballot confirmed
+    take over   get a ballot unless this node has one, or finish a late round (see `consensus.proposer`)
+    ask         read the keys that were not used under this ballot from a majority (see also `lagging`)
+    rehearse    run the commands, collect their changes as one write, and undo them in the same turn
+    decide      have a majority store that write, and merge it. Without a write, have the ballot confirmed
     reply
 
 Rule 1: A write enters the store when it is decided, never before.
-Rule 2: Commands whose write was proposed and not decided get -TIMEOUT. All others have done nothing. They are tried
-again, here or at the next leader, and get -NOQUORUM when their time is up, or at once if they came before such a write.
-Rule 3: A leader with nothing to do proposes empty writes, until its last write is in the stores and no proposal names a
-key. Only then are tombstones reaped.
-Rule 4: A new leader lets the former one finish its batch, if it can reach it. So a move or a return causes no error.
-Rule 5: A node that sees itself as the leader, while the replicas follow another, passes its commands to one of them.
-Rule 6: A node that reaches a leader which is cut off from the other replicas sends its commands to the next one.
-Rule 7: A round that is only late fails its commands, but goes on with the next batch. Dropping the ballot would cost
-four further rounds, each of which may be late too.
+Rule 2: Commands whose write was proposed but not decided get -TIMEOUT. All other commands of a failed batch have had no
+effect, and are retried, here or on the next leader. They get -NOQUORUM when their time is up, or at once if they came
+before an undecided write.
+Rule 3: An idle leader proposes empty writes, until its last write is in the stores and no proposal names a key. Only
+then are tombstones reaped.
+Rule 4: A new leader lets the former leader finish its batch, if that node is reachable. So moving a database, or the
+return of a node, causes no error.
+Rule 5: If a node sees itself as the leader, but the replicas follow another one, it passes its commands to one of those
+replicas.
+Rule 6: If a node can reach the leader, but the leader is cut off from the other replicas, the node sends its commands
+to the next replica.
+Rule 7: A round that is only late fails its commands, but the leader keeps its ballot and finishes the round with the
+next batch. Dropping the ballot would cost four further rounds, each of which may be late too.
 """
 
 from __future__ import annotations
@@ -54,17 +58,19 @@ from respkv.versions.records import holds_value
 RESIGN: Final = RpcMethod("resign", argument=packed(int), answer=RAW)
 """The leader of a database answers OK once it has no batch under way, and has dropped its ballot."""
 IDLE_S: Final = 0.05
-"""How long a leader has nothing to do before it proposes an empty write, or takes over unasked."""
+"""How long a leader is idle before it proposes an empty write, or takes over without a client's command."""
 IDLE_ROUND_TRIPS: Final = 1.5
-"""With several regions, an empty write waits so much longer. A far client's next command would have to wait for it."""
+"""With several regions, an empty write is delayed by this many more round trips. Otherwise the next command of a client
+in another region would have to wait for it."""
 LOOK_S: Final = 0.25
 PAUSE_MIN_S, PAUSE_MAX_S = 0.02, 0.25
-"""The pauses of a leader whose rounds fail."""
+"""The shortest and the longest pause of a leader after a failed round."""
 OUTVOTED_S: Final = 0.3
-"""Replicas that follow another leader for so long do not just lag behind this node's view."""
+"""If replicas follow another leader for this long, their view is not merely lagging, and rule 5 applies."""
 WRITES_PER_PROPOSAL: Final = 2
 SYNCS_MAX: Final = 3
-"""No leader writes meanwhile, so one sync is enough unless other replicas answer the next time."""
+"""How often a batch fetches the collections that it lacks. No leader writes meanwhile, so one sync is enough unless
+different replicas answer the next time."""
 
 NO_MAJORITY: Final = NoQuorumError("no majority of the replicas of this database follows its leader; nothing was done")
 UNDECIDED: Final = QuorumTimeoutError(
@@ -77,7 +83,7 @@ _TOO_LONG: Final = ClientError(
 
 
 class _Upkeep(Job):
-    """The command of a leader that has nothing to do. It is never passed on."""
+    """The empty command that an idle leader runs to take over, or for rule 3. It is never passed to another node."""
 
     def __init__(self, database: int) -> None:
         key = linearizable_prefix(database)
@@ -85,7 +91,7 @@ class _Upkeep(Job):
         self.hops_count, self.write_by = HOPS_MAX, math.inf
 
     def finish(self) -> None:
-        """Nobody waits for it."""
+        """Do nothing: no client waits for this command."""
 
 
 class _Leadership:
@@ -104,7 +110,7 @@ class _Leadership:
         self._lagging = Lagging(database, local, owner.collection_syncs, self._abstention)
         self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
         self._open: tuple[Learning, Request | None] | None = None
-        """What the proposer has not finished, and its open request. Between batches, that was late (rule 7)."""
+        """The proposer's unfinished work, and its open request. If set between batches, a round was late (rule 7)."""
         self._is_busy = False
         self._idle_since = local.turn.now
         self._resigning: list[RpcRequest] = []
@@ -113,7 +119,7 @@ class _Leadership:
 
     @property
     def is_ready(self) -> bool:
-        """Whether it has a ballot, and no round to finish."""
+        """Whether this node has a ballot, and no round to finish."""
         return bool(self.proposer.ballot) and self._open is None
 
     def _leads(self) -> bool:
@@ -124,7 +130,7 @@ class _Leadership:
         return route.is_linearizable and is_whole and table.first_live[self._home] == me
 
     def _give_up(self) -> None:
-        """Drop the ballot. Waits and reservations belong to it."""
+        """Drop the ballot, and end the blocked commands and reservations, which are valid only under that ballot."""
         if self.proposer.ballot:
             self._executor.waits.end_all(linearizable_prefix(self._database))
         self.proposer.give_up()
@@ -141,7 +147,7 @@ class _Leadership:
         return self._idle_since + IDLE_S + IDLE_ROUND_TRIPS * round_trip_s
 
     def tick(self) -> None:
-        # Such a leader would refuse all writes, and let keys expire at the wrong time.
+        # A leader with a wrong clock would refuse all writes, and let keys expire at the wrong time.
         self._abstention.follow(WRONG_CLOCK, applies=self._local.coordinator.writes.is_clock_wrong)
         if self._is_busy:
             return
@@ -155,7 +161,10 @@ class _Leadership:
                 self._give_up()
 
     def _is_outbid(self) -> bool:
-        """Return whether any replica has a higher promise. It would refuse all proposals, even if the others do not."""
+        """Return whether any replica has promised a higher ballot.
+
+        That replica would refuse all proposals, even if the others accept them.
+        """
         promised = max(self._local.acceptor.ballot(self._database), ballot_of(self._rounds.highest_refusal))
         return bool(self.proposer.ballot) and promised > self.proposer.ballot
 
@@ -209,14 +218,15 @@ class _Leadership:
             self._backoff.reset()
             self._idle_since = self._turn.now
             return b""
-        # If compiled code pauses inside `except`, the error stays current, and each later one keeps it in memory.
+        # Retry outside of `except`: if compiled code yields inside it, the exception stays current, and each later
+        # exception keeps it in memory.
         yield from self._try_again(batch, follower=follower, is_late=is_late)
         return b""
 
     def _refill(self, batch: CommandBatch) -> None:
-        """Exchange the commands that are late by now for those that have arrived meanwhile.
+        """Fail the commands that have timed out by now, and add those that have arrived meanwhile.
 
-        Otherwise a slow leader spends its rounds on commands whose clients have given up, and the next ones grow old.
+        Otherwise a slow leader spends its rounds on commands whose clients have given up, while the next ones time out.
         """
         queue = batch.queues[0]
         arrived = list(takewhile(lambda job: not job.script, queue.waiting))
@@ -225,7 +235,7 @@ class _Leadership:
         self._end_late(batch, self._turn.now)
 
     def _pass_on(self, batch: CommandBatch) -> None:
-        """Let a replica that follows another leader bring the commands there (rule 5). Upkeep goes on asking."""
+        """Pass the commands to a replica that follows another leader (rule 5). `_Upkeep` still tries to take over."""
         if self._turn.now >= self._outvoted_since + OUTVOTED_S and self._follower in self._local.live.links:
             passed = [job for job in batch.jobs if job.hops_count < HOPS_MAX - 1]
             batch.keep_only([job for job in batch.jobs if job.hops_count >= HOPS_MAX - 1])
@@ -252,7 +262,7 @@ class _Leadership:
         yield from self._learn(self.proposer.take_over(highest))
 
     def _learn(self, learning: Learning, *, late: Request | None = None) -> Generator[Step, Any, None]:
-        """Carry out the requests of the proposer, and merge the writes that are decided. `late` comes first."""
+        """Carry out the proposer's requests, and merge the decided writes. `late` is a request to finish first."""
         step = next(learning, None) if late is None else late
         while step is not None:
             answers: list[bytes] = []
@@ -269,12 +279,12 @@ class _Leadership:
 
     def _merge(self, write: Write) -> None:
         assert self._open is None, "rule 1: a write enters the store after its round"
-        # It is logged with the next proposal. Until then, the last one has it.
+        # The write is logged with the next proposal. Until then it is durable as part of the last proposal.
         if self._local.replica.holds[self._home]:
             self._local.store.merge_pairs(write)
 
     def _ask(self, batch: CommandBatch) -> Generator[Step, Any, None]:
-        """Get the keys that were not used under this ballot. The batch keeps the commands that can run then."""
+        """Read the keys that were not used under this ballot. Commands that still lack a key leave the batch."""
         lacking = yield from self._ask_about(self.proposer.unknown(batch.keys))
         for _ in range(SYNCS_MAX):
             is_complete = bool(lacking) and (yield from self._lagging.complete(lacking))
@@ -294,7 +304,7 @@ class _Leadership:
                 job.fail(_NOT_SENT)
 
     def _ask_about(self, keys: list[bytes]) -> Generator[Step, Any, dict[bytes, set[NodeId]]]:
-        """Return the large collections of which this node lacks something, with the replicas that have it."""
+        """Read keys from a majority. Returns the large collections that are incomplete here, with their sources."""
         if not keys:
             return {}
         differing = yield from ask_majority(self._local, keys)
@@ -306,7 +316,7 @@ class _Leadership:
         return lacking
 
     def _pass_all(self, batch: CommandBatch) -> None:
-        """Send all commands to the next leader, also those that have been passed on as often as they may."""
+        """Send all commands to the next leader, even those that have reached the limit of hops."""
         self._give_up()
         queue = batch.queues[0]
         jobs, batch.jobs, queue.waiting = batch.jobs + queue.waiting, [], []
@@ -354,7 +364,7 @@ class _Leadership:
     def _check_room(self, batch: CommandBatch, write: Write) -> None:
         """Refuse a write that too few replicas would store. Once it is proposed, its clients can only get -TIMEOUT."""
         route, value = self._local.table.routes[self._home], self._local.membership.application_value
-        # A node that stops still takes proposals.
+        # A node that is stopping still accepts proposals.
         reasons = [why for node in route.counting if (why := value(node, REFUSES)) and why != STOPPING]
         if not reasons or len(route.counting) - len(reasons) >= route.quorum.pw:
             return
@@ -375,7 +385,7 @@ class _Leadership:
 
     @staticmethod
     def _fail_earlier_reads(batch: CommandBatch) -> None:
-        """If a read were tried again, it could see a write that its connection has sent after it."""
+        """Fail the reads before the batch's last write. If retried, they could see a later write of their client."""
         last = max([place for place, job in enumerate(batch.jobs) if job.is_write], default=0)
         failed = [job for job in batch.jobs[:last] if not job.is_write]
         batch.keep_only([job for place, job in enumerate(batch.jobs) if job.is_write or place >= last])
@@ -395,13 +405,14 @@ class _Leadership:
             job.fail(NO_MAJORITY)
 
     def _try_again(self, batch: CommandBatch, *, follower: NodeId, is_late: bool) -> Generator[Step, Any, None]:
-        """Let the commands that have done nothing run again after a pause. The ballot survives only a late round."""
+        """Retry the commands that have had no effect, after a pause. The ballot is kept only after a late round."""
         turn = self._turn
         if not is_late:
             self._give_up()
         elif self.proposer.ballot:
             self._executor.waits.end_all(linearizable_prefix(self._database))
-            # Only a write that is proposed can get -TIMEOUT, so none is until a majority has answered again.
+            # Propose no write until a majority has answered again, because a proposed write can only fail with
+            # -TIMEOUT.
             self._open = self._open or (self.proposer.confirm(), None)
         self._owner.failed_rounds_total += 1
         self._follower = follower
@@ -409,23 +420,23 @@ class _Leadership:
         self._answer_resigning()
         batch.keep_only([job for job in batch.jobs if not isinstance(job, _Upkeep)])
         if follower and not batch.jobs:
-            # Commands that are only passed on (rule 5) must not wait. Upkeep has its own pace.
+            # Do not pause: commands that are only passed on (rule 5) must not wait, and `_Upkeep` has its own timer.
             return
         for job in batch.jobs:
             job.reply, job.events = b"", NO_ITEMS
         yield Pause(turn.now + self._backoff.failed() * self._owner.rng.uniform(0.5, 1.0))
-        # The node of the client must not give up first, because it could only say -TIMEOUT.
+        # Fail commands early, before the client's node times out: that node could only reply -TIMEOUT.
         self._end_late(batch, turn.now + self._local.coordinator.request_timeout_s / 2)
         jobs, batch.jobs = batch.jobs, []
         self._executor.resume([job for job in jobs if job.write_by < math.inf])
         for job in [job for job in jobs if job.write_by == math.inf]:
-            # It was a wait that had been served.
+            # A job without a deadline is a blocked command that had been served.
             job.reply = ELSEWHERE if job.words[0] == WAIT else NO_MAJORITY.reply()
             job.finish()
 
 
 class Leaderships:
-    """The linearizable databases, as far as this node leads them."""
+    """This node's leadership of each linearizable database."""
 
     def __init__(
         self,
@@ -438,10 +449,10 @@ class Leaderships:
         detours: dict[int, NodeId],
         rng: random.Random,
     ) -> None:
-        """`pass_on` sends a command to another node, which brings it to the leader that it sees.
+        """`pass_on` sends a command to another node, which forwards it to the leader in its own view.
 
-        `announce` is for `Abstention`. `detours` is kept up to date: for each database to which rule 6 applies, where
-        its commands go.
+        `announce` is for `Abstention`. This object keeps `detours` up to date: it maps each database to which rule 6
+        applies to the node that gets its commands.
         """
         self.local = local
         self.executor = executor

@@ -18,9 +18,9 @@ from respkv.transport.rpc_methods import RpcHandler
 
 
 class Linearizable:
-    """What a node has for linearizable databases. Each node has it, because any database may become one.
+    """A node's parts for linearizable databases. Every node has them, because any database may become linearizable.
 
-    Its machine is `leaderships`.
+    Only `leaderships` has timers for the node to run.
     """
 
     def __init__(

@@ -1,6 +1,7 @@
-"""Brings what a majority of the replicas holds of some keys into the store of a linearizable database's leader. Pure.
+"""Reads keys from a majority of the replicas into the store of a linearizable database's leader. Pure.
 
-It is the version check of other databases, and likewise leaves out large collections (see `lagging`).
+This is the version check that other databases use. Like that check, it does not fetch large collections; `lagging`
+does.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class _Answers:
 
 
 def ask_majority(local: LocalNode, keys: list[bytes]) -> Generator[Step, Any, dict[bytes, Inequality]]:
-    """Return how the copies of large collections differ. Raises NoMajorityError."""
+    """Merge what a majority has of some keys. Returns the large collections that differ. Raises NoMajorityError."""
     answers, unequal = _Answers(keys), local.coordinator.reads.unequal
     local.load_queue.when_loaded(keys, partial(_compare, local, keys, answers))
     yield answers.result

@@ -1,7 +1,8 @@
 """Makes a database linearizable, or available again. Pure.
 
 The ring says which databases are linearizable, so all nodes agree on it, and it cannot change during a vote on members.
-The keys of the two kinds have different prefixes, so a key that is there at the change could not be reached any more.
+The keys of the two kinds have different prefixes, so a key that exists during the change would become unreachable. The
+database therefore has to be empty, and stay empty:
 
     close    all members refuse new writes of their clients to the database (see `closings`)
     drain    wait until no member has a command or a write under way, and none has a key
@@ -26,12 +27,13 @@ from respkv.transport.steps import Pause, Step, Steps
 
 POLL_S: Final = 0.01
 AGAIN_S: Final = 0.1
-"""The pause after another ring was chosen, in which this node learns it."""
+"""The pause before a retry if another ring was chosen, so that this node can learn that ring."""
 DRAIN_TIMEOUTS: Final = 3
 """How long to wait for the writes under way, in units of `request-timeout`. New writes are refused meanwhile."""
 EMPTY_ROUNDS: Final = 2
-"""Members count at different moments. The first round shows that all writes have ended. The second one can still miss
-a key that a fallback is handing over, but then its replica has it when it is asked to seal."""
+"""How many rounds in a row must find the database empty, since members count their keys at different times. The first
+round shows that all writes have ended. The second can still miss a key that a fallback is handing over, but the key's
+replica then has it when it is asked to seal."""
 
 
 class Switching:
@@ -58,7 +60,7 @@ class Switching:
         switched = [each for each, is_linearizable in wanted.items() if (each in ring.linearizable) != is_linearizable]
         if not switched:
             return OK
-        # A node that has left may be gone. While it runs, it still serves clients.
+        # Ask a node that has left the ring only if it is up. It may be gone, but while it runs it serves clients.
         members = sorted(ring.active | (ring.places.keys() & local.membership.prompt()))
         changes = [Change(local, members, database=each, epoch=ring.epoch) for each in switched]
         try:
@@ -70,7 +72,7 @@ class Switching:
                 yield from change.seal()
             yield from self._ring_paxos.choose(ring.with_consistency(switched))
         except QuorumTimeoutError as error:
-            # The ring was proposed, so the members stay closed until they know which one follows.
+            # The ring was proposed and may still be chosen, so the members stay closed until they know the next ring.
             return error.reply()
         except ClientError:
             for change in changes:
@@ -125,13 +127,14 @@ class Change:
         deadline = turn.now + DRAIN_TIMEOUTS * self._local.coordinator.request_timeout_s
         action, empty_rounds, had_writes = Action.LOOK, 0, True
         while empty_rounds < EMPTY_ROUNDS:
-            # Sessions notice a closing in the next turn.
+            # Sessions notice that the database is closed only in their next turn.
             yield Pause(turn.now + POLL_S)
             held = yield from self.ask(action)
             is_empty = all(each.is_empty_at(self._epoch) for each in held.values())
             has_keys = any(each.keys_count for each in held.values())
             has_writes = any(each.has_writes for each in held.values())
-            # A replica may have counted just before the last deletion has reached it.
+            # Keys count only after the writes have ended: a replica may have counted just before the last deletion
+            # arrived.
             if (has_keys and not (had_writes or has_writes)) or (not is_empty and turn.now >= deadline):
                 raise self._refusal(held)
             empty_rounds, had_writes = empty_rounds + 1 if is_empty else 0, has_writes
@@ -154,7 +157,7 @@ class Change:
         )
 
     def cancel(self) -> Generator[Step, Any, None]:
-        """Open the database. No ring with the change may have been proposed, unless another one was chosen."""
+        """Reopen the database. This is safe only if the change was never proposed, or another ring was chosen."""
         yield CLOSE.to(self._live(), self._request(Action.OPEN))
 
     def confirm(self) -> Steps:
