@@ -22,7 +22,7 @@ def absolute_url(url: str) -> str:
 
 
 def url_problem(url: str) -> str:
-    """The text never repeats the URL, which may contain a password."""
+    """Return what is wrong with a URL, or an empty string. The text omits the URL, which may contain a password."""
     if not url.isprintable():
         return "the URL of an archive has no control characters"
     if is_bucket(url) and not _BUCKET.fullmatch(url):

@@ -1,10 +1,12 @@
 """Finds the databases whose eviction policy was set under release 0.5.0 or earlier, and that have no limit. Pure.
 
 Those releases promised that the `maxmemory` of a node evicts nothing from a database with a policy of its own. Such a
-database keeps its keys until its policy or its limit is set anew, which gives that directive a stamp.
+database keeps its keys until its policy or its limit is set again. It is recognised by its directives, which have no
+stamps until then.
 
-The directives of a founder have no stamps either. So the format tells how old the cluster is: later releases found a
-cluster in a format with `formats.POOLED_POLICIES`. The switch to that format leaves a mark in the shared config.
+But the directives with which a cluster is founded have no stamps either, so the format has to tell how old the cluster
+is. Later releases create clusters in a format with `formats.POOLED_POLICIES`. When an older cluster with such databases
+switches to that format, it leaves a mark in the shared config.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from respkv.config.eviction import NO_EVICTION
 from respkv.config.shared_config import SharedConfig
 
 _MARK: Final = "has-earlier-policies"
-"""It stands among the directives, where all releases keep unknown names."""
+"""The mark is stored among the directives, because all releases keep directives whose names they do not know."""
 
 
 def spared_databases(config: SharedConfig, *, format_in_use: int) -> list[int]:

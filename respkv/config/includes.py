@@ -25,7 +25,7 @@ TEXT_BYTES_MAX = 4 << 20
 
 
 def find_files(path: str, *, read: Reader, folder: str) -> Iterator[tuple[str, str]]:
-    """Read the files of a path or pattern. If there are none, look inside a folder, as Redis does inside `dir`."""
+    """Read the files of a path or pattern. If there are none, look in `folder`, as Redis looks in `dir`."""
     has_fallback = bool(folder) and not path.startswith("/")
     is_found, missing = False, None
     try:
@@ -36,7 +36,7 @@ def find_files(path: str, *, read: Reader, folder: str) -> Iterator[tuple[str, s
         missing = error
     if has_fallback and not is_found:
         with suppress(FileNotFoundError):
-            # The name of the folder is no pattern.
+            # Escape the folder's name, which is not a pattern.
             for file in read(re.sub(r"[*?[]", r"[\g<0>]", folder) + "/" + path):
                 missing = None
                 yield file
@@ -45,7 +45,7 @@ def find_files(path: str, *, read: Reader, folder: str) -> Iterator[tuple[str, s
 
 
 def last_arguments(path: str, *, read: Reader) -> dict[str, list[str]]:
-    """Return the arguments of the last line of each name, in a file and in those that it includes.
+    """Return the arguments of the last line of each directive, in a file and in the files that it includes.
 
     Lines without arguments, or with unbalanced quotes, are left out. Raises OSError if a file cannot be read, and
     ConfigurationError if the files exceed the limits.

@@ -1,9 +1,10 @@
 """The definitions of search indexes, as a part of the shared config. Pure.
 
-Rule 1: Each index is merged by itself, and the later change wins. A dropped index leaves an entry without words.
+Rule 1: Each index is merged separately, and the later change wins. A dropped index leaves a tombstone: an entry without
+words.
 Rule 2: A flush of a database removes the entries that are older than its stamp, as it removes keys.
-Rule 3: The floor rises only while all members have the same config, so every change below it has reached all of them.
-An entry below the floor that a config lacks was therefore dropped, and needs no entry that says so.
+Rule 3: The *floor* is a stamp below which all members have seen every change. It rises only while all members have the
+same config. So if a config lacks an entry below its floor, that index was dropped, and no tombstone is needed.
 """
 
 from __future__ import annotations
@@ -16,10 +17,10 @@ import msgspec
 from respkv.databases import DATABASES
 
 INDEXES_MAX: Final = 200
-"""Of all databases together."""
+"""The limit for all databases together."""
 _STAMP_MAX: Final = 2**64 - 1
 Words = tuple[bytes, ...]
-"""The arguments of FT.CREATE behind the name."""
+"""The arguments of FT.CREATE after the name of the index."""
 
 
 class Entry(NamedTuple):
@@ -48,7 +49,7 @@ NO_INDEXES: Final = IndexDefinitions(0, ())
 
 
 def merge(left: IndexDefinitions, right: IndexDefinitions, *, flush_stamps: Mapping[int, int]) -> IndexDefinitions:
-    """Return the later change of each index, without what the flush stamps of the databases remove."""
+    """Return the later change of each index, without the entries that a flush of their database has removed."""
     floor = max(left.floor, right.floor)
     kept = [*_not_dropped_by(left, other=right), *_not_dropped_by(right, other=left)]
     latest = {(entry.database, entry.name): entry for entry in sorted(kept)}
@@ -78,7 +79,7 @@ def newest_stamp(definitions: IndexDefinitions) -> int:
 
 
 def are_valid(definitions: IndexDefinitions) -> bool:
-    """Return whether a node can have made these. Only `search` understands the words."""
+    """Return whether definitions are well-formed. Their words are not checked: only `search` understands those."""
     names = [entry[:2] for entry in definitions.entries]
     stamps = [definitions.floor, *[entry.stamp for entry in definitions.entries]]
     return names == sorted(set(names)) and all(0 <= stamp <= _STAMP_MAX for stamp in stamps)

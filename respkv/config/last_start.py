@@ -1,12 +1,14 @@
 """What a node remembers of its configuration, so that the next start can tell which lines were edited.
 
-Rule 1: Values are compared, not text. Another spelling, or a move to an included file, is no edit.
-Rule 2: Of `requirepass` and of users there are only digests.
-Rule 3: What CONFIG REWRITE or ACL SAVE has written, or ACL LOAD has read, was in force already, and is no edit. It
-could undo a later change in the cluster. What the file said at the start is no edit either, because an option may hide
-the rewritten line, and a container may get its original file back.
-Rule 4: What is missing as a whole is no edit (see `_missing_from`). Its lines are remembered until it is back, so that
-its return is no edit either.
+A *source* is a file of the configuration, or the command line.
+
+Rule 1: Values are compared, not text. Another spelling, or a move to an included file, is not an edit.
+Rule 2: Only digests of `requirepass` and of users are stored.
+Rule 3: What CONFIG REWRITE or ACL SAVE has written, or ACL LOAD has read, was in force already, and is not an edit. As
+an edit, it could undo a later change in the cluster. What the file said at the last start is not an edit either,
+because an option may hide the rewritten line, and a container may get its original file back.
+Rule 4: Lines that are lost all together, such as those of a whole file, are not an edit (see `_missing_from`). They are
+remembered until they are back, so that their return is not an edit either.
 Rule 5: A `requirepass` whose line is gone stays in force. Only an empty password opens the node.
 """
 
@@ -25,15 +27,15 @@ from respkv.ids import NodeId
 
 LAST_START_FILE: Final = "last-start"
 PASSWORD: Final = "requirepass"
-"""It belongs to a node, but an edit also replaces a password that the cluster has for the default user."""
+"""A directive of each node, but editing it also replaces the cluster's password for the default user."""
 WATCHED: Final = (*(directive.name for directive in SHARED), PASSWORD)
 CHANNELS: Final = "acl-pubsub-default"
-"""It belongs to a node, but decides what the lines of users mean."""
+"""A directive of each node, but it decides what the lines of users mean."""
 COMMAND_LINE: Final = "the command line"
 CONF_FILE: Final = "the configuration file"
 ACL_FILE: Final = "the aclfile"
 ALL_SOURCES: Final = "the configuration"
-"""The source of a line whose file is not known. Release 0.6.0 has remembered none."""
+"""Stands for the source of a line if that is unknown. Release 0.6.0 did not record sources."""
 _SHARED_NAMES: Final = frozenset(directive.name for directive in SHARED)
 
 
@@ -43,7 +45,7 @@ def watched_in(settings: Settings) -> dict[str, str]:
 
 
 def changed_in(settings: Settings) -> dict[str, str]:
-    """Return those of them that are not at their default."""
+    """Return the watched directives that are not at their default, with their values."""
     defaults = watched_in(Settings())
     return {name: text for name, text in watched_in(settings).items() if text != defaults[name]}
 
@@ -52,20 +54,20 @@ class LastStart(msgspec.Struct):
     """The content of the file."""
 
     node: NodeId = ""
-    """It salts the digests."""
+    """The id of the node, which is the salt of the digests."""
     directives: dict[str, str] = {}
     """The watched directives that had a line, with their values."""
     users: dict[str, str] = {}
     rewritten: dict[str, str] = {}
-    """All watched directives at the last CONFIG REWRITE since."""
+    """All watched directives at the last CONFIG REWRITE after that start."""
     saved_users: dict[str, str] | None = None
-    """The users at the last ACL SAVE or ACL LOAD since."""
+    """The users at the last ACL SAVE or ACL LOAD after that start."""
     sources: dict[str, list[str]] = {}
     """The lines of each file and of the command line, as `user NAME` or the name of a directive."""
     missing: dict[str, list[str]] = {}
-    """The lines that each source has lost as a whole."""
+    """For each source, the lines that count as missing and not as edited (rule 4)."""
     edited_ms: int = 0
-    """The time of the last start at which a watched line was different."""
+    """The time of the latest start at which a watched line had changed."""
 
     @classmethod
     def of(
@@ -77,7 +79,10 @@ class LastStart(msgspec.Struct):
         sources: Mapping[str, Sequence[str]] | None = None,
         wall_ms: int = 0,
     ) -> LastStart:
-        """Users that no source names are those of the aclfile. By default, one file has all directives."""
+        """Describe the configuration of a start.
+
+        Users that no source names belong to the aclfile. Without `sources`, one file has all directives.
+        """
         start = cls(node, edited_ms=wall_ms)
         start.directives, start.users = start._without_password(directives), start._digests(users)
         named = {CONF_FILE: list(directives)} if sources is None else sources
@@ -100,7 +105,7 @@ class LastStart(msgspec.Struct):
         return msgspec.json.encode(self, order="deterministic")
 
     def note_rewrite(self, settings: Settings, *, is_password_kept: bool = False) -> None:
-        """`is_password_kept` tells that the `requirepass` in force is not that of `settings` (rule 5)."""
+        """Record a CONFIG REWRITE. With `is_password_kept`, the password in force is not in `settings` (rule 5)."""
         former, self.rewritten = self.rewritten, self._without_password(watched_in(settings))
         if is_password_kept:
             copy_line(PASSWORD, source=former, target=self.rewritten)
@@ -136,7 +141,7 @@ class LastStart(msgspec.Struct):
         return "" if PASSWORD in now.directives or digest == self._digest(b"") else digest
 
     def follow(self, last: LastStart, *, keeps_password: bool) -> None:
-        """Take over from the last start what is missing at this one (rules 4 and 5)."""
+        """Carry over from the last start the lines that are missing at this start (rules 4 and 5)."""
         self.missing = {
             source: lines
             for source in sorted({*last._sources(), *last.missing})
@@ -172,10 +177,10 @@ class LastStart(msgspec.Struct):
         return any(line in lines for lines in self.missing.values())
 
     def _missing_from(self, source: str, last: LastStart) -> list[str]:
-        """Return the lines that a source has lost as a whole. A single line that is gone is an edit.
+        """Return the lines that a source has lost all together (rule 4). Removing a single line is an edit instead.
 
-        That is so if a file is empty or not given. It is also so if a source has lost several lines and has none of
-        their kind left, like a file that a package has replaced.
+        Lines are lost together if their file is empty or not given. They are also lost together if a source has lost
+        several lines and has none of their kind left, as when a package upgrade has replaced a file.
         """
         present = set(self._lines() if source == ALL_SOURCES else self.sources.get(source, ()))
         was_missing = set(last.missing.get(source, ()))
@@ -220,7 +225,7 @@ def _kind(line: str) -> str:
 
 
 def copy_line(name: str, *, source: Mapping[str, str], target: dict[str, str]) -> None:
-    """Make one mapping say the same about a line as another one, also if that lacks it."""
+    """Copy the entry `name` from one mapping to another. If `source` lacks the entry, remove it from `target`."""
     target.pop(name, None)
     if name in source:
         target[name] = source[name]

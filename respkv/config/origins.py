@@ -1,14 +1,16 @@
 """The origin of the last change of each user and shared directive, and the order of concurrent edits. Pure.
 
-An edit of a file is stamped just above the value that its node had saved, so it loses against every command that the
-node has missed. Two edits of the same saved value get the same stamp. Their origins decide between them.
+An *edit* is a change in a node's configuration file, which the node finds when it starts. It is stamped just above the
+value that the node had saved, so it loses against every command that the node has missed. Two edits of the same saved
+value get the same stamp. Their *origins*, which say where and when each was made, decide between them.
 
-Rule 1: Of two edits of the same value the earlier one wins, because the node of the later one has missed it. The loser
-takes with it all further edits that build on it.
+Rule 1: Of two edits of the same value the earlier one wins, because the node of the later edit had missed it. All
+further edits that build on the losing edit lose too.
 Rule 2: The winner gets the higher stamp, because releases up to 0.6.0 compare only stamps.
-Rule 3: Origins are appended to the encoded config, and are no part of its fingerprint. Earlier releases ignore and drop
-them. If an origin is unknown, the stamps decide.
-Rule 4: A command stamps its change at least `EDIT_STAMPS` above the former one. The stamps between are left to edits.
+Rule 3: Origins are appended to the encoded config, and are not part of its fingerprint. Earlier releases ignore and
+drop them. If an origin is unknown, the stamps decide.
+Rule 4: A command stamps its change at least `EDIT_STAMPS` above the former change. The stamps between are reserved for
+edits.
 """
 
 from __future__ import annotations
@@ -27,18 +29,18 @@ from respkv.ids import NodeId
 
 EDIT_STAMPS: Final = 1024
 ORIGINS_MAX: Final = 500
-"""The origins of older changes are forgotten."""
+"""How many origins are kept. The oldest are forgotten."""
 EDITS_MAX: Final = 8
 USER: Final = "user "
 """A *line* is named as it begins in a file: `user NAME`, or the name of a directive."""
 BY_EDIT: Final = "an edit of the configuration"
 CHANGED: Final = "changed in the cluster"
-"""The beginning of each line of the log about a change."""
+"""The prefix of each log message about a change."""
 _ID_DIGITS: Final = 8
 
 
 class Edit(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """A start at which a line had a new value."""
+    """A new value for a line, which a node has found in its configuration when it started."""
 
     wall_ms: int
     base: int
@@ -48,7 +50,7 @@ class Edit(msgspec.Struct, frozen=True, array_like=True, order=True):
 
 
 class Origin(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """Which node has given a line the value with this stamp and digest, and how."""
+    """Which node has set a line to its value, when, and by what. `stamp` and `digest` identify the value."""
 
     edits: tuple[Edit, ...]
     """The last edits that have led to this value, oldest first."""
@@ -138,7 +140,7 @@ def command_stamp(config: SharedConfig, lines: Iterable[str], *, now: int) -> in
 
 
 def changed(before: Traced, config: SharedConfig, *, node: NodeId, cause: str, wall_ms: int) -> Traced:
-    """Return a config that a node has made from another one, with an origin for each line that differs."""
+    """Return `config`, which a node has made from `before`, with a new origin for each line that differs."""
     origins, node = dict(before.origins), node[:_ID_DIGITS]
     for line in _lines(config):
         if (version := _version(config, line)) == (base := _version(before.config, line)):
@@ -153,10 +155,10 @@ def changed(before: Traced, config: SharedConfig, *, node: NodeId, cause: str, w
 
 
 def restarted(traced: Traced, *, node: NodeId, wall_ms: int) -> Traced:
-    """Date the edits of a node at its present start.
+    """Set the time of a node's own edits to that of its present start.
 
-    An edit that it never passed on then loses against those that the node has missed since. Of an edit that it did pass
-    on, the other nodes know the true time.
+    An edit that the node never passed on then loses against the edits that the node has missed since. If it did pass an
+    edit on, the other nodes know that edit's true time.
     """
 
     def dated(edit: Edit) -> Edit:
@@ -170,7 +172,7 @@ def restarted(traced: Traced, *, node: NodeId, wall_ms: int) -> Traced:
 
 
 def was_edited_to(traced: Traced, line: str, value: bytes, *, since_ms: int, besides: NodeId) -> bool:
-    """Return whether the file of another node has given a line this value since some time."""
+    """Return whether a node other than `besides` has edited a line to this value after `since_ms`."""
     origin, digest = _origin(traced, line), _Version(0, value).digest
     return origin is not None and any(
         edit.digest == digest and edit.wall_ms > since_ms and edit.node != besides[:_ID_DIGITS] for edit in origin.edits
@@ -211,7 +213,7 @@ def _winner(one: Origin, other: Origin) -> Origin | None:
 
 
 def _builds_on(later: Origin, earlier: Origin) -> bool:
-    """Return whether the last edit of one origin is among those of another. Any node may have made it."""
+    """Return whether the last edit of `earlier` is among the edits of `later`, whichever node has made it there."""
     last = earlier.edits[-1]
     return any((edit.base, edit.digest) == (last.base, last.digest) for edit in later.edits)
 
@@ -229,7 +231,7 @@ def _overruled(config: SharedConfig, line: str, *, source: SharedConfig) -> Shar
 
 
 def events(before: Traced, after: Traced, *, me: NodeId, peer: NodeId) -> list[tuple[str, str]]:
-    """Return the level and the text of a log line for each change. `peer` has sent it, or is empty.
+    """Return the level and the text of a log line for each change. `peer` is the sender of the config, or empty.
 
     No line shows the rules of a user, because they contain the hashes of passwords.
     """

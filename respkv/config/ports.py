@@ -1,4 +1,4 @@
-"""The ports on which a node is only one kind of Redis server: their directives, and how they travel by gossip."""
+"""The ports on which a node acts as only one kind of Redis server: their directives, and their form in gossip."""
 
 from __future__ import annotations
 
