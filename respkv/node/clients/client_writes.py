@@ -1,6 +1,6 @@
 """The commands of this node's clients that have begun, have no reply yet, and may write. Pure.
 
-A change of `dbN-consistency` waits for them. Plain writes are not here: `coordinator.writes` knows those.
+A change of `dbN-consistency` waits for them. Plain writes are not tracked here, but in `coordinator.writes`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from respkv.errors import ClientError
 
 
 def written_databases(context: Context, lines: Queued, *, selected: int) -> set[int]:
-    """Return the databases to which some commands may write. `selected` holds until the first SELECT."""
+    """Return the databases to which some commands may write. `selected` is the database until the first SELECT."""
     written: set[int] = set()
     for command, words in lines:
         try:
@@ -25,7 +25,7 @@ def written_databases(context: Context, lines: Queued, *, selected: int) -> set[
                 for number in _destinations(command, words):
                     written.add(context.parse_database(number))
         except ClientError:
-            continue  # A command with a wrong number of a database fails by itself.
+            continue  # A command with an invalid database number fails, and writes nothing.
     return written
 
 
@@ -37,7 +37,7 @@ def _destinations(command: Command, words: list[bytes]) -> list[bytes]:
 
 
 class ClientWrites:
-    """The commands under way, also those of clients that have left."""
+    """The running commands that may write, including those of clients that have disconnected."""
 
     def __init__(self) -> None:
         self.running: dict[object, tuple[Client, Collection[int]]] = {}

@@ -1,4 +1,4 @@
-"""Refuses the commands that a node does not have in the mode of a connection, in the words of Redis. Pure."""
+"""Refuses the commands that the mode of a connection does not offer, with the error texts of Redis. Pure."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ _OF_SENTINEL: Final = frozenset(
     {"ACL", "AUTH", "CLIENT", "COMMAND", "HELLO", "INFO", "PING", "QUIT", "RESET", "ROLE", "SENTINEL"}
     | {"SUBSCRIBE", "UNSUBSCRIBE", "PSUBSCRIBE", "PUNSUBSCRIBE"}
 )
-"""Unlike Redis Sentinel it lacks SHUTDOWN, which would stop a node with data."""
+"""The commands of a sentinel-port. Redis Sentinel also has SHUTDOWN, but here that would stop a node with data."""
 _ABOUT_DATA: Final = frozenset({b"PAUSE", b"UNPAUSE", b"TRACKING"})
-"""Subcommands of CLIENT. With TRACKING, a client of a Sentinel would learn the names of keys."""
+"""The subcommands of CLIENT that a sentinel-port refuses. With TRACKING, its clients would learn the names of keys."""
 
 
 def check_known(context: Context, mode: PortMode, command: Command, words: list[bytes]) -> None:
-    """Raise ClientError if this kind of server has no such command. `command` is no subcommand."""
+    """Raise ClientError if this kind of server has no such command. `command` must not be a subcommand."""
     name = command.name
     if mode.has_data:
         if name == "SENTINEL" and not mode.has_sentinel:

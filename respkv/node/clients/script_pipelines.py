@@ -1,10 +1,10 @@
 """Sends the scripts that a connection has pipelined to their leader, together and in order. Pure.
 
-Other commands keep their order because the leader runs them as they arrive. A script may leave the leader and run in a
-thread, and those behind it must not overtake it. So the scripts on one home travel as one command. The leader runs as
-many of them as it can at once (`commands.scripting.pipelines`), and the others are sent again.
+Other commands keep their order because the leader runs them as they arrive. But a long script may leave the leader and
+run in a thread, and later scripts must not overtake it. So scripts whose keys have the same home travel as one command.
+The leader runs as many of them as it can at once (`commands.scripting.pipelines`), and the others are sent again.
 
-Rule 1: A script is sent only when those before it have their replies, or together with them.
+Rule 1: A script is sent only after the earlier scripts have their replies, or together with those scripts.
 Rule 2: A script is sent again only if the leader's reply proves that it has not run.
 Rule 3: If the scripts are refused as a whole, they are sent one by one, because the reason may concern only one of
 them. A leader of a release before 0.6.0 refuses them, too.
@@ -36,7 +36,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class PipelinedJob(CommandJob):
-    """A command of a client. If it is a script, the reply of its leader need not be its end."""
+    """A command of a client. A script may still go on in a thread after its leader has replied."""
 
     __slots__ = ()
 
@@ -55,15 +55,15 @@ class ScriptPipeline:
         self._forwarding = forwarding
         self._turn = turn
         self._jobs = deque(jobs)
-        """Those that have not been sent, or have to be sent again."""
+        """The scripts that have not been sent, or have to be sent again."""
         self._is_wanted = is_wanted
         self._count_max = TOGETHER_MAX
-        """How many are sent next. It follows how many the leader has run, so that few are sent in vain."""
+        """How many scripts to send next. It adapts to how many the leader last ran, so that few are sent in vain."""
         self._is_under_way = False
         self._is_sending = False
 
     def send(self) -> None:
-        """Send the next scripts. Those that are refused at once must not make the calls nest."""
+        """Send the next scripts. This is a loop, so that scripts which are refused at once cause no recursion."""
         self._is_under_way = False
         if self._is_sending:
             return
@@ -95,11 +95,11 @@ class ScriptPipeline:
         return jobs
 
     def answered(self, whole: _Together) -> None:
-        """Give the scripts that have run their replies, and go on after the last of them."""
+        """Pass the replies to the scripts that have run, and send the rest once the last of those has ended."""
         jobs, replies = whole.jobs, whole.replies()
         self._jobs.extendleft(reversed(jobs[len(replies) :]))
         if not replies:
-            # The first one does not get its whole time once more.
+            # The time that has passed counts against the first script's timeout.
             jobs[0].held_since = whole.sent_at
             self._count_max = 1
             self._go_on()
@@ -133,11 +133,11 @@ class _Together(CommandJob):
         self._pipeline.answered(self)
 
     def replies(self) -> list[bytes]:
-        """Return the replies of the first scripts. The others have not run (rule 2)."""
+        """Return the replies of the scripts that have run, which are the first ones. The rest have not (rule 2)."""
         reply, count = self.reply, len(self.jobs)
         if reply.startswith(b"-"):
             is_refused = reply == NOT_KNOWN or reply.startswith(b"-NOSCRIPT") or denies_effect(reply)
-            # After a timeout, each would wait as long again.
+            # A timeout is the reply to all scripts. If they were sent one by one, each would wait that long again.
             return [] if is_refused and not reply.startswith(b"-TIMEOUT") else [reply] * count
         replies = blobs_in(reply)
         if 0 < len(replies) <= count and all(are_replies(each) for each in replies):

@@ -3,10 +3,11 @@
 There are two shortcuts. On the *plain* way, the client's node reads or writes strings with a quorum: GET, MGET, and SET
 without a condition. On the *quick* way, a command on one key goes straight to its leader, or runs at once.
 
-Rule 1: A shortcut gives the replies, events and statistics of the general path. In doubt it steps aside.
-Rule 2: All reasons for stepping aside stand in this file, except for the order of a pipeline, which the session keeps.
-Rule 3: A feature closes a shortcut only for the clients, commands and keys that use it. Only what concerns every
-command closes them for the whole node.
+Rule 1: A shortcut gives the replies, events and statistics of the general path. If in doubt, the command takes the
+general path.
+Rule 2: All reasons to refuse a shortcut are in this file, except for the order of a pipeline, which the session checks.
+Rule 3: A feature closes a shortcut only for the clients, commands and keys that use it. Shortcuts are closed for the
+whole node only by something that concerns every command.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from respkv.keyspace.room import DatabaseLimits
 from respkv.node.clients.redirects import is_cut_off
 
 RELEASES_LOOK_S: Final = 1.0
-"""How often to look which releases the leaders run, until the cluster has switched its format."""
+"""How often to check which releases the leaders run, until the cluster has switched its format."""
 
 
 def is_usual(client: Client) -> bool:
@@ -44,7 +45,7 @@ def is_usual(client: Client) -> bool:
 
 
 class Rights:
-    """What a restricted user may do on one connection. The general path reports what is refused."""
+    """A fast check of a restricted user's rights on one connection. The general path reports refusals."""
 
     __slots__ = ("_prefixes", "_user")
 
@@ -53,7 +54,7 @@ class Rights:
         self._prefixes: dict[Command, list[bytes]] = {}
 
     def allow(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
-        """`words` are the client's, and `keys` are stored names."""
+        """Return whether the user may run a command. `words` are as the client sent them; `keys` are stored names."""
         prefixes = self._prefixes.get(command)
         if prefixes is None:
             prefixes = self._prefixes[command] = self._user.prefixes_for(command)
@@ -64,7 +65,7 @@ class Rights:
 
 
 class Shortcuts:
-    """What the state of the node allows. The session has checked `is_usual`, and the `Rights` of the user."""
+    """Which shortcuts the node's state allows. The session has already checked `is_usual` and the user's `Rights`."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -73,9 +74,9 @@ class Shortcuts:
         self._are_open = True
         """Whether any command may take a shortcut in this turn."""
         self._is_cut_off: bool | None = None
-        """None until a client that is redirected has needed it in this turn."""
+        """Whether this node is cut off. Computed once in a turn, when a client that follows redirects needs it."""
         self.room: DatabaseLimits | None = None
-        """Set in turns that begin while a database has a limit, or its uses are counted."""
+        """The memory limits of the databases. None if, when the turn began, none had a limit or counted key uses."""
         self.closed: frozenset[int] = frozenset()
         """The databases that refuse writes in this turn, because their consistency changes."""
         self._is_paused = False
@@ -83,7 +84,7 @@ class Shortcuts:
         """The leaders whose release would lose the event of an expired key that a blind write replaces."""
         self._table: RouteTable | None = None
         self._look_at = 0.0
-        """The routes from which they were found, and when to look again."""
+        """The routes from which `_old_leaders` was computed, and when to compute it again."""
 
     def begin_turn(self, *, is_overloaded: bool) -> None:
         context = self._context
@@ -104,7 +105,7 @@ class Shortcuts:
         return self._are_open and not self._is_cut_off
 
     def admit_all(self, mode: PortMode) -> bool:
-        """Return whether GET and SET without options need not ask `admit_plain` at present."""
+        """Return whether every GET and SET without options may take the plain way now, without `admit_plain`."""
         coordinator, notifications = self._coordinator, self._notifications
         return (
             coordinator.load_queue.is_unneeded()
@@ -122,7 +123,7 @@ class Shortcuts:
         return self._coordinator.is_ready(key) and self._is_ordinary(key, mode)
 
     def admit_reads(self, keys: list[bytes], mode: PortMode) -> bool:
-        """The same for the keys of an MGET. Only the general path reads a repeated one once."""
+        """Like `admit_read`, for the keys of an MGET. Repeated keys need the general path, which reads them once."""
         return len(set(keys)) == len(keys) and (self.admit_all(mode) or all(self.admit_read(key, mode) for key in keys))
 
     def admit_set(self, key: bytes, mode: PortMode, *, expires: bool) -> bool:
@@ -133,9 +134,10 @@ class Shortcuts:
         return self.admit_read(key, mode) and self._takes_write(key) and not self.leader_may_miss_end(key)
 
     def admit_quick(self, command: Command, key: bytes, mode: PortMode, *, is_restricted: bool) -> bool:
-        """Return whether a command that has `Command.quick` may take the quick way. `key` is its first one."""
+        """Return whether a command that has `Command.quick` may take the quick way. `key` is its first key."""
         coordinator = self._coordinator
-        # These may use any key, so they need the rights and the causal contexts of their client.
+        # Scripts and commands with patterns may use any key, so they need the rights and the causal contexts of their
+        # client.
         uses_others = command.keys.count_at > 0 or command.has_patterns
         if uses_others and (is_restricted or coordinator.local_actor.policy.is_used):
             return False
@@ -144,7 +146,7 @@ class Shortcuts:
         )
 
     def _is_ordinary(self, key: bytes, mode: PortMode) -> bool:
-        """Only the general path redirects clients, and remembers which siblings they have read."""
+        """Return False if a key needs a redirect or keeps siblings. Only the general path handles these cases."""
         coordinator = self._coordinator
         if mode.redirects and not coordinator.table.holds[coordinator.store.partition(key)]:
             return False
@@ -152,7 +154,7 @@ class Shortcuts:
         return not (policy.is_used and policy.keeps_siblings(key))
 
     def _takes_write(self, key: bytes) -> bool:
-        """Only the general path holds and refuses writes."""
+        """Return False if a write to a key may have to wait or be refused. Only the general path does that."""
         if self._is_paused or (self.closed and database_of(key) in self.closed):
             return False
         return self.room is None or not self.room.is_short(key)
