@@ -1,4 +1,4 @@
-"""A node or a region is away for much longer than other faults last, while keys die elsewhere."""
+"""A node or a region is away for much longer than other faults last, while keys expire and are deleted elsewhere."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Absence(Programs):
         heal()
 
     def _kill(self, away: list[Process]) -> tuple[Callable[[], None], Callable[[], None]]:
-        """Each harm returns how it is renewed after other faults were healed, and how it is healed itself."""
+        """Kill the nodes. Each harm returns a function that renews it after other healing, and one that ends it."""
 
         def keep() -> None:
             for process in away:
@@ -73,7 +73,7 @@ class Absence(Programs):
         return lambda: press(0), lambda: press(FREE_BYTES)
 
     def _let_keys_die(self) -> Program:
-        """The names belong to no family of the other clients (see `history`)."""
+        """Write keys, and expire or delete them. The keys are in no family of other clients (see `history`)."""
         rng, keys = self.rng, (b"A%d" % number for number in itertools.count())
         database = rng.choice(self.world.scenario.databases)
         old = list(itertools.islice(keys, BURSTS))

@@ -1,8 +1,8 @@
-"""An archive of all nodes: their bases, and their logs since then. It gives cuts of past moments.
+"""A simulated archive: the bases of all nodes, and their logs since then. It restores the cuts of past moments.
 
 Rule 1: a node logs notes from the first turn of each process on. Its log goes on across restarts.
 Rule 2: a directory that is set aside, damaged or replaced ends its holds, and needs a new base.
-Rule 3: a base serves the moments from the first notes after it on.
+Rule 3: a base can restore a moment only if notes were logged between the base and that moment.
 Rule 4: a node whose log does not reach beyond a moment is missing.
 """
 
@@ -49,7 +49,7 @@ class Archive:
             process.deliver((turns.THREAD_ENDED, process.node.recorder.note_state))
 
     def now(self) -> int:
-        """Return the first moment that includes all that the nodes have done so far, and what has expired."""
+        """Return the first moment that includes all that the nodes have done so far, and all expiries up to now."""
         running = self._world.nodes()
         stamps = [node.clock.last for _, node in running]
         # The hybrid clock of an idle node stands still.
@@ -65,7 +65,7 @@ class Archive:
         return max([times[-1] for times in logs if times], default=0.0)
 
     def restore(self, moment: int, *, began: float) -> Snapshot | None:
-        """Return the cut of a moment that was `now` at the time `began`, or None if no node has a share of it."""
+        """Return the cut of a moment that `now` returned at the time `began`, or None if no node has a share of it."""
         shares, ended = {}, began
         for node, directories in self._directories.items():
             serving = ([hold for hold in holds if _serves(hold, moment)] for holds in directories)
@@ -77,7 +77,7 @@ class Archive:
 
 
 def _serves(hold: Hold, moment: int) -> bool:
-    """Return whether a base was complete before a moment, and its log reaches beyond it."""
+    """Return whether the base of a hold was complete before a moment, and its log reaches beyond that moment."""
     has_state = False
     for record in hold.log[hold.based_at :]:
         clocks = notes.clocks_in(*record)

@@ -31,7 +31,7 @@ CHAIN_LINKS: Final = 4
 
 
 class Backups(Programs):
-    """The backups and restores of a run. They draw from random numbers of their own."""
+    """The backups and restores of a run. They have their own random generator."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world, random.Random(f"moments {world.scenario.seed}"))
@@ -39,7 +39,7 @@ class Backups(Programs):
         self.chains = Chains(world, random.Random(self.rng.random()))
         self._archive = Archive(world, random.Random(self.rng.random())) if world.scenario.restores else None
         self._past: list[tuple[int, float]] = []
-        """The moments to restore, and when each was the present one."""
+        """The moments to restore, each with the virtual time at which it was the present moment."""
 
     def programs(self) -> list[Program]:
         scenario = self.world.scenario
@@ -137,7 +137,7 @@ class Backups(Programs):
         yield 0.0
 
     def wait_for_logs(self) -> None:
-        """Wait until the backups have ended, and all logs reach beyond the past moments. At rest they do."""
+        """Wait until the backups have ended, and all logs reach beyond the moments to restore, as they do at rest."""
         world, last = self.world, max([moment for moment, _ in self._past], default=0)
         world.wait(lambda: "".join(self.unanswered()), GIVE_UP_S)
         if last:
@@ -179,7 +179,7 @@ def _expires(value: Value, until_ms: int) -> bool:
 
 
 def take_backup(reader: Reader) -> Generator[Wait, None, Snapshot | None]:
-    """Do what `respkv backup` does. Returns None where that would fail, or begin again."""
+    """Do what `respkv backup` does. Returns None where that command would fail or start over."""
     world = reader.world
     began = world.schedule.now
     reply = yield from _ask(reader, b"BEGIN")

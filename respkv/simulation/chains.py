@@ -2,9 +2,9 @@
 
 A *link* of a chain is a SET, or a script or transaction that sets two keys. Each key is written once.
 
-Rule 1: a cut has each link that was acknowledged before it began, and none that was refused or sent afterwards.
-Rule 2: it has both keys of a link, or none.
-Rule 3: if it has a link, it has the earlier ones of that chain.
+Rule 1: a cut has each link that was acknowledged before the cut began, and none that was refused or sent after it.
+Rule 2: a cut has both keys of a link, or none.
+Rule 3: if a cut has a link, it has the earlier links of that chain.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Chains:
         self._numbers = itertools.count(1)
         self._chains: list[list[_Link]] = []
         scenario = world.scenario
-        # A SELECT would switch an old format.
+        # In an old format, a SELECT would make the cluster switch to a newer one.
         self._selects = formats.DATABASES.is_in(scenario.first_format)
         self._databases = [*(scenario.databases if self._selects else [0])] if scenario.clients else []
         self._databases += [] if scenario.linearizable is None else [scenario.linearizable]
@@ -70,7 +70,7 @@ class Chains:
         reader.close()
 
     def _draw(self) -> tuple[list[bytes], Packet]:
-        """The names belong to no family of the other clients (see `history`)."""
+        """Return the keys and commands of a new link. The keys are in no family of other clients (see `history`)."""
         number = next(self._numbers)
         keys = [b"{K%d}a" % number, b"{K%d}b" % number]
         match self._rng.randrange(4):

@@ -1,10 +1,10 @@
 """What a cut promises about the keys of the usual workload.
 
 A cut counts as a read of every key, through all regions at once. So the checks of reads in `promises`, `elements` and
-`field_deadlines` apply to it: it has what was acknowledged before, nothing that was deleted, flushed or expired by
+`field_deadlines` apply: a cut has what was acknowledged before it, nothing that was deleted, flushed or expired by
 then, and nothing that was refused or sent later.
 
-Rule 1: that holds with any R and W, as long as `moments.coverage` says that enough nodes have a share.
+Rule 1: these promises hold with any R and W, as long as `moments.coverage` says that enough nodes have a share.
 Rule 2: scripts and transactions are whole if no node is missing. A repair can bring half of one to another node.
 """
 
@@ -35,7 +35,7 @@ READS: Final = {
 def is_fresh(world: World, snapshot: Snapshot) -> bool:
     """Return whether a cut must have the writes that were acknowledged before it.
 
-    A missing node may have the only copy of a write that another one has lost, or that was made with a lower W.
+    A missing node may have the only copy of a write that another node has lost, or that was made with a lower W.
     """
     scenario = world.scenario
     if not snapshot.cut.missing:
@@ -55,7 +55,7 @@ def keeps_scripts_whole(world: World, snapshot: Snapshot, request: Request) -> b
 
 
 def note_reads(world: World, snapshot: Snapshot) -> None:
-    """Add the reads that stand for a cut to the history: one for each key that clients have named."""
+    """Add a cut to the history as reads: one for each key that clients have used."""
     history, reads = world.history, dict[tuple[bytes, bytes], list[bytes]]()
     for request in history.requests:
         name, key, *_ = [*request.words, b"", b""]

@@ -1,4 +1,4 @@
-"""A cut as a client sees it after a restore: the RDB file is read back, and answers commands that read."""
+"""A cut as a client sees it after a restore: its RDB file is read back, and read commands are answered from that."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ class Value(NamedTuple):
     kind: str
     elements: Any
     expire_at_ms: int
-    """0 if it never expires."""
+    """0 if the key never expires."""
     field_expiries: dict[bytes, int]
 
 
 def value_in(payload: bytes, *, expire_at_ms: int) -> Value:
     kind, elements = restored(payload)
     if kind.name == "stream":
-        # The payload has the groups, too.
+        # Keep the payload too, so that consumer groups are compared.
         elements = (
             [[format_id(each), blobs_in(fields)] for each, fields in elements.entries(FIRST_ID, LAST_ID)],
             payload,
@@ -76,7 +76,7 @@ class Snapshot:
         return f"{self.name} [{self.began:.4f}, {self.ended:.4f}]"
 
     def read(self, words: list[bytes], *, database: int, prefix: bytes, is_fresh: bool) -> Request:
-        """Return a request that stands for reading the cut. Unless it `is_fresh`, it may lack any write."""
+        """Return a request that stands for a read of the cut. Without `is_fresh`, the read may lack any write."""
         request = Request(-1, -4, 0, -1, words, self.began if is_fresh else -NEVER, prefix, cut=self.name)
         request.answer(self.reply_to(words, database=database), self.ended)
         return request

@@ -1,14 +1,17 @@
 """What clients did with one JSON document, and the check of what a read shows.
 
-Each value has a *tag* that is never used again. It is the string of its tag, or a *box* like
-`{"b7": {"n": 1, "l": [...], "a": ..., "b": ...}}`. Paths lead through tags, so a reply says which value a command has
-changed, whatever happened to the document meanwhile. Each increment of `n` is another power of two.
+Each value has a unique *tag*. A value is either its tag as a string, or a *box* like `{"b7": {"n": 1, "l": [...], "a":
+..., "b": ...}}`. Paths lead through tags, so a reply says which value a command has changed, whatever happened to the
+document meanwhile. Each increment of `n` is another power of two.
 
-Rule 1: All that is shown was written to that place, once, by a request that was not refused. No blank is shown.
+Rule 1: Each value that a read shows was written to that place, once, by a request that was not refused. No blank (the
+placeholder of a removed value) is shown.
 Rule 2: A value is shown if its box is, unless it has a *rival*: a write or removal of its place that may be later.
 Rule 3: A box that is shown has its acknowledged increments, and its appended elements in the order of time.
-Rule 4: A value is not shown once a deletion has found it. Nor is one that came with its box, once it was overwritten.
-Rule 5: Rules 2 to 4 do not hold inside a box while its removal may be late or lost. Its cells are collected meanwhile.
+Rule 4: A value is not shown once a deletion has found it. A value that was written together with its box is not shown
+once it has been overwritten.
+Rule 5: Rules 2 to 4 do not hold inside a box while a removal of the box may be late or lost, because the box's cells
+are garbage-collected meanwhile.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ from respkv.simulation.history import Outcome, Request
 
 NUMBER, LIST = "n", "l"
 FIRST_NUMBER: Final = 1
-"""It is not 0, which is a blank."""
+"""The first value of `n`. It is not 0, because a blank looks like 0."""
 _NO_MATCH: Final[tuple[object, ...]] = (None, 0, [], b"[]")
 
 
@@ -60,22 +63,22 @@ class Value:
 
     tag: str
     box: Value | None
-    """None for the whole document."""
+    """The box that contains this value. None for the whole document."""
     key: str
     """Its key in that box, or LIST for an element of the list there."""
     is_box: bool
     came_with_box: bool
     inside: list[Value] = field(default_factory=list)
     request: Request | None = None
-    """None until it is sent."""
+    """The request that writes this value. None until it is sent."""
     removals: list[Request] = field(default_factory=list)
     """The deletions that look for this value."""
     clearings: list[Request] = field(default_factory=list)
-    """Those that empty its list."""
+    """The requests that empty the list of this box."""
     increments: dict[int, Request] = field(default_factory=dict)
 
     def written(self) -> Any:
-        """Return it as it is sent."""
+        """Return the value as the JSON object or string that is sent."""
         if not self.is_box:
             return self.tag
         elements = [each.written() for each in self.inside if each.key == LIST]
@@ -83,7 +86,10 @@ class Value:
         return {self.tag: {NUMBER: FIRST_NUMBER, LIST: elements, **members}}
 
     def note_sent(self, request: Request) -> None:
-        """Another client may have read the box before this reply, and written into it."""
+        """Record the request that wrote this value, and the values that came with it.
+
+        Other values inside are skipped: another client may have read the box before the reply, and written into it.
+        """
         self.request = request
         for each in self.inside:
             if each.came_with_box:
@@ -104,14 +110,14 @@ class Value:
 
 @dataclass(slots=True)
 class Story:
-    """One key."""
+    """What clients did with one key."""
 
     database: int
     key: bytes
     documents: list[Value] = field(default_factory=list)
     values: dict[str, Value] = field(default_factory=dict)
     requests: list[Request] = field(default_factory=list)
-    """All that write."""
+    """All requests that write."""
     deletions: list[Request] = field(default_factory=list)
     expiries: list[Request] = field(default_factory=list)
     reads: list[Request] = field(default_factory=list)
@@ -124,13 +130,14 @@ class Story:
 
 @dataclass(slots=True)
 class Reading:
-    """The check of one text."""
+    """Checks one reply of JSON.GET against the story of its key."""
 
     story: Story
     is_due: Callable[[Request], bool]
-    """Whether it must have the effect of a request, if that had any."""
+    """Whether the reply must show the effect of a request, if the request had any."""
     is_settled: Callable[[Request], bool]
-    """Whether it has all of the effect or nothing, also of what was collected because of it (rule 5)."""
+    """Whether the reply shows all of a request's effect or none, including the garbage collection it caused (rule
+    5)."""
     is_earlier: Callable[[Request, Request], bool]
     """Whether the first request has surely lost against the second."""
     flushes: list[Request]
@@ -154,7 +161,7 @@ class Reading:
         return [*filter(may_have_hit, rivals + story.expiries * (box is None)), *self.flushes * (box is None)]
 
     def _endings(self, value: Value) -> list[Request]:
-        """Rule 4."""
+        """Return the requests after which a value must not be shown (rule 4)."""
         endings = list(value.removals)
         if value.came_with_box and value.box is not None:
             later = [each for each in value.box.inside if each.key == value.key and not each.came_with_box]
@@ -221,7 +228,7 @@ def _without_doubles(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def check_cells(record: bytes) -> Iterator[str]:
-    """Check what a record with all writes needs for a later merge, in which another link or body may win."""
+    """Check that a record with all writes keeps the cells that a later merge needs, where another link or body wins."""
     opened = open_record(record)
     if DOCUMENT not in opened.parts or CONTENTS not in opened.parts:
         return

@@ -1,7 +1,7 @@
-"""Clients of JSON documents. `document_stories` checks what they read, and what backups and the end have.
+"""Clients of JSON documents. `document_stories` checks their reads, the backups and the final state.
 
 Each key is used for a short time, by one client in each region, and then left alone. So many changes are concurrent,
-and no later change hides what they have led to. A client changes values that it has just read, mostly the newest.
+and no later change hides the result of merging them. A client changes values that it has just read, mostly the newest.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ AIMED_RATIO: Final = 0.6
 KEYS: Final = "ab"
 COPY: Final = b":copy"
 Change: TypeAlias = tuple[list[str], Callable[[Request], object]]
-"""A command without its key, and what notes its request in the story."""
+"""A command without its key, and a function that records its request in the story."""
 Draw: TypeAlias = Callable[[Story, list[Value]], Change]
 """Draws a change, given the values that the client has read."""
 
 
 class Documents(Programs):
-    """Plays some stories, if the seed has drawn them."""
+    """Plays some stories of documents, if the seed has drawn this feature."""
 
     def __init__(self, world: World) -> None:
         scenario = world.scenario
@@ -68,7 +68,8 @@ class Documents(Programs):
         rng.shuffle(regions)
         pause_s = rng.choice(PAUSES_S)
         if len(regions) > 2 and "wide-cut" in scenario.faults and rng.random() < AIMED_RATIO:
-            # The first client then gets what the second one does to values of the third, but not those values.
+            # The first client then receives the second client's changes to the third client's values, but not those
+            # values.
             self._faults.stall(source=regions[2], target=regions[0])
             pause_s = scenario.round_trip_s
         yield [
@@ -83,7 +84,7 @@ class Documents(Programs):
             changes: list[Draw] = [self._change_box] * STEPS
             return [[*changes, self._delete_key], changes, [self._set_document]]
         if rng.random() < 0.3:
-            # All of them trim the same body.
+            # All three clients change the outermost box, so they trim the same body.
             return [rng.choices((self._set_outer, self._delete_outer), (2, 3), k=STEPS) for _ in range(3)]
         weights: dict[Draw, int] = {
             self._set_member: rng.choice((1, 4, 8)),
@@ -241,7 +242,7 @@ class Documents(Programs):
         is_due: Callable[[Request], bool] | None,
         is_settled: bool = False,
     ) -> Iterator[str]:
-        """Without `is_due`, the text may lack any write."""
+        """Check the text of a document against its story. Without `is_due`, the text may lack any write."""
         world, place = self.world, f"{story.key!r} of database {story.database}"
         if text is not None and not isinstance(text, bytes):
             yield f"{place} cannot be read: {text!r} ({where})"
@@ -268,7 +269,11 @@ class Documents(Programs):
         return may_be_lost(self.world, request) or self._may_be_undone(story, request)
 
     def _may_be_undone(self, story: Story, request: Request) -> bool:
-        """If a region writes a key after its expiry without knowing of that, the key lives on as that region has it."""
+        """Return whether a write may be undone because of an expiry.
+
+        If a region writes a key after its expiry without knowing of that expiry, that region's copy of the key lives
+        on.
+        """
         return any(
             write.region not in {expiry.region, request.region}
             and write.replied + self.world.skew_s() > expiry.invoked + int(expiry.words[-1]) / 1000

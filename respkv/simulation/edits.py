@@ -1,4 +1,4 @@
-"""An operator edits the files of nodes and restarts them, while another one sends CONFIG SET.
+"""An operator edits the files of nodes and restarts them, while another operator sends CONFIG SET.
 
 Rule 1: In the end all nodes have the same value of a directive.
 Rule 2: An edit replaces the value that its node had saved.
@@ -22,16 +22,16 @@ from respkv.simulation.programs import Program, Programs
 from respkv.simulation.world import World
 
 DIRECTIVES: Final = {"max-siblings": 200, "peer-queue-limit": 1 << 29}
-"""Shared directives that change no promise, and the first of their values. No value is used twice."""
+"""Shared directives that affect no promise, each with the first value that it is set to. No value is used twice."""
 CHANGES: Final = 3
 """The load has room for about this many edits, and as many of CONFIG SET."""
 DOWN_S: Final = (0.05, 0.6)
 SLACK_S: Final = 0.1
-"""Changes that are closer than this, and than the clocks differ, may have either order."""
+"""Changes that are closer together than this plus the clock skew may take effect in either order."""
 
 
 class _Change(NamedTuple):
-    """A value that was given to a directive between two times."""
+    """A value that was given to a directive, at some time between `began` and `ended`."""
 
     value: str
     began: float
@@ -42,7 +42,7 @@ class _Change(NamedTuple):
 
 
 class Edits(Programs):
-    """Changes shared directives in both ways."""
+    """Changes shared directives, by editing files and by CONFIG SET."""
 
     def __init__(self, world: World, rng: random.Random) -> None:
         super().__init__(world, rng)
@@ -88,7 +88,10 @@ class Edits(Programs):
                     self._changes[name].append(_Change(value, request.invoked, ended, None))
 
     def _is_certain(self, change: _Change) -> bool:
-        """An old copy of a directory has neither the change nor the last start, so it applies an edit once more."""
+        """Return False if a directory was replaced after a change began.
+
+        An old copy of a directory has neither the change nor the last start, so its node applies an edit once more.
+        """
         return not any(when >= change.began for when, _ in self.world.wipes())
 
     def check(self) -> Iterator[str]:

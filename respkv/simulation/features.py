@@ -15,10 +15,10 @@ MEETING_S: Final = 1.0
 
 
 class Feature(enum.StrEnum):
-    """Each comment says what counts as an effect."""
+    """A feature that a mixed seed can draw. The comment on each says what counts as an effect."""
 
     REGIONS = "regions"  # A write crosses to another region.
-    SPREAD = "spread database"  # A client gets a reply from it. The same holds for the next two.
+    SPREAD = "spread database"  # A client gets a reply from such a database. Likewise for the next two.
     TOGETHER = "database together"
     LINEARIZABLE = "linearizable database"
     MAXMEMORY = "maxmemory"  # A record leaves memory, or large collections fill it.

@@ -22,7 +22,7 @@ from respkv.storage.store import Store
 from respkv.versions.records import ABSENT, describe, is_collection
 
 CHECKS_PER_AUDIT: Final = 200
-"""So often, the keys that are not in memory are compared with the tables."""
+"""The keys that are not in memory are compared with the tables once in this many checks."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _head_of: Final = attrgetter("expiry", "context.floor", "context.intervals")
@@ -32,7 +32,7 @@ class FeedCopy:
     """A listener that keeps all records of one process."""
 
     def __init__(self, store: Store, disk: Disk, *, report: Callable[[str], None]) -> None:
-        """The store is still empty. `report` is called with each difference."""
+        """`store` must still be empty. `report` is called with each difference."""
         self._store = store
         self._disk = disk
         self._report = report
@@ -40,7 +40,7 @@ class FeedCopy:
         """The copy: whole records. Only the feed changes it."""
         self._shards: list[dict[bytes, bytes]] = [{} for _ in store.shards]
         self._open: dict[bytes, tuple[Any, ...]] = {}
-        """What the dictionaries and the open collections of the store were when they last equalled the copy."""
+        """The store's dictionaries and open collections, as they were when they last equalled the copy."""
         self._checks_count = 0
         store.feed.add(self)
 
@@ -69,7 +69,7 @@ class FeedCopy:
             self._compare(list(self._replaced_keys()))
         opened = store.elements.view()
         if opened or self._open:
-            # Commands change these in place.
+            # Commands change open collections in place.
             self._compare([key for key, each in opened.items() if self._open.get(key) != _state(each)])
             if len(self._open) > len(opened):
                 self._open = {key: self._open[key] for key in opened}
@@ -78,7 +78,7 @@ class FeedCopy:
         self._checks_count += 1
 
     def _replaced_keys(self) -> Iterator[bytes]:
-        """Yield the keys that have come, gone or got other bytes, although the feed has not told that."""
+        """Yield the keys that were added, removed or changed in the store without a report in the feed."""
         for shard, checked in zip(self._store.shards, self._shards, strict=True):
             if shard != checked:
                 yield from sorted({key for key, _ in shard.items() ^ checked.items()})
@@ -119,7 +119,7 @@ def _state(collection: Collection) -> tuple[Any, ...]:
 
 
 def _snapshot(collection: Collection) -> tuple[Any, ...]:
-    """Return what equals the `_state` of a collection until that changes."""
+    """Return a deep copy of the `_state` of a collection, to compare with later."""
     (expiry, floor, intervals), cells = _state(collection)
     head = expiry, floor, {actor: list(stamps) for actor, stamps in intervals.items()}
     return head, [each if isinstance(each, bytes) else dict(each) for each in cells]
@@ -132,7 +132,7 @@ def _packed(collection: Collection) -> bytes:
 
 
 def _content(record: bytes) -> object:
-    """Return what a record holds, in whichever order its elements were packed."""
+    """Return the contents of a record in a form that does not depend on the order in which elements were packed."""
     if not is_collection(record):
         return record
     collection = open_record(record, is_divisible=False)

@@ -29,7 +29,7 @@ from respkv.simulation.world import World
 
 WRITERS: Final = 2
 PACKETS: Final = 6
-"""About this many are sent by each writer, in each database."""
+"""Each writer sends about this many packets in each database."""
 LASTING, DELETED = b"{B}lasting", b"{B}deleted"
 SIZES: Final = ((b"0.001", b"2"), (b"0.0001", b"5"), (b"0.001", b"400"))
 """Error rates and capacities. The last filter has several pieces."""
@@ -42,7 +42,7 @@ class _Addition:
     request: Request
 
     def new_items(self) -> list[bytes]:
-        """Return the items that the reply calls new."""
+        """Return the items that the reply reports as newly added."""
         reply = self.request.reply
         answers = reply if isinstance(reply, list) else [reply]
         return [item for item, answer in zip(self.items, answers, strict=False) if answer == 1]
@@ -63,7 +63,7 @@ class _Story:
 
 
 class Filters(Programs):
-    """Keeps two filters in each database, if the seed has drawn them."""
+    """Keeps two filters in each database, if the seed has drawn this feature."""
 
     def __init__(self, world: World) -> None:
         scenario = world.scenario
@@ -181,7 +181,10 @@ class Filters(Programs):
 
 
 def _missing(addition: _Addition, found: dict[bytes, int], *, where: str) -> Iterator[str]:
-    """Items that were not new are left out: a write that has been lost since may have set their bits."""
+    """Report the added items that were not found.
+
+    Items that were not reported as new are skipped: a write that has been lost since may have set their bits.
+    """
     if lost := [item for item in addition.new_items() if found.get(item) == 0]:
         yield f"a filter has lost the items {lost} {where}: {addition.request}"
 

@@ -19,7 +19,7 @@ from respkv.simulation.schedule import Schedule
 from respkv.storage.row_keys import row_key
 
 WORK_S: Final = (0.001, 0.01, 0.01, 0.1, 0.3)
-"""A base or a share takes up to one of these times."""
+"""Making a base or a share takes a random time, up to a limit that is drawn from these."""
 
 
 class Base:
@@ -48,7 +48,7 @@ def build_share(hold: Hold, place: replay.Place) -> bytes:
 
 
 class ShareFiles:
-    """Carries out the orders of one process. Its holds and shares end with it."""
+    """Carries out the backup orders of one process. The holds and shares end with the process."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class ShareFiles:
         deliver: Callable[[turns.Arrival], None],
         report: Callable[[str], None],
     ) -> None:
-        """`report` takes violations."""
+        """`report` is called with each violation."""
         self._disk = disk
         self._schedule = schedule
         self._rng = rng

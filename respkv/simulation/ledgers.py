@@ -1,9 +1,10 @@
 """Scripts and transactions that write one entry into several books, and the check that none of them runs halfway.
 
-A book is a key that only grows, and an entry is a number that is never used again. So merging cannot hide a half.
+A book is a key that only grows, and an entry is a number that is never used again. So merging cannot hide that only
+half of an entry was written.
 
 Rule 1: in the end an entry is in all of its books or in none, and in no list twice.
-Rule 2: it is there if it was acknowledged, and nowhere if it was refused.
+Rule 2: an entry is in its books if it was acknowledged, and in none if it was refused.
 Rule 3: no command of a transaction is refused while another one succeeds.
 Rule 4: where commands run in one order, no transaction reads a part of an entry.
 Rule 5: the first two rules also hold in a cut, for the entries that were acknowledged before it.
@@ -27,7 +28,7 @@ from respkv.simulation.promises import may_be_lost
 from respkv.simulation.world import World
 
 ENTRIES: Final = 12
-"""About this many are written in each database."""
+"""About this many entries are written in each database."""
 AUDITS: Final = 3
 BOOKS: Final = {
     b"{L}set": (b"SADD %k %n", b"SMEMBERS %k"),
@@ -35,10 +36,10 @@ BOOKS: Final = {
     b"{L}list": (b"RPUSH %k %n", b"LRANGE %k 0 -1"),
     b"{L}hash": (b"HSET %k %n 1", b"HKEYS %k"),
 }
-"""How an entry is written into each book, and how all of them are read."""
+"""For each book, the command that writes an entry, and the command that reads all entries."""
 EXPIRING_FIELD: Final = b"HSETEX %k EX 100000 FIELDS 1 %n 1"
 NOTE: Final = b"{L}note"
-"""A book of strings: this and the number of an entry are the name of a key."""
+"""A book made of string keys. The key of an entry is this prefix and the entry's number."""
 
 
 @dataclass(slots=True)
@@ -46,7 +47,7 @@ class _Entry:
     number: bytes
     books: list[bytes]
     request: Request
-    """The script or the EXEC, unless all commands of the transaction have failed. Then it is the first of them."""
+    """The script or the EXEC. If all commands of the transaction have failed, the first of those commands."""
 
 
 def _fill(pattern: bytes, book: bytes, number: bytes = b"") -> list[bytes]:
@@ -104,7 +105,7 @@ class Ledgers(Programs):
         return [evaluating(script, commands if way % 2 else commands[: rng.randint(least, len(commands))])]
 
     def _deciding(self, request: Request) -> Request:
-        """Return the request whose outcome is that of an entry. Checks rule 3."""
+        """Return the request whose outcome says whether an entry was written. Checks rule 3."""
         queued = (request.transaction or []) if isinstance(request.reply, list) else []
         if len({each.outcome for each in queued}) > 1:
             self.world.trace.problems.append(f"a transaction ran halfway: {', '.join(map(str, queued))}")
@@ -164,7 +165,7 @@ class Ledgers(Programs):
             yield f"an acknowledged entry is lost: {where}: {entry.request}"
 
     def _may_be_lost(self, database: int, request: Request) -> bool:
-        """Return whether some books may lack an entry. Replicas are repaired key by key, and caches evict so."""
+        """Return whether some books may lack an entry. Repairs and evictions work key by key."""
         world = self.world
         if database == world.scenario.linearizable:
             return False

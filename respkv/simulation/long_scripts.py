@@ -16,7 +16,8 @@ from respkv.placement.slots import key_slot
 
 TICK_S: Final = 0.002
 CALLS: Final = (70, 70, 270)
-"""The first number is enough for a script to move to a thread, unless it has a large collection."""
+"""The numbers of calls that prolong a script. 70 are enough to move it to a thread, unless it has a large
+collection."""
 LONG_RATIO: Final = 0.15
 SHORT_RATIO: Final = 0.1
 _FORWARDING: Final = b"return redis.pcall(unpack(ARGV))"
@@ -66,7 +67,7 @@ def with_undeclared_keys(words: list[bytes], *, is_together: bool) -> list[bytes
 
 
 def _keys_in_script(words: list[bytes], *, is_together: bool) -> list[bytes]:
-    """Return the keys of a command, or none if it would do something else in a script."""
+    """Return the keys of a command, or an empty list if the command would behave differently in a script."""
     command = find_with_subcommand(words)
     if command is None or "noscript" in command.flags or ("blocking" in command.flags and words[0] != b"XREADGROUP"):
         return []

@@ -31,7 +31,7 @@ because a write can then arrive before one that it depends on."""
 FAULTS: Final = ("kill", "kill", "term", "power", "full", "stop", "slow-disk", "clock")
 NETWORK_FAULTS: Final = ("cut", "isolate", "reset", "slow-link")
 MIXED_KINDS: Final = (*(kind for kind in KINDS if kind != "collected"), "scores", "scores", "groups", "groups")
-"""Scripts round the large numbers of the kind `collected`."""
+"""The kind `collected` is left out, because scripts would round its large numbers."""
 TOGETHER, CACHE, LINEARIZABLE, EMPTIED, FLUSHED = 1, 2, 3, 4, 5
 SEARCHED: Final = 6
 """The numbers of the databases."""
@@ -43,7 +43,7 @@ PACKETS: Final = 40
 
 def draw_features(seed: int, *, forced: Collection[Feature] = ()) -> frozenset[Feature]:
     drawn = {each for each in Feature if each in forced or random.Random(f"{each} {seed}").random() < RATIOS[each]}
-    # Database 0 is one of the two.
+    # Database 0 is always either spread or together.
     return frozenset(drawn if Feature.SPREAD in drawn else drawn | {Feature.TOGETHER})
 
 
@@ -99,7 +99,7 @@ def _directives(rng: random.Random, features: Collection[Feature]) -> dict[str, 
     if Feature.MAXMEMORY in features:
         directives["maxmemory"] = rng.choice(("2000", "4000", "8000"))
     if Feature.NOTIFICATIONS in features:
-        # No SET runs on the leader, all do, or those with an expiry.
+        # With these settings, the SETs that run on the leader are none, all, or those with an expiry.
         directives["notify-keyspace-events"] = rng.choice(("Elshztxe", "KEA", "Egx"))
     if Feature.ABSENCE in features:
         directives |= {"tombstone-grace": "1", "anti-entropy-interval": "8", "gossip-interval": "500"}
@@ -148,12 +148,12 @@ def _with_faults(scenario: Scenario, rng: random.Random) -> Scenario:
 
 
 def _with_indexes(scenario: Scenario, rng: random.Random) -> Scenario:
-    """Queries promise the most without faults, so many of these scenarios have only orderly changes."""
+    """Add search indexes. Queries promise the most without faults, so many scenarios get only orderly changes."""
     features, scenario = scenario.features, replace(scenario, searched=SEARCHED)
     if rng.random() < 0.2:
         scenario = replace(scenario, first_format=formats.SEARCH.format - 1)
     if Feature.MAXMEMORY in features and rng.random() < 0.6:
-        # One index takes about so much. Under the usual limits, its documents can only be deleted.
+        # One index takes about this much memory. Under the usual limits, its documents could only be deleted.
         scenario = scenario.configured({"maxmemory": rng.choice(("22000", "26000", "30000"))})
     if features.isdisjoint(HARMFUL) and rng.random() < 0.7:
         # With slower links, replicas lag behind the leader for longer than a query takes to reach them.

@@ -32,10 +32,10 @@ Answer = tuple[int, list[Any]]
 """The total, and the hits or rows. A hit is a key with a dictionary, and a row is a dictionary."""
 
 FAMILIES: Final = (("run", "runs", "running"), ("dog", "dogs"), ("jump", "jumped"), ("rung",), ("caf\u00e9",))
-"""The words of each have one stem."""
+"""Groups of words that have the same stem."""
 WORDS: Final = tuple(word for family in FAMILIES for word in family)
 PLURAL: Final = "caf\u00e9s"
-"""Another form of the last word."""
+"""Another form of the last word in `WORDS`."""
 STOP_WORDS: Final = ("the", "and")
 TAGS: Final = ("red", "Red", "reed", "dark red", "a-b", "c++", "blue")
 KINDS: Final = {"g": "TAG", "h": "TAG", "n": "NUMERIC", "m": "NUMERIC", "t": "TEXT", "u": "TEXT", "v": "VECTOR"}
@@ -44,7 +44,7 @@ ALL: Final = 10_000
 
 @dataclass(frozen=True)
 class Schema:
-    """The flags of some of the fields in `KINDS`. It always has `g`, `n`, `t` and `v`."""
+    """The fields of an index, chosen from `KINDS`, with their flags. It always has `g`, `n`, `t` and `v`."""
 
     is_json: bool
     flags: dict[str, list[str]]
@@ -70,7 +70,7 @@ class Schema:
         return [name for name in self.flags if KINDS[name] in kinds]
 
     def values(self, document: Document) -> Values | None:
-        """Return None if a value does not fit its field."""
+        """Return the values of a document by field, or None if a value does not fit its field."""
         values: Values = {}
         for name in self.flags:
             value = document.get(name if self.is_json else name.encode())
@@ -91,7 +91,7 @@ class Schema:
         return values
 
     def distance(self, values: Values, target: list[float]) -> float:
-        """Return that of the nearest vector."""
+        """Return the distance from `target` to the document's nearest vector."""
         return min(self._distance(vector, target) for vector in values["v"])
 
     def _distance(self, vector: list[float], target: list[float]) -> float:
@@ -104,11 +104,11 @@ class Schema:
 
 @dataclass(frozen=True)
 class Question:
-    """FT.SEARCH or FT.AGGREGATE."""
+    """An FT.SEARCH or FT.AGGREGATE, with a function that computes its expected answer."""
 
     command: bytes
     words: list[bytes]
-    """Those after the name of the index."""
+    """The arguments after the name of the index."""
     expected: Callable[[Mapping[bytes, Document]], Answer]
     understood: Callable[[list[Any]], Answer]
     """Turns a reply into the form of `expected`."""
@@ -132,7 +132,7 @@ def draw_schema(rng: random.Random) -> Schema:
 
 
 def draw_document(rng: random.Random, schema: Schema) -> Document:
-    """Some lack fields, and a few cannot be indexed. `x` is in each, and in no schema."""
+    """Draw a document. Some lack fields, and a few cannot be indexed. All have the field `x`, which no schema has."""
     document: Document = {"x": rng.choice(TAGS)}
     for name in schema.flags:
         if rng.random() < 0.85:
@@ -287,14 +287,14 @@ class _Query:
 
 
 def _sorted(rows: list[Row], name: str, *, is_descending: bool = False, is_folded: bool = False) -> list[Row]:
-    """Rows without the value come last, and ties keep their order."""
+    """Sort rows by a field. Rows without the field come last, and ties keep their order."""
     having = [row for row in rows if row.get(name) is not None]
     having.sort(key=lambda row: row[name].lower() if is_folded else row[name], reverse=is_descending)
     return having + [row for row in rows if row.get(name) is None]
 
 
 def _is_folded(schema: Schema, name: str) -> bool:
-    """Return whether a field is sorted and grouped in lower case. Only those of hashes are."""
+    """Return whether a field is sorted and grouped in lower case. Only fields of hashes can be."""
     flags = schema.flags.get(name, [])
     return "SORTABLE" in flags and KINDS[name] != "NUMERIC" and "CASESENSITIVE" not in flags and not schema.is_json
 
@@ -305,7 +305,7 @@ def _pairs(flat: list[Any]) -> dict[bytes, Any]:
 
 
 def draw_search(rng: random.Random, schema: Schema) -> Question:
-    """Without an order it asks for all hits, because scores differ between nodes."""
+    """Draw an FT.SEARCH. Without SORTBY it asks for all hits, because scores differ between nodes."""
     query = _Query(rng, schema)
     by = rng.choice([*schema.named("TAG", "NUMERIC", "TEXT"), *["d" if query.nearest else ""] * 4])
     is_descending, content = rng.random() < 0.4, rng.choice(("NOCONTENT", "RETURN", ""))
@@ -349,7 +349,10 @@ def _grouped(rows: list[Row], by: str) -> list[Row]:
 
 
 def draw_aggregation(rng: random.Random, schema: Schema) -> Question:
-    """APPLY, perhaps FILTER and GROUPBY, and then SORTBY with LIMIT. Some need documents, because they load `x`."""
+    """Draw an FT.AGGREGATE: APPLY, perhaps FILTER and GROUPBY, and then SORTBY with LIMIT.
+
+    Some load the field `x`, which is not indexed, so that the documents have to be read.
+    """
     query = _Query(rng, schema)
     loads = rng.random() < 0.3
     number = "d" if query.nearest else "n"

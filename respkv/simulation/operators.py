@@ -12,10 +12,11 @@ from respkv.simulation.process import Process
 from respkv.simulation.programs import Program, Programs
 
 ACTIONS: Final = 2
-"""The load has room for about this many."""
+"""About this many actions fit into the load."""
 DOWN_S: Final = (0.05, 0.6)
 COPY_AGE_S: Final = (0.3, REST_S / 2)
-"""The load ends before a copy gets much older. Scenes play those that are older than a pass of the reaper."""
+"""The age of a copy when it is put back. The load is too short for much older copies, so scenes cover those that are
+older than a pass of the reaper."""
 SNAPSHOT_RATIO: Final = 0.5
 
 
@@ -60,7 +61,7 @@ class Operator(Programs):
         yield from self._start_copy(process)
 
     def _is_known_to_be_old(self, process: Process, copy: DirectoryCopy) -> bool:
-        """Return whether each other node has saved a position that the copy lacks. Only that exposes a snapshot."""
+        """Return whether each other node has saved a position that the copy lacks. Only that reveals a snapshot."""
         runs = read_positions(copy.files.get(POSITIONS_FILE, b"")).runs
         files = [other.disk.files.get(POSITIONS_FILE, b"") for other in self.world.processes if other is not process]
         remembered = [read_positions(content).members.get(process.me) for content in files]

@@ -10,13 +10,13 @@ from respkv.simulation.process import Process
 from respkv.simulation.programs import Program, Programs
 
 ACTIONS: Final = 5
-"""The load has room for about this many pauses."""
+"""About this many pauses between actions fit into the load."""
 DOWN_S: Final = (0.1, 0.8)
 LOOK_S: Final = 0.1
 
 
 class OrderlyChanges(Programs):
-    """Does what the scenario of a seed with indexes has planned. New nodes are started by the world."""
+    """Makes the orderly changes that a scenario with indexes has planned. `World` starts any new nodes."""
 
     def programs(self) -> list[Program]:
         scenario = self.world.scenario
@@ -34,7 +34,7 @@ class OrderlyChanges(Programs):
                 return
 
     def _restart_in_order(self) -> Program:
-        """The next node stops when the last one is connected again, and has got its hints."""
+        """Restart nodes one by one. The next stops once the previous one is connected again and has got its hints."""
         while (yield self.pause(ACTIONS)) is None and not self.is_over:
             process = self.rng.choice(self.exposed())
             incarnation = process.incarnation

@@ -21,7 +21,7 @@ Packet: TypeAlias = list[list[bytes]]
 
 
 class Programs:
-    """Programs with a common subject, which run beside the load. A subclass names them, and has their checks."""
+    """Programs with a common subject, which run beside the load. A subclass lists them, and checks their results."""
 
     def __init__(self, world: World, rng: random.Random) -> None:
         self.world = world
@@ -57,7 +57,7 @@ class Programs:
         return self.world.schedule.now >= self.end
 
     def pause(self, count: float) -> float:
-        """Return a random pause, of which the load has room for about `count`."""
+        """Return a random pause, of such a length that about `count` pauses fit into the load."""
         pause_s = self.rng.expovariate(count / self.world.scenario.load_s)
         return max(min(pause_s, self.end - self.world.schedule.now), 0.0)
 
@@ -80,7 +80,7 @@ class Programs:
         return None
 
     def call(self, database: int, packet: Packet, *, region: str | None = None) -> Generator[Wait, None, list[Request]]:
-        """Send a packet on a connection of its own. Returns its requests, or none if it could not be sent."""
+        """Send a packet on a new connection. Returns its requests, or an empty list if it could not be sent."""
         reader = yield from self.connect(database, region=region)
         if reader is None:
             return []

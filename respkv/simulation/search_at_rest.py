@@ -2,7 +2,7 @@
 
 Rule 1: all nodes have the same definitions.
 Rule 2: every node answers random queries as the naive filter does over the documents that clients can read.
-Rule 3: the index of each node has exactly the documents of its store, also those for which it is never asked.
+Rule 3: the index of each node has exactly the documents of its store, including those that no query asks this node for.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ LOCAL_QUESTIONS: Final = 3
 
 
 def check_definitions(world: World, stories: list[Story]) -> Iterator[str]:
-    """Without faults, the last change of each index also has to be the one that stays."""
+    """Check rule 1. Without faults, the last change of each index also has to be the one in force."""
 
     def difference() -> str:
         defined = {process.index: sorted(node.indexing.catalog.defined.items()) for process, node in world.nodes()}
@@ -50,7 +50,7 @@ def check_definitions(world: World, stories: list[Story]) -> Iterator[str]:
 
 
 def check_index(world: World, story: Story, rng: random.Random) -> Iterator[str]:
-    """An index that does not exist is created first, if it can be."""
+    """Check rules 2 and 3 for an index. If the index does not exist, it is created first, if possible."""
     readers = [Reader(world, process) for process, _ in world.nodes()]
     for reader in readers:
         reader.select(story.database)
@@ -71,7 +71,7 @@ def _check_answers(story: Story, readers: list[Reader], rng: random.Random) -> I
         questions = [draw_search(rng, story.schema), draw_aggregation(rng, story.schema)]
         replies = reader.ask(*[[question.command, story.name, *question.words] for question in questions])
         for question, reply in zip(questions, replies, strict=True):
-            # A cache may still evict.
+            # A cache may still evict documents, so a wrong answer counts only if they are unchanged.
             if (texts := list(check_answer(question, reply, documents))) and documents == _read(story, reader):
                 yield f"n{reader.process.index} at rest: {texts[0]}: {story.name!r} {question.words}"
 

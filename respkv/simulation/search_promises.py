@@ -3,7 +3,7 @@
 Rule 1: always, a reply has no key twice, and each document in it matches the query and is as fresh as a read.
 Rule 2: always, a query about the old documents gets the exact answer, or an error.
 Rule 3: without faults, and while nodes join, leave or restart in order, a query gets no error, and sees every write
-that was acknowledged in its region. Only the documents that change meanwhile leave its answer open.
+that was acknowledged in its region. Its answer is uncertain only about the documents that change while it runs.
 """
 
 from __future__ import annotations
@@ -48,7 +48,10 @@ def _check(world: World, story: Story, query: Query) -> Iterator[str]:
 
 
 def _sees_all(world: World, story: Story, query: Request) -> bool:
-    """A linearizable database can get a leader that has been away, and no hints for the writes of that time."""
+    """Return whether a query must see all acknowledged writes (rule 3).
+
+    After a restart, a linearizable database can get a leader that was away, and has no hints for that time.
+    """
     if story.database == world.scenario.linearizable:
         restarts = [when for process in world.processes for when in process.starts[1:]]
         return is_calm(world, "") and query.replied < min(restarts, default=NEVER)
@@ -76,12 +79,12 @@ def _settled(question: Question, states: Mapping[bytes, States | None]) -> tuple
 def _check_hits(
     question: Question, hits: list[tuple[bytes, dict[bytes, Any]]], states: Mapping[bytes, States | None]
 ) -> Iterator[str]:
-    """Rule 1."""
+    """Check the hits of a reply against rule 1."""
     if len(dict(hits)) < len(hits):
         yield f"a reply has a key twice: {[key for key, _ in hits]}"
     for key, shown in hits:
         possible = states.get(key, [None])
-        # Each write sets `x`, so only whole documents have it.
+        # Each document has `x`, so a hit with `x` is a whole document.
         document = shown.get(b"$") or (b"x" in shown and {name: shown[name] for name in shown if name != b"d"})
         if document and not question.matches(document):
             yield f"a reply has {key!r}, which does not match: {document}"
@@ -113,7 +116,7 @@ def _check_outcome(world: World, story: Story, query: Request) -> Iterator[str]:
 
 
 def _has_quorums(world: World, story: Story) -> bool:
-    """Return whether no node restarts, or reads and the writes in their batch can do without one replica."""
+    """Return whether quorums stay reachable: no node restarts, or reads and writes can do without one replica."""
     scenario = world.scenario
     if story.database == scenario.linearizable:
         return scenario.expects_no_errors

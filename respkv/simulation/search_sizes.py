@@ -1,4 +1,4 @@
-"""Lets a few documents take as many turns, segments and rounds as a large index does."""
+"""Shrinks the constants of search, so that a few documents take as many turns, segments and rounds as a large index."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ SMALL: Final = (
     (segments, "ROWS_MAX", 6),
     (index, "DEAD_ROWS_MIN", 1),
 )
-"""A module, a constant of it that is not `Final`, since mypyc builds those in, and the value that a seed draws."""
+"""(module, name of a constant, small value that a seed may draw). The constants must not be `Final`, because mypyc
+inlines those."""
 
 
 @contextmanager

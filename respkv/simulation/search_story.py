@@ -1,6 +1,6 @@
 """What clients did with one index and its documents, and which states of a document a query may see.
 
-Rule 1: each key has one writer, which stays in its region, and waits between two writes for longer than clocks differ.
+Rule 1: each key has one writer, which stays in its region, and waits between two writes for longer than the clock skew.
 Rule 2: a write without a clear outcome, and one that sets an expiry, is the last one of its key.
 So the states of a document form a sequence, as long as each write has seen the one before it.
 """
@@ -25,12 +25,12 @@ FLUSH_SLACK_S: Final = FLUSH_LEAD_MS / 1000 + SAME_MOMENT_S
 
 
 class Change(NamedTuple):
-    """A write, and the document that it leaves."""
+    """A write, and the document that results from it."""
 
     request: Request
     document: Document | None
     ttl_s: float | None = None
-    """How much later that is, if it sets an expiry."""
+    """If the write sets an expiry: the seconds until that result applies."""
 
 
 class Query(NamedTuple):
@@ -44,7 +44,7 @@ class Query(NamedTuple):
 
 @dataclass(slots=True)
 class Story:
-    """One index. All of its definitions give the same answers."""
+    """What clients did with one index. All of its definitions give the same answers."""
 
     database: int
     name: bytes
@@ -53,7 +53,7 @@ class Story:
     """The documents that were on all replicas before the first fault. They never change."""
     old_at: float = 0.0
     changes: dict[bytes, list[Change]] = field(default_factory=dict)
-    """Those of the other documents. Refused writes are left out, here and in the next two lists."""
+    """The writes of the other documents. Refused requests are left out, here and in the next two lists."""
     definitions: list[Request] = field(default_factory=list)
     """FT.CREATE, FT.DROPINDEX and FLUSHDB, one after the other."""
     flushes: list[Request] = field(default_factory=list)
@@ -61,7 +61,7 @@ class Story:
 
     @property
     def prefix(self) -> bytes:
-        """The names belong to no family of the other clients (see `history`)."""
+        """The prefix of the documents' keys, which are in no family of other clients (see `history`)."""
         return self.name + b":"
 
     def creation(self, variant: int = 0) -> list[bytes]:

@@ -1,4 +1,4 @@
-"""Clients that write documents, ask indexes, and create, drop and flush them. `search_story` has their rules."""
+"""Clients that write documents, query indexes, and create, drop and flush indexes. `search_story` has their rules."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from respkv.simulation.world import World
 
 OLD_DOCUMENTS: Final = 8
 WRITES, QUERIES, DEFINITIONS = 16, 6, 1.5
-"""The load has room for about this many of each, in all indexes together."""
+"""About this many of each fit into the load, in all indexes together."""
 KEYS: Final = 3
 """A writer changes this many documents in turn."""
 BURST: Final = 12
@@ -46,7 +46,7 @@ PREPARING_S: Final = 10.0
 
 
 class Searches(Programs):
-    """Keeps one or two indexes, if the seed has drawn them."""
+    """Keeps one or two indexes, if the seed has drawn this feature."""
 
     def __init__(self, world: World) -> None:
         scenario = world.scenario
@@ -60,7 +60,7 @@ class Searches(Programs):
         self._numbers = itertools.count(1)
 
     def prepare(self) -> str:
-        """Write the old documents, and wait until all replicas have them. Returns what has prevented that."""
+        """Write the old documents, and wait until all replicas have them. Returns the problem, or an empty string."""
         world, ended = self.world, list[bool]()
         if not self._stories:
             return ""
@@ -72,7 +72,7 @@ class Searches(Programs):
         return obstacle
 
     def _write_old(self, story: Story) -> Program:
-        """Most indexes are created at once, before or after their documents."""
+        """Write the old documents. Most indexes are created in the same packet, before or after their documents."""
         story.old = {self._new_key(story): self._draw(story, OLD) for _ in range(OLD_DOCUMENTS)}
         packet = [story.schema.write(key, document) for key, document in story.old.items()]
         if self.rng.random() < 0.75:
@@ -122,7 +122,7 @@ class Searches(Programs):
             yield from self._change_and_ask(story, keys[place], region)
 
     def _change_and_ask(self, story: Story, key: bytes, region: str) -> Program:
-        """Ask on another connection: while the write runs, at once after it, or when its expiry has passed."""
+        """Change a document, and query on another connection: during the write, just after it, or after its expiry."""
         world, rng, changes = self.world, self.rng, story.changes.setdefault(key, [])
         mark, kind = _mark_of(changes[-1].document) if changes else None, rng.random()
         question = _draw_census(rng, story.schema, mark) if rng.random() < 0.7 else self._draw_question(story)
@@ -137,7 +137,7 @@ class Searches(Programs):
             yield from self._ask_and_close(story, question, asker)
 
     def _write_burst(self, story: Story) -> Program:
-        """Write many new documents at once and count them: while a node is away if one restarts, or at some time."""
+        """Write many new documents at once, and count them. If nodes restart, do so while one is away."""
         world, rng = self.world, self.rng
         yield rng.uniform(0.0, (0.0 if world.scenario.faults else 0.8) * world.scenario.load_s)
         while world.scenario.faults and len(world.nodes()) == len(world.processes) and not self.is_over:
@@ -160,14 +160,14 @@ class Searches(Programs):
         requests = yield from self.call(story.database, packet, region=region)
         writes = requests[1:-1] or requests
         if any(each.outcome is not Outcome.REFUSED for each in writes):
-            # A transaction may delete a hash, and then be refused its new fields.
+            # In a transaction, the DEL of a hash may succeed while the HSET of its new fields is refused.
             is_whole = writes[-1].outcome is not Outcome.REFUSED
             changes.append(Change(writes[-1] if is_whole else writes[0], document if is_whole else None, ttl_s))
 
     def _draw_change(
         self, story: Story, key: bytes, before: Document | None
     ) -> tuple[Packet, Document | None, float | None]:
-        """Return the commands, the document that they leave, and after how many seconds."""
+        """Return the commands, the resulting document, and for an expiry the seconds until that result applies."""
         rng, schema, new = self.rng, story.schema, self._draw(story, f"new{next(self._numbers)}")
         if before is None:
             return [schema.write(key, new)], new, None
@@ -198,7 +198,7 @@ class Searches(Programs):
     # --- Queries.
 
     def _ask(self, story: Story) -> Program:
-        """A query that waits does not hold up the next one."""
+        """Send queries at random times, concurrently, so that a slow query does not hold up the next one."""
         yield [self._ask_once(story) for _ in range(QUERIES // len(self._stories))]
 
     def _ask_once(self, story: Story) -> Program:
@@ -206,7 +206,7 @@ class Searches(Programs):
         yield from self._ask_now(story, self._draw_question(story), is_about_old=self.rng.random() < 0.6)
 
     def _ask_at_changes(self, story: Story) -> Program:
-        """Ask just when a node has seen another one come or go, or has learnt a new ring."""
+        """Send a query just when a node has seen another node come or go, or has learnt a new ring."""
         world, is_about_old = self.world, not is_calm(self.world, "")
 
         def views() -> list[tuple[int, int]]:
@@ -228,7 +228,7 @@ class Searches(Programs):
         self._note(story, requests, question, is_about_old=is_about_old)
 
     def _ask_and_close(self, story: Story, question: Question, reader: Reader) -> Program:
-        """The pause lets the query begin after the reply to the write before it, and not at the same time."""
+        """Send a query, and close the connection. A pause first puts the query strictly after the previous reply."""
         yield TINY_S
         self._note(story, (yield from send(reader, [_words(story, question)])), question, is_about_old=False)
         reader.close()
@@ -246,7 +246,7 @@ class Searches(Programs):
     # --- Definitions.
 
     def _define(self, story: Story) -> Program:
-        """The index exists for most of the time."""
+        """Create the index, and drop or flush it, in turn. The index exists for most of the time."""
         while True:
             exists = bool(story.definitions) and story.definitions[-1].words[0] == b"FT.CREATE"
             yield self.pause(DEFINITIONS if exists else 8 * DEFINITIONS)

@@ -17,7 +17,7 @@ _CHANNELS: Final = b"__keyevent@"
 
 class _Subscriber(Reader):
     on_event: Callable[[bytes, bytes], None]
-    """Gets the channel and the key."""
+    """Is called with the channel and the key of each event."""
 
     def take_message(self, reply: object) -> bool:
         match reply:

@@ -1,7 +1,7 @@
 """Commands of several steps on keys that are written once, and the check that "nothing was done" is true.
 
-Rule 1: an acknowledged key is there in the end, unless a command that may remove it was not refused. That also holds
-if its database has changed its kind meanwhile.
+Rule 1: an acknowledged key is there in the end, unless a command that may remove it was not refused. This also holds if
+its database has changed between available and linearizable meanwhile.
 Rule 2: a refused command has written no key, and has caused no keyspace event.
 Rule 3: a value that moves to another key is in at least one of the two.
 Rule 4: a cluster at rest can change its ring.
@@ -32,7 +32,7 @@ from respkv.simulation.world import World
 MOVES: Final = 5
 ROUNDS: Final = 8
 FILLINGS: Final = 12
-"""The load has room for about this many of each."""
+"""About this many of each fit into the load."""
 MOVING: Final = (
     (b"SET %k 1", b"RENAME %k %K"),
     (b"SET %k 1", b"RENAMENX %k %K"),
@@ -46,7 +46,7 @@ MOVING: Final = (
     (b"RPUSH %k 1", b"SORT %k STORE %K"),
     (b"SET %k 1", b"MOVE %k %d"),
 )
-"""How a key is made, and a command that writes another one: %K, or the same name in the database %d."""
+"""A command that creates the key %k, and one that writes another key from it: %K, or %k in the database %d."""
 WRITING: Final = (b"SET %k 1", b"SET %k 1 NX", b"SADD %k 1", b"RPUSH %k 1 2 3 4 5", b"INCR %k")
 AIMED_RATIO: Final = 0.3
 """How often a fault begins just when a command of several steps does."""
@@ -64,9 +64,9 @@ class _Expected:
     write: Request
     places: list[Place]
     refusals: list[Request] = field(default_factory=list)
-    """The commands that would have removed it, and have said that they did nothing."""
+    """The commands that would have removed the value, but replied that they did nothing."""
     until: float = NEVER
-    """When the first command was sent that may have removed it."""
+    """When the first command was sent that may have removed the value."""
 
 
 class UniqueKeys(Programs):
@@ -99,7 +99,7 @@ class UniqueKeys(Programs):
         self._faults.end()
 
     def _new_key(self) -> bytes:
-        """The names belong to no family of the other clients (see `history`)."""
+        """Return a new key. The names are in no family of other clients (see `history`)."""
         return b"U%d" % next(self._numbers)
 
     def _aim_fault(self) -> None:
@@ -148,10 +148,10 @@ class UniqueKeys(Programs):
             expiry = self.rng.choice(([], [], [b"PX", b"300"]))
             yield from self.call(database, [[b"SET", self._new_key(), b"x" * 200, *expiry] for _ in range(3)])
 
-    # --- FLUSHDB, and changes of the kind.
+    # --- FLUSHDB, and changes of `dbN-consistency`.
 
     def _fill_and_empty(self, database: int) -> Program:
-        """In each round, write some keys while the kind may change, perhaps flush, and delete what is read back."""
+        """In each round, write keys while the consistency may change, perhaps flush, and delete what is read back."""
         rng, switches = self.rng, Feature.KIND_CHANGE in self.world.scenario.features
         while (yield self.pause(ROUNDS)) is None and not self.is_over:
             is_switching = switches and rng.random() < 0.7
@@ -195,7 +195,10 @@ class UniqueKeys(Programs):
         yield self.world.skew_s() + FLUSH_LEAD_MS / 1000 + SAME_MOMENT_S
 
     def _delete(self, database: int, keys: list[bytes]) -> Program:
-        """A key that is not found may only be late. It is left for the check, and nothing else happens meanwhile."""
+        """Delete keys once all have been read back.
+
+        A key that is not found may only be late, so it is read again. If it never appears, the final check reports it.
+        """
         while not self.is_over and (expected := [key for key in keys if key in self._expected]):
             for read in (yield from self.call(database, [[b"EXISTS", key] for key in expected])):
                 if read.reply == 1:
