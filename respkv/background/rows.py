@@ -119,14 +119,14 @@ class RowReader:
         This does not wait if everything is in memory and sorted.
         """
         store = self._store
-        if store.resident and not store.records(partition):
+        if store.residency.resident and not store.records(partition):
             return [], None
         while not (order := self._order(partition)).absorb(ABSORBED_PER_TURN_MAX):
             yield Pause(self._turn.now)
         keys, next_hash = order.take(first_hash, limit)
         # Keep the rows from memory: they may be in the tables, and no longer in memory, when the scan ends.
         rows = store.rows(partition, keys)
-        if store.resident:
+        if store.residency.resident:
             return rows, next_hash
         found, next_hash_there = yield from self.fetch_tables(partition, first_hash, limit)
         end = min((place for place in (next_hash, next_hash_there) if place is not None), default=None)

@@ -59,7 +59,7 @@ class Build:
 
     def _walk(self, partition: int) -> Generator[Step, Any, None]:
         store, prefixes = self._local.store, self._prefixes
-        if store.has_all_values:
+        if store.residency.has_all_values:
             held = store.records(partition)
             rows = [(key, record) for key, record in held.items() if shown(key).startswith(prefixes)]
             self._turn_share += len(held) / NAMES_PER_TURN

@@ -130,7 +130,7 @@ class LocalIndex:
         """Index the oldest noted keys, loading them from disk if needed. They are read before they can be evicted."""
         if self._noted and not self._is_loading:
             self._is_loading = True
-            keys = () if self._store.resident else list(islice(self._noted, LOADED_MAX))
+            keys = () if self._store.residency.resident else list(islice(self._noted, LOADED_MAX))
             load_queue.when_loaded(keys, partial(self._read_slice, len(keys) or len(self._noted)))
 
     def _read_slice(self, count: int) -> None:

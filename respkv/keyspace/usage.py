@@ -42,7 +42,7 @@ class Usage:
         """Note that a key was used this many times."""
         store = self._store
         record = store.held(partition, key)
-        if not holds_value(record) and (store.resident or key in store.records(partition)):
+        if not holds_value(record) and (store.residency.resident or key in store.records(partition)):
             return
         notes = self._notes.setdefault(partition, {})
         if key not in notes and now_ms - _written_ms(record) < NEW_MS:

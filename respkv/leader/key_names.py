@@ -54,7 +54,7 @@ class HeldNames:
         self._is_behind = is_behind
 
     def check(self, db: Keyspace, *, lists_all: bool) -> None:
-        if not self._store.has_all_values:
+        if not self._store.residency.has_all_values:
             raise NotListedError("the keys of the database cannot be listed while some are not in memory (maxmemory)")
         if db.has_fragments or self._is_behind():
             raise NotListedError("the keys of the database cannot be listed until its leader has caught up")

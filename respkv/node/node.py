@@ -284,7 +284,7 @@ class Node(Wiring):
         if turn.events:
             out.events, turn.events = turn.events, []
         self.persistence.depart(out)
-        if self.store.bounded or self.pressure.is_stalled:
+        if self.store.residency.bounded or self.pressure.is_stalled:
             self.pressure.check_memory()
         if self.stopping.code is not None and self.stopping.is_over():
             out.stop = self.stopping.code

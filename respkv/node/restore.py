@@ -67,7 +67,7 @@ class Restoration:
     ) -> None:
         """`flush_stamps` has the stamp of the last flush of each database that was flushed."""
         self.store = Store(ring_size=ring_size, flush_stamps=flush_stamps)
-        self.store.bound(memory_bytes_max)
+        self.store.residency.bound(memory_bytes_max)
         self.hints = HintBook(bytes_max=hints_bytes_max)
         self.clock = HybridClock()
         self.log_records_count = self.log_bytes = self.rows_count = 0
@@ -84,7 +84,7 @@ class Restoration:
 
     def leave_dead_keys(self, *, before_ms: int) -> None:
         """Keep no tombstones of the tables in memory, nor collections that expired before some time."""
-        self.store.begin_unloading_dead()
+        self.store.residency.begin_unloading_dead()
         self.store.key_counts.overdue.before_ms = before_ms
 
     def replay(self, log: Iterable[LogRecord]) -> None:

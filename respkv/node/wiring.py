@@ -729,7 +729,7 @@ class Wiring:
         self.notifications.apply_settings(settings)
         self.executor.keyspace.set_observer(self.notifications if self.notifications.is_on else None)
         self.hints.limit(settings.max_hints_size)
-        self.store.bound(settings.maxmemory)
+        self.store.residency.bound(settings.maxmemory)
         self.caches.follow_settings()
         membership.apply_settings(settings, self._turn.now)
         self.addresses.follow_ring()

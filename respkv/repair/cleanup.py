@@ -78,7 +78,9 @@ class Cleanup:
         found = [
             number
             for number, held in zip(local.table.ring.partitions, local.replica.holds, strict=False)
-            if not held and self._cleared.get(number) != epoch and (store.records(number) or not store.resident)
+            if not held
+            and self._cleared.get(number) != epoch
+            and (store.records(number) or not store.residency.resident)
         ]
         if found:
             self._is_running = True

@@ -376,7 +376,7 @@ class Reaper:
     def _has_room(self) -> bool:
         """Return whether another batch may begin. Those that have rested go first."""
         asking_max = self._asking_max() // 2
-        if not self._local.store.resident:
+        if not self._local.store.residency.resident:
             asking_max = min(asking_max, LOADING_MIN + self._arrears.owed // OWED_PER_BATCH)
         return self._asking_count < asking_max and self._bytes_under_way < UNDER_WAY_BYTES_MAX and not self.unrest
 

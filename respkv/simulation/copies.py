@@ -54,7 +54,9 @@ def held_record(process: Process, key: bytes) -> bytes:
         record = node.store.elements.whole(key, record)
     else:
         # The key was removed from memory, and will be removed from the tables with the next flush.
-        record = ABSENT if node.store.is_on_its_way(partition, key) else process.disk.row(partition, key) or ABSENT
+        record = (
+            ABSENT if node.store.residency.is_on_its_way(partition, key) else process.disk.row(partition, key) or ABSENT
+        )
         if not refers_to_rows(record):
             # So does every reader of the tables.
             record = without_flushed(record, node.store.flush_stamps[partition])
@@ -262,7 +264,7 @@ def _unfinished(node: Node) -> Iterator[str]:
 
 def _miscounts(process: Process, node: Node) -> Iterator[str]:
     keys = {key for shard in node.store.shards for key in shard}
-    if not node.store.resident:
+    if not node.store.residency.resident:
         keys |= process.disk.row_keys()
     keys = {key for key in keys if not node.store.layout.is_hidden(node.store.partition(key))}
     counted, held = node.store.keys_count(), sum(holds_value(held_record(process, key)) for key in keys)

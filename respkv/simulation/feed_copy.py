@@ -88,7 +88,7 @@ class FeedCopy:
     def _audit(self) -> None:
         """Compare the keys that only the copy or the tables have. They cannot change while they are not in memory."""
         store = self._store
-        stored = set() if store.resident else self._disk.row_keys()
+        stored = set() if store.residency.resident else self._disk.row_keys()
         self._compare(sorted(stored.union(self._records).difference(*store.shards)))
 
     def _compare(self, keys: list[bytes]) -> None:
@@ -106,7 +106,7 @@ class FeedCopy:
     def _stored(self, partition: int, key: bytes) -> bytes:
         """Return the whole record of a key, from memory or from the tables."""
         store = self._store
-        if not store.resident and key not in store.shards[partition]:
+        if not store.residency.resident and key not in store.shards[partition]:
             return self._disk.row(partition, key) or ABSENT
         record, collection = store.held(partition, key), store.elements.view().get(key)
         return _packed(collection) if record and collection is not None else record

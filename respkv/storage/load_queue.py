@@ -54,7 +54,7 @@ class LoadQueue:
 
     def is_unneeded(self) -> bool:
         """Whether every request can run at once, because all keys are in memory and nothing waits."""
-        return self._store.resident and not self.keys
+        return self._store.residency.resident and not self.keys
 
     def has_room_for(self, keys: Sequence[bytes]) -> bool:
         """Whether to accept a request on these keys, because there is room or it need not wait."""

@@ -1,4 +1,11 @@
-"""The records in memory: a dictionary for each partition, and which of the records the tables lack. Pure.
+"""The records of a node in memory. All reads and writes of keys go through this class. Pure.
+
+Commands must run without waiting for the disk, while replicas send versions of a key in any order and the data may be
+larger than memory. So the store is a write-back cache in front of the tables (RocksDB), with one dictionary for each
+partition. A write is merged with the record that is there, and the result does not depend on the order of arrival. The
+same call updates what is derived from records: the counts of keys, the hash trees, the feed of changes, and the dirty
+keys. The caller appends the write to the commit log. From time to time a freeze writes the dirty keys to the tables.
+After that their records may leave memory, and `residency` chooses which ones do.
 
 Rule 1: A record is merged only into a key that is in memory or known to be absent. The caller loads other keys from the
 tables first (`recall`, `loaded`), so an older version never hides or replaces a newer one.
@@ -16,10 +23,9 @@ expire again, and be counted and published again.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import chain
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from respkv.datatypes.collection import Collection, open_record, without_flushed
 from respkv.datatypes.packed import ALIKE, merged, replaces
@@ -33,7 +39,7 @@ from respkv.storage.garbage import FREED_PER_TURN, Garbage
 from respkv.storage.hash_trees import HashTrees
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, KeyCounts
 from respkv.storage.open_collections import OpenCollections
-from respkv.storage.reference_bits import ReferenceBits
+from respkv.storage.residency import Residency
 from respkv.storage.tree_changes import TreeChanges
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
@@ -59,14 +65,8 @@ from respkv.versions.records import (
 )
 from respkv.versions.vectors import merge
 
-ABSENT_KEYS_MAX: Final = 1 << 16
-"""How many keys are remembered not to exist, in addition to those that the tables may still have."""
-
-
 Overwritten = tuple[int, bytes, bytes, bytes, bytes]
 """A partition, a key, its record before a merge, the record that was merged, and the result."""
-SPARING_SHARE: Final = 8
-"""Used records are unloaded like others while memory is more than this part above its limit."""
 
 
 class Flushed(NamedTuple):
@@ -92,27 +92,22 @@ class Store:
         """Whether any partition has one."""
         self._set_flush_stamps(flush_stamps or {})
         self._peak_bytes = 0
-        self.resident = True
-        """Whether all records are in memory. If so, a key that is not in memory does not exist."""
-        self.has_all_values = True
-        """Whether all keys that clients can see are in memory. Dead keys need not be."""
-        self.unloads_dead = False
-        """Whether dead keys may leave memory without a limit on the others (see `node.upkeep.dead_keys`)."""
         self.shards: list[dict[bytes, bytes]] = [{} for _ in range(count)]
+        """The list is never replaced, because `residency` reads it too."""
         self.garbage = Garbage()
         self.elements = OpenCollections(self.garbage, partitions_count=count)
         self.newest = ABSENT
         """The record with the latest stamp that was ever in memory."""
         self.key_counts = KeyCounts(partitions_count=count)
-        self.counting: int | None = None
-        """The partition whose keys in the tables are being counted. Until that is done its records stay in memory."""
         self.dirty = DirtyKeys(partitions_count=count)
         self.frozen: Freeze | None = None
         self.trees = HashTrees(ring_size=ring_size)
         self.tree_changes = TreeChanges(self.trees)
         self.feed = Feed()
         self.cached_rows = CachedRows()
-        self.reference_bits = ReferenceBits()
+        self.residency = Residency(
+            self.layout, self.shards, dirty=self.dirty, elements=self.elements, key_counts=self.key_counts
+        )
         self.overwritten: list[Overwritten] = []
         """The merges of `take_in` into a value that had expired when the merged record was written."""
         self._notes_overwritten = False
@@ -120,20 +115,12 @@ class Store:
         self.reaped_below = ABSENT
         """All tombstones that were deleted have stamps (8 bytes) below this. An older write of an absent key might undo
         a deletion."""
-        self.bounded = False
-        """Whether records may leave memory, because there is a limit or was one. Then memory has to say which keys were
-        deleted."""
-        self._checked_count = 0
-        """In how many partitions it says so of the keys that were deleted before there was a limit."""
         self._record_bytes = 0
         """What the dictionaries take."""
         self.removals: list[int] = [0] * count
         """How often keys were removed from each dictionary. As long as this stays the same, new keys are only
         appended."""
         self.merges_total = 0
-        self._victim = count - 1
-        self._absent: deque[tuple[int, bytes]] = deque()
-        """Keys that the tables did not have when they were loaded, or do not have any more, oldest first."""
         self._partitions_dropped: set[int] = set()
 
     def partition(self, key: bytes) -> int:
@@ -172,7 +159,7 @@ class Store:
 
     def hold(self, records: dict[bytes, bytes]) -> None:
         """Hold only these records, to read them. This store has a single partition."""
-        self.shards = [records]
+        self.shards[0] = records
 
     def get_many(self, partitions: list[int], keys: list[bytes]) -> list[bytes]:
         """What `get` returns for keys whose partitions are known."""
@@ -387,12 +374,12 @@ class Store:
     def forget(self, partition: int, key: bytes, *, by_all: bool = False, in_tables: bool = False) -> None:
         """Delete a record because all replicas do (`by_all`), or because this node held it for another one.
 
-        `in_tables` says that the tables may have a key that is not in memory, even if `resident` is set: at the start
-        they do.
+        `in_tables` says that the tables may have a key that is not in memory, even if the store is resident. That
+        happens while the log is replayed.
         """
         shard = self.shards[partition]
         old = shard.get(key)
-        if old is None and self.resident and not in_tables:
+        if old is None and self.residency.resident and not in_tables:
             return
         if self.feed.is_on:
             self._tell_feed(partition, key, old=old or ABSENT, new=ABSENT)
@@ -406,7 +393,7 @@ class Store:
         # Without this entry the key would be loaded from the tables again, if records may leave memory.
         shard[key] = ABSENT
         self._record_bytes -= len(old) if old is not None else -len(key) - ENTRY_OVERHEAD_BYTES
-        if self.resident and not self.bounded:
+        if self.residency.resident and not self.residency.bounded:
             self._remove(partition, key)
         self.dirty.add(partition, key)
 
@@ -449,11 +436,11 @@ class Store:
 
     def recall(self, partition: int, key: bytes) -> bool:
         """Bring a key into memory if that needs no disk. Returns whether it is there now, or known to be absent."""
-        if self.resident:
+        if self.residency.resident:
             return True
         record = self.shards[partition].get(key)
         if record is not None:
-            self.reference_bits.note_use(record)
+            self.residency.reference_bits.note_use(record)
             return True
         record = self.cached_rows.get(partition, key)
         if record is not None:
@@ -462,7 +449,7 @@ class Store:
 
     def cold(self, keys: Iterable[bytes]) -> list[tuple[int, bytes]]:
         """`recall` some keys. Returns the partitions and names of those that have to be loaded from the disk."""
-        if self.resident:
+        if self.residency.resident:
             return []
         cold: list[tuple[int, bytes]] = []
         for key in keys:
@@ -478,7 +465,7 @@ class Store:
             return
         if record is None or record < self.flush_stamps[partition]:
             record = ABSENT
-            self._absent.append((partition, key))
+            self.residency.note_absent(partition, key)
         elif self.flush_stamps[partition]:
             record = without_flushed(record, self.flush_stamps[partition])
         self._add_unchanged(partition, key, record)
@@ -509,9 +496,9 @@ class Store:
         if self.feed.is_on:
             self.feed.tell([(partition, key, record)])
         self.trees.replace(partition, key, ABSENT, identity(record))
-        is_dead = self.unloads_dead and self._is_dead(key, record)
+        is_dead = self.residency.unloads_dead and self.residency.is_dead(key, record)
         if (is_dead or 0 < memory_bytes_max < self.used_bytes) and not self.layout.is_hidden(partition):
-            self.resident, self.has_all_values = False, self.has_all_values and is_dead
+            self.residency.note_unloaded(only_dead=is_dead)
             if is_dead and holds_value(record):
                 self.key_counts.overdue.waiting.add(partition)
             self.newest = max(self.newest, record)
@@ -534,131 +521,67 @@ class Store:
         self.elements.rows[key] = rows
         self.dirty.add(partition, key)
 
-    def bound(self, memory_bytes_max: int) -> None:
-        """Follow a change of `maxmemory`. Unloaded records come back only when they are needed."""
-        if not self.bounded:
-            self._checked_count = 0
-        self.bounded = bool(memory_bytes_max) or not self.resident or self.unloads_dead
-        self.key_counts.cold_timetable.limit(memory_bytes_max)
-        self.reference_bits.limit(memory_bytes_max)
+    # --- unloading. In each method, `keep` has the keys that requests wait for.
 
     def unload(self, memory_bytes_max: int, *, keep: Container[bytes], partitions_max: int = 8) -> int:
-        """Remove some records that the tables have if memory is full, but not `keep`, for which requests wait.
-
-        Records that were used since the last round stay as well. Returns how many were removed.
-        """
-        unloaded, spared_until, has_others = 0, self.reference_bits.cleared_total, True
-        if self.used_bytes <= memory_bytes_max + memory_bytes_max // SPARING_SHARE:
-            spared_until += FREED_PER_TURN
+        """Remove some records that have not been used recently, if memory is full. Returns how many."""
+        unloaded = 0
+        candidates = self.residency.candidates(used_bytes=self.used_bytes, memory_bytes_max=memory_bytes_max)
         for _ in range(partitions_max if self.prepare_unloading(partitions_max) else 0):
             if self.used_bytes <= memory_bytes_max or unloaded >= FREED_PER_TURN:
                 break
-            partition = self.next_filled(self._victim) if has_others else self._victim
-            self._victim, has_others = partition, partition != self._victim
-            unused = self._unused(partition, spared_until)
+            partition, unused = next(candidates)
             unloaded += self.unload_keys(partition, unused, keep=keep, count_max=FREED_PER_TURN - unloaded)
         return unloaded
 
-    def _unused(self, partition: int, spared_until: int) -> Iterator[bytes]:
-        bits = self.reference_bits
-        for key, record in self.shards[partition].items():
-            if bits.cleared_total >= spared_until or not bits.clear(record):
-                yield key
-
     def prepare_unloading(self, partitions_max: int = 8) -> bool:
-        """Let memory say of some partitions which keys were deleted. Returns whether records may leave it now."""
-        while self.resident and self._checked_count < self.layout.count and partitions_max:
-            partition, self._checked_count = self._checked_count, self._checked_count + 1
+        """Add entries for the deleted keys of some partitions. Returns whether records may leave memory now."""
+        while partitions_max and not self.residency.is_prepared():
+            partition = self.residency.take_unchecked()
             keys = self.dirty.all_listed(partition)
             for key in keys:
                 self.loaded(partition, key, None)
             partitions_max -= bool(keys)
-        return not self.resident or self._checked_count == self.layout.count
+        return self.residency.is_prepared()
 
-    def begin_unloading_dead(self) -> None:
-        """Allow `unload_dead` once `prepare_unloading` is done. A store that starts leaves dead keys in the tables."""
-        self._checked_count = self._checked_count if self.bounded else 0
-        self.unloads_dead = self.bounded = True
+    def unload_keys(
+        self,
+        partition: int,
+        keys: Iterable[bytes],
+        *,
+        keep: Container[bytes],
+        count_max: int = FREED_PER_TURN,
+        only_dead: bool = False,
+    ) -> int:
+        """Remove those of these records that may leave memory. Returns how many. `prepare_unloading` comes first."""
+        residency = self.residency
+        candidates = residency.dead_candidates(partition, keys) if only_dead else keys
+        victims = residency.victims(partition, candidates, keep=keep, count_max=count_max)
+        for key in victims:
+            self._remove(partition, key)
+        if victims:
+            residency.note_unloaded(only_dead=only_dead)
+        return len(victims)
 
-    def end_unloading_dead(self, memory_bytes_max: int) -> None:
-        self.unloads_dead = False
-        self.bound(memory_bytes_max)
-
-    def unload_dead(self, partition: int, keys: list[bytes], *, keep: Container[bytes]) -> int:
-        """Remove those of these keys that are dead, as far as the tables have them. Returns how many."""
-        if not self.unloads_dead or not self.prepare_unloading(0):
-            return 0
-        shard, had_all = self.shards[partition], self.has_all_values
-        dead = [key for key in dict.fromkeys(keys) if self._is_dead(key, shard.get(key, ABSENT))]
-        count = self.unload_keys(partition, dead, keep=keep)
-        self.has_all_values = had_all
-        return count
-
-    def _is_dead(self, key: bytes, record: bytes) -> bool:
-        return len(record) > 0 and (not holds_value(record) or self.key_counts.overdue.covers(key, record))
-
-    def note_resident(self) -> None:
-        """Note that all records have been loaded."""
-        self.resident = self.has_all_values = True
+    def drop_absent(self, *, keep: Container[bytes]) -> None:
+        """Remove the oldest entries of keys that do not exist, if there are too many."""
+        for _ in range(min(self.residency.surplus_absent_count(), FREED_PER_TURN)):
+            entry = self.residency.take_oldest_absent(keep=keep)
+            if entry is not None:
+                self._remove(entry[0], entry[1])
 
     def forget_absent(self, partition: int) -> bool:
         """Remove the entries of keys that do not exist, unless records may leave memory. Returns whether it had any."""
-        absent = [] if self.bounded else [key for key, record in self.shards[partition].items() if not record]
+        absent = [] if self.residency.bounded else [key for key, record in self.shards[partition].items() if not record]
         for key in absent:
             self._remove(partition, key)
         return len(absent) > 0
-
-    def next_filled(self, partition: int) -> int:
-        """Return the next partition with records in memory. Most databases are unused.
-
-        Without another one it returns the same, and has looked at all. Indexes can leave no room for any record.
-        """
-        shards = self.shards
-        for _ in range(len(shards)):
-            partition = (partition + 1) % len(shards)
-            if shards[partition]:
-                break
-        return partition
-
-    def unload_keys(
-        self, partition: int, keys: Iterable[bytes], *, keep: Container[bytes], count_max: int = FREED_PER_TURN
-    ) -> int:
-        """Remove some of these records, as far as the tables have them.
-
-        The first ones have to be removed through `unload`.
-        """
-        if self.layout.is_hidden(partition) or partition == self.counting:
-            return 0
-        unloaded: list[bytes] = []
-        for key in keys:  # Compiled, a generator expression would go through all keys.
-            if len(unloaded) >= count_max:
-                break
-            if not (self.is_on_its_way(partition, key) or key in keep or self.elements.must_stay(key)):
-                unloaded.append(key)
-        for key in unloaded:
-            self._remove(partition, key)
-            self.resident = self.has_all_values = False
-        return len(unloaded)
-
-    def drop_absent(self, *, keep: Container[bytes]) -> None:
-        """Forget that some keys do not exist, because clients can delete or ask for any number of them.
-
-        `keep` as for `unload`.
-        """
-        for _ in range(min(len(self._absent) - ABSENT_KEYS_MAX, FREED_PER_TURN)):
-            partition, key = self._absent.popleft()
-            if self.shards[partition].get(key) != ABSENT:
-                continue
-            if self.is_on_its_way(partition, key) or key in keep or partition == self.counting:
-                self._absent.append((partition, key))
-            else:
-                self._remove(partition, key)
 
     def _remove(self, partition: int, key: bytes) -> None:
         self.dirty.list_new(partition, self.shards[partition])
         record = self.shards[partition].pop(key)
         if record:
-            assert not self.is_on_its_way(partition, key), "rule 2: the tables have a record that leaves memory"
+            assert not self.residency.is_on_its_way(partition, key), "rule 2: the tables have what leaves memory"
             assert not self.elements.must_stay(key), "rule 2 of `open_collections`: a large collection stays"
         if self.elements.is_open(key) and record >= self.flush_stamps[partition]:
             self.key_counts.resize(partition, record, len(self.elements.whole(key, record)) - len(record))
@@ -669,9 +592,7 @@ class Store:
         self.removals[partition] += 1
         self.key_counts.unload(partition, key, record)
 
-    def begin_count(self, partition: int) -> None:
-        """Keep the records of a partition in memory until `sweep` is given the keys that only the tables have."""
-        self.counting = partition
+    # --- writing to the tables, expiry and flushes
 
     def freeze(self, extra: Iterable[Row]) -> Freeze:
         """Freeze what the tables lack. The last freeze must have been flushed."""
@@ -680,24 +601,22 @@ class Store:
             extra = chain(extra, [(REAPED_PARTITION, b"below", self.reaped_below)])
         self.dirty.freeze(self.newest)
         keys = map(self._frozen_keys, range(len(self.shards)))
-        self.frozen = Freeze(self.get_whole, self._section_rows, keys=keys, extra=extra, lists_deleted=self.bounded)
+        self.frozen = Freeze(
+            self.get_whole, self._section_rows, keys=keys, extra=extra, lists_deleted=self.residency.bounded
+        )
         return self.frozen
 
     def _frozen_keys(self, partition: int) -> list[bytes]:
         return self.dirty.frozen_keys(partition, self.shards[partition])
 
     def _section_rows(self, partition: int, key: bytes) -> Iterator[Row] | None:
-        record = self.held(partition, key) if self.resident or key in self.shards[partition] else None
+        record = self.held(partition, key) if self.residency.resident or key in self.shards[partition] else None
         return self.elements.section_rows(partition, key, record)
-
-    def is_on_its_way(self, partition: int, key: bytes) -> bool:
-        """Whether the tables may lack what memory holds of a key."""
-        return self.dirty.has(partition, key, self.shards[partition])
 
     def written_out(self) -> None:
         """Note that the tables have all rows of the last freeze."""
         assert self.frozen is not None
-        self._absent += self.frozen.deleted
+        self.residency.note_deleted(self.frozen.deleted)
         self.garbage.add_dictionaries(self.dirty.end_freeze())
         self.frozen = None
 
@@ -745,8 +664,7 @@ class Store:
         if self.feed.is_on:
             self.feed.note_flush(risen)
         flushed = {partition for partitions in risen for partition in partitions}
-        if self.counting in flushed:
-            self.counting = None
+        self.residency.end_count(flushed)
         for key in self.elements.rows:
             # The next freeze deletes the rows of large collections that are gone.
             self.dirty.add(self.partition(key), key)
@@ -757,16 +675,15 @@ class Store:
             self.key_counts.forget_values(flushed)
             self.trees.spoil(flushed)
             return Flushed(risen, is_empty=False)
-        self.counting = None
         self.key_counts.clear()
         self.garbage.add_dictionaries(self.shards)
-        self.shards = [{} for _ in self.flush_stamps]
+        self.shards[:] = [{} for _ in self.flush_stamps]
         self._record_bytes = 0
         self.dirty.forget_new()
         self.tree_changes.clear()
         self.trees.clear()
         self.elements.clear()
-        self.note_resident()
+        self.residency.note_emptied()
         return Flushed(risen, is_empty=True)
 
     def is_unused(self, partition: int) -> bool:
@@ -796,6 +713,5 @@ class Store:
         self.garbage.add_dictionaries([shard])
         self.shards[partition] = kept
         self.trees.spoil((partition,))
-        self.key_counts.recount(partition, kept, elsewhere or {}, is_whole=self.resident)
-        if self.counting == partition:
-            self.counting = None
+        self.key_counts.recount(partition, kept, elsewhere or {}, is_whole=self.residency.resident)
+        self.residency.end_count((partition,))

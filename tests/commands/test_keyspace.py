@@ -131,7 +131,7 @@ def test_keys_on_disk_are_returned_too() -> None:
     names = fill(world, 300)
     for process in world.processes:
         process.flush_to_tables()
-        assert not process.node.store.resident
+        assert not process.node.store.residency.resident
     client = world.connect(1)
     fresh = {b"fresh:%d" % number for number in range(100)}
     for name in fresh:

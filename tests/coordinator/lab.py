@@ -518,8 +518,8 @@ class Lab(Bench):
 def cold_lab(letters: str = "abcde", **options: str) -> Lab:
     """A lab whose memory lacks what the tables have."""
     lab = Lab(letters, **options)
-    lab.store.resident = False
-    lab.store.bound(1)
+    lab.store.residency.bound(1)
+    lab.store.residency.note_unloaded()
     return lab
 
 

@@ -25,7 +25,7 @@ def load(lab: Lab, text: str, line: str) -> list[str]:
 
 def drop_from_memory(lab: Lab, key: str) -> None:
     """Freeze a key to the tables, and unload it."""
-    lab.store.bound(1)
+    lab.store.residency.bound(1)
     list(lab.store.freeze([]).batches())
     lab.store.written_out()
     lab.store.unload(0, keep=lab.load_queue.keys, partitions_max=16)

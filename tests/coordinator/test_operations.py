@@ -284,8 +284,8 @@ def test_a_malformed_rpc_breaks_the_protocol(body: bytes) -> None:
 def test_cold_keys_are_loaded_before_they_are_read_or_written() -> None:
     bench = Bench(r="1", w="1")
     store = bench.lab.store
-    store.resident = False
-    store.bound(1)
+    store.residency.bound(1)
+    store.residency.note_unloaded()
 
     def append() -> Steps:
         (record,) = yield Read([K])

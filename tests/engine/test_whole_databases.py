@@ -49,7 +49,7 @@ def on_disk():
         fill(connect(world, database))
     for process in world.processes:
         process.flush_to_tables()
-    assert not any(node.store.resident for node in world.nodes)
+    assert not any(node.store.residency.resident for node in world.nodes)
     return world
 
 

@@ -12,7 +12,7 @@ from respkv.indexing import indexes
 from respkv.indexing.building import Build
 from respkv.node.upkeep.unloading import Unloading
 from respkv.simulation.clients import Reader
-from respkv.storage.store import Store
+from respkv.storage.residency import Residency
 from respkv.transport.steps import Pause
 from tests.simulation.scene import Scene
 
@@ -188,11 +188,11 @@ def test_a_node_whose_indexes_leave_no_room_for_records_does_not_search_for_them
     assert store.elements.is_full
     assert sum(map(bool, store.shards)) <= 1
 
-    def counted(store, partition, next_filled=Store.next_filled):
+    def counted(residency, partition, next_filled=Residency.next_filled):
         rounds.append(partition)
-        return next_filled(store, partition)
+        return next_filled(residency, partition)
 
-    monkeypatch.setattr(Store, "next_filled", counted)
+    monkeypatch.setattr(Residency, "next_filled", counted)
     Unloading(node.coordinator, settings=node.context.settings, statistics=node.statistics).unload()
     # Each goes through all partitions: once for tombstones, and once for records.
     assert 2 <= len(rounds) <= 3

@@ -81,7 +81,7 @@ def test_newer_records_that_are_only_in_the_tables_are_counted(*, again: bool) -
     for number in range(20):
         client("SET", f"key:{number}", "newest")
     process.flush_to_tables()
-    assert not node.store.resident
+    assert not node.store.residency.resident
     flush(node, floor)
     if again:
         # A second FLUSHALL arrives while the keys are counted.
@@ -119,7 +119,7 @@ def test_records_stay_in_memory_while_their_partition_is_counted() -> None:
     client("SET", "k", "v")
     process.flush_to_tables()
     client("GET", "k")
-    store.begin_count(store.partition(b"k"))
+    store.residency.begin_count(store.partition(b"k"))
     assert store.unload(0, keep={}, partitions_max=store.layout.count) == 0
-    store.counting = None
+    store.residency.end_count([store.partition(b"k")])
     assert store.unload(0, keep={}, partitions_max=store.layout.count) == 1

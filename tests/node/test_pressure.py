@@ -152,7 +152,7 @@ def test_queue_in_front_of_the_disk_is_limited() -> None:
     world = World(3, maxmemory="4mb")
     process, client = world.processes[0], world.connect()
     node = process.node
-    node.store.resident = False
+    node.store.residency.note_unloaded()
     with hanging_disk(process) as held:
         flood(world, 8000, size=10_000)
         assert load_queue.BYTES_MAX <= node.load_queue.bytes_waiting < load_queue.BYTES_MAX + 20_000

@@ -39,7 +39,7 @@ def play(seed: int, nodes: int, *, cached_ratio: float | None) -> list[tuple[str
         texts = [" ".join(f"{{a}}{rng.randrange(4)}" if word == "K" else word for word in line) for line in lines]
         seen += zip(texts, split_replies(rng.choice(clients).ask(*texts)), strict=True)
         world.run(0.01)
-    assert cached_ratio is None or not any(process.node.store.resident for process in world.processes)
+    assert cached_ratio is None or not any(process.node.store.residency.resident for process in world.processes)
     return seen
 
 

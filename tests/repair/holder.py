@@ -82,7 +82,7 @@ class Holder:
         freeze = self.store.freeze([])
         list(freeze.batches())
         self.store.written_out()
-        self.store.bound(1)
+        self.store.residency.bound(1)
         assert self.store.unload(0, keep=self.load_queue.keys, partitions_max=16)
 
     def load(self, **records: bytes) -> None:

@@ -84,7 +84,7 @@ def test_a_replica_that_missed_writes_without_hints_is_repaired_when_it_returns(
         nodes=3, directives={**NO_HINTS, **directives, "anti-entropy-interval": "600"}, memtable_bytes=1 << 12
     )
     differ(scene, 120 if directives else 40)
-    assert scene.node(0).store.resident == (not directives)
+    assert scene.node(0).store.residency.resident == (not directives)
     mend(scene)
     scene.run(4.0)
     assert scene.differences() == []
@@ -340,7 +340,7 @@ def test_an_exchange_waits_for_a_slow_disk(slowness: float, count: int) -> None:
     )
     differ(scene, count)
     for process, node in scene.world.nodes():
-        assert not node.store.resident
+        assert not node.store.residency.resident
         process.disk.slowness, process.disk.sync_s = slowness, (0.0, 0.0)
     scene.mend(*both_ways(2, 0, 1))
     scene.wait_until(lambda: scene.differences() == [], within_s=500.0, step_s=5.0)

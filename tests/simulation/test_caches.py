@@ -82,7 +82,7 @@ def test_the_next_leader_goes_on_evicting_and_a_restart_counts_the_same_bytes():
     scene.process(third).kill()
     scene.process(third).start()
     scene.wait_for_rest()
-    assert not scene.node(third).store.resident
+    assert not scene.node(third).store.residency.resident
     assert 0 < live_bytes(scene, leader) == live_bytes(scene, second) == live_bytes(scene, third) <= 30_000
     assert scene.ask(second, "SELECT 2", "LLEN jobs")[1] == 20
 

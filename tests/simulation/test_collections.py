@@ -221,7 +221,7 @@ def test_little_memory() -> None:
     freeze(scene)
     play(scene, 1, LATER)
     freeze(scene)
-    assert not any(node.store.resident for _, node in scene.world.nodes())
+    assert not any(node.store.residency.resident for _, node in scene.world.nodes())
     check(scene)
 
 

@@ -250,7 +250,7 @@ def test_dead_keys_move_to_the_disk_in_a_larger_cut(scenario: dict[str, Any], fa
     assert_on_all(scene, {f"MGET kept beyond deleted {key}": [b"v", b"v", None, b"1"], "DBSIZE": 4})
     nodes = [node for _, node in scene.world.nodes()]
     scene.wait_until(
-        lambda: all(not node.store.bounded and node.store.keys_count() <= 4 for node in nodes), within_s=200
+        lambda: all(not node.store.residency.bounded and node.store.keys_count() <= 4 for node in nodes), within_s=200
     )
     scene.wait_until(lambda: max(sum(map(len, node.store.shards)) for node in nodes) <= 4)
     assert scene.differences() + scene.strays() == []
@@ -265,7 +265,7 @@ def test_expired_counters_that_have_to_stay_are_not_counted(maxmemory: str) -> N
     churn(scene, 20)
     scene.node(0).freeze_soon()
     churn(scene, 20)
-    assert not scene.node(0).store.resident
+    assert not scene.node(0).store.residency.resident
     assert scene.node(0).store.keys_count() > 15 * RATE
     size, info = scene.ask(0, "DBSIZE", "INFO keyspace")
     assert size == 3

@@ -47,7 +47,7 @@ def test_young_tombstones_leave_memory_before_values() -> None:
     store, values = scene.node(0).store, [f"k{number}" for number in range(100)]
     for hundred in range(30):
         if hundred == 15:
-            assert not store.resident
+            assert not store.residency.resident
             scene.ask(0, *(f"SET {key} v" for key in values))
         scene.ask(0, *(f"SET t{hundred}.{number} v PX 1" for number in range(100)))
         scene.run(0.5)

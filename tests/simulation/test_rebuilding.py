@@ -101,7 +101,7 @@ def test_nodes_that_are_rebuilt_at_the_same_time_read_large_collections_from_eac
 def test_copying_waits_for_a_slow_disk() -> None:
     # Everything that could be copied waited in front of the disk. Once that queue is full, clients are refused.
     scene, process = emptied(read_s=(0.4, 0.4))
-    scene.node(1).store.resident = False
+    scene.node(1).store.residency.note_unloaded()
     # Each of the two sources sends less than two pieces at once.
     assert 0 < run_until_complete(scene, process, step_s=0.01) < 4 * PIECE_ROWS
     process.kill()
@@ -134,7 +134,7 @@ def test_sources_with_very_slow_disks_are_waited_for() -> None:
     for index in (0, 2):
         store = scene.node(index).store
         store.unload(0, keep={}, partitions_max=16)
-        assert not store.resident
+        assert not store.residency.resident
         scene.process(index).disk.slowness = 1000.0
     scene.wait_until(lambda: COMPLETE_NAME in process.disk.files, within_s=200.0, step_s=1.0)
 

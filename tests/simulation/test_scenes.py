@@ -104,7 +104,7 @@ def test_mget_finds_a_key_that_leaves_memory_meanwhile() -> None:
     assert scene.ask(0, *(f"SET {key} {'x' * 100}" for key in keys)) == [b"OK"] * 40
     scene.node(0).freeze_soon()
     scene.run(1.0)
-    assert not scene.node(0).store.resident
+    assert not scene.node(0).store.residency.resident
     for number in range(20):
         warm, cold = keys[number], keys[number + 20]
         assert scene.ask(0, f"GET {warm}") == [b"x" * 100]
@@ -158,7 +158,7 @@ def test_a_node_that_missed_flushall_counts_its_new_keys() -> None:
     scene.node(2).freeze_soon()
     scene.run(1.0)
     store = scene.node(2).store
-    assert not store.resident
+    assert not store.residency.resident
     assert sum(len(shard) for shard in store.shards) < 50
     scene.mend(*both_ways(0, 2), *both_ways(1, 2))
     scene.wait_for_rest()
@@ -174,7 +174,7 @@ def test_the_copy_of_a_fallback_survives_a_freeze_before_it_was_merged() -> None
     )
     owners = [process.index for process in scene.world.primaries(key.encode())]
     cuts = [pair for owner in owners[1:] for pair in both_ways(0, owner)]
-    scene.node(0).store.resident = False
+    scene.node(0).store.residency.note_unloaded()
     scene.cut(*cuts)
     writer = scene.send(0, f"SET {key} acknowledged")
     while not scene.node(0).hints.rows:

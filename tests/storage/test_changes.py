@@ -72,6 +72,7 @@ def test_a_write_that_is_undone_is_not_told(fields_count: int) -> None:
 
 def test_rows_are_told_at_the_start_even_if_they_do_not_stay_in_memory() -> None:
     store = Store(ring_size=16)
+    store.residency.bound(1)
     heard = Heard(store)
     rows = [(key, records.string(b"value", stamp=1, actor=ACTOR)) for key in (b"kept", b"cold")]
     for key, record in rows:

@@ -193,8 +193,8 @@ def test_trees_are_right_whatever_happens_during_an_update(
                 for key, _ in pairs[:2]:
                     store.forget(store.partition(key), key)
             case "bound":
-                store.bound(1)
-            case "unload" if store.bounded:
+                store.residency.bound(1)
+            case "unload" if store.residency.bounded:
                 tables |= {key: record for shard in store.shards for key, record in shard.items()}
                 store.freeze([])
                 store.written_out()
@@ -211,12 +211,13 @@ def test_a_key_that_was_unloaded_and_loaded_is_updated_like_others() -> None:
     write(store, b"k", stamp=3)
     updated(store)
     write(store, b"k", stamp=5)
-    store.bound(1)
+    store.residency.bound(1)
     store.freeze([])
     store.written_out()
     assert store.unload(1, keep={}, partitions_max=RING_SIZE) == 1
     store.loaded(store.partition(b"k"), b"k", records.string(b"v", stamp=5, actor=bytes(8)))
-    store.resident, store.bounded = True, False
+    store.residency.note_resident()
+    store.residency.bound(0)
     write(store, b"k", stamp=6)
     assert_right(store)
 
@@ -239,6 +240,7 @@ def test_a_start_builds_the_same_trees_again() -> None:
     newer = [(key, records.tombstone(stamp=99, actor=bytes(8))) for key, _ in rows[:10]]
     fill(before, newer, at_once=True)
     # The log has the newer records. The tables have the others, and older versions of the newer ones.
+    after.residency.bound(1500)
     fill(after, newer, at_once=True)
     for key, record in rows:
         after.warm(after.partition(key), key, record, memory_bytes_max=1500)

@@ -16,8 +16,8 @@ KEYS = [b"a", b"b", b"c", b"d"]
 
 def cold_store() -> Store:
     store = Store(ring_size=16)
-    store.bound(1)
-    store.resident = False
+    store.residency.bound(1)
+    store.residency.note_unloaded()
     return store
 
 

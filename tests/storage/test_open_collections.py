@@ -31,7 +31,7 @@ def flush(store: Store) -> None:
 
 def test_open_collections_are_packed_once_they_are_idle() -> None:
     store = Store(ring_size=16)
-    store.bound(1)
+    store.residency.bound(1)
     names = [b"%d" % number for number in range(100)]
     for number, key in enumerate(names):
         store.merge_pairs([key, collection(STAMP + number, *names)])
@@ -54,7 +54,7 @@ def test_open_collections_are_packed_once_they_are_idle() -> None:
 
 def test_large_collections_stay_in_memory_packed_by_section() -> None:
     store = Store(ring_size=16)
-    store.bound(1)
+    store.residency.bound(1)
     names = [b"%d" % number for number in range(10_000)]
     store.merge_pairs([b"k", collection(STAMP, *names)])
     flush(store)

@@ -179,5 +179,5 @@ def test_a_collection_that_has_lost_a_row_does_not_exist() -> None:
     }
     del table[max(table)]
     found = restored([], table, memory_bytes_max=1)
-    assert not found.resident
+    assert not found.residency.resident
     assert not found.cold([b"a"]), "what is left of it would be loaded"

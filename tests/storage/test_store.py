@@ -10,6 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from respkv.storage import residency
 from respkv.storage import store as storage
 from respkv.storage.freeze import BATCH_ROWS, Row
 from respkv.storage.garbage import FREED_PER_TURN
@@ -131,9 +132,9 @@ class StoreAgainstModel(RuleBasedStateMachine):
 
     @rule(limit=st.sampled_from([0, 500, 1500]))
     def bound(self, limit: int) -> None:
-        self.store.bound(limit)
+        self.store.residency.bound(limit)
 
-    @precondition(lambda self: self.store.bounded)
+    @precondition(lambda self: self.store.residency.bounded)
     @rule(limit=st.integers(0, 1500), keep=st.sets(NAMES, max_size=2), partitions=st.integers(1, 16))
     def unload(self, limit: int, keep: set[bytes], partitions: int) -> None:
         there = {key for key in keep if key in self.store.shards[self.store.partition(key)]}
@@ -143,7 +144,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
     @rule(keep=st.sets(NAMES, max_size=2))
     def drop_absent(self, keep: set[bytes]) -> None:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(storage, "ABSENT_KEYS_MAX", 2)
+            patch.setattr(residency, "ABSENT_KEYS_MAX", 2)
             self.store.drop_absent(keep=keep)
 
     @rule(milliseconds=st.integers(0, 8), keys_max=st.integers(1, 20))
@@ -176,7 +177,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
             if record >= self.store.flush_stamps[0] and records.holds_value(record)
         ]
         there = {key: entry_bytes(key, self.tables[key]) for key in in_tables if self.store.partition(key) == partition}
-        self.store.sweep(partition, None if self.store.resident else there)
+        self.store.sweep(partition, None if self.store.residency.resident else there)
         self.unswept.discard(partition)
         self.uncounted[partition] = 0
 
@@ -188,7 +189,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
 
     def stored(self, key: bytes) -> bytes:
         """The record of a key in memory or in the tables."""
-        in_tables = ABSENT if self.store.resident else self.tables.get(key, ABSENT)
+        in_tables = ABSENT if self.store.residency.resident else self.tables.get(key, ABSENT)
         record = self.store.shards[self.store.partition(key)].get(key, in_tables)
         return record if record >= self.store.flush_stamps[0] else ABSENT
 
@@ -207,12 +208,12 @@ class StoreAgainstModel(RuleBasedStateMachine):
                 if in_memory != in_tables:
                     is_below = in_memory < store.flush_stamps[0] and in_tables < store.flush_stamps[0]
                     assert (
-                        store.is_on_its_way(store.partition(key), key)
+                        store.residency.is_on_its_way(store.partition(key), key)
                         or (not in_memory and in_tables < store.flush_stamps[0])
                         or is_below
                     )
-            elif in_tables >= store.flush_stamps[0] and store.resident and in_tables:
-                assert store.is_on_its_way(store.partition(key), key)
+            elif in_tables >= store.flush_stamps[0] and store.residency.resident and in_tables:
+                assert store.residency.is_on_its_way(store.partition(key), key)
             assert self.alive(self.stored(key)) == self.alive(self.model.get(key, ABSENT)), key
         assert store.used_bytes == held_bytes
         for partition in range(RING_SIZE):
@@ -235,25 +236,25 @@ TestStore.settings = settings(max_examples=80, stateful_step_count=40)
 
 def test_only_some_absent_keys_are_remembered() -> None:
     store = Store(ring_size=RING_SIZE)
-    store.bound(1)
+    store.residency.bound(1)
     store.merge_pairs([b"k", records.string(b"v", stamp=5, actor=ACTOR)])
     list(store.freeze([]).batches())
     store.written_out()
     assert store.unload(0, keep={}, partitions_max=RING_SIZE) == 1
-    store.bound(0)
-    asked = [b"missing:%d" % number for number in range(storage.ABSENT_KEYS_MAX + 1000)]
+    store.residency.bound(0)
+    asked = [b"missing:%d" % number for number in range(residency.ABSENT_KEYS_MAX + 1000)]
     for key in asked:
         store.loaded(store.partition(key), key, None)
         store.drop_absent(keep=asked[:10])
-    assert sum(map(len, store.shards)) <= storage.ABSENT_KEYS_MAX
+    assert sum(map(len, store.shards)) <= residency.ABSENT_KEYS_MAX
     assert not store.cold(asked[:10])
     assert len(store.cold(asked)) == 1000
 
 
 def test_keys_that_were_deleted_leave_memory_once_the_tables_lack_them() -> None:
     store = Store(ring_size=RING_SIZE)
-    store.bound(1 << 30)
-    deleted = [b"deleted:%d" % number for number in range(storage.ABSENT_KEYS_MAX + 1000)]
+    store.residency.bound(1 << 30)
+    deleted = [b"deleted:%d" % number for number in range(residency.ABSENT_KEYS_MAX + 1000)]
     for key in deleted:
         store.merge_pairs([key, records.string(b"v", stamp=5, actor=ACTOR)])
         store.forget(store.partition(key), key, by_all=True)
@@ -262,7 +263,7 @@ def test_keys_that_were_deleted_leave_memory_once_the_tables_lack_them() -> None
         assert sum(map(len, store.shards)) == len(deleted), "the tables may still have them"
     store.written_out()
     store.drop_absent(keep=())
-    assert sum(map(len, store.shards)) == storage.ABSENT_KEYS_MAX
+    assert sum(map(len, store.shards)) == residency.ABSENT_KEYS_MAX
 
 
 def test_a_freeze_writes_each_key_once_as_it_is_when_its_batch_is_made() -> None:
@@ -323,7 +324,7 @@ def test_deleted_copies_leave_nothing_in_memory() -> None:
 
 def test_a_start_counts_all_records_and_keeps_those_that_fit() -> None:
     store = Store(ring_size=RING_SIZE, flush_stamps={0: pack_stamp(3)})
-    store.bound(3000)
+    store.residency.bound(3000)
     newer = records.string(b"log", stamp=9, actor=ACTOR)
     store.merge_pairs([b"key:1", newer, b"key:2", records.string(b"log", stamp=4, actor=ACTOR)])
     for number in range(40):
@@ -334,7 +335,7 @@ def test_a_start_counts_all_records_and_keeps_those_that_fit() -> None:
             records.string(b"table", stamp=5 if number else 2, actor=ACTOR),
             memory_bytes_max=3000,
         )
-    assert not store.resident
+    assert not store.residency.resident
     assert store.used_bytes < 3000 + 300
     assert store.used_bytes == sum(
         len(key) + len(record) + ENTRY_OVERHEAD_BYTES for shard in store.shards for key, record in shard.items()
@@ -384,7 +385,7 @@ def test_a_late_write_from_before_flushall_is_refused() -> None:
 
 def test_the_memory_of_flushed_siblings_is_free() -> None:
     store = Store(ring_size=RING_SIZE)
-    store.bound(1 << 30)
+    store.residency.bound(1 << 30)
     for stamp, actor in ((5, b"actor-aa"), (7, b"actor-bb")):
         store.merge_pairs([b"k", successor(ABSENT, ABSENT, records.string(b"v" * 100, stamp=stamp, actor=actor))])
     assert records.siblings_count(store.get(b"k")) == 2
@@ -403,15 +404,15 @@ def test_a_limit_that_is_set_later_unloads_only_some_records_at_once(monkeypatch
     list(store.freeze([]).batches())
     store.written_out()
     store.forget(store.partition(keys[0]), keys[0], by_all=True)
-    store.bound(1)
+    store.residency.bound(1)
     assert [store.unload(0, keep={}, partitions_max=RING_SIZE // 2) for _ in range(3)] == [100, 100, 100]
     assert store.cold(keys[:1]) == [], "the tables still have it"
 
 
 def test_records_that_are_used_stay_in_memory_while_others_come_and_go() -> None:
     store, limit = Store(ring_size=RING_SIZE), 200_000
-    store.bound(limit)
-    store.resident = False
+    store.residency.bound(limit)
+    store.residency.note_unloaded()
     read: list[bytes] = []
 
     def row(_: int, key: bytes) -> bytes:

@@ -143,8 +143,8 @@ class Process:
                 if record is not None:
                     self.tables[partition][key] = record
         store.written_out()
-        if not store.bounded:
-            store.bound(1)
+        if not store.residency.bounded:
+            store.residency.bound(1)
         while store.unload(0, keep=self.node.load_queue.keys, partitions_max=len(store.shards)):
             pass
 

@@ -41,7 +41,7 @@ def _respkv(context: Context) -> Fields:
         "clock_skew_ms": "" if clock_skew_ms is None else clock_skew_ms,
         "turns": context.turn.number,
         "loop_lag_ms": facts.get("loop_lag_ms", 0),
-        "memory_complete": int(store.resident),
+        "memory_complete": int(store.residency.resident),
         "records_dropped_from_memory": statistics.unloaded_records_total,
         "keys_with_siblings": sum(store.key_counts.conflicted),
         "siblings_refused": coordinator.local_actor.refused_total,

@@ -118,14 +118,14 @@ class DeadKeys:
             self._hints.give_up_some(dead_count=self._count())
         memory_bytes = self._memory_bytes()
         is_crowded = memory_bytes > limit and not self._local.live.usable() >= self._local.cluster.members
-        if (is_crowded or store.unloads_dead) and store.dirty.count() * ENTRY_OVERHEAD_BYTES > limit:
+        if (is_crowded or store.residency.unloads_dead) and store.dirty.count() * ENTRY_OVERHEAD_BYTES > limit:
             # Until a freeze, memory and the log also keep the names of reaped keys and of dropped hints.
             self._freeze()
         if self._is_working:
             return
         if memory_bytes > limit and (is_stuck or self._old_bytes() > limit):
             self._start(self._unload(memory_bytes - limit // 2))
-        elif store.unloads_dead and not self._unrest() and self._dropped_bytes() <= limit // 2:
+        elif store.residency.unloads_dead and not self._unrest() and self._dropped_bytes() <= limit // 2:
             self._start(self._reload())
 
     def _is_stuck(self) -> bool:
@@ -228,10 +228,10 @@ class DeadKeys:
     def _unload(self, excess_bytes: int) -> Steps:
         """Free this many bytes. Dead keys that the tables lack are written to them, for the next time."""
         local, store = self._local, self._store
-        if not store.unloads_dead:
+        if not store.residency.unloads_dead:
             text = "dead keys cannot be reaped and exceed max-dead-keys-size, so they move from memory to the disk"
             local.turn.events.append(("notice", text))
-            store.begin_unloading_dead()
+            store.residency.begin_unloading_dead()
         self._save_file(DEAD_KEYS_FILE, b"%d" % store.key_counts.overdue.before_ms)
         while not store.prepare_unloading():
             yield Pause(local.turn.now + PAUSE_S)
@@ -241,7 +241,7 @@ class DeadKeys:
             for start in range(0, len(keys), KEYS_PER_STEP):
                 before_bytes = store.used_bytes
                 keep = local.load_queue.keys.keys() | local.coordinator.reads.compared_keys()
-                count = store.unload_dead(partition, keys[start : start + KEYS_PER_STEP], keep=keep)
+                count = store.unload_keys(partition, keys[start : start + KEYS_PER_STEP], keep=keep, only_dead=True)
                 self._statistics.unloaded_records_total += count
                 excess_bytes -= before_bytes - store.used_bytes + count * LISTS_BYTES
                 if excess_bytes <= 0:
@@ -259,7 +259,7 @@ class DeadKeys:
         """Go back to having all records in memory, unless `maxmemory` limits them."""
         local, store = self._local, self._store
         if self._settings.maxmemory or (yield from reload(local, self._statistics)) == OK:
-            store.end_unloading_dead(self._settings.maxmemory)
+            store.residency.end_unloading_dead(self._settings.maxmemory)
             self._save_file(DEAD_KEYS_FILE, b"")
             for partition in range(store.layout.count):
                 if store.forget_absent(partition):

@@ -139,7 +139,9 @@ class Eviction:
         """Take candidates from the next partitions. Each is a random share of the keys."""
         store, is_volatile = self._store, quota.wanted_traits != HOLDS_VALUE
         key_counts, cold = store.key_counts, store.key_counts.cold_timetable
-        has_cold = not store.resident and (not is_volatile or min(cold.first_ms(), cold.complete_before_ms) < NEVER_MS)
+        has_cold = not store.residency.resident and (
+            not is_volatile or min(cold.first_ms(), cold.complete_before_ms) < NEVER_MS
+        )
         visited = 0
         for _ in range(len(quota.partitions)):
             if wanted <= 0 or visited >= VISITED_PER_STEP or quota.scans_count >= SCANS_PER_STEP:

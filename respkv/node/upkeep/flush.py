@@ -66,7 +66,7 @@ class Flush:
             partition, _ = self._unswept.popitem()
             left -= len(store.records(partition)) + COST_OF_A_PARTITION
             store.sweep(partition)
-            if not store.resident:
+            if not store.residency.resident:
                 self._uncounted[partition] = None
         if self._uncounted and not self._unswept and not self._is_counting:
             self._is_counting = True
@@ -89,12 +89,12 @@ class Flush:
     def _count_partition(self, partition: int) -> Steps:
         """Count the keys above the flush stamp that are only in the tables, unless there is another flush meanwhile."""
         store, flush_stamp = self._store, self._store.flush_stamps[partition]
-        store.begin_count(partition)
+        store.residency.begin_count(partition)
         found: dict[bytes, int] = {}
         first_hash: int | None = 0
         while first_hash is not None:
             rows, first_hash = yield from self._rows.fetch_tables(partition, first_hash, ROWS_PER_SCAN)
-            if store.counting != partition:
+            if store.residency.counting != partition:
                 return b""
             # Large collections are always in memory.
             found |= {

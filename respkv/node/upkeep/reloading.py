@@ -21,7 +21,7 @@ def reload(local: LocalNode, statistics: NodeStatistics) -> Steps:
     store, unloaded_total = local.store, statistics.unloaded_records_total
     for partition in range(store.layout.count):
         # The trees show that a partition is unused, once they have taken in its records. Unloading sees to that.
-        next_hash = None if store.resident or store.is_unused(partition) else 0
+        next_hash = None if store.residency.resident or store.is_unused(partition) else 0
         while next_hash is not None:
             rows, next_hash = yield from local.rows.fetch_tables(partition, next_hash, ROWS_PER_STEP)
             flush_stamp, records = store.flush_stamps[partition], store.records(partition)
@@ -31,10 +31,10 @@ def reload(local: LocalNode, statistics: NodeStatistics) -> Steps:
             yield from local.background.step()
             if statistics.unloaded_records_total != unloaded_total:
                 return b""
-    store.note_resident()
+    store.residency.note_resident()
     # A scan that is under way still relies on the entries of deleted keys.
     yield from local.rows.await_scans()
-    return OK if store.resident else b""
+    return OK if store.residency.resident else b""
 
 
 def _nothing() -> None:

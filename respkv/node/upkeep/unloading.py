@@ -49,17 +49,17 @@ class Unloading:
     def unload(self) -> None:
         """Unload what is necessary. Call it in each turn while there is a limit."""
         store, now, maxmemory = self._store, self._turn.now, self._settings.maxmemory
-        count, spared_total = 0, store.reference_bits.cleared_total
+        count, spared_total = 0, store.residency.reference_bits.cleared_total
         if (
             now >= self._tombstones_at
-            and not store.resident
+            and not store.residency.resident
             and store.used_bytes > maxmemory - maxmemory // TOMBSTONES_SHARE
         ):
             self._tombstones_at = now + TOMBSTONES_INTERVAL_S
             count += self._unload_tombstones()
         if store.used_bytes > maxmemory:
             count += store.unload(maxmemory - maxmemory // STEP_SHARE, keep=self._needed_keys())
-        if count or spared_total != store.reference_bits.cleared_total:
+        if count or spared_total != store.residency.reference_bits.cleared_total:
             self._statistics.unloaded_records_total += count
             self._unloaded_at = now
 
@@ -70,7 +70,7 @@ class Unloading:
         store, keep, count, has_others = self._store, self._needed_keys(), 0, True
         ripe_ms = self._turn.wall_ms - 1000 * self._settings.tombstone_grace
         for _ in range(PARTITIONS_PER_STEP):
-            partition = store.next_filled(self._partition) if has_others else self._partition
+            partition = store.residency.next_filled(self._partition) if has_others else self._partition
             self._partition, has_others = partition, partition != self._partition
             shard, newest = (
                 store.records(partition),
