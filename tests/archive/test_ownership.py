@@ -55,6 +55,7 @@ def begin_new_chain(disk, at):
     disk.add_base(at)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_earlier_release", [False, True])
 @pytest.mark.parametrize("original", ["goes on", "begins a new chain"])
 def test_a_snapshot_is_a_copy_once_the_original_has_written_more(disk, snapshot_of, original, is_earlier_release):

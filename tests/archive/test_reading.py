@@ -39,6 +39,7 @@ def play(disks, times):
             each.shipper.ship()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrong_ms", [HOUR_MS, -900])
 def test_a_time_is_found_by_the_wall_clocks_of_most_nodes_although_all_hybrid_clocks_are_ahead(
     three, tmp_path, wrong_ms
@@ -50,6 +51,7 @@ def test_a_time_is_found_by_the_wall_clocks_of_most_nodes_although_all_hybrid_cl
     assert keys_at(tmp_path, 1250) == [1000, 1100, 1200]
 
 
+@pytest.mark.slow
 def test_latest_is_the_last_moment_with_all_acknowledged_writes(three, tmp_path):
     play(three, [100, 200])
     play(three[1:], [300])
@@ -93,6 +95,7 @@ HARMS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("harm", HARMS)
 @pytest.mark.parametrize("part", ["index", "log/*", "base/*"])
 def test_a_fault_is_named_and_the_other_nodes_stand_in(three, tmp_path, capsys, part, harm):
@@ -140,6 +143,7 @@ def test_times_are_read_in_the_forms_of_iso_8601_and_as_they_are_shown(text):
     assert parse_time(text) == parse_time(show_time(1772373900250)) == 1772373900250
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("lost", [1, 3])
 def test_latest_names_the_missing_piece_because_of_which_it_is_an_earlier_time(three, tmp_path, capsys, lost):
     play(three, [100, 200, 300, 400])
@@ -159,6 +163,7 @@ def saved_by(capsys, tmp_path, *options):
     return said_by(capsys, tmp_path, "--rdb", tmp_path / "dump.rdb", *options)
 
 
+@pytest.mark.slow
 def test_latest_is_refused_with_both_times_if_too_few_nodes_have_shipped_later_writes(three, tmp_path, capsys):
     play(three, [100, 200])
     play(three[2:], [HOUR_MS, HOUR_MS + 100])
@@ -235,6 +240,7 @@ def copy(disk, tmp_path):
     found.log.close()
 
 
+@pytest.mark.slow
 def test_the_chain_of_a_copy_is_noticed_also_after_the_original_has_ended(disk, copy, tmp_path, capsys):
     play([disk], [200, 300, 400])
     give_up_chain(copy.directory)
@@ -254,6 +260,7 @@ def test_the_chain_of_a_copy_is_noticed_also_after_the_original_has_ended(disk, 
     assert "has to name one of the chains" in saved_by(capsys, tmp_path, "--chains", "none")[1]
 
 
+@pytest.mark.slow
 def test_what_a_node_and_its_copy_have_written_into_one_chain_is_never_restored(disk, copy, tmp_path, capsys):
     copy.connect()
     for at in (200, 300):
@@ -292,6 +299,7 @@ def test_a_listing_holds_little_memory_for_each_piece(disk, tmp_path):
     assert (held // count < 60, peak // count < 200) == (True, True)
 
 
+@pytest.mark.slow
 def test_the_ends_of_a_stretch_can_be_restored_as_they_are_shown(three, tmp_path):
     for each, ahead_ms in zip(three, (-30, -20, 0), strict=True):
         each.wall_ahead_ms = ahead_ms

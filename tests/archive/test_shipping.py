@@ -112,6 +112,7 @@ def test_retention_keeps_the_base_of_its_first_second_and_deletes_chains_that_ha
     assert min(int(path.name.split("-")[1]) for path in own.objects("log/*")) == own.shipper.index.bases[0].position
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("harm", ["missing", "damaged", "later"])
 def test_retention_deletes_a_chain_without_an_index_but_not_that_of_a_later_release(three, monkeypatch, harm):
     own, old, young = three

@@ -71,6 +71,7 @@ def test_the_times_are_the_same_among_thirty_two_nodes() -> None:
     assert {target for _, _, target, _ in world.moves(MemberState.DOWN)} == {0, 1}
 
 
+@pytest.mark.slow_cases
 @PROTOCOLS
 @pytest.mark.parametrize(("count", "loss"), [(2, 0.2), (5, 0.0), (10, 0.2)])
 def test_a_node_that_pauses_for_two_seconds_stays_up(count: int, loss: float, directives: Settings) -> None:
@@ -96,6 +97,7 @@ def test_a_node_that_was_paused_declares_nobody_down_when_it_continues(
     assert world.everybody_up()
 
 
+@pytest.mark.slow
 @PROTOCOLS
 def test_nobody_is_down_in_a_network_that_loses_messages(directives: Settings) -> None:
     world = World(5, seed=7, loss=0.2, settings=directives, delay_s=(0.0002, 0.1))
@@ -153,7 +155,7 @@ def test_a_quick_restart_is_reported_as_a_change() -> None:
     assert reasons.count("restarted") == 2
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("interval_s", [0.05, 0.5, 1.0])
 def test_deadlines_follow_from_the_gossip_interval(interval_s: float) -> None:
     beat_s = max(interval_s, 0.2)

@@ -38,6 +38,7 @@ def test_phi_grows_with_the_silence(left: float, right: float) -> None:
     assert 0.0 <= detector.phi(health, silence_s=shorter) <= detector.phi(health, silence_s=longer) <= 300.0
 
 
+@pytest.mark.slow
 @given(st.lists(st.floats(0.0, 3.0), max_size=64))
 def test_no_rhythm_makes_a_peer_suspect_before_phi_is_computed(intervals_s: list[float]) -> None:
     health = linked(beats=0)

@@ -98,6 +98,7 @@ small_faults = st.tuples(
 )
 
 
+@pytest.mark.slow
 @given(seed=st.integers(0, 2**32), faults=st.lists(small_faults, max_size=8))
 @settings(max_examples=25)
 def test_short_pauses_losses_and_broken_links_take_nobody_down(seed: int, faults: list[tuple[str, int, float]]) -> None:

@@ -10,6 +10,7 @@ that takes a minute.
 from __future__ import annotations
 
 import msgspec
+import pytest
 
 from respkv.cluster.state import ClusterState
 from respkv.config.quorums import Quorums
@@ -112,6 +113,7 @@ def spread(count: int) -> tuple[float, float]:
     return seconds, world.rings_sent / count
 
 
+@pytest.mark.slow
 def test_a_new_ring_reaches_all_nodes_of_a_large_cluster_within_a_few_rounds_of_gossip() -> None:
     small, large = spread(10), spread(100)
     assert large[0] - small[0] <= 2 * GOSSIP.gossip_interval / 1000

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from respkv.config import shared_config
 from tests.support.harness import World
 
 
+@pytest.mark.slow
 def test_the_stricter_quorum_applies_until_all_nodes_know_the_new_one() -> None:
     world = World(3)
     node = world.nodes[1]

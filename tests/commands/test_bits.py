@@ -105,6 +105,7 @@ lcs = forms(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @given(commands=sequences(*lcs), resp=st.sampled_from([2, 3]))
 @settings(max_examples=40)

@@ -121,7 +121,7 @@ def test_a_command_that_multiplies_a_value_is_refused_and_changes_nothing(nodes:
         assert state(client) == before, name
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_repeated_keys_cost_nothing_if_the_result_is_short(nodes: int) -> None:
     client = filled(nodes)
@@ -202,6 +202,7 @@ def test_a_pipeline_of_long_replies_waits_for_its_client() -> None:
     assert decoded(client.replies(15)) == [[VALUE] * 6] * 15
 
 
+@pytest.mark.slow
 def test_joined_calls_keep_no_more_replies_than_a_client_could_get() -> None:
     client = filled(3)
     client.ask(*["PING"] * 500)
@@ -211,6 +212,7 @@ def test_joined_calls_keep_no_more_replies_than_a_client_could_get() -> None:
     assert client.is_closed or count_replies(client.take()) == 60
 
 
+@pytest.mark.slow
 def test_a_pipeline_of_long_writes_takes_several_turns() -> None:
     client = filled(1)
     client.ask(*["PING"] * 500)

@@ -19,6 +19,7 @@ def slots_of(words: list[str]) -> set[int]:
     return {slot for first, _, last in ranges for slot in range(int(first), int(last or first) + 1)}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("count", [1, 3, 5])
 def test_every_slot_has_one_master(count: int) -> None:
     world = World(count, ring_size=256)
@@ -83,6 +84,7 @@ def test_a_node_that_listens_on_all_addresses_names_none() -> None:
     assert lines(client)[0][1] == ":7001@17001"
 
 
+@pytest.mark.slow
 def test_other_replicas_replace_a_dead_master() -> None:
     world = World(5)
     world.crash(4)

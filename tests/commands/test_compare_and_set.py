@@ -70,6 +70,7 @@ def test_replies_are_those_of_valkey_9(stock_valkey_9: Path, commands: list[Comm
     compare(stock_valkey_9, commands, resp=resp)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("database", [0, 1])
 def test_of_several_clients_that_have_read_a_value_one_replaces_it(database: int) -> None:
     world = World(5, delay_s=(0.001, 0.01))
@@ -84,6 +85,7 @@ def test_of_several_clients_that_have_read_a_value_one_replaces_it(database: int
     assert sum(client.receive() for client in clients) == 1
 
 
+@pytest.mark.slow
 def test_both_sides_of_a_cut_succeed_unless_the_database_is_linearizable() -> None:
     scene = Scene(
         nodes=5,
@@ -124,6 +126,7 @@ def test_scripts_transactions_and_rights() -> None:
     )
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("database", [0, 1])
 def test_events(database: int) -> None:
     world = World(3, notify_keyspace_events="EA")
@@ -144,6 +147,7 @@ def test_events(database: int) -> None:
         assert sorted(map(bytes.decode, found)) == expected, line
 
 
+@pytest.mark.slow
 def test_of_two_msetex_nx_with_several_leaders_one_succeeds() -> None:
     world = World(5, delay_s=(0.001, 0.01))
     clients = [world.connect(index) for index in range(5)]

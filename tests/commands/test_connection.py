@@ -38,6 +38,7 @@ SCRIPTS = {
 }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_conversation(name: str, nodes: int) -> None:
@@ -272,6 +273,7 @@ def stale_leader() -> Connection:
     return world.connect(leader)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("lines", "end"),
     [

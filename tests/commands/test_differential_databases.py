@@ -79,6 +79,7 @@ def compare(ours, theirs, *, seed, packets_count, is_spread):
         assert contents(ours, database) == contents(theirs, database)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("nodes", "spread"), [(1, "yes"), (3, "no"), (5, "yes")])
 def test_random_commands_over_several_databases_get_the_replies_of_redis(tmp_path, nodes, spread):
     world = World(nodes, epoch_ms=time.time_ns() // 1_000_000, cluster_enabled=spread)
@@ -86,7 +87,7 @@ def test_random_commands_over_several_databases_get_the_replies_of_redis(tmp_pat
         compare(world.connect(), theirs, seed=nodes, packets_count=500, is_spread=spread == "yes")
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_random_commands_in_a_linearizable_database_get_the_replies_of_redis(tmp_path, nodes):
     world = World(nodes, epoch_ms=time.time_ns() // 1_000_000, db2_consistency="linearizable")

@@ -144,6 +144,7 @@ def test_small_changes_do_not_let_a_document_become_too_deep(line):
     assert not leader(f"JSON.{name}", "k", *words, '{"a":"[["}').startswith(b"-")
 
 
+@pytest.mark.slow
 def test_a_short_command_cannot_take_much_memory():
     leader = Leader()
     leader.db.limits.reply_bytes_max = 0
@@ -233,6 +234,7 @@ def test_a_script_that_meets_a_limit_of_respkv_is_undone():
     )
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("database", [0, 1])
 def test_mget_and_mset_take_keys_of_all_partitions(database):
     world = World(5)
@@ -329,7 +331,7 @@ CONCURRENT = [
 """What one side does, what the other does later, and the members that differ afterwards, as in docs/documents.md."""
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("regions", ["eu us", ""], ids=["regions", "cut"])
 def test_concurrent_changes_are_merged_as_the_manual_says(regions):
     scene = Scene(regions=regions) if regions else Scene(nodes=2, directives={"write-quorum": "1", "read-quorum": "1"})

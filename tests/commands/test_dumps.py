@@ -76,6 +76,7 @@ def test_values_of_all_encodings_come_back_equal(stock: Path, write: tuple[bytes
         check_equal(theirs, decoded(theirs.ask("DUMP k")))
 
 
+@pytest.mark.slow
 @given(entries=st.lists(several, min_size=1, max_size=300), removed=st.lists(st.integers(0, 300), max_size=5))
 @settings(max_examples=60, deadline=None)
 def test_streams_come_back_equal(stock: Path, entries: list[list[bytes]], removed: list[int]) -> None:
@@ -213,6 +214,7 @@ commands = forms(
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @given(commands=sequences(*commands))
 @settings(max_examples=60, deadline=None)
 def test_options_and_errors_are_those_of_redis(stock: Path, commands: list[Command]) -> None:

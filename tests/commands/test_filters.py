@@ -37,6 +37,7 @@ def has_all(leader, key, items):
     return all(decoded(leader("BF.MEXISTS", key, *items)))
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("consistency", ["available", "linearizable"])
 def test_replies_are_those_of_redis(consistency):
     transcript = (Path(__file__).parent / "data" / "filters.txt").read_text()
@@ -71,6 +72,7 @@ def test_each_damaged_dump_is_refused_or_gives_a_filter_that_works():
     assert refused > len(body)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", range(8))
 def test_no_item_is_lost_in_a_merge_or_in_a_copy_of_its_result(seed, monkeypatch):
     """The sides reserve different sizes, or none. Deltas arrive late, twice and in any order."""
@@ -158,6 +160,7 @@ def test_events_transactions_expiry_and_rights():
     assert heard == [b"bloom.reserve", b"bloom.add", b"bloom.add"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("pings", [0, 200], ids=["short", "long"])
 @pytest.mark.parametrize("consistency", ["available", "linearizable"])
 def test_scripts_add_items(consistency, pings):

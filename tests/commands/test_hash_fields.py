@@ -57,6 +57,7 @@ def filled(rng: random.Random, line: str) -> Command:
     return words
 
 
+@pytest.mark.slow
 @REDIS_8
 @pytest.mark.parametrize("resp", [2, 3])
 def test_replies_are_those_of_redis(stock_8: Path, resp: int) -> None:
@@ -65,6 +66,7 @@ def test_replies_are_those_of_redis(stock_8: Path, resp: int) -> None:
     compare(stock_8, commands, resp=resp, unordered=frozenset((b"HGETALL",)))
 
 
+@pytest.mark.slow
 @REDIS_8
 def test_events_are_those_of_redis(tmp_path: Path) -> None:
     rng, world = random.Random(1), World(1, epoch_ms=time.time_ns() // 1_000_000)

@@ -75,6 +75,7 @@ def answer(client: Connection, data: bytes, *, chunk_bytes: int) -> bytes:
     return client.take()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.stock("redis-server")
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("name", INPUTS)

@@ -33,6 +33,7 @@ commands_on_counts = forms(
 OTHERS = [[b"RPUSH", b"list", b"x"], [b"SET", b"text", b"some text of more than 16 bytes"]]
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @given(commands=sequences(*commands_on_counts))
 @settings(max_examples=40)
@@ -55,6 +56,7 @@ def test_damaged_values_are_refused_as_in_redis(stock: Path) -> None:
     compare(stock, commands, resp=2)
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 def test_values_move_between_both_servers(stock: Path) -> None:
     """Equal elements give the same bytes, from the first one up to counts for which the dense form is needed."""

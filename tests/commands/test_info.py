@@ -156,6 +156,7 @@ def test_memory_of_the_process_and_of_the_records(maxmemory: str) -> None:
     assert stats[b"dataset.percentage"] == pytest.approx(100 * used / (60 << 20))
 
 
+@pytest.mark.slow
 @pytest.mark.cluster
 def test_an_empty_process_reports_its_startup_memory(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=1) as cluster:
@@ -222,6 +223,7 @@ def test_commands_errors_hits_and_misses(nodes: int) -> None:
     assert told["db0"] == "keys=2,expires=0,avg_ttl=0,subexpiry=0"
 
 
+@pytest.mark.slow
 def test_quorums_hints_and_ring() -> None:
     world = World(5)
     client = world.connect()

@@ -38,6 +38,7 @@ def test_every_node_returns_all_keys(count: int) -> None:
         assert client("RANDOMKEY") in names
 
 
+@pytest.mark.slow
 def test_with_scope_primary_each_node_returns_its_own_keys() -> None:
     world = World(4, scan_scope="primary")
     names = fill(world, 200)
@@ -49,6 +50,7 @@ def test_with_scope_primary_each_node_returns_its_own_keys() -> None:
     assert clients[0]("RANDOMKEY") in told[0]
 
 
+@pytest.mark.slow
 def test_a_scan_may_continue_on_other_nodes_while_keys_are_written() -> None:
     world = World(3)
     names = fill(world, 500)
@@ -107,6 +109,7 @@ def test_with_scope_primary_flushall_removes_only_own_keys() -> None:
     assert [client("DBSIZE") for client in clients] == [0, 0, 0]
 
 
+@pytest.mark.slow
 def test_other_replicas_answer_for_a_dead_node() -> None:
     world = World(5)
     names = fill(world, 200)
@@ -126,6 +129,7 @@ def test_without_a_live_replica_of_some_partitions_there_is_no_quorum() -> None:
     assert str(reply).startswith("NOQUORUM no replica of ")
 
 
+@pytest.mark.slow
 def test_keys_on_disk_are_returned_too() -> None:
     world = World(3)
     names = fill(world, 300)
@@ -145,6 +149,7 @@ def test_keys_on_disk_are_returned_too() -> None:
     assert client("RANDOMKEY") in names | fresh
 
 
+@pytest.mark.slow
 def test_a_large_partition_is_read_in_several_rounds() -> None:
     world = World(1)
     client = world.connect()
@@ -162,6 +167,7 @@ def test_keys_fails_if_the_reply_is_too_long() -> None:
     assert str(world.connect()("KEYS", "*")).startswith("BUSY the reply would be longer")
 
 
+@pytest.mark.slow
 def test_after_a_timeout_other_replicas_are_asked() -> None:
     world = World(5, request_timeout="300")
     names = fill(world, 100)

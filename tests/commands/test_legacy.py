@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import msgspec
+import pytest
 
 from respkv.commands.legacy import fields
 from tests.support.harness import World
@@ -24,6 +25,7 @@ def with_first_replica_down(key, **directives):
     return world, world.connect((victim + 1) % 5), world.addresses[victim].node
 
 
+@pytest.mark.slow
 def test_preference_list_ring_and_hints_while_a_node_is_down():
     world, client, down = with_first_replica_down(b"a")
     assert client("RESPKV", "HINTS") == []
@@ -118,6 +120,7 @@ def test_without_hinted_handoff_replicas_are_marked_for_repair():
     assert json.loads(client("RESPKV", "STATUS"))["cluster"]["handoff"] == "no"
 
 
+@pytest.mark.slow
 def test_a_change_of_n_shows_from_config_set_to_its_end():
     world = World(4, replication_factor="2")
     client = world.connect()

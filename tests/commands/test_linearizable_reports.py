@@ -1,6 +1,7 @@
 """What `respkv status`, the metrics, INFO and SENTINEL say about a linearizable database."""
 
 import msgspec
+import pytest
 
 from respkv.cli.console.exposition import exposition
 from respkv.cli.output import print_parts
@@ -65,6 +66,7 @@ def test_status_warns_of_a_single_copy():
     assert line.plain.startswith("[WARN] the linearizable database 2 has a single copy")
 
 
+@pytest.mark.slow
 def test_a_leader_that_is_cut_off_from_the_other_replicas_is_not_named():
     scene, (leader, second, third) = scene_of(5)
     other = next(index for index in range(5) if index not in {leader, second, third})
@@ -76,6 +78,7 @@ def test_a_leader_that_is_cut_off_from_the_other_replicas_is_not_named():
     assert [each.leader for each in status_of(scene, other).databases] == [scene.node(second).me]
 
 
+@pytest.mark.slow
 def test_info_counts_what_a_leader_does():
     scene, (leader, second, third) = scene_of(3)
     assert counters_of(scene, second) == {"led": "", "takeovers": "0", "proposals": "0", "failed_rounds": "0"}

@@ -64,6 +64,7 @@ def test_lpos_refuses_a_rank_without_an_opposite() -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["BEFORE", "AFTER"])
 def test_many_insertions_at_one_element_need_little_room(side: str) -> None:
     """Each halved the room that was left, so places grew by a byte with every eighth insertion."""
@@ -79,6 +80,7 @@ def test_many_insertions_at_one_element_need_little_room(side: str) -> None:
     assert max(map(len, elements.cells)) < 64
 
 
+@pytest.mark.slow
 def test_many_elements_are_removed_in_one_pass() -> None:
     """To remove one from the middle of the list takes time in proportion to its length.
 

@@ -64,6 +64,7 @@ OWN_MESSAGES: list[list[str | Command]] = [
 ]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_subscriber_gets_its_own_message_after_the_reply(stock_newer: Path, nodes: int) -> None:
     world = World(nodes)
@@ -141,6 +142,7 @@ def test_msetex_with_a_time_that_has_passed_has_the_events_of_set() -> None:
         assert events_in(listener.take()) == [(b"del", key)]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("command", ["SET k 2", "RPUSH k 1", "INCR k", "PEXPIRE k 1"])
 @pytest.mark.parametrize("value", ["SET k 1", "SADD k 1"])
 def test_a_value_that_has_expired_has_one_event_even_if_it_is_replaced_first(command: str, value: str) -> None:

@@ -53,6 +53,7 @@ def test_each_region_has_its_own_shares_copies_leaders_and_keys():
             assert database or region_of[found.preference_list[0]] == region
 
 
+@pytest.mark.slow
 def test_a_region_that_is_away_is_named_with_its_lag_and_the_remedy(capsys):
     scene = Scene(regions="eu eu us us")
     scene.cut(*scene.around("us"))
@@ -78,6 +79,7 @@ def test_a_region_that_is_away_is_named_with_its_lag_and_the_remedy(capsys):
     scene.wait_until(lambda: [each.lags_ms for each in status_of(scene, 0).regions] == [{"us": 0}, {"eu": 0}])
 
 
+@pytest.mark.slow
 def test_a_node_that_is_down_is_explained_within_its_region():
     scene = Scene(regions="eu us us us us")
     scene.process(4).kill(power_lost=False)
@@ -97,6 +99,7 @@ def test_one_region_is_not_mentioned(capsys):
     assert titles == "State Node Address Owns Load Keys Hints phi Uptime Release"
 
 
+@pytest.mark.slow
 def test_a_new_region_is_shown_as_changing_until_it_has_all_its_copies():
     """Between its two changes, the status showed a cluster at rest."""
     scene = Scene(regions="eu eu us us", newcomers=2)
@@ -112,6 +115,7 @@ def test_a_new_region_is_shown_as_changing_until_it_has_all_its_copies():
     assert (seen, status.regions[1].copies) == ({0, 1}, 2)
 
 
+@pytest.mark.slow
 def test_a_region_whose_loss_leaves_a_majority_is_told_to_leave():
     scene = Scene(regions="ap eu us")
     scene.kill_region("us")
@@ -133,6 +137,7 @@ def test_the_suggested_recovery_names_all_regions_that_are_away():
     assert scene.ask(0, f"RESPKV RECOVER WITHOUT {names}") == [b"OK"]
 
 
+@pytest.mark.slow
 def test_the_keys_of_a_region_are_not_overestimated_while_it_gets_its_copies():
     scene = Scene(regions="eu eu eu us us us", newcomers=3)
     scene.ask(0, *(f"SET k{number} v" for number in range(KEYS)))

@@ -8,6 +8,7 @@ from tests.support.harness import World
 from tests.support.replies import pairs, whereabouts
 
 
+@pytest.mark.slow
 def test_status() -> None:
     world = World(5)
     client = world.connect(2)
@@ -23,6 +24,7 @@ def test_status() -> None:
     assert all(10 * (node.keys or 0) < (node.bytes or 0) < 20 * (node.keys or 0) for node in status.nodes)
 
 
+@pytest.mark.slow
 def test_status_and_hints_while_a_node_is_down() -> None:
     world = World(5)
     world.crash(1)
@@ -70,6 +72,7 @@ def test_key_shows_stale_and_missing_replicas() -> None:
     assert [(replica.state, replica.version) for replica in nowhere.replicas] == [("in step", None)] * 3
 
 
+@pytest.mark.slow
 def test_key_shows_what_a_copy_of_a_collection_lacks() -> None:
     world = World(5)
     client = world.connect()
@@ -106,6 +109,7 @@ def test_key_shows_what_a_copy_of_a_collection_lacks() -> None:
     assert int(counted["respkv_collection_merges"]) > 0
 
 
+@pytest.mark.slow
 def test_key_shows_fallbacks_with_a_copy() -> None:
     world = World(5)
     client = world.connect()

@@ -43,6 +43,7 @@ def switches(listener):
     return [line.decode() for line in listener.take().split(b"\r\n") if line.count(b" ") == 4]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("spread", ["yes", "no"])
 def test_all_nodes_name_the_leader_of_each_database(spread):
     world = World(5, cluster_enabled=spread)
@@ -66,6 +67,7 @@ def test_names_are_configured():
     assert (named(client, "cache"), named(client, "main")) == (None, [LOOPBACK, b"7001"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spread", ["yes", "no"])
 def test_each_subscriber_hears_once_of_each_new_leader(spread):
     world = World(5, cluster_enabled=spread)
@@ -116,6 +118,7 @@ def test_a_node_without_a_quorum_names_nobody():
     assert len(client("SENTINEL", "SENTINELS", "db1")) == 2
 
 
+@pytest.mark.slow
 def test_fallbacks_are_not_named():
     world = World(5)
     node = world.nodes[0]

@@ -30,6 +30,7 @@ def test_shutdown_stops_the_node_without_a_reply(line: str) -> None:
     assert world.processes[0].stopped == 0
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("words", "reply"), [(("SET", "k", "v"), b"+OK\r\n"), (("INCR", "k"), b":1\r\n"), (("GET", "cold"), b"$1\r\nv\r\n")]
 )
@@ -95,6 +96,7 @@ def test_slowlog_lists_only_some_of_the_commands_that_end_together() -> None:
     assert client("SLOWLOG", "LEN") == 8
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_slowlog_with_a_threshold_of_0_has_the_commands_that_redis_has(stock_newer: Path, nodes: int) -> None:
     lines = [

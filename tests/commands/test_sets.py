@@ -52,6 +52,7 @@ reads = forms(
 UNORDERED = frozenset((b"SMEMBERS", b"SINTER", b"SUNION", b"SDIFF", b"SSCAN", b"HSCAN"))
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @given(commands=st.lists(st.one_of(*writes, *reads, st.just(END_TURN)), max_size=40), resp=st.sampled_from([2, 3]))
 @settings(max_examples=400)
@@ -92,6 +93,7 @@ def test_spop_takes_constant_time() -> None:
     assert leader("SCARD", "s") == b":298999\r\n"
 
 
+@pytest.mark.slow
 def test_all_members_are_equally_likely() -> None:
     leader = filled(12)
     leader("SRANDMEMBER", "s")

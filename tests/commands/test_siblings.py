@@ -169,6 +169,7 @@ def test_conversation(world: World, name: str) -> None:
     play(world, SCRIPTS[name])
 
 
+@pytest.mark.slow_cases
 def test_a_single_writer_never_makes_siblings(world: World) -> None:
     rng = random.Random(1)
     writer = world.connect(1)
@@ -192,6 +193,7 @@ REPLACING = [
 ]
 
 
+@pytest.mark.slow
 def test_only_writes_that_replace_the_value_use_up_what_was_read() -> None:
     world = World(3, conflict_resolution="siblings")
     for line, index in product(NOT_REPLACING + REPLACING, range(3)):
@@ -228,6 +230,7 @@ def test_a_set_that_was_refused_can_be_repeated() -> None:
     assert b"respkv_keys_with_siblings:0\r\n" in clients[0].ask("INFO respkv")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("hops", [0, 1])
 @pytest.mark.parametrize("line", ["SET k retried", "MSET k retried {k}2 v"])
 def test_a_set_without_a_quorum_can_be_repeated(line: str, hops: int) -> None:
@@ -285,6 +288,7 @@ def test_a_set_that_too_few_replicas_have_acknowledged_can_be_repeated(line: str
 # --- how long a connection remembers what it has read
 
 
+@pytest.mark.slow
 def test_contexts_expire_and_are_limited_in_number(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(read_contexts, "KEYS_MAX", 2)
     world = World(3, conflict_resolution="siblings")
@@ -317,6 +321,7 @@ def test_contexts_are_limited_in_bytes() -> None:
 # --- RESPKV RESOLVE
 
 
+@pytest.mark.slow_cases
 def test_resolve_replaces_exactly_what_its_context_has_seen(world: World) -> None:
     first, second, third = world.connect(0), world.connect(1), world.connect(2)
     first.ask("GET k")
@@ -334,6 +339,7 @@ def test_resolve_replaces_exactly_what_its_context_has_seen(world: World) -> Non
     assert siblings(world, "k") == {"last"}
 
 
+@pytest.mark.slow_cases
 def test_contexts_of_other_keys_and_forged_contexts_are_refused(world: World) -> None:
     client = world.connect(0)
     client.ask("SET k v", "SET other v")
@@ -409,7 +415,7 @@ def test_a_replica_that_has_lost_a_copy_writes_as_another_actor() -> None:
     assert len({node.store.get(b"k") for node in world.nodes}) == 1
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 def test_a_vector_does_not_grow_with_what_happens_to_other_keys(world: World) -> None:
     """Only idle vectors are shortened, so that of a key that is written all the time would collect actors."""
     client = world.connect(0)

@@ -50,6 +50,7 @@ def test_a_slow_write_to_all_replicas_does_not_replace_a_later_one() -> None:
     assert [world.connect(index).ask("GET k2") for index in range(3)] == [b"$1\r\n6\r\n"] * 3
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", TRIES)
 def test_a_clock_that_is_ahead_does_not_win_over_a_later_write(seed: int) -> None:
     world = World(3, seed=seed, read_quorum="2", write_quorum="2", sloppy_quorum="no", speculative_retry="0")

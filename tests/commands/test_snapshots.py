@@ -28,6 +28,7 @@ def end_child(world, *, is_saved, text=""):
     world.run(1.1)
 
 
+@pytest.mark.slow
 def test_there_is_one_snapshot_at_a_time_and_each_changes_lastsave(world):
     client, other = world.connect(), world.connect()
     world.run(5)
@@ -46,6 +47,7 @@ def test_there_is_one_snapshot_at_a_time_and_each_changes_lastsave(world):
     assert world.processes[0].snapshot_orders == [BEGIN, BEGIN]
 
 
+@pytest.mark.slow
 def test_save_holds_only_its_client_and_a_failure_shows_until_the_next_success(world):
     client, other = world.connect(), world.connect()
     before = other("LASTSAVE")
@@ -90,6 +92,7 @@ def test_without_a_quorum_nothing_is_saved_and_shutdown_save_still_stops(world):
     assert (client.output, world.processes[0].snapshot_orders) == (b"", [])
 
 
+@pytest.mark.slow
 def test_shutdown_save_replaces_a_running_snapshot_and_waits_for_its_own(world):
     client, process = world.connect(), world.processes[0]
     client("BGSAVE")
@@ -111,6 +114,7 @@ def test_a_transaction_may_hold_bgsave_but_not_save(world):
     assert world.processes[0].snapshot_orders == [BEGIN]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "rules", ["~* +@all -@dangerous +replconf", "~a* +@all", "%W~* +@all", "~* +@all -select +select|0"]
 )
@@ -150,6 +154,7 @@ def test_a_replica_is_refused_once_a_second(world):
     assert 3 <= world.now - began < 4
 
 
+@pytest.mark.slow
 def test_fallbacks_alone_are_no_quorum_for_a_backup():
     """`respkv backup` repeats its request after NOQUORUM. It gave up at once, when it found the shares missing."""
     world = World(5)

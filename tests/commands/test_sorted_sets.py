@@ -116,6 +116,7 @@ RANGES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @pytest.mark.parametrize("resp", [2, 3])
 def test_all_ranges_are_those_of_redis(stock: Path, resp: int) -> None:
@@ -142,6 +143,7 @@ def test_members_with_equal_scores_are_found_by_name(stock: Path, commands: list
     compare(stock, [*START[:2], *commands], resp=resp)
 
 
+@pytest.mark.slow
 def test_members_of_a_small_set_with_unequal_scores_are_found_by_name_as_in_redis(stock_newer: Path) -> None:
     rng = random.Random(0)
     bounds, limits = RANGES[b"ZRANGEBYLEX", b"ZREVRANGEBYLEX"]

@@ -145,6 +145,7 @@ FILLED = [
 """The states of the key. Each other argument of a command is 1."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("filling", FILLED, ids=[words[0] for words in FILLED])
 def test_no_command_shows_the_mark(filling):
     world = World(1, slowlog_log_slower_than="0", slowlog_max_len="10000", notify_keyspace_events="KEAn")

@@ -70,6 +70,7 @@ def test_replies_are_those_of_redis_8(stock_8: Path, commands: list[Command], re
     compare(stock_8, [*beginning, *commands, *end], resp=resp, without_times=without_idle_times)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "removal", ["XTRIM log MAXLEN 0 ACKED", "XDELEX log ACKED IDS 1 1-1", "XADD log ACKED MAXLEN 0 9 f v"]
 )
@@ -97,7 +98,7 @@ def test_an_inexact_trim_heeds_its_mode(mode: str, removed: int) -> None:
     assert decoded(leader("XPENDING", "k", "g"))[0] == (0 if mode == "DELREF" else 5)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("database", [0, 1, 2])
 def test_a_waiting_consumer_claims_an_entry_when_it_has_been_idle_for_long_enough(database: int) -> None:
     world = World(3, db2_consistency="linearizable")

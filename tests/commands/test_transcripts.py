@@ -88,6 +88,7 @@ def test_authentication_errors_are_those_of_redis(stock_with_password: Path, *, 
 NEWER_REPLIES = (DATA / "newer.txt").read_text().split("\n\n")[1:]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("section", NEWER_REPLIES, ids=lambda section: " ".join(section.split()[1:3]))
 def test_replies_that_redis_has_changed(section: str) -> None:
     play(World(3), section)
@@ -105,6 +106,7 @@ def test_transcript_of_newer_replies_is_true(stock_7_2: Path) -> None:
 OWN_REPLIES = (DATA / "respkv.txt").read_text().split("\n\n")[1:]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("section", OWN_REPLIES, ids=lambda section: " ".join(section.split()[1:3]))
 def test_replies_of_respkv_alone(section: str) -> None:
     play(World(3), section)

@@ -60,6 +60,7 @@ def draw(rng: random.Random, lines: list[str]) -> list[bytes]:
     return [words[word]() if word in words else word.encode() for word in rng.choice(lines).split()]
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @pytest.mark.parametrize(
     ("lines", "cells_max"), [(BITS, 256), (BITS, 4), (COUNTS.split(";"), 256)], ids=["bits", "few", "counts"]

@@ -54,6 +54,7 @@ def test_keys_are_copied_and_renamed_as_in_redis(stock: Path, commands: list[Com
     compare(stock, commands, resp=resp, unordered=frozenset((b"SMEMBERS", b"HGETALL")))
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @pytest.mark.parametrize("resp", [2, 3])
 def test_sort_with_all_options_is_that_of_redis(stock: Path, resp: int) -> None:

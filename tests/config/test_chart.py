@@ -60,6 +60,7 @@ def test_names_and_the_fields_that_kubernetes_cannot_change_are_those_of_earlier
     assert spec["volumeClaimTemplates"] == [{"metadata": {"name": "data"}, "spec": claim}]
 
 
+@pytest.mark.slow_cases
 @needs_helm
 @pytest.mark.parametrize("values", [{}, ALL_ON, ALL_OFF, ALTERNATIVES], ids=["defaults", "on", "off", "alternatives"])
 def test_a_node_accepts_the_files_and_listens_on_the_ports_of_its_pod_and_of_the_services(values):
@@ -91,12 +92,14 @@ def test_directives_survive_the_types_of_yaml():
     assert [settings.show(name) for name in config] == ["2000000000", "no", "off", "", "0"]
 
 
+@pytest.mark.slow_cases
 @needs_helm
 @pytest.mark.parametrize(("memory", "megabytes"), [("1.5Gi", 768), ("512Mi", 256), ("1G", 476), (1 << 32, 2048)])
 def test_maxmemory_is_half_of_the_limit(memory, megabytes):
     assert f" maxmemory {megabytes}mb\n" in render({"resources": {"limits": {"memory": memory}}})
 
 
+@pytest.mark.slow
 @needs_helm
 @pytest.mark.parametrize(
     ("change", "replaced"),

@@ -163,6 +163,7 @@ def test_documentation_names_only_directives_that_exist(directive: AnyDirective)
     assert suspects <= set(BY_NAME) | {"anti-entropy", "set-timeout"}
 
 
+@pytest.mark.slow
 def test_reference_file_is_up_to_date_and_sets_every_directive_to_its_default() -> None:
     text = CONF.read_text()
     assert text == reference_conf(), "run tools/generate_conf.py"

@@ -83,6 +83,7 @@ def changed(config: SharedConfig, **directives: str) -> SharedConfig:
     return successor(config, names, stamp=config.stamp + 1, actor=ACTORS[0])
 
 
+@pytest.mark.slow
 @given(values(), values(), values())
 def test_merging_is_a_join(left: SharedConfig, middle: SharedConfig, right: SharedConfig) -> None:
     assert merge(left, left) == left

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -98,6 +99,7 @@ def test_with_links_that_break(steps: list[tuple[str, int]], count: int, w: int,
     check(network, play(network, steps, faults=True), real_time=False)
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(steps=STEPS, count=st.integers(3, 5), skew=st.lists(st.integers(0, 2000), min_size=2, max_size=5))
 def test_a_later_write_does_not_lose_to_an_earlier_one_because_of_a_clock(

@@ -66,7 +66,7 @@ def play(rng: random.Random, peers: list[Peer], step: Callable[[int], None]) -> 
         peer.receive((b"k", whole))
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @SIZES
 @pytest.mark.parametrize(("option", "extreme"), [("GT", max), ("LT", min)])
 def test_the_extreme_score_stays(option: str, extreme, cells_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -85,7 +85,7 @@ def test_the_extreme_score_stays(option: str, extreme, cells_max: int, monkeypat
         assert [scores(peer) for peer in peers] == [expected] * 3, seed
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @SIZES
 @pytest.mark.parametrize(("option", "extreme"), [("GT", max), ("LT", min)])
 def test_the_extreme_deadline_stays(option: str, extreme, cells_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -107,6 +107,7 @@ def test_the_extreme_deadline_stays(option: str, extreme, cells_max: int, monkey
             assert decoded(peer("HPEXPIRETIME", "k", "FIELDS", len(NAMES), *NAMES)) == list(expected.values()), seed
 
 
+@pytest.mark.slow
 @SIZES
 def test_each_leader_acts_as_redis_does_on_any_mix_and_all_end_equal(cells_max: int, monkeypatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", cells_max)

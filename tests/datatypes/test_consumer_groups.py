@@ -162,6 +162,7 @@ class Regions:
         self.send(place)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("readers", [1, 3])
 def test_a_group_that_searches_only_among_new_entries_gets_all(monkeypatch: pytest.MonkeyPatch, readers: int) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)

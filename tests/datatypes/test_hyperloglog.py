@@ -34,6 +34,7 @@ def test_uniting_keeps_the_greater_registers() -> None:
     assert united(one, other) == bytes(map(max, one, other))
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("count", [0, 1, 100, 10_000, 200_000])
 def test_estimates_are_near_the_number_of_elements(count: int) -> None:
     registers = added(EMPTY, [b"%d" % number for number in range(count)])

@@ -484,6 +484,7 @@ def shown_by(scene: Scene, index: int, name: str, prefix: str = "") -> list[str]
     return sorted(re.split(r"[][, ]+", repr(reply)))
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("way", ["whole", "in pieces", "as cells"])
 def test_a_backup_has_all_types(way: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if way == "in pieces":
@@ -508,6 +509,7 @@ def test_a_backup_has_all_types(way: str, monkeypatch: pytest.MonkeyPatch) -> No
     assert {name: shown_by(scene, 0, name) for name in SAMPLES} == before
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_sections")
 def test_large_keys_of_all_types_pass_a_long_script_a_repair_and_a_restart() -> None:
     scene = Scene(features=frozenset({Feature.LONG_SCRIPTS}))

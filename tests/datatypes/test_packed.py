@@ -79,6 +79,7 @@ class Key:
         self.whole = merge(self.whole, other.pack())
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", range(200))
 def test_the_bytes_are_those_of_a_collection(seed: int) -> None:
     key = Key(seed)
@@ -208,6 +209,7 @@ class Regions:
                 assert contents(found) == contents(self.copies[place])
 
 
+@pytest.mark.slow
 def test_the_short_ways_serve_two_and_three_leaders() -> None:
     short: Counter[str] = Counter()
     for seed in range(60):

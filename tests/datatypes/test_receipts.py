@@ -161,6 +161,7 @@ class Play:
             assert self.read(place) == {name: self.added[name] & ~self.removed[name] for name in self.names}
 
 
+@pytest.mark.slow
 @KINDS
 @pytest.mark.parametrize("has_gaps", [False, True], ids=["complete", "gaps"])
 def test_numbers_follow_a_model_of_single_increments(kind: int, monkeypatch, *, has_gaps: bool) -> None:

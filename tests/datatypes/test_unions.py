@@ -104,6 +104,7 @@ def few_pieces(monkeypatch, small_sections):
     monkeypatch.setattr(unions, "PIECES_ON_BASE_MAX", 4)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("few_pieces")
 @pytest.mark.parametrize(
     "first",
@@ -130,6 +131,7 @@ def test_a_bit_that_nobody_clears_stays_set(first):
         assert value == expected, seed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [None, 10, 3000], ids=["new", "sparse", "dense"])
 def test_hyperloglogs_count_what_all_leaders_have_added(count):
     for seed in SEEDS[:15]:
@@ -147,6 +149,7 @@ def test_hyperloglogs_count_what_all_leaders_have_added(count):
         assert leaders.all[0]("PFCOUNT", "k") == alone("PFCOUNT", "k"), seed
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("few_pieces")
 def test_copies_agree_whatever_else_is_written():
     others = [("SET", "5"), ("SET", LONG), ("GETDEL",), ("GETDEL",), ("APPEND", "1"), ("INCR",), ("PFADD", "x")]

@@ -116,6 +116,7 @@ def test_quick_check_of_counters_accepts_nothing_else(monkeypatch: pytest.Monkey
     assert [record for record in accepted if not is_well_formed(record)] == []
 
 
+@pytest.mark.slow
 def test_records_of_nodes_are_accepted_and_damaged_ones_do_no_harm() -> None:
     refused = 0
     for seed in range(100):

@@ -24,6 +24,7 @@ def world() -> World:
     return World(3)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.stock("redis-7.2")
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("nodes", [1, 3])
@@ -204,6 +205,7 @@ CONVERSATIONS = {
 }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("name", CONVERSATIONS)
 def test_conversation(name: str) -> None:
     play(World(3), CONVERSATIONS[name])
@@ -315,6 +317,7 @@ def test_the_log_does_not_keep_long_names() -> None:
     assert len(reply) < 5000
 
 
+@pytest.mark.slow_cases
 @pytest.mark.stock("redis-8")
 @pytest.mark.parametrize("index", range(3))
 def test_scripts_can_ask_what_their_user_may_do(stock_8: Path, index: int) -> None:

@@ -67,6 +67,7 @@ def test_comments_blank_lines_and_tabs() -> None:
     assert users["c"].with_rules([b"on"]).accepts(b"x\ty")
 
 
+@pytest.mark.slow
 def test_all_bad_lines_are_named_with_their_reason() -> None:
     reasons = {
         "+@all -flushal": "Unknown command",

@@ -33,6 +33,7 @@ def blocked(world: World, *commands: str, node: int = 1) -> list[Connection]:
     return clients
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("nodes_count", "node"), [(1, 0), (3, 0), (3, 1), (3, 2)])
 def test_a_push_serves_those_who_have_waited_longest(nodes_count: int, node: int) -> None:
     world = World(nodes_count)
@@ -44,6 +45,7 @@ def test_a_push_serves_those_who_have_waited_longest(nodes_count: int, node: int
     assert third.replies(1) == b"*2\r\n$1\r\nq\r\n" + bulks("2", "3")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("command", "push", "reply"),
     [
@@ -144,6 +146,7 @@ def test_consumers_that_begin_to_wait_do_not_make_all_others_look_again(monkeypa
     assert served == []
 
 
+@pytest.mark.slow
 def test_a_group_goes_on_when_its_leader_dies() -> None:
     world = World(4)
     index = world.leader_of(b"q")
@@ -158,6 +161,7 @@ def test_a_group_goes_on_when_its_leader_dies() -> None:
     assert client.ask("XACK q g 4-1 5-1", "XREADGROUP GROUP g c STREAMS q >") == b":2\r\n*-1\r\n"
 
 
+@pytest.mark.slow
 def test_timeouts() -> None:
     world = World(3)
     client = world.connect(1)
@@ -200,6 +204,7 @@ def test_clients_that_leave_or_are_unblocked_take_nothing() -> None:
         assert pusher.ask("LRANGE q 0 -1", "DEL q p").startswith(bulks("2"))
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("command", ["BLPOP q 0", "BLPOP p q 0", "BLMOVE q p LEFT LEFT 0"])
 def test_a_client_that_leaves_before_its_wait_begins_takes_nothing(command: str) -> None:
     """It waited for ever, and an element was lost. In earlier tests, clients only left while they waited."""
@@ -214,6 +219,7 @@ def test_a_client_that_leaves_before_its_wait_begins_takes_nothing(command: str)
         assert other.ask("RPUSH q 2", "LLEN q", "DEL q") == b":%d\r\n" % (1 + has_element) * 2 + b":1\r\n"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("command", ["BLPOP q 0", "BLMOVE q p LEFT LEFT 0", "BLMOVE q {q}p LEFT LEFT 0"])
 @pytest.mark.parametrize("has_element", [False, True])
 def test_a_client_that_stops_sending_with_its_command_gets_one_reply(command: str, *, has_element: bool) -> None:
@@ -311,6 +317,7 @@ def test_an_element_that_was_taken_for_a_client_that_is_gone_returns(command: st
         assert not any(node.statistics.internal_errors_total for node in world.nodes)
 
 
+@pytest.mark.slow
 def test_waits_go_on_when_another_node_leads() -> None:
     for command in ("BLPOP q 0", "BLPOP p q 0"):
         world = World(4)
@@ -368,6 +375,7 @@ def test_waits_that_were_held_by_a_reservation_are_served_by_age() -> None:
     assert [older.replies(1), younger.replies(1)] == [bulks("q", "0"), bulks("q", "1")]
 
 
+@pytest.mark.slow
 def test_a_wait_that_is_held_by_a_reservation_keeps_its_place_when_another_node_leads() -> None:
     """The release goes to the new leader, so the former one must not hold the wait until its reservation ends."""
     scene = Reserved()
@@ -409,6 +417,7 @@ def test_a_wait_for_several_leaders_releases_a_reservation_whose_reply_was_lost(
     assert client.take() == bulks("q", "1")
 
 
+@pytest.mark.slow
 def test_consumers_of_several_lists_get_each_element_once() -> None:
     world = World(3, seed=5)
     consumers = [world.connect(index % 3) for index in range(9)]

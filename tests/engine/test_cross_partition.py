@@ -100,7 +100,7 @@ def test_moving_elements_loses_and_repeats_none(seed: int) -> None:
     assert clients[0].ask("SINTER s t") == b"*0\r\n"
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["LMOVE a b LEFT RIGHT", "BLMOVE a b LEFT RIGHT 0", "SMOVE s t {}"])
 def test_many_clients_can_move_elements_of_one_key_at_the_same_time(line: str) -> None:
     """They did so one after the other, and with a few hundred clients most of them timed out."""
@@ -128,6 +128,7 @@ def test_elements_that_one_client_moves_keep_their_order() -> None:
     assert client.ask("LRANGE b 0 -1").split(b"\r\n")[2::2] == [b"%d" % number for number in range(1, 10)]
 
 
+@pytest.mark.slow
 def test_only_one_of_several_clients_renames_a_key() -> None:
     world = World(3)
     clients = [world.connect(index) for index in range(3)]
@@ -144,6 +145,7 @@ def test_only_one_of_several_clients_renames_a_key() -> None:
         assert clients[0].ask("EXISTS a b c d") == b":3\r\n"
 
 
+@pytest.mark.slow
 def test_a_rename_spares_what_arrives_at_its_source_meanwhile() -> None:
     """The leader took the key for unchanged if both ran in one group, and deleted it.
 
@@ -167,6 +169,7 @@ def test_flushed_keys_do_not_come_back() -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_node_that_dies_while_it_moves_an_element_does_not_lose_it() -> None:
     for seed in range(10):
         world = World(3, seed=seed)
@@ -180,6 +183,7 @@ def test_a_node_that_dies_while_it_moves_an_element_does_not_lose_it() -> None:
         assert other.ask("LPOP a") != b"$-1\r\n"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("line", ["LMOVE a b LEFT RIGHT", "SMOVE s b x"])
 def test_a_move_that_has_timed_out_does_not_hold_its_source(line: str) -> None:
     """Other commands on it had to wait until the reservation ended by itself. Most of them timed out, too."""
@@ -204,6 +208,7 @@ def test_sort_finds_weights_on_other_nodes_although_the_key_keeps_siblings() -> 
     assert client.ask("SORT a BY w* GET #") == b"*3\r\n$1\r\n3\r\n$1\r\n2\r\n$1\r\n1\r\n"
 
 
+@pytest.mark.slow
 def test_mget_leaves_out_a_number_that_becomes_a_list_meanwhile() -> None:
     """Replicas return the type of a number that was incremented, and then its leader is asked for the value."""
     world = World(3)

@@ -105,6 +105,7 @@ def test_only_one_of_several_writes_if_absent_succeeds(lines: list[str], seed: i
         assert clients[0].ask(f"GET {first_key}") == bulk(wins.index(True))
 
 
+@pytest.mark.slow
 def test_thousands_of_commands_may_wait_for_one_key() -> None:
     """Each of them starts the next one when it ends. That must not be a recursion."""
     world = World(3, read_quorum="1", write_quorum="3")
@@ -160,6 +161,7 @@ def test_a_command_that_has_waited_for_a_leader_does_not_get_its_whole_time_agai
         world.run(0.1)
 
 
+@pytest.mark.slow
 def test_clients_and_their_commands_leave_no_reference_cycles() -> None:
     """A node never frees cycles of frozen objects (see `server.collector`).
 

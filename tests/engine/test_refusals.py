@@ -138,6 +138,7 @@ def test_a_script_catches_a_refusal_until_it_has_written():
     assert state(client) == [[b"a"], 300, None]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("step", "reason"),
     [

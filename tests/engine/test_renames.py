@@ -51,6 +51,7 @@ CONVERSATIONS = {
 }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("renames", CONVERSATIONS)
 def test_conversation(renames: str) -> None:
     play(World(3, rename_command=renames), CONVERSATIONS[renames].replace("-> COUNT", f"-> {len(COMMANDS) - 2}"))

@@ -48,6 +48,7 @@ def hops_for(world: World, client: Connection, commands: list[list[bytes]]) -> t
     return decoded(client.ask(*commands)), round((world.now - began) / HOP_S)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("database", DATABASES.values(), ids=DATABASES)
 @pytest.mark.parametrize("is_at_leader", [True, False], ids=["at the leader", "forwarded"])
 def test_pipelined_scripts_need_no_more_rounds_than_other_commands(database: int, *, is_at_leader: bool) -> None:
@@ -120,6 +121,7 @@ def test_scripts_that_wait_behind_a_long_one_end_with_their_client() -> None:
     assert not world.nodes[client.index].dispatcher.client_writes.running
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("first", ["EVAL", "SCRIPT LOAD"])
 @pytest.mark.parametrize("is_one_packet", [True, False])
 def test_evalsha_finds_the_text_of_the_command_before_it(first: str, *, is_one_packet: bool) -> None:
@@ -143,6 +145,7 @@ def test_evalsha_finds_the_text_of_the_command_before_it(first: str, *, is_one_p
     assert [reply.split()[0] for reply in split_replies(client.ask(*wrong))] == [b"-ERR", b"-NOSCRIPT"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("database", DATABASES.values(), ids=DATABASES)
 @pytest.mark.parametrize("is_at_leader", [True, False], ids=["at the leader", "forwarded"])
 def test_an_unknown_script_fails_alone_in_its_transaction(database: int, *, is_at_leader: bool) -> None:
@@ -209,6 +212,7 @@ def test_scripts_of_a_transaction_go_on_without_their_client() -> None:
     assert other("LRANGE", "{l}", 0, -1) == [b"1", b"2"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("database", DATABASES.values(), ids=DATABASES)
 def test_the_events_of_scripts_keep_their_order(database: int) -> None:
     world = World(3, db2_consistency="linearizable", notify_keyspace_events="KA")

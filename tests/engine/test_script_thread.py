@@ -17,6 +17,7 @@ SLOW = b"for _ = 1, 200 do redis.call('PING') end "
 WRITES = ["SET {k}s 1", "INCR {k}n", "HSET {k}h f 1", "RPUSH {k}l a", "XADD {k}x 1-1 f v"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("is_written_again", [False, True])
 def test_a_long_script_writes_after_flushdb(nodes: int, is_written_again: bool) -> None:  # noqa: FBT001
@@ -38,6 +39,7 @@ def test_a_long_script_writes_after_flushdb(nodes: int, is_written_again: bool) 
     ]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("meanwhile", "expected"), [("FLUSHDB", b"0"), ("SET {k}missing 10", b"15")])
 def test_a_long_script_starts_again_if_a_key_is_flushed_or_created(meanwhile: str, expected: bytes) -> None:
     world = with_slow_scripts(3)
@@ -51,6 +53,7 @@ def test_a_long_script_starts_again_if_a_key_is_flushed_or_created(meanwhile: st
     assert decoded(client.replies(2)) == [None, expected]
 
 
+@pytest.mark.slow
 def test_a_flush_makes_no_difference_to_other_commands_on_copies() -> None:
     lines = [
         *(
@@ -125,7 +128,7 @@ def with_backlog(world: World, *, database: int = 0) -> Connection:
     return client
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_long_script_moves_a_backlog_between_large_collections(nodes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """It was ended after half a second at each try."""
@@ -144,7 +147,7 @@ def test_a_long_script_moves_a_backlog_between_large_collections(nodes: int, mon
     assert len(held) == 1
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("database", [0, 1])
 def test_replicas_get_more_time_for_what_a_script_has_changed_in_many_elements(database: int) -> None:
     world = with_slow_scripts(3, db1_consistency="linearizable")
@@ -166,6 +169,7 @@ def test_replicas_get_more_time_for_what_a_script_has_changed_in_many_elements(d
     assert client("ZCARD", "{q}") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("meanwhile", ["SET {q}ready x", "FLUSHALL"])
 def test_a_long_script_starts_again_if_a_large_collection_is_replaced(meanwhile: str) -> None:
     world = with_slow_scripts(3)
@@ -186,6 +190,7 @@ def test_a_long_script_is_ended_if_its_collections_cannot_be_copied(monkeypatch:
     assert (client("ZCARD", "{q}"), client("LLEN", "{q}ready")) == (1001, 300)
 
 
+@pytest.mark.slow
 def test_before_format_6_a_long_script_writes_whole_keys_and_has_no_large_ones() -> None:
     world = with_slow_scripts(3)
     for node in world.nodes:
@@ -198,6 +203,7 @@ def test_before_format_6_a_long_script_writes_whole_keys_and_has_no_large_ones()
     assert decoded(client.ask("EXISTS {k}old", "HMGET {k}h a b")) == [0, [b"1", b"2"]]
 
 
+@pytest.mark.slow
 def test_a_long_script_adds_nothing_to_large_collections_that_fill_the_memory() -> None:
     world = with_slow_scripts(1)
     client = with_backlog(world)
@@ -258,6 +264,7 @@ def test_the_pipeline_of_a_lost_client_ends_with_its_endless_script() -> None:
     assert world.connect()("INCR", "a") == 1
 
 
+@pytest.mark.slow
 def test_a_script_runs_for_as_long_as_its_client_waits() -> None:
     world = with_slow_scripts(1)
     world.thread_s = 2.5 * ABANDONED_S

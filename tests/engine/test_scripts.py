@@ -25,7 +25,7 @@ MOVE = (
 )
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_no_increment_is_lost(seed: int) -> None:
     world = World(5, seed=seed)
@@ -44,6 +44,7 @@ def test_no_increment_is_lost(seed: int) -> None:
     assert sorted(replies) == list(range(1, 191))
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_others_never_see_half_of_a_script_or_transaction(nodes: int) -> None:
     world = World(nodes)
@@ -72,6 +73,7 @@ def leader_of(world: World, key: bytes) -> int:
     return next(index for index, node in enumerate(world.nodes) if node.me == me)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_script_takes_effect_as_a_whole_or_not_at_all_if_its_leader_dies(seed: int) -> None:
     world = World(5, seed=seed)
@@ -89,6 +91,7 @@ def test_a_script_takes_effect_as_a_whole_or_not_at_all_if_its_leader_dies(seed:
     assert done <= int(second or 0) <= 40
 
 
+@pytest.mark.slow
 def test_a_leader_gets_scripts_from_nodes_that_know_them() -> None:
     world = World(5)
     source = b"return {KEYS[1], redis.call('INCR', KEYS[1])}"
@@ -172,6 +175,7 @@ class CountedKey(bytes):
         return super().__hash__()
 
 
+@pytest.mark.slow
 def test_scripts_do_not_look_at_all_keys_again_and_again() -> None:
     """A script with 8,000 keys took seconds, and so did a transaction with 6,000 scripts."""
     executor = World().nodes[0].executor
@@ -191,6 +195,7 @@ INCREMENTS = b"for n = 1, 50 do redis.call('INCR', KEYS[1] .. n) end"
 """Uses 50 keys that it has not declared."""
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_script_finds_many_undeclared_keys_in_the_tables(nodes: int) -> None:
     """It started again for each of them. After ten times it ended with an error, and what it had written stayed."""
@@ -218,6 +223,7 @@ def test_a_script_that_lacks_undeclared_keys_in_a_transaction_does_nothing() -> 
     assert reply.endswith(b"$1\r\n0\r\n")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_long_script_runs_in_a_thread(nodes: int) -> None:
     world = with_slow_scripts(nodes)
@@ -249,6 +255,7 @@ def test_a_script_that_writes_without_end_is_ended(monkeypatch: pytest.MonkeyPat
     assert reply.endswith(b":0\r\n")
 
 
+@pytest.mark.slow
 def test_a_long_script_whose_key_expires_meanwhile_runs_again() -> None:
     world = with_slow_scripts(3)
     world.thread_s = 1.0
@@ -309,6 +316,7 @@ def test_a_node_that_stops_names_that_as_the_cause_of_a_scripts_end() -> None:
     assert client.take() == b"-ERR the script was ended because its node is stopping; nothing was done\r\n"
 
 
+@pytest.mark.slow
 def test_long_scripts_with_the_same_first_key_run_one_after_the_other() -> None:
     """They shared one reservation, and undid each other until some of them gave up."""
     world = with_slow_scripts(3)
@@ -324,6 +332,7 @@ def test_long_scripts_with_the_same_first_key_run_one_after_the_other() -> None:
     assert {reply for client in clients for reply in decoded(client.replies(1))} == {*range(1, 25)}
 
 
+@pytest.mark.slow
 def test_a_long_script_without_keys_disturbs_nobody() -> None:
     world = with_slow_scripts(3)
     world.thread_s = 5.0
@@ -335,6 +344,7 @@ def test_a_long_script_without_keys_disturbs_nobody() -> None:
     assert client.take() == b":2\r\n"
 
 
+@pytest.mark.slow
 def test_a_long_script_starts_again_if_a_plain_write_has_changed_its_key() -> None:
     world = with_slow_scripts(3)
     world.thread_s = 1.0
@@ -388,6 +398,7 @@ def test_a_script_on_a_large_collection_has_more_time_at_its_leader() -> None:
     assert client.take() == b":3200\r\n"
 
 
+@pytest.mark.slow
 def test_a_long_script_may_fill_a_collection() -> None:
     """It was ended, because the collection had become large."""
     client = with_slow_scripts(3).connect()

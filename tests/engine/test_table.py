@@ -115,6 +115,7 @@ def descriptions(client: Connection | StockConnection) -> dict[bytes, dict[str, 
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 def test_commands_are_described_as_by_redis(tmp_path: Path) -> None:
     ours = descriptions(World(scan_scope="primary").connect())
@@ -132,6 +133,7 @@ def tokens(arguments: list[dict[str, Any]]) -> set[bytes]:
     return {token for each in arguments for token in {each["token"], *tokens(each.get("arguments", []))} if token}
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-8")
 def test_the_commands_and_options_of_the_reported_version_are_there(stock_8: Path) -> None:
     ours = descriptions(World(scan_scope="primary").connect())

@@ -92,7 +92,7 @@ def test_a_transaction_takes_one_round_trip(nodes: int) -> None:
     assert world.now - began < 0.05
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["INCR k{}", "INCR one", "SET one {}", "PING"])
 def test_a_transaction_may_be_long(line: str) -> None:
     client = World(3).connect()
@@ -115,6 +115,7 @@ def test_a_transaction_beyond_the_limit_of_input_closes_the_client() -> None:
     assert world.connect().ask("GET k") == b"$-1\r\n"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("keys", [("{t}a", "{t}b"), ("a", "b")])
 def test_a_transaction_whose_replies_are_too_long_is_carried_out(keys: tuple[str, str]) -> None:
     client = World(3, client_output_buffer_limit="normal 10000 0 0").connect()
@@ -161,6 +162,7 @@ def test_an_overloaded_node_refuses_a_transaction_as_a_whole_or_not_at_all(monke
 # --- WATCH
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("policy", ["lww", "siblings"])
 def test_exec_does_nothing_if_a_watched_key_has_changed(policy: str) -> None:
     world = World(3, conflict_resolution=policy)

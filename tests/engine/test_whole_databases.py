@@ -69,6 +69,7 @@ def test_a_script_deletes_keys_by_pattern(monkeypatch, state, script, declared):
     assert (client("KEYS", "*"), neighbour("DBSIZE")) == ([b"other"], 151)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_cold", [False, True])
 def test_a_script_lists_its_own_changes_and_flushes_only_its_database(is_cold):
     world = on_disk() if is_cold else World(3)
@@ -133,6 +134,7 @@ def test_a_transaction_lists_keys_in_memory_and_on_disk():
     assert "not in memory (maxmemory); nothing was done" in str(error)
 
 
+@pytest.mark.slow
 def test_a_transaction_starts_again_for_the_undeclared_keys_of_its_scripts():
     client = connect(on_disk())
     scripts = [["EVAL", "return redis.call('incr', ARGV[1])", 0, f"c:{number}"] for number in range(50)]
@@ -147,6 +149,7 @@ return redis.call('incrby', 'other', sum)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cold", [False, True], ids=["slow", "on disk"])
 def test_a_script_in_a_thread_finds_its_undeclared_keys_one_by_one(is_cold):
     """Each run fails at the first key that has no copy yet, because it adds nil."""
@@ -157,6 +160,7 @@ def test_a_script_in_a_thread_finds_its_undeclared_keys_one_by_one(is_cold):
     assert client("GET", "other") == b"7141"
 
 
+@pytest.mark.slow
 def test_the_search_for_undeclared_keys_has_a_limit(monkeypatch):
     monkeypatch.setattr(script_thread, "SEARCHES_MAX", 20)
     client = connect(on_disk())
@@ -164,6 +168,7 @@ def test_the_search_for_undeclared_keys_has_a_limit(monkeypatch):
     assert client("GET", "other") == b"1"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("way", ["alone", "script", "transaction"])
 def test_sort_reads_further_keys_of_its_database_from_disk(way):
     client = connect(on_disk())

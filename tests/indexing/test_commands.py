@@ -21,6 +21,7 @@ BOOKS = """
 """
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 5])
 @pytest.mark.parametrize("database", [0, 1, 2])
 def test_a_query_sees_each_acknowledged_write(nodes, database):
@@ -60,6 +61,7 @@ def test_documents_of_json_are_found_by_their_paths():
     )
 
 
+@pytest.mark.slow
 def test_the_nearest_vectors_come_from_all_nodes():
     world = World(5)
     client = world.connect()
@@ -119,6 +121,7 @@ def test_an_index_is_created_once_and_dropped_with_or_without_its_documents():
     assert [node.store.elements.index_bytes for node in world.nodes] == [0, 0, 0]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("flush", ["FLUSHALL", "FLUSHDB"])
 @pytest.mark.parametrize("database", [0, 2])
 def test_a_flush_drops_the_indexes_of_its_databases(flush, database):
@@ -186,6 +189,7 @@ def test_a_node_that_indexes_fill_refuses_more_and_recovers():
     )
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("list_bytes", [0, 600_000], ids=["alone", "beside a large collection"])
 def test_a_dropped_index_is_not_kept_while_memory_is_full(list_bytes):
     world = World(1, maxmemory="1mb")

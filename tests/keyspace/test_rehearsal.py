@@ -14,7 +14,7 @@ from tests.support.harness import World
 from tests.support.replies import decoded, plain
 from tests.support.stock import StockConnection, stock_server
 
-pytestmark = pytest.mark.stock("redis-server")
+pytestmark = [pytest.mark.stock("redis-server"), pytest.mark.slow]
 
 PREFIX = linearizable_prefix(2)
 MANY = " ".join(f"{number} {number}" for number in range(12))
@@ -121,7 +121,6 @@ def compare(theirs, *, seed, nodes, packets_count, is_cooled):
     assert [text for level, text in world.events if level == "warning"] == []
 
 
-@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("seed", "nodes", "cells_max", "is_cooled"),
     [(1, 3, 4, False), (2, 3, 256, False), (3, 1, 4, False), (4, 3, 256, True)],

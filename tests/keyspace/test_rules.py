@@ -126,7 +126,9 @@ def test_the_lines_have_every_command_that_writes_keys():
     }
 
 
-@pytest.mark.parametrize("way", ["plain", "MULTI", "short script", "long script"])
+@pytest.mark.parametrize(
+    "way", ["plain", *(pytest.param(way, marks=pytest.mark.slow) for way in ("MULTI", "short script", "long script"))]
+)
 @pytest.mark.parametrize("rules", SCENES, ids=lambda rules: rules.__name__)
 def test_each_write_has_the_same_result(rules, way):
     expected = results(OneLeader, "plain")

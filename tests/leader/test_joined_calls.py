@@ -71,6 +71,7 @@ def test_commands_of_a_transaction_do_not_join() -> None:
     assert client.ask("MULTI", "SADD a 1", "SADD a 2", "INCR b", "EXEC").endswith(b"*3\r\n:1\r\n:1\r\n:1\r\n")
 
 
+@pytest.mark.slow
 def test_long_replies_take_several_turns() -> None:
     world = World(3)
     for node in range(3):

@@ -59,6 +59,7 @@ def runs(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
     return found
 
 
+@pytest.mark.slow
 @DATABASES
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_scripts_of_a_busy_queue_run_once(database: int, nodes: int, runs: list[bytes]) -> None:
@@ -111,6 +112,7 @@ def test_an_undeclared_key_has_the_last_write_that_has_its_quorum(
         assert lab.get(f"{{q}}{name}") == b"%d" % number
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("obstacle", ["spoilt", "behind", "rebuilding", "earlier release"])
 def test_replicas_without_a_summary_do_not_count(obstacle: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader lacks a write, and the trees of the others do not show it."""

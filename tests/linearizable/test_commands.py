@@ -58,6 +58,7 @@ def lines_of_all_commands():
     return lines + [line.split() for line in WORDS.split(";")]
 
 
+@pytest.mark.slow
 def test_every_command_with_keys_is_rehearsed_by_the_leader(monkeypatch):
     world, (_, other, _) = cluster()
     client, rehearsed, rehearse = connect(world, 2, other), set(), Executor.rehearse
@@ -78,6 +79,7 @@ def test_every_command_with_keys_is_rehearsed_by_the_leader(monkeypatch):
     assert missed == []
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_leader", [True, False], ids=["former leader", "replica"])
 def test_a_minority_refuses_every_command_with_keys(is_leader):
     world, indexes = cluster(request_timeout="100")
@@ -100,6 +102,7 @@ def test_a_minority_refuses_every_command_with_keys(is_leader):
 LONG = b"for _ = 1, 300 do redis.call('incr', KEYS[1]) end return redis.call('incr', 'undeclared')"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("place", [0, 1], ids=["leader", "forwarded"])
 def test_a_pipeline_keeps_its_order_behind_a_long_script(place):
     world, indexes = cluster()
@@ -161,7 +164,7 @@ def listen(world, index):
     return lambda: [(message[2].partition(b":")[2], message[3]) for message in messages(world, listener)]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [
@@ -183,6 +186,7 @@ def test_a_key_expires_with_one_event_whoever_finds_it(line):
     assert heard() == [(b"set", b"k"), (b"expire", b"k"), (b"expired", b"k")]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("line", ["SET k w", "EVAL return(redis.call('get','unused')) 1 old"])
 def test_a_write_that_is_not_decided_has_no_event(line):
     world, (leader, *others) = cluster(notify_keyspace_events="EA")
@@ -195,6 +199,7 @@ def test_a_write_that_is_not_decided_has_no_event(line):
     assert heard() == []
 
 
+@pytest.mark.slow
 def test_tracking_clients_hear_of_writes_and_expiry():
     world, indexes = cluster(5)
     writer = connect(world, 2, indexes[0])
@@ -222,6 +227,7 @@ def test_monitor_shows_a_script_once_although_it_starts_again():
 # --- Replies about the database.
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("nodes", "replicas"), [(1, 0), (2, 1), (3, 1)])
 def test_wait_counts_a_majority_and_hidden_records_are_no_keys(nodes, replicas):
     world, indexes = cluster(nodes)
@@ -254,6 +260,7 @@ def test_increments_leave_one_entry_whoever_has_led():
 # --- Limits.
 
 
+@pytest.mark.slow
 def test_a_full_database_refuses_and_never_evicts():
     world, (_, second, _) = cluster(db2_maxmemory="1mb", maxmemory_policy="allkeys-lru")
     client = connect(world, 2, second)
@@ -267,6 +274,7 @@ def test_a_full_database_refuses_and_never_evicts():
     assert client("SET", "k", "v") == b"OK"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("loses_leader", [False, True])
 def test_with_full_disks_reads_and_deletions_work(loses_leader):
     world, (leader, second, _) = cluster()
@@ -282,7 +290,7 @@ def test_with_full_disks_reads_and_deletions_work(loses_leader):
     assert decoded(client.ask("FLUSHDB", "GET b")) == [b"OK", None]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("place", [0, 1], ids=["leader", "forwarded"])
 def test_only_a_write_that_is_too_long_by_itself_is_refused(place):
     world, indexes = cluster(proto_max_bulk_len="1mb", peer_queue_limit="4mb")

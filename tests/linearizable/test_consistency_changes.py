@@ -87,6 +87,7 @@ def test_a_write_under_way_is_waited_for(kind, lines):
     assert scene.end(scene.begin(0, "GET k", "SET new 1")) == [b"1", b"OK"]
 
 
+@pytest.mark.slow
 def test_nothing_is_moved_into_a_closed_database():
     scene = scene_of("available")
     scene.trap(lambda sent: is_action(sent, Action.SEAL))
@@ -97,6 +98,7 @@ def test_nothing_is_moved_into_a_closed_database():
     assert [replies[index] for index in (2, 3, 8, 9)] == ["BUSY", "BUSY", "BUSY", 1]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("kind", KINDS)
 def test_blocked_commands_end_only_if_the_database_is_empty(kind):
     scene = scene_of(kind)
@@ -108,6 +110,7 @@ def test_blocked_commands_end_only_if_the_database_is_empty(kind):
     assert scene.end(blocked) == ["BUSY"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_deletion_on_its_way_to_another_region_is_waited_for(kind):
     scene = Scene(regions="eu us", round_trip_s=0.15, directives={"db2-consistency": kind})
@@ -116,6 +119,7 @@ def test_a_deletion_on_its_way_to_another_region_is_waited_for(kind):
     assert scene.ask(0, "DEL k", f"CONFIG SET db2-consistency {other(kind)}") == [1, b"OK"]
 
 
+@pytest.mark.slow
 def test_a_decided_write_counts_although_it_is_in_no_store():
     scene = scene_of("linearizable")
     leader = scene.replicas[0]
@@ -130,6 +134,7 @@ def test_a_decided_write_counts_although_it_is_in_no_store():
     scene.wait_until(lambda: scene.call(leader, "GET k") == b"1")
 
 
+@pytest.mark.slow
 def test_a_replica_that_has_missed_the_last_proposals_does_not_prevent_a_change():
     scene = scene_of("linearizable", directives={"anti-entropy-interval": "60"})
     assert scene.end(scene.begin(scene.replicas[0], "SET k 1", "GET k", "DEL k")) == [b"OK", b"1", 1]
@@ -141,6 +146,7 @@ def test_a_replica_that_has_missed_the_last_proposals_does_not_prevent_a_change(
     assert scene.ask(scene.outsider, "CONFIG SET db2-consistency available") == [b"OK"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_member_that_has_opened_the_database_meanwhile_ends_the_change(restarts):
     scene = scene_of("available", directives={"request-timeout": "30000"})
@@ -157,6 +163,7 @@ def test_a_member_that_has_opened_the_database_meanwhile_ends_the_change(restart
     assert "restarted meanwhile, or waited too long" in reply_to(scene, change)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("is_accepted", [False, True])
 def test_members_stay_closed_until_they_know_the_next_ring_even_if_all_restart(kind, is_accepted):
@@ -192,6 +199,7 @@ def test_a_command_that_comes_after_its_timeout_leaves_no_key_behind():
     assert scene.call(0, "KEYS *") == []
 
 
+@pytest.mark.slow
 def test_no_change_is_made_with_a_member_that_cannot_wait_for_its_writes():
     scene = scene_of("available")
 
@@ -204,6 +212,7 @@ def test_no_change_is_made_with_a_member_that_cannot_wait_for_its_writes():
     assert scene.call(0, "SET k 1") == b"OK"
 
 
+@pytest.mark.slow
 def test_a_change_begins_again_if_the_ring_changes_meanwhile():
     """Nodes also change the ring by themselves, for instance to name a copied directory."""
     scene = scene_of("available")

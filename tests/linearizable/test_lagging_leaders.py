@@ -53,6 +53,7 @@ class Queue:
         trap.remove()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_orderly", [True, False])
 def test_a_node_that_returns_leads_only_when_it_has_caught_up(is_orderly):
     queue = Queue()
@@ -86,6 +87,7 @@ def test_replicas_that_are_behind_are_passed_over_when_the_leader_dies():
     assert queue.leaders() == [fourth]
 
 
+@pytest.mark.slow
 def test_a_replica_that_is_behind_is_passed_over_when_a_move_makes_it_the_first():
     queue = Queue()
     scene, (first, second, third) = queue.scene, queue.scene.replicas
@@ -103,6 +105,7 @@ def test_a_replica_that_is_behind_is_passed_over_when_a_move_makes_it_the_first(
     assert queue.leaders() == [second]
 
 
+@pytest.mark.slow
 def test_without_a_deputy_only_the_commands_on_the_collection_fail_and_hold_up_others_once():
     queue = Queue()
     scene, (first, second, third) = queue.scene, queue.scene.replicas
@@ -119,6 +122,7 @@ def test_without_a_deputy_only_the_commands_on_the_collection_fail_and_hold_up_o
     scene.wait_until(lambda: scene.call(queue.outsider, "LLEN q") == 50)
 
 
+@pytest.mark.slow
 def test_a_leader_whose_clock_is_wrong_lets_the_next_one_lead():
     queue = Queue()
     scene, (first, second, _) = queue.scene, queue.scene.replicas

@@ -31,6 +31,7 @@ class Database:
         return [each.index for each in processes if each.node and held_record(each, PREFIX + key.encode())]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
 def test_commands_of_all_kinds_through_any_node(count):
     db = Database(nodes=count, directives={"replication-factor": str(min(count, 3))})
@@ -48,6 +49,7 @@ def test_commands_of_all_kinds_through_any_node(count):
     assert db.ask(0, "DEL a", "DBSIZE", "FLUSHDB", "KEYS *") == [1, 4 + (count > 1), b"OK", []]
 
 
+@pytest.mark.slow
 def test_a_minority_refuses_and_the_majority_goes_on():
     db = Database()
     leader, second, third = db.replicas
@@ -76,6 +78,7 @@ def test_a_write_of_unknown_fate_is_in_no_store_and_takes_effect_whole():
     assert db.ask(third, "MGET a b", "LRANGE l 0 -1") == [[b"1", b"1"], [b"0", b"1"]]
 
 
+@pytest.mark.slow
 def test_with_one_link_cut_the_clients_of_all_nodes_share_one_lock():
     db = Database()
     db.scene.cut(*both_ways(*db.replicas[:2]))
@@ -83,6 +86,7 @@ def test_with_one_link_cut_the_clients_of_all_nodes_share_one_lock():
     assert [db.ask(index, "INCR n")[0] for index in db.replicas] == [1, 2, 3]
 
 
+@pytest.mark.slow
 def test_commands_at_an_outvoted_node_do_not_wait_for_its_pauses():
     db = Database()
     db.scene.cut(*both_ways(*db.replicas[:2]))
@@ -93,6 +97,7 @@ def test_commands_at_an_outvoted_node_do_not_wait_for_its_pauses():
         assert sent.replies == [b"OK", count]
 
 
+@pytest.mark.slow
 def test_a_node_without_a_copy_avoids_a_leader_that_is_cut_off_from_the_other_replicas():
     db = Database(nodes=5)
     outsider = min(set(range(5)) - set(db.replicas))
@@ -125,6 +130,7 @@ def test_a_blocked_pop_gets_an_element_or_a_confirmed_nil():
     assert db.ask(third, "LLEN q", "LLEN other") == [0, 1]
 
 
+@pytest.mark.slow
 def test_expired_keys_are_deleted_by_the_leader_and_reaped():
     db = Database(directives={"tombstone-grace": "2"})
     db.ask(0, "SET s v PX 200", "SADD c a", "PEXPIRE c 200")
@@ -132,6 +138,7 @@ def test_expired_keys_are_deleted_by_the_leader_and_reaped():
     assert all(writes_in(node.local.acceptor.proposal(2)) == ([], []) for _, node in db.scene.world.nodes())
 
 
+@pytest.mark.slow
 def test_consistency_changes_only_while_the_database_is_empty_and_all_are_up():
     scene = Scene()
     scene.ask(1, "SELECT 2", "SET k v")
@@ -150,6 +157,7 @@ def test_consistency_changes_only_while_the_database_is_empty_and_all_are_up():
     assert "spread" in str(scene.ask(0, "CONFIG SET db0-consistency linearizable")[0])
 
 
+@pytest.mark.slow
 def test_a_node_that_has_left_need_not_be_up_for_a_change_of_the_consistency():
     scene = Scene(nodes=4)
     leaver = scene.process(3)
@@ -171,6 +179,7 @@ def test_nothing_crosses_the_border():
     assert db.ask(0, "GET k") == [b"v"]
 
 
+@pytest.mark.slow
 def test_a_move_under_load_causes_no_error():
     db = Database(nodes=6, newcomers=3)
     scene, count = db.scene, 0
@@ -192,6 +201,7 @@ def test_a_move_under_load_causes_no_error():
     assert db.ask(5, "GET n", "LLEN l") == [b"%d" % count, count]
 
 
+@pytest.mark.slow
 def test_a_database_that_turns_linearizable_during_flushall_gets_no_floor():
     db = Database(delay_s=(0.005, 0.005))
     db.ask(0, "MSET " + " ".join(f"k{number} v" for number in range(10_000)))

@@ -49,6 +49,7 @@ def test_a_tombstone_stays_while_a_proposal_carries_the_deleted_value() -> None:
     assert not holds_value(scene.held(c, "k"))
 
 
+@pytest.mark.slow
 def test_a_tombstone_stays_while_a_replica_would_follow_a_former_leader() -> None:
     scene = BallotScene(directives=GRACE)
     a, b, c = scene.replicas
@@ -65,6 +66,7 @@ def test_a_tombstone_stays_while_a_replica_would_follow_a_former_leader() -> Non
     assert scene.call(c, "GET k") is None
 
 
+@pytest.mark.slow
 def test_a_tombstone_stays_until_earlier_proposals_have_arrived() -> None:
     scene = BallotScene(directives=GRACE)
     _, b, c = scene.replicas
@@ -78,6 +80,7 @@ def test_a_tombstone_stays_until_earlier_proposals_have_arrived() -> None:
     assert scene.call(c, "GET k") is None
 
 
+@pytest.mark.slow
 def test_a_collection_is_not_settled_under_a_proposed_removal() -> None:
     scene = BallotScene(directives={"tombstone-grace": "2", "request-timeout": "10000"})
     a, _, _ = scene.replicas
@@ -97,6 +100,7 @@ def test_a_collection_is_not_settled_under_a_proposed_removal() -> None:
     assert scene.call(a, "HGET h f") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("maxmemory", ["0", "1"])
 def test_a_collection_of_several_leaders_does_not_wait_for_the_reaper(maxmemory: str) -> None:
     """Nothing is ever done with it. So it is neither counted as remains, nor loaded from the tables."""
@@ -142,6 +146,7 @@ def test_a_replica_that_has_lost_its_data_waits_for_the_only_other_copy() -> Non
     assert scene.call(c, "GET k") == "NOQUORUM"
 
 
+@pytest.mark.slow
 def test_a_replica_gets_back_a_proposal_for_which_the_leader_still_counts_it() -> None:
     scene = BallotScene(5, directives=PATIENT)
     a, b, c, d, e = scene.replicas
@@ -169,6 +174,7 @@ def test_a_replica_gets_back_a_proposal_for_which_the_leader_still_counts_it() -
 # --- Moves.
 
 
+@pytest.mark.slow
 def test_a_moving_database_needs_a_majority_of_its_next_replicas() -> None:
     """The new replicas have finished copying, and then miss a write."""
     scene = BallotScene(1, nodes=3)
@@ -189,6 +195,7 @@ def test_a_moving_database_needs_a_majority_of_its_next_replicas() -> None:
     assert (reply, scene.call(b, "GET k")) == ("TIMEOUT", None)
 
 
+@pytest.mark.slow
 def test_a_write_that_is_only_in_a_proposal_moves_with_the_keys() -> None:
     """Its leader dies, and no other one takes over before the database has moved."""
     scene = BallotScene(nodes=6, newcomers=3)
@@ -207,6 +214,7 @@ def test_a_write_that_is_only_in_a_proposal_moves_with_the_keys() -> None:
     assert scene.call(3, "GET k") == b"v"
 
 
+@pytest.mark.slow
 def test_a_leader_with_an_older_ring_finds_no_majority() -> None:
     """One of its former replicas is still a replica, and has not heard of the next leader."""
     scene = BallotScene(nodes=5)

@@ -33,6 +33,7 @@ def test_a_later_proposal_of_a_deposed_leader_loses() -> None:
     assert scene.call(c, "GET lock") == b"b"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("line", "reply"), [("SET lock a NX", "TIMEOUT"), ("GET lock", b"b")])
 def test_a_replica_refuses_a_deposed_leader(line: str, reply: object) -> None:
     scene = BallotScene()
@@ -89,6 +90,7 @@ def test_a_write_that_only_its_proposer_holds_is_decided_before_it_is_read() -> 
     assert scene.call(b, "GET lock") == first
 
 
+@pytest.mark.slow
 def test_a_decided_write_that_few_stores_have_survives_two_takeovers() -> None:
     scene = BallotScene(5)
     a, b, c, d, e = scene.replicas
@@ -103,6 +105,7 @@ def test_a_decided_write_that_few_stores_have_survives_two_takeovers() -> None:
     assert scene.call(e, "GET first") == b"v"
 
 
+@pytest.mark.slow
 def test_a_leader_with_a_slower_clock_overwrites_the_last_one() -> None:
     scene = BallotScene()
     a, b, c = scene.replicas
@@ -182,6 +185,7 @@ def test_a_deposed_leader_does_not_say_that_a_list_has_stayed_empty() -> None:
     assert scene.end(popping) == ["NOQUORUM"]
 
 
+@pytest.mark.slow
 def test_flushall_leaves_the_promises() -> None:
     scene = BallotScene()
     a, b, c = scene.replicas
@@ -249,6 +253,7 @@ def test_a_blind_write_does_nothing_if_no_majority_answers_about_its_key() -> No
     assert scene.call(a, "GET k") is None
 
 
+@pytest.mark.slow
 def test_a_script_sees_no_key_that_a_majority_was_not_asked_about() -> None:
     """It follows more links than a script may restart in an available database."""
     scene = BallotScene(directives={"request-timeout": "5000"})

@@ -106,6 +106,7 @@ def with_all_steps(folder, tmp_path):
     return files
 
 
+@pytest.mark.slow
 def test_a_crash_at_any_system_call_is_made_up_for(folder, with_all_steps, tmp_path, monkeypatch):
     crashes = []
     with monkeypatch.context() as patch:
@@ -118,6 +119,7 @@ def test_a_crash_at_any_system_call_is_made_up_for(folder, with_all_steps, tmp_p
         assert migrated(state.parent)[0] == with_all_steps
 
 
+@pytest.mark.slow
 def test_a_full_disk_at_any_system_call_is_named_and_made_up_for(folder, with_all_steps, tmp_path, monkeypatch):
     for good_calls in itertools.count():
         copy = shutil.copytree(folder, tmp_path / f"{good_calls}")

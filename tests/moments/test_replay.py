@@ -78,7 +78,7 @@ def written_scene(monkeypatch):
 
 
 @pytest.mark.parametrize(("stretch_bytes", "block_bytes"), [(1, 1), (700, 300), (1 << 24, 1 << 18)])
-@pytest.mark.slow_cases
+@pytest.mark.slow
 def test_each_base_and_its_log_give_what_the_node_holds(monkeypatch, stretch_bytes, block_bytes):
     scene, moment = written_scene(monkeypatch)
     monkeypatch.setattr(replay, "STRETCH_BYTES", stretch_bytes)

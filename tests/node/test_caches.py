@@ -62,7 +62,7 @@ def test_each_policy_evicts_down_to_the_limit_on_all_replicas(policy, database):
     assert policy.startswith("allkeys") or left(cache, "lasting") == 20
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cold", [False, True])
 @pytest.mark.parametrize(
     ("policy", "kept"),
@@ -86,6 +86,7 @@ def test_a_policy_keeps_its_keys_whichever_node_has_served_them(policy, kept, is
     assert left(cache, kept) >= 57
 
 
+@pytest.mark.slow
 def test_object_shows_the_use_of_a_key():
     world = World(3, lfu_log_factor="0")
     cache = connect(world, 1, (leader_of(world, 1) + 1) % 3)
@@ -101,6 +102,7 @@ def test_object_shows_the_use_of_a_key():
     assert cache("OBJECT", "FREQ", "k") == 7
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("policy", ["noeviction", "volatile-lru"])
 def test_a_full_database_refuses_what_adds_data_on_every_node(policy):
     world = World(4)
@@ -142,6 +144,7 @@ def test_the_limit_of_a_node_is_shared_by_the_databases_without_a_policy():
     assert queue("DBSIZE") == 300
 
 
+@pytest.mark.slow
 def test_the_limit_of_a_node_counts_for_databases_with_a_policy_and_no_limit_of_their_own():
     world = World(3, maxmemory=str(200 * KEY_BYTES))
     plain, by_use, by_expiry, limited = (connect(world, database) for database in (0, 1, 2, 3))
@@ -157,6 +160,7 @@ def test_the_limit_of_a_node_counts_for_databases_with_a_policy_and_no_limit_of_
     assert (left(by_expiry, "lasting"), plain("DBSIZE"), limited("DBSIZE")) == (20, 250, 250)
 
 
+@pytest.mark.slow
 def test_writers_wait_while_eviction_is_behind():
     world = World(4, write_quorum="1", request_timeout="5000")
     leader = leader_of(world, 1)
@@ -175,6 +179,7 @@ def test_writers_wait_while_eviction_is_behind():
     assert cache("DBSIZE") <= 105
 
 
+@pytest.mark.slow
 def test_collections_count_while_they_are_open_and_are_evicted_with_an_event():
     world = World(3, notify_keyspace_events="Ee")
     cache, listener = connect(world, 1), world.connect(1)
@@ -197,6 +202,7 @@ def test_collections_count_while_they_are_open_and_are_evicted_with_an_event():
     assert "evicted_keys:1\r\n" in world.connect(leader_of(world, 1))("INFO", "stats").decode()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("delay_s", [step / 500 for step in range(6)])
 def test_a_write_during_an_eviction_is_not_lost(delay_s):
     world = World(3, delay_s=(0.002, 0.002))

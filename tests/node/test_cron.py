@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import pytest
+
 from respkv.engine.table import COMMANDS
 from respkv.node.node import SLACK_S
 from tests.support.harness import World
@@ -44,6 +46,7 @@ def test_node_whose_turns_are_late_sends_no_speculative_requests() -> None:
         assert node.coordinator.deadlines.speculation_allowed is is_allowed
 
 
+@pytest.mark.slow
 def test_background_work_of_any_node_slows_down_while_clients_of_another_wait() -> None:
     world = World(3)
     client = world.connect()

@@ -18,6 +18,7 @@ def connect(world, database, index=0):
     return client
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("spread", ["yes", "no"])
 def test_keys_of_any_bytes_stay_in_their_database(spread):
     world = World(3, cluster_enabled=spread)
@@ -49,7 +50,7 @@ def test_flushdb_empties_one_database_and_flushall_all():
     assert [client("EXISTS", "string", "set") for client in clients] == [0, 0, 0]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("index", range(5))
 def test_scripts_and_transactions_use_any_keys(index):
     client = connect(World(5), 1, index)
@@ -98,6 +99,7 @@ def test_databases_are_placed_evenly_and_neighbours_have_different_leaders(count
     assert max(Counter(place for replicas in sets for place in replicas).values()) <= 3 * len(sets) / count + 1
 
 
+@pytest.mark.slow
 def test_select_switches_an_upgraded_cluster_and_names_the_nodes_that_are_behind():
     scene = Scene(first_format=2)
     old = scene.process(2)
@@ -111,6 +113,7 @@ def test_select_switches_an_upgraded_cluster_and_names_the_nodes_that_are_behind
     assert scene.ask(1, "SELECT 1", "GET k", "FLUSHDB", "SELECT 0", "GET k") == [b"OK", b"v", b"OK", b"OK", b"v"]
 
 
+@pytest.mark.slow
 def test_databases_move_with_the_ring_and_survive_restarts():
     scene = Scene(nodes=5, newcomers=2)
     for database in range(DATABASES):

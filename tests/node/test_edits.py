@@ -112,6 +112,7 @@ class Directory:
         return [word for word in tried.split() if user and user.accepts(word.encode())]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("before", "set_to", "after", "expected", "said"),
     [
@@ -245,6 +246,7 @@ def test_an_edited_requirepass_replaces_the_password_of_the_cluster_and_is_kept_
 WHOLE = f"port 7001; w all; {LOCKED('first')}"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("right", "wrong"),
     [
@@ -378,6 +380,7 @@ def agreed(directories: list[Directory]) -> tuple[str, list[str]]:
     return directories[0].config.settings["max-siblings"], directories[0].passwords("app", "1 2 3 4 5 6 7 8 9")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("missed", "outdated"), [([2], [3]), ([3], [2]), ([2, 3], [2]), ([2], [3, 4, 5]), ([5], [3, 4]), ([2, 1], [2])]
 )

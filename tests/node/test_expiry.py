@@ -38,6 +38,7 @@ def test_values_that_are_only_in_the_tables_expire() -> None:
     assert process.scans_total == before
 
 
+@pytest.mark.slow
 def test_many_keys_that_expire_together_are_hidden_at_once_and_deleted_soon() -> None:
     world = World(1, tombstone_grace="100000")
     client = world.connect()
@@ -51,6 +52,7 @@ def test_many_keys_that_expire_together_are_hidden_at_once_and_deleted_soon() ->
     assert client("DBSIZE") == 0
 
 
+@pytest.mark.slow
 def test_tables_are_read_again_as_long_as_values_are_going_to_expire() -> None:
     world = World(1, tombstone_grace="100000")
     client, (process,) = world.connect(), world.processes
@@ -107,6 +109,7 @@ def test_events_come_on_time_beside_many_keys_that_expire_later(*, is_cold: bool
     assert sorted(expired_events(listener)) == [b"extended", b"set", b"shortened", b"string"]
 
 
+@pytest.mark.slow
 def test_keys_that_the_timetable_has_left_out_expire(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(timetables, "COLD_BYTES_MIN", 3000)
     world = World(1, tombstone_grace="100000")
@@ -124,6 +127,7 @@ def test_keys_that_the_timetable_has_left_out_expire(monkeypatch: pytest.MonkeyP
     assert process.node.expiry.next_due() == math.inf
 
 
+@pytest.mark.slow
 def test_expiry_keeps_up_with_a_node_that_is_never_idle() -> None:
     world = World(1, tombstone_grace="100000")
     node, per_turn = world.nodes[0], 5 * KEYS_PER_TURN
@@ -136,6 +140,7 @@ def test_expiry_keeps_up_with_a_node_that_is_never_idle() -> None:
     assert node.store.keys_count() < 10 * per_turn
 
 
+@pytest.mark.slow
 def test_expiry_does_not_fall_behind_when_turns_become_long() -> None:
     """Its steps used to take ten turns to grow. On a busy machine, events then came seconds late."""
     world = World(1, tombstone_grace="100000")

@@ -29,6 +29,7 @@ def flush(node: Node, floor: int) -> None:
     node.cluster.adopt(shared_config.flushed(node.cluster.config, [0], floor, stamp=node.clock.next(), actor=bytes(8)))
 
 
+@pytest.mark.slow
 def test_no_turn_visits_all_records() -> None:
     world, process, node = start()
     client, store = world.connect(), node.store
@@ -68,6 +69,7 @@ def test_later_writes_are_counted_at_once() -> None:
     assert client("DBSIZE") == 50
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("again", [False, True])
 def test_newer_records_that_are_only_in_the_tables_are_counted(*, again: bool) -> None:
     world, process, node = start()

@@ -244,6 +244,7 @@ def feed(world: World, kind: int, body: bytes, *, sequence: int = 1) -> bool:
     return bool(closed)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("record", MALFORMED_RECORDS.values(), ids=MALFORMED_RECORDS)
 def test_malformed_records_are_refused_everywhere(record: bytes) -> None:
     world = World(3)
@@ -322,6 +323,7 @@ CALLS = {
 }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("name", "argument"), CALLS.values(), ids=CALLS)
 def test_a_malformed_rpc_is_answered_with_an_error(name: str, argument: object) -> None:
     world = ListeningWorld(3)

@@ -45,6 +45,7 @@ def test_only_an_empty_node_without_others_meets_a_cluster() -> None:
     assert World(3).connect().ask("CLUSTER MEET 127.0.0.1 7009").startswith(b"-ERR this node belongs to a cluster")
 
 
+@pytest.mark.slow
 def test_a_member_that_misses_another_one_dials_the_addresses_that_it_is_told_for_a_while() -> None:
     world = World(3)
     node, client = world.nodes[0], world.connect()
@@ -169,6 +170,7 @@ def test_a_restarted_node_keeps_the_addresses_of_members_that_it_has_not_met_aga
     assert [each.port for each in decode_addresses(saved[ADDRESSES_FILE])] == [7002, 7003, 7004]
 
 
+@pytest.mark.slow
 def test_a_running_node_that_was_forgotten_refuses_clients() -> None:
     """The others answered it now and then, so it went on serving."""
     world = World(4)
@@ -187,6 +189,7 @@ def test_a_running_node_that_was_forgotten_refuses_clients() -> None:
     assert [text for _, text in process.events if "the cluster has forgotten this node, which refuses" in text]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("command", ["GET k", "SUBSCRIBE news", "CLUSTER SLOTS"])
 @pytest.mark.parametrize(("redirect", "code"), [("no", b"NOQUORUM"), ("yes", b"CLUSTERDOWN")])
 def test_a_node_that_has_left_closes_clients_that_come_back(command: str, redirect: str, code: bytes) -> None:
@@ -203,6 +206,7 @@ def test_a_node_that_has_left_closes_clients_that_come_back(command: str, redire
     assert out.deferred_closes == [1]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("lost", [1, 2])
 def test_members_whose_addresses_the_others_have_lost_tell_them_again(
     monkeypatch: pytest.MonkeyPatch, lost: int

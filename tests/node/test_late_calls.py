@@ -102,6 +102,7 @@ def world() -> FaultyWorld:
 OTHERS = [PRIMARY, RIGHT, OTHER, 4]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["SET", "MSET"])
 def test_late_write_does_not_replace_newer_siblings(world: FaultyWorld, command: str) -> None:
     keys = world.keys("cart:", 2 if command == "MSET" else 1)
@@ -120,6 +121,7 @@ def test_late_write_does_not_replace_newer_siblings(world: FaultyWorld, command:
     assert world.refused() == "1"
 
 
+@pytest.mark.slow
 def test_late_increment_is_not_counted(world: FaultyWorld) -> None:
     (key,) = world.keys("number:")
     left, right = world.connect(LEFT), world.connect(RIGHT)
@@ -135,7 +137,7 @@ def test_late_increment_is_not_counted(world: FaultyWorld) -> None:
     assert left("INCR", key) == 3
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("prefix", "words"), [("cart:", ["SET", "late"]), ("cart:", ["MSET", "late"]), ("number:", ["INCR"])]
 )
@@ -155,7 +157,7 @@ def test_stopped_process_refuses_commands_that_have_timed_out(
     assert world.refused() == "1"
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("asked", [LEFT, PRIMARY])
 def test_stopped_process_does_not_finish_commands_that_have_timed_out(world: FaultyWorld, asked: int) -> None:
     """Another node leads the key by then, and its writes must not be overwritten."""
@@ -179,6 +181,7 @@ def test_stopped_process_does_not_finish_commands_that_have_timed_out(world: Fau
     assert right("INCR", key) == 3
 
 
+@pytest.mark.slow
 def test_stopped_caller_no_longer_wants_its_command(world: FaultyWorld) -> None:
     """It answers the inquiry before its timers have told the client of the timeout."""
     (key,) = world.keys("number:")
@@ -198,6 +201,7 @@ def test_stopped_caller_no_longer_wants_its_command(world: FaultyWorld) -> None:
     assert right("GET", key) == b"1"
 
 
+@pytest.mark.slow
 def test_commands_after_a_silence_run_in_order(world: FaultyWorld) -> None:
     (key,) = world.keys("word:")
     numbers = world.keys("number:", 3)
@@ -228,6 +232,7 @@ def test_commands_after_a_silence_run_in_order(world: FaultyWorld) -> None:
     assert world.refused() == "0"
 
 
+@pytest.mark.slow
 def test_a_forwarded_version_does_not_become_recent_while_its_request_waits(world: FaultyWorld) -> None:
     """An acknowledgement behind a request made it look recent, so SETNX replaced a value written meanwhile."""
     node, replicas = world.nodes[PRIMARY], {world.addresses[index].node for index in (LEFT, PRIMARY, RIGHT)}
@@ -255,6 +260,7 @@ def test_a_forwarded_version_does_not_become_recent_while_its_request_waits(worl
     assert [client.receive() for client in clients] == [0, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stop_s", [1.0, 2.4, 6.0])
 def test_commands_succeed_from_one_timeout_after_their_leader_stopped(world: FaultyWorld, stop_s: float) -> None:
     """They wait until the leader answers again or another node leads."""

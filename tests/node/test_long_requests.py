@@ -42,6 +42,7 @@ def mget(count: int) -> list[bytes]:
     return [b"MGET", *(b"{t}%d" % number for number in range(count))]
 
 
+@pytest.mark.slow
 def test_long_answers_are_sent_in_parts() -> None:
     world = Links(3, proto_max_bulk_len="1mb")
     hold(world, 80)
@@ -60,7 +61,7 @@ def test_long_reads_are_sent_in_parts(*, is_replica: bool) -> None:
     assert 20 * MB < world.longest <= MESSAGE_BYTES_MAX + MB
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("keys_are_long", [False, True])
 def test_mget_that_exceeds_a_queue_is_refused_and_others_of_its_turn_are_answered(*, keys_are_long: bool) -> None:
     world = Links(3, proto_max_bulk_len="1mb", peer_queue_limit="48mb", request_timeout="300")
@@ -82,6 +83,7 @@ def test_mget_that_exceeds_a_queue_is_refused_and_others_of_its_turn_are_answere
     assert modest.replies(1) == b"$1\r\nv\r\n"
 
 
+@pytest.mark.slow
 def test_long_writes_are_sent_in_parts() -> None:
     world = Links(3, proto_max_bulk_len="1mb", client_query_buffer_limit="256mb")
     client = world.connect()
@@ -117,6 +119,7 @@ def test_long_records_of_many_commands_are_sent_in_parts(quorum: str) -> None:
     assert world.longest <= MESSAGE_BYTES_MAX + 2 * MB
 
 
+@pytest.mark.slow
 def test_string_that_many_commands_of_a_turn_change_is_sent_once() -> None:
     """Pipelines of SETBIT filled the queues, so all their commands timed out."""
     world = Links(3, proto_max_bulk_len="1mb")
@@ -147,6 +150,7 @@ def test_write_that_exceeds_a_queue_becomes_a_hint() -> None:
     assert len(world.nodes[1].store.get(b"k")) > MB
 
 
+@pytest.mark.slow
 def test_siblings_that_exceed_a_frame_are_refused_until_they_are_resolved() -> None:
     world = Links(
         3,
@@ -167,6 +171,7 @@ def test_siblings_that_exceed_a_frame_are_refused_until_they_are_resolved() -> N
     assert reader.ask([b"SET", b"k", VALUE]) == b"+OK\r\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [PEER_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX // 2 + MB], ids=["a frame", "a queue"])
 def test_hint_that_does_not_fit_is_tried_rarely_and_does_not_delay_others(size: int) -> None:
     world = Links(3, proto_max_bulk_len="1mb", peer_queue_limit="1mb")
@@ -183,6 +188,7 @@ def test_hint_that_does_not_fit_is_tried_rarely_and_does_not_delay_others(size: 
     assert world.now + REST_BEFORE_UNSENDABLE_S - 5.0 < node.handoff.next_due() < math.inf
 
 
+@pytest.mark.slow
 def test_hint_stays_if_its_owner_has_not_stored_the_write() -> None:
     world = World(3)
     node, owner = world.nodes[0], world.nodes[1].me
@@ -197,6 +203,7 @@ def test_hint_stays_if_its_owner_has_not_stored_the_write() -> None:
         assert set(node.hints.rows.get(owner, ())) == rows
 
 
+@pytest.mark.slow
 def test_partition_of_more_than_a_frame_is_rebuilt() -> None:
     world = Links(3, proto_max_bulk_len="1mb")
     hold(world, 80)
@@ -237,6 +244,7 @@ def test_long_value_that_expires_during_its_delivery_is_delivered() -> None:
     assert not node.hints.rows
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("holder", [0, 1])
 def test_record_that_fits_into_no_frame_does_not_stop_repair(holder: int) -> None:
     world = Links(2, proto_max_bulk_len="1mb", peer_queue_limit="1mb", anti_entropy_interval="0")
@@ -254,6 +262,7 @@ def test_record_that_fits_into_no_frame_does_not_stop_repair(holder: int) -> Non
     assert b'"is_done":true' in client.ask("RESPKV REPAIR STATUS").replace(b" ", b"")
 
 
+@pytest.mark.slow
 def test_record_that_fits_into_no_frame_does_not_stop_rebuilding() -> None:
     world = Links(3, proto_max_bulk_len="1mb", peer_queue_limit="1mb", anti_entropy_interval="0")
     long = pack_stamp(1 << 40) + b"a" * 8 + b"\x01s" + b"x" * (PEER_FRAME_BYTES_MAX // 2 + MB)

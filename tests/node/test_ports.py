@@ -73,6 +73,7 @@ def scanned(client):
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chosen", [{}, {"scan_scope": "primary", "cluster_redirect": "yes"}])
 def test_standalone_port_is_one_redis_whatever_is_chosen_for_port(chosen):
     """StackExchange.Redis reads `redis_mode`, rueidis tries CLUSTER SLOTS, and redis-commander `cluster_enabled`."""
@@ -115,6 +116,7 @@ def test_sentinel_port_is_a_sentinel_and_nothing_else():
     assert client.ask("SET k v").startswith(b"-ERR unknown command")
 
 
+@pytest.mark.slow
 def test_sentinel_port_names_standalone_ports_and_sentinel_ports():
     world = world_of(5)
     leader, *others = replicas_of(world, 1)
@@ -153,6 +155,7 @@ def test_each_port_gets_its_own_messages():
     assert world.nodes[asked].subscriptions.watchers == ({}, {})
 
 
+@pytest.mark.slow
 def test_sentinel_that_cannot_serve_names_another_node_or_accepts_nobody():
     """Lettuce never asks a second Sentinel after an error."""
     world = world_of(5)
@@ -173,6 +176,7 @@ def test_sentinel_that_cannot_serve_names_another_node_or_accepts_nobody():
     assert [at(world, first, asked).is_closed for first in (SENTINEL, STANDALONE, USUAL)] == [True, False, False]
 
 
+@pytest.mark.slow
 def test_sentinel_names_only_nodes_with_the_port():
     world = world_of(5, lacking={1, 2, 3})
     clients = [at(world, SENTINEL, index) for index in (0, 4)]
@@ -183,6 +187,7 @@ def test_sentinel_names_only_nodes_with_the_port():
     assert [fields(entry)[b"port"] for entry in clients[0]("SENTINEL", "SENTINELS", "db1")] == [b"7205"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("lacking", "dead"), [((), ()), ((), (2,)), ((1, 2, 3), ()), ((1,), (4,))])
 def test_shard_ports_add_up_to_the_keys_and_subscribers(lacking, dead):
     world = world_of(5, lacking=lacking)
@@ -220,6 +225,7 @@ def test_shard_ports_add_up_to_the_keys_and_subscribers(lacking, dead):
     assert (set(all_of("FLUSHALL")), world.connect()("DBSIZE")) == ({b"OK"}, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("lacking", "dead"), [((), ()), ((1,), (3,))])
 def test_each_keyspace_event_comes_from_the_master_of_its_key(lacking, dead):
     """A master of a Redis Cluster reports only its own keys, so cluster clients subscribe on all masters."""
@@ -243,6 +249,7 @@ def test_each_keyspace_event_comes_from_the_master_of_its_key(lacking, dead):
         assert b"no event" in got
 
 
+@pytest.mark.slow
 def test_shard_port_redirects_while_port_does_not():
     world = world_of(5)
     shard, usual, key = at(world, SHARD), world.connect(), key_at(world, 0, is_held=False)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import msgspec
+import pytest
 
 from respkv.node import turns
 from respkv.storage import load_queue
@@ -35,6 +36,7 @@ def hanging_disk(process: Process) -> Iterator[list[turns.Arrival]]:
     process._disk = disk
 
 
+@pytest.mark.slow
 def test_writes_are_refused_when_memory_is_far_beyond_its_limit() -> None:
     world = World(1, maxmemory="16mb", memtable_size="1mb")
     process, client = world.processes[0], world.connect()
@@ -148,6 +150,7 @@ def flood(world: World, count: int, *, size: int) -> None:
     process.turn()
 
 
+@pytest.mark.slow
 def test_queue_in_front_of_the_disk_is_limited() -> None:
     world = World(3, maxmemory="4mb")
     process, client = world.processes[0], world.connect()

@@ -68,6 +68,7 @@ def test_each_node_and_each_connection_chooses() -> None:
     )
 
 
+@pytest.mark.slow
 def test_first_keys_of_a_transaction_decide() -> None:
     """If later keys were redirected too, no node might accept a transaction on several slots."""
     world = World(5, cluster_redirect="yes")
@@ -78,6 +79,7 @@ def test_first_keys_of_a_transaction_decide() -> None:
     assert client.ask(f"WATCH {mine}", "MULTI", f"INCR {other}", "EXEC").endswith(b"*1\r\n:2\r\n")
 
 
+@pytest.mark.slow
 def test_nobody_is_sent_to_a_dead_node_or_to_a_fallback() -> None:
     world = World(5, cluster_redirect="yes")
     client, key = world.connect(), key_at(world, 0, is_held=False)
@@ -144,6 +146,7 @@ def test_blocked_clients_learn_that_their_node_is_cut_off() -> None:
     assert [client.take() for client in clients] == [DOWN, DOWN]
 
 
+@pytest.mark.slow
 def test_clusterdown_needs_the_directive_and_a_missing_quorum() -> None:
     default, lenient = World(3), World(3, cluster_redirect="yes", read_quorum="one", write_quorum="one")
     for world in (default, lenient):

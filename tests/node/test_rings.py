@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from respkv.node import turns
 from respkv.placement.ring import BOTH, Member, Ring
 from respkv.transport import frames
@@ -20,6 +22,7 @@ def turned(ring: Ring) -> Ring:
     return ring.moving_to((*ring.sets[1:], ring.sets[0])).at_stage(3)
 
 
+@pytest.mark.slow
 def test_a_newer_epoch_is_adopted_and_an_older_one_ignored() -> None:
     world = World(5)
     older = world.nodes[0].cluster.ring
@@ -48,6 +51,7 @@ def test_a_node_is_asked_to_be_a_fallback_for_a_new_member_in_the_turn_in_which_
     assert node.turn(world.now, world.wall_ms, arrivals).peer_closes == []
 
 
+@pytest.mark.slow
 def test_replicas_refuse_writes_by_an_older_ring() -> None:
     """Otherwise such a write would have no quorum of the next replicas, although these were compared already."""
     world = World(6)

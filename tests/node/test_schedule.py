@@ -11,6 +11,7 @@ from respkv.resp.writer import bulks
 from tests.support.harness import World
 
 
+@pytest.mark.slow
 def test_replies_that_arrive_together_resume_their_client_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each reply to a long pipeline of INCRs used to resume it again, only to find that nothing can begin yet."""
     world = World(3)

@@ -47,6 +47,7 @@ def listen(world: World) -> Connection:
 # --- no cliffs
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("directives", "of_another_client", "of_this_client"),
     [
@@ -118,6 +119,7 @@ def test_a_pause_of_writes_leaves_the_shortcuts_open_for_reads(monkeypatch: pyte
     assert [writer.take() for writer in writers] == [b"+OK\r\n", b"+OK\r\n", b":1\r\n"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("line", USUAL)
 def test_client_reply_skip_ends_before_a_shortcut(line: str) -> None:
     client = World(3).connect(0)
@@ -176,6 +178,7 @@ def play(seed: int, nodes: int, directives: dict[str, Any], greeting: str) -> tu
     return [*seen, *sorted((counts() - before).items(), key=str)], [*events]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", range(2 * len(SETUPS)))
 def test_shortcuts_give_what_the_general_path_gives(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     setup = SETUPS[seed % len(SETUPS)]
@@ -185,6 +188,7 @@ def test_shortcuts_give_what_the_general_path_gives(monkeypatch: pytest.MonkeyPa
         assert one == other
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "classes"), list(enumerate(("x", "g", "gx", "h", "hx", "ls", "zt", "$", "n"))))
 def test_some_classes_give_their_share_of_all_events(seed: int, classes: str) -> None:
     _, everything = play(seed, 3, {"notify_keyspace_events": "EAn"}, "PING")
@@ -196,6 +200,7 @@ def test_some_classes_give_their_share_of_all_events(seed: int, classes: str) ->
 # --- a blind write over an expired key
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", ["SET k 2", "SET k 2 EX 100", "MSET k 2"])
 @pytest.mark.parametrize(
     ("value", "events"),
@@ -228,6 +233,7 @@ def test_a_blind_write_before_the_expiry_has_no_event_even_if_its_clock_is_ahead
     assert events_of(listener) == []
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("nodes", "read", "directives"),
     [
@@ -267,6 +273,7 @@ def downgrade(world: World, index: int, monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(world.processes[index].node.upgrades, "is_read_by", lambda node, feature: False)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("doubt", [suspect, downgrade])
 @pytest.mark.parametrize("write", ["SET k 2", "SETEX k 100 2", "MSET k 2"])
 def test_a_write_goes_to_a_leader_that_might_misjudge_the_expiry(

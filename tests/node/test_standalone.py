@@ -20,6 +20,7 @@ def test_clients_see_a_standalone_server():
     assert "cluster support" not in str(client("RESPKV", "RESET"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("founded", "other"), [("yes", "no"), ("no", "yes")])
 def test_a_node_with_the_other_value_follows_its_cluster(founded, other):
     scene = Scene(nodes=4, newcomers=1, first_format=4, directives={"cluster-enabled": founded})
@@ -32,6 +33,7 @@ def test_a_node_with_the_other_value_follows_its_cluster(founded, other):
     assert scene.ask(3, "GET k", "CONFIG GET cluster-enabled") == [b"v", [b"cluster-enabled", founded.encode()]]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("spread", ["yes", "no"])
 def test_status_key_and_info_know_the_databases(spread):
     world = World(3, cluster_enabled=spread)
@@ -53,6 +55,7 @@ def test_status_key_and_info_know_the_databases(spread):
     assert lines == [b"db0:keys=3,expires=0", b"db2:keys=1,expires=1"]
 
 
+@pytest.mark.slow
 def test_a_plan_counts_the_bytes_of_the_databases_that_move():
     world = World(5)
     client = world.connect()

@@ -8,6 +8,7 @@ from respkv.node import turns
 from tests.support.harness import World, packed
 
 
+@pytest.mark.slow
 def test_a_frame_that_is_held_for_a_closed_link_does_not_keep_the_node_busy() -> None:
     world = World(2, write_quorum="one", read_quorum="one")
     client = world.connect(0)
@@ -28,6 +29,7 @@ def test_a_frame_that_is_held_for_a_closed_link_does_not_keep_the_node_busy() ->
     assert turns_count < 200
 
 
+@pytest.mark.slow
 def test_requests_time_out_while_the_node_never_waits() -> None:
     world = World(3, request_timeout="20")
     client, other = world.connect(0), world.connect(0)
@@ -47,6 +49,7 @@ def test_requests_time_out_while_the_node_never_waits() -> None:
         assert now < began + 0.025
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_hash_trees_take_in_changes_once_there_are_no_clients(nodes: int) -> None:
     world = World(nodes, anti_entropy_interval="0")
@@ -60,6 +63,7 @@ def test_hash_trees_take_in_changes_once_there_are_no_clients(nodes: int) -> Non
     assert not any(each.count() for each in changes)
 
 
+@pytest.mark.slow
 def test_hash_trees_follow_clients_while_partitions_move() -> None:
     world = World(4, anti_entropy_interval="0")
     client = world.connect()

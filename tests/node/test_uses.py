@@ -48,6 +48,7 @@ def uses_by(world, client, commands):
     return total() - before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("database", [0, 1])
 def test_every_way_of_reading_is_a_use_unless_the_client_has_sent_no_touch(database):
     world, client = connect(database)
@@ -63,6 +64,7 @@ def test_every_way_of_reading_is_a_use_unless_the_client_has_sent_no_touch(datab
     assert uses_by(world, client, ["RESET", f"SELECT {database}", "GET k"]) == 1
 
 
+@pytest.mark.slow
 def test_questions_about_a_key_are_no_uses():
     world, client = connect(1)
     questions = ["TYPE k", "TTL k", "PEXPIRETIME k", "EXISTS k", "OBJECT ENCODING k", "MEMORY USAGE k"]

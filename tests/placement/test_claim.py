@@ -26,6 +26,7 @@ def check(sets: Sets, members: list[Candidate], replica_count: int) -> None:
     assert held.keys() <= nodes.keys()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("zones", [(1,), (3,), (5,), (2, 2, 1), (1, 1, 1), (4, 2), (10, 10, 10), (1, 9)])
 def test_first_sets_are_even(zones: tuple[int, ...]) -> None:
     members = [Candidate(f"z{zone}", 1) for zone, count in enumerate(zones) for _ in range(count)]

@@ -11,7 +11,7 @@ import pytest
 from tests.processes.namespaces import ip, needs_namespace, run_in_namespace
 from tools.cluster.harness import NodeProcess, running_cluster, wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 def test_cluster_meet_reunites_nodes_whose_addresses_have_all_changed(tmp_path: Path) -> None:
@@ -59,7 +59,6 @@ def two_machines(folder: Path) -> None:
             assert len(cluster[1].ring().members) == 2
 
 
-@pytest.mark.slow
 @needs_namespace
 def test_nodes_with_a_loopback_address_first_form_a_cluster_and_one_with_no_other_stays_out(tmp_path: Path) -> None:
     run_in_namespace(two_machines, tmp_path)

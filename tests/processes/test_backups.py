@@ -97,6 +97,7 @@ def test_a_long_bitmap_is_restored_in_pieces_and_a_long_string_is_not(cluster: C
     node.ask("FLUSHALL")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_changed", [False, True])
 def test_a_long_list_is_copied_as_it_was_at_one_moment(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *, is_changed: bool
@@ -170,6 +171,7 @@ def test_keys_that_change_are_saved_with_the_expiry_of_their_value(cluster: Clus
     assert seen == {(dumped_string(b"taken"), EXPIRY_MS), (dumped_string(b"free"), 0)}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("kind", [LIST, SET, HASH, SORTED_SET])
 def test_a_collection_that_is_evicted_between_its_pieces_is_named_and_not_left_in_part(cluster, kind):
     def elements():
@@ -218,11 +220,13 @@ def test_an_eviction_between_pieces_is_noticed_if_fields_expire(cluster, expiry_
     assert "evicted" in next(tally.failures())
 
 
+@pytest.mark.slow
 def test_fields_that_have_expired_are_not_taken_for_an_eviction(cluster):
     tally = write_fields(cluster, lambda n: 1000 if n <= COUNT_MAX else EXPIRY_MS)
     assert (tally.count, list(tally.failures()), cluster[0].ask("HLEN", "large")) == (1, [], COUNT_MAX + 9)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("key_by_key")
 def test_a_backup_has_all_keys_whatever_the_scan_scope(cluster: Cluster, tmp_path: Path) -> None:
     """With `scan-scope primary` it had a fifth of them."""

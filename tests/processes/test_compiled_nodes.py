@@ -9,7 +9,7 @@ import pytest
 from tools.cluster.forks import wants_compiled
 from tools.cluster.harness import PROGRAM, running_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 def test_forks_and_programs_are_compiled_exactly_if_that_was_asked_for(tmp_path: Path) -> None:

@@ -65,6 +65,7 @@ def test_settings_survive_restarts_and_reach_nodes_that_were_down(tmp_path: Path
         assert "max-siblings is now 7 in the whole cluster (was 100)" in node.log()
 
 
+@pytest.mark.slow
 def test_a_read_does_not_overtake_the_write_before_it(cluster: Cluster) -> None:
     """With R=1 and W=1, a client writes to one replica and reads from another, whose socket holds the write."""
     assert cluster[0].ask("CONFIG", "SET", "read-quorum", "one", "write-quorum", "one") == b"OK"

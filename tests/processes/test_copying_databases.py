@@ -10,7 +10,7 @@ from tests.support.command_line import respkv
 from tests.support.snapshots import forbid_moments
 from tools.cluster.harness import running_cluster, wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 KEYS = {number: sorted(b"%d:%d" % (number, each) for each in range(20)) for number in (0, 1, 2, 15)}
 
@@ -69,7 +69,6 @@ def test_a_backup_names_the_database_that_has_no_quorum(tmp_path, capsys, monkey
         assert not path.exists()
 
 
-@pytest.mark.slow
 def test_a_node_with_fewer_databases_hides_none_and_takes_none(tmp_path, capsys, monkeypatch):
     with running_cluster(tmp_path, count=2, directives=["--replication-factor", "1"], start=False) as cluster:
         whole, limited, path = *cluster.nodes, tmp_path / "backup.rdb"

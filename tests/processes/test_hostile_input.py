@@ -66,6 +66,7 @@ def test_commands_before_the_end_of_input_are_answered(cluster: Cluster) -> None
             assert wire.bytes_until_close() == b""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", [None, "return redis.call('INCR', KEYS[1])"], ids=["commands", "scripts"])
 def test_a_pipeline_is_run_although_its_client_closes_without_reading(cluster: Cluster, script: str | None) -> None:
     """The first replies reset the connection, while most commands have not begun."""
@@ -77,6 +78,7 @@ def test_a_pipeline_is_run_although_its_client_closes_without_reading(cluster: C
     assert node.ask("GET", key) == b"100"
 
 
+@pytest.mark.slow
 def test_many_idle_clients(cluster: Cluster) -> None:
     before = cluster[0].rss_bytes()
     with contextlib.ExitStack() as stack:
@@ -126,6 +128,7 @@ def test_clients_that_read_nothing_use_little_memory(cluster: Cluster) -> None:
         assert {len(wires[0].reply()) for _ in range(200)} == {MB}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("narrow_limits")
 def test_a_client_with_too_many_unread_replies_is_closed(cluster: Cluster) -> None:
     assert cluster[0].ask("SET", "h:big", "x" * MB) == b"OK"
@@ -144,6 +147,7 @@ def test_a_client_with_too_many_unread_replies_is_closed(cluster: Cluster) -> No
         assert node.ask("STRLEN", "h:big") == MB
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("narrow_limits")
 def test_endless_commands_are_closed(cluster: Cluster) -> None:
     before = cluster[0].rss_bytes()
@@ -183,6 +187,7 @@ def is_closed(wire: Wire) -> bool:
         return False
 
 
+@pytest.mark.slow
 def test_a_script_that_never_ends_harms_nobody_and_can_be_killed(cluster: Cluster) -> None:
     node, endless = cluster[0], "while true do redis.call('INCR', KEYS[1]) end"
     with node.connect() as greedy, cluster[1].connect() as other:

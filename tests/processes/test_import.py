@@ -43,6 +43,7 @@ def test_keys_are_copied_from_a_server_with_a_password(cluster: Cluster, tmp_pat
         assert ours.mget([b"import:%b" % word for word in words]) == ours.lrange("import:list", 0, -1) == words
 
 
+@pytest.mark.slow
 def test_keys_of_another_cluster_are_copied_once(cluster: Cluster) -> None:
     # They were copied once for each node, because every node is a master and returns all keys. Only Redis was tested as
     # a source.

@@ -28,6 +28,7 @@ def test_options_of_redis_server_that_start_no_server() -> None:
     assert (refused.returncode, "number of megabytes" in refused.stderr) == (1, True)
 
 
+@pytest.mark.slow
 def test_a_fixture_finds_a_node_ready_and_tools_reach_its_unix_socket(tmp_path, capsys) -> None:
     node = NodeProcess("n1", folder=tmp_path / "n1")
     node.folder.mkdir()

@@ -74,6 +74,7 @@ def test_an_old_copy_of_a_directory_does_not_count_until_it_is_rebuilt(tmp_path)
         wait_until("the two have the lock", lambda: ask(third, "GET", "lock") == b"one")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_cluster_whose_directories_are_all_copies_serves(tmp_path, count):
     with running_cluster(tmp_path, count=count, directives=LINEARIZABLE) as cluster:

@@ -10,7 +10,7 @@ import pytest
 
 from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 KEYS = [b"key:%d" % number for number in range(200)]
 
@@ -36,7 +36,6 @@ def restarted_elsewhere(cluster: Cluster, node: NodeProcess, *, folder: Path) ->
     return moved
 
 
-@pytest.mark.slow
 def test_a_new_node_can_use_the_former_address_of_another_one(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=3) as cluster:
         first, its_id = cluster[0], cluster[0].id.encode()
@@ -53,7 +52,6 @@ def test_a_new_node_can_use_the_former_address_of_another_one(tmp_path: Path) ->
         assert first.ask("GET", "key") == b"v"
 
 
-@pytest.mark.slow
 def test_empty_disks_take_new_ids_and_found_no_second_cluster(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=3) as cluster:
         with cluster[0].connect() as wire:
@@ -103,7 +101,6 @@ def test_a_copied_directory_is_not_used_beside_the_original(tmp_path: Path) -> N
         assert original.ask("GET", "key") == b"v"
 
 
-@pytest.mark.slow
 def test_two_of_five_nodes_go_on_without_the_others(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=5, directives=["--sloppy-quorum", "no"]) as cluster:
         with cluster[0].connect() as wire:

@@ -17,7 +17,7 @@ from tests.support.sample_data import EXPIRY_MS, LIBRARY, contents, fill
 from tests.support.stock import stock_server
 from tools.cluster.harness import HOST, Cluster, free_ports, wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 REDIS, VALKEY = (pytest.param(name, marks=pytest.mark.stock(name)) for name in ("redis-8", "valkey-9"))
 
@@ -81,7 +81,6 @@ def pending_of(client: Any, key: str) -> list[tuple[Any, ...]]:
 
 @pytest.mark.parametrize("way", ["import", "restore"])
 @pytest.mark.parametrize("program", [REDIS, VALKEY])
-@pytest.mark.slow
 def test_their_data_comes_in(cluster: Cluster, ours: Any, theirs: Any, program: str, way: str, tmp_path: Path) -> None:
     fill_with_streams(theirs)
     let_fields_expire(theirs)
@@ -121,7 +120,6 @@ def test_a_stream_that_loses_its_producers_is_copied_and_named(
 
 @pytest.mark.parametrize("way", ["import", "restore"])
 @pytest.mark.parametrize("program", [REDIS, VALKEY])
-@pytest.mark.slow
 def test_what_respkv_cannot_hold_is_named_and_the_rest_is_copied(
     cluster: Cluster, ours: Any, theirs: Any, program: str, way: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -148,7 +146,6 @@ def test_what_respkv_cannot_hold_is_named_and_the_rest_is_copied(
     assert ours.fcall("hello", 0) == b"hi"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", [REDIS, VALKEY])
 def test_they_start_from_a_backup(cluster: Cluster, ours: Any, program: str, tmp_path: Path) -> None:
     fill_with_streams(ours)
@@ -166,7 +163,6 @@ def test_they_start_from_a_backup(cluster: Cluster, ours: Any, program: str, tmp
         assert theirs.fcall("hello", 0) == b"hi"
 
 
-@pytest.mark.slow
 @pytest.mark.stock("valkey-9")
 def test_other_databases_of_a_valkey_cluster_are_not_passed_over(cluster: Cluster, ours: Any, tmp_path: Path) -> None:
     port, bus = free_ports(2)

@@ -9,7 +9,7 @@ import pytest
 
 from tools.cluster.harness import ROOT, NodeProcess, free_ports, running_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 MACHINES = {"127.0.0.2": "one.example.org", "127.0.0.3": "two.example.org", "127.0.0.4": "three.example.org"}
 

@@ -12,6 +12,7 @@ from tools.cluster.harness import Cluster, wait_until
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.slow
 def test_subscribers_get_messages_while_another_one_does_not_read(cluster: Cluster) -> None:
     client: Any = cluster[0].client()
     publisher: Any = cluster[1].client()

@@ -65,6 +65,7 @@ def test_only_a_node_that_serves_passes_the_probe(tmp_path: Path, capsys: pytest
         assert "respkv.conf" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_the_probe_loads_no_large_library(tmp_path: Path) -> None:
     """They take ten times as long as all else, and the probe runs every few seconds."""
     with running_cluster(tmp_path, count=1) as cluster:
@@ -81,7 +82,7 @@ def test_the_probe_loads_no_large_library(tmp_path: Path) -> None:
 
 
 @pytest.mark.stock("openssl")
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["port", "socket", "tls"])
 def test_the_probe_finds_the_node_of_a_file(tmp_path: Path, way: str, capsys: pytest.CaptureFixture[str]) -> None:
     port, cluster_port = free_ports(2)

@@ -55,6 +55,7 @@ def test_plain(node: NodeProcess) -> None:
     assert cli(node, "-n", "0", "PING") == "PONG\n"
 
 
+@pytest.mark.slow
 def test_cluster_mode_is_never_redirected(node: NodeProcess) -> None:
     commands = "".join(f"SET moved:{index} {index}\nGET moved:{index}\n" for index in range(50)).encode()
     output = cli(node, "-c", stdin=commands)
@@ -87,6 +88,7 @@ def test_bigkeys_and_memkeys(node: NodeProcess) -> None:
     assert f"Sampled {KEYS_COUNT} keys in the keyspace!" in cli(node, "--memkeys")
 
 
+@pytest.mark.slow
 def test_stat(filled: Cluster) -> None:
     with contextlib.ExitStack() as stack:
         processes = [
@@ -115,6 +117,7 @@ def test_latency(node: NodeProcess) -> None:
     assert re.fullmatch(r"\d+ \d+ \d+\.\d+ \d+\n", cli(node, "--raw", "-i", "0.2", "--latency"))
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("command", ["check", "info", "call"])
 def test_cluster_commands(filled: Cluster, node: NodeProcess, command: str) -> None:
     address = f"127.0.0.1:{node.port}"
@@ -165,6 +168,7 @@ def test_on_a_terminal(node: NodeProcess) -> None:
         os.close(ours)
 
 
+@pytest.mark.slow
 def test_all_slots_are_covered_while_a_node_is_down(filled: Cluster) -> None:
     filled[4].kill()
     try:

@@ -55,6 +55,7 @@ def test_every_node_is_a_primary_and_all_slots_are_covered(client: Any) -> None:
     assert len(owners) == 5
 
 
+@pytest.mark.slow
 def test_commands_reach_their_slots(client: Any) -> None:
     write_all(client, "x")
     assert {client.get(key) for key in KEYS} == {b"x"}
@@ -75,6 +76,7 @@ def redirecting(cluster: Cluster) -> Iterator[Cluster]:
     assert {node.ask("CONFIG", "SET", "cluster-redirect", "no") for node in cluster.running} == {b"OK"}
 
 
+@pytest.mark.slow
 def test_client_with_an_outdated_map_follows_redirects(redirecting: Cluster, client: Any) -> None:
     first = client.get_node(HOST, redirecting[0].port)
     key = next(key for key in KEYS if str(redirecting[0].ask("GET", key)).count("MOVED"))
@@ -90,11 +92,13 @@ def test_client_with_an_outdated_map_follows_redirects(redirecting: Cluster, cli
         assert client.get_node_from_key(key).port != first.port
 
 
+@pytest.mark.slow
 def test_command_line_is_not_redirected(redirecting: Cluster) -> None:
     with connect(Address(HOST, redirecting[0].port)) as connection:
         assert {connection.execute_command("SET", key, "v") for key in KEYS[:50]} == {b"OK"}
 
 
+@pytest.mark.slow
 def test_scripts_and_functions(client: Any) -> None:
     sha1 = client.script_load("return redis.call('INCR', KEYS[1])")
     assert [client.evalsha(sha1, 1, key) for key in KEYS[:20]] == [1] * 20

@@ -30,6 +30,7 @@ def serving(node: NodeProcess, *directives: str) -> Iterator[None]:
         node.kill()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("name", STOCK_FILES)
 def test_a_stock_file_starts_a_node_and_one_line_names_what_has_no_meaning(name: str, tmp_path: Path) -> None:
     conf = tmp_path / "redis.conf"
@@ -65,6 +66,7 @@ def test_a_start_names_bad_users_together_with_other_bad_lines(tmp_path: Path) -
     assert "hush" not in said
 
 
+@pytest.mark.slow
 def test_the_log_mentions_an_append_only_file_of_redis(tmp_path: Path) -> None:
     node = NodeProcess("n1", folder=tmp_path / "n1")
     (node.folder / "appendonlydir").mkdir(parents=True)
@@ -85,6 +87,7 @@ def alone_on_all_addresses(folder: Path) -> None:
         assert "set cluster-secret" in node.log()
 
 
+@pytest.mark.slow
 @needs_namespace
 def test_without_a_secret_only_the_port_for_clients_is_open_to_other_machines(tmp_path: Path) -> None:
     run_in_namespace(alone_on_all_addresses, tmp_path)

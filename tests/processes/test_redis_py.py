@@ -22,6 +22,7 @@ def client(cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[Any]:
         yield found
 
 
+@pytest.mark.slow_cases
 def test_pipelines_and_transactions(client: Any) -> None:
     for transaction in (True, False):
         client.delete("p", "q")
@@ -40,6 +41,7 @@ def test_pipelines_and_transactions(client: Any) -> None:
             pipe.execute()
 
 
+@pytest.mark.slow_cases
 def test_watched_transactions(cluster: Cluster, client: Any) -> None:
     client.set("w", 1)
     with client.pipeline() as pipe:
@@ -59,6 +61,7 @@ def test_watched_transactions(cluster: Cluster, client: Any) -> None:
     client.delete("w2")
 
 
+@pytest.mark.slow_cases
 def test_replies_of_the_server(cluster: Cluster, client: Any) -> None:
     info = client.info()
     assert info["cluster_enabled"] == 1
@@ -75,6 +78,7 @@ def test_replies_of_the_server(cluster: Cluster, client: Any) -> None:
     assert client.echo("x" * 100_000) == b"x" * 100_000
 
 
+@pytest.mark.slow
 def test_asyncio(cluster: Cluster) -> None:
     async def count(number: int) -> None:
         client: Any

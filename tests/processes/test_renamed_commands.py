@@ -12,7 +12,7 @@ from tests.support.stock import stock_server
 from tools.cluster.harness import free_ports, running_cluster
 from tools.cluster.wire import is_error
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 def test_tools_work_without_config_and_name_a_command_that_they_miss(tmp_path, capsys, monkeypatch):

@@ -46,6 +46,7 @@ def test_no_command_fails_while_nodes_restart_one_at_a_time(tmp_path):
         assert [node.wait_ended(within_s=50.0) for node in cluster.nodes] == [0, 0, 0]
 
 
+@pytest.mark.slow
 def test_a_stopping_node_is_not_ready_and_a_second_signal_ends_its_wait(tmp_path, capsys):
     with running_cluster(tmp_path, count=2, directives=PATIENT) as cluster:
         node, silent = cluster.nodes

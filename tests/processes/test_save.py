@@ -63,6 +63,7 @@ def test_redis_reads_what_bgsave_has_written_of_a_whole_cluster(tmp_path):
         assert theirs.fcall("hello", 0) == b"hi"
 
 
+@pytest.mark.slow
 @pytest.mark.stock("openssl")
 def test_no_setting_for_clients_keeps_a_snapshot_from_the_keys(tmp_path):
     authority = Authority(tmp_path / "ca")

@@ -105,6 +105,7 @@ def test_a_recorded_handshake_cannot_be_replayed(cluster: Cluster) -> None:
     assert turned_away_count(cluster[1]) == before + 1
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "packet",
     [
@@ -151,6 +152,7 @@ def test_silent_strangers_are_closed_and_block_no_node(cluster: Cluster) -> None
     assert turned_away_count(node) >= before + 301
 
 
+@pytest.mark.slow
 def test_a_node_with_another_secret_cannot_join(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=3, directives=["--cluster-secret", SECRET]) as cluster:
         *right, wrong = cluster.nodes
@@ -199,11 +201,13 @@ def protected_mode(folder: Path) -> None:
             assert wire.ask("PING") == b"PONG"
 
 
+@pytest.mark.slow
 @needs_namespace
 def test_without_a_secret_only_loopback_is_allowed(tmp_path: Path) -> None:
     run_in_namespace(all_addresses_without_a_secret, tmp_path)
 
 
+@pytest.mark.slow
 @needs_namespace
 def test_protected_mode(tmp_path: Path) -> None:
     run_in_namespace(protected_mode, tmp_path)
@@ -232,6 +236,7 @@ def test_hello_gives_the_password_and_the_protocol(guarded: NodeProcess) -> None
         assert client.get("k") == b"x"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("command", [packed("PING"), packed("AUTH", "wrong"), packed("HELLO", 3)])
 def test_clients_without_a_password_that_do_not_read_are_closed(guarded: NodeProcess, command: bytes) -> None:
     memory = guarded.rss_bytes()
@@ -275,6 +280,7 @@ def test_clients_that_give_no_password_in_time_are_closed(guarded: NodeProcess) 
         assert known.ask("CONFIG", "SET", "unauthenticated-timeout", 60) == b"OK"
 
 
+@pytest.mark.slow
 def test_a_node_whose_requirepass_is_missing_keeps_it_until_it_is_set(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=1, start=False) as cluster:
         node = cluster[0]
@@ -298,6 +304,7 @@ def test_a_node_whose_requirepass_is_missing_keeps_it_until_it_is_set(tmp_path: 
         assert node.ask("PING") == b"PONG"
 
 
+@pytest.mark.slow
 def test_users_come_from_a_file_when_it_is_loaded_or_edited(tmp_path: Path) -> None:
     users = tmp_path / "users.acl"
     password = "sesame"

@@ -2,12 +2,16 @@
 
 import json
 
+import pytest
+
 from respkv.cli.key import show_key
 from respkv.cli.readiness import problem_among
 from respkv.cli.status import show_status
 from respkv.client.connection import Address
 from tests.support.command_line import respkv
 from tools.cluster.harness import running_cluster, wait_until
+
+pytestmark = pytest.mark.slow
 
 
 def test_tools_work_and_a_node_with_the_other_value_joins(tmp_path, capsys):

@@ -105,6 +105,7 @@ def test_a_directory_in_use(tmp_path: Path) -> None:
         assert cluster[0].ask("SET", "k", "x") == b"OK"
 
 
+@pytest.mark.slow
 def test_a_founded_cluster_keeps_its_ring(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=1) as cluster:
         node = cluster[0]
@@ -136,6 +137,7 @@ def test_a_disk_that_fails(tmp_path: Path) -> None:
     assert "the disk failed" in node.log()
 
 
+@pytest.mark.slow
 def test_damage_without_another_copy_needs_accept_data_loss(tmp_path: Path) -> None:
     # With a single node there is no other copy, so only the operator can decide to go on without the lost data.
     directives = ["--appendfsync", "always", "--db2-consistency", "linearizable"]
@@ -173,6 +175,7 @@ def test_a_failed_write_stops_the_node(tmp_path: Path) -> None:
         assert f"the disk failed, stopping without a retry: cannot write {node.folder}/state/" in node.log()
 
 
+@pytest.mark.slow
 def test_tables_that_vanish_stop_the_node(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=1, directives=["--memtable-size", "1mb"]) as cluster:
         node = cluster[0]
@@ -187,6 +190,7 @@ def test_tables_that_vanish_stop_the_node(tmp_path: Path) -> None:
         assert "not starting" not in node.log()
 
 
+@pytest.mark.slow
 def test_maxclients_is_half_of_the_open_files_that_are_allowed(tmp_path: Path) -> None:
     node = lone_node(tmp_path)
     limited = (
@@ -206,6 +210,7 @@ def test_maxclients_is_half_of_the_open_files_that_are_allowed(tmp_path: Path) -
         node.kill()
 
 
+@pytest.mark.slow
 def test_a_lock_that_outlives_its_process_is_no_obstacle(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=1) as cluster:
         cluster.kill_all()

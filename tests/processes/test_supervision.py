@@ -94,6 +94,7 @@ def test_clients_of_the_unix_socket_are_local_and_shown_as_in_redis(folder: Path
         assert not path.exists()
 
 
+@pytest.mark.slow
 def test_only_a_stale_socket_is_replaced(folder: Path) -> None:
     path = folder / "s"
     node = NodeProcess("node", folder=folder / "node", directives=["--unixsocket", str(path)])
@@ -137,6 +138,7 @@ def test_a_member_of_a_cluster_needs_a_tcp_port(folder: Path) -> None:
     assert "cluster-nodes needs a port" in run(folder, *ONLY_UNIX, "--cluster-nodes", "127.0.0.1:1").stderr
 
 
+@pytest.mark.slow
 def test_a_daemon_listens_when_the_command_returns(folder: Path) -> None:
     arguments = (*ONLY_UNIX, "--daemonize", "yes", "--dir", "data", "--pidfile", "pid")
     pidfile, path = folder / "data/pid", folder / "data/s"
@@ -189,7 +191,7 @@ def test_systemd_learns_when_the_node_is_ready_and_when_it_stops(folder: Path, m
             assert process.wait(PATIENCE_S) == 0
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["SHUTDOWN", "SIGTERM"])
 def test_systemd_learns_of_a_stop_when_it_begins(folder: Path, cause: str) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
@@ -219,6 +221,7 @@ def test_systemd_learns_of_a_stop_when_it_begins(folder: Path, cause: str) -> No
                 process.kill()
 
 
+@pytest.mark.slow
 def test_upstart_sees_the_node_stop_itself_when_it_is_ready(folder: Path) -> None:
     with started(folder, *ONLY_UNIX, "--supervised", "upstart", UPSTART_JOB="respkv") as process:
         state = Path(f"/proc/{process.pid}/status")
@@ -228,6 +231,7 @@ def test_upstart_sees_the_node_stop_itself_when_it_is_ready(folder: Path) -> Non
             assert b"process_supervised:upstart" in wire.ask("INFO", "server")
 
 
+@pytest.mark.slow
 def test_a_node_runs_without_the_supervisor_that_it_expects(folder: Path) -> None:
     with started(folder, *ONLY_UNIX, "--supervised", "systemd"):
         wait_until("the node answers", lambda: answers(folder / "s"))

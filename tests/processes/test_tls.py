@@ -118,6 +118,7 @@ def test_nodes_only_talk_to_nodes_with_a_certificate(secure: Cluster, authority:
     assert {each.ask("SET", "k", "x") for each in secure.nodes} == {b"OK"}
 
 
+@pytest.mark.slow
 def test_cluster_clients_learn_the_ports_with_tls(secure: Cluster, authority: Authority) -> None:
     files: dict[str, Any] = {
         "ssl_ca_certs": authority.path("ca.crt"),
@@ -143,6 +144,7 @@ def test_certificates_of_the_manual_pass_the_strict_check_of_python_3_13(tmp_pat
     assert done.stdout == "node.crt: OK\nclient.crt: OK\n", done.stderr
 
 
+@pytest.mark.slow
 def test_the_command_line_connects_with_tls(secure: Cluster, authority: Authority) -> None:
     files = {"RESPKV_CERT": authority.path("client.crt"), "RESPKV_KEY": authority.path("client.key")}
     command = ["status", "--tls", "--cacert", authority.path("ca.crt"), "-p", str(tls_port(secure[1]))]
@@ -172,6 +174,7 @@ def send_until_blocked(wire: Wire, data: bytes) -> None:
     connection.settimeout(timeout_s)
 
 
+@pytest.mark.slow
 def test_long_pipelines_arrive_whole(secure: Cluster, authority: Authority) -> None:
     """The client reads only when it must, so both sides are blocked in the middle of records."""
     value = os.urandom(MB)
@@ -221,6 +224,7 @@ def test_certificates_are_read_again(secure: Cluster, authority: Authority) -> N
     assert "passphrase" not in f"{shown}{refusal}{node.log()}".replace("tls-key-file-pass", "")
 
 
+@pytest.mark.slow
 def test_restrictions_and_renewals_reach_new_connections(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca")
     for name in ("node", "link"):

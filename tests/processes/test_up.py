@@ -154,6 +154,7 @@ def test_wrong_arguments_are_refused_before_anything_is_written(
     assert refusal(nowhere) == f"respkv: cannot work in {nowhere}: {nowhere}: No such file or directory\n"
 
 
+@pytest.mark.slow
 def test_no_write_crosses_the_link_once_the_file_of_a_cut_exists(tmp_path: Path) -> None:
     eu = free_run(2)
     us, cut = eu + 1, tmp_path / "data" / "cut-us"

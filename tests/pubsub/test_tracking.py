@@ -28,7 +28,7 @@ def tracking(world: World, index: int, *options: str) -> Connection:
     return client
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(("copies", "quorum"), [("3", "2"), ("3", "1"), ("1", "1")])
 def test_keys_that_were_read_through_one_node_and_written_through_another_are_invalidated(
     copies: str, quorum: str

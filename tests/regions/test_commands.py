@@ -42,6 +42,7 @@ def check_local(scene: Scene, index: int, number: int) -> None:
     listener.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("regions", "fault"), [(TWO, "stall"), (TWO, "break"), (TWO, "kill"), ("eu eu ap us us", "stall")]
 )
@@ -66,6 +67,7 @@ def test_no_command_waits_for_another_region_before_during_or_after_a_cut(region
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_clients_are_shown_only_their_region_and_count_each_key_once() -> None:
     scene = Scene(regions="eu eu eu us us", directives={"db2-consistency": "linearizable"})
     scene.ask(EU, *(f"SET k{number} v" for number in range(50)), "SELECT 2", "SET lock v", "SELECT 0")
@@ -101,6 +103,7 @@ def test_messages_reach_all_regions_once() -> None:
     assert [listener.texts() for listener in listeners] == [[b"text"]] * 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cut", [False, True])
 def test_settings_users_scripts_and_flushall_reach_all_regions(*, is_cut: bool) -> None:
     scene = Scene(regions=TWO)
@@ -128,7 +131,7 @@ def test_settings_users_scripts_and_flushall_reach_all_regions(*, is_cut: bool) 
     ]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("write", ["SET k new", "INCR k", "DEL k"])
 def test_a_caching_client_is_told_when_a_far_write_has_entered_its_region(write: str) -> None:
     scene = Scene(regions="eu us us us us")
@@ -156,6 +159,7 @@ def test_a_caching_client_is_told_when_a_collection_expires_that_its_region_does
     assert client.texts() == [[b"s"]]
 
 
+@pytest.mark.slow
 def test_two_regions_keep_siblings_until_a_client_has_seen_both() -> None:
     scene = Scene(regions=TWO, directives={"conflict-resolution": "siblings"})
 
@@ -171,6 +175,7 @@ def test_two_regions_keep_siblings_until_a_client_has_seen_both() -> None:
     assert values(EU) == values(US) == [b"both"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["none", "stall", "away"])
 def test_a_node_restarts_without_waiting_for_another_region(fault: str) -> None:
     scene = Scene(regions=TWO, directives={"db2-consistency": "linearizable"}, round_trip_s=0.5)
@@ -190,6 +195,7 @@ def test_a_node_restarts_without_waiting_for_another_region(fault: str) -> None:
     assert (replies, seconds < LOCAL_S) == ([counted + 1], True)
 
 
+@pytest.mark.slow
 def test_blocked_clients_of_a_new_leader_are_served_as_soon_as_its_region_agrees() -> None:
     scene = Scene(regions=TWO)
     leader, other, _ = scene.replicas("q", "eu")
@@ -203,6 +209,7 @@ def test_blocked_clients_of_a_new_leader_are_served_as_soon_as_its_region_agrees
     assert waiting.replies == [[b"q", b"x"]]
 
 
+@pytest.mark.slow
 def test_distance_is_not_taken_for_a_wrong_clock() -> None:
     scene = Scene(regions="eu us us", round_trip_s=0.5, skew_ms=0.0)
     scene.run(5)

@@ -36,6 +36,7 @@ def isolate_from_us(scene: Scene, index: int) -> list[tuple[int, int]]:
     return pairs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("regions", "round_trip_s"), [(TWO, 0.08), (TWO, 0.5), ("eu " * 5 + "us " * 5, 0.08)])
 def test_the_writes_of_a_node_that_dies_for_ever_reach_the_other_region(regions: str, round_trip_s: float) -> None:
     """With five nodes it is no replica of many keys."""
@@ -49,6 +50,7 @@ def test_the_writes_of_a_node_that_dies_for_ever_reach_the_other_region(regions:
     assert held_in(scene, "us") == len(KEYS)
 
 
+@pytest.mark.slow
 def test_a_few_hints_for_a_far_leader_do_not_delay_the_writes_of_a_dead_node() -> None:
     scene = Scene(regions=TWO, directives=ONLY_OWED)
     scene.cut(*both_ways(3, 4), breaks=True)
@@ -62,6 +64,7 @@ def test_a_few_hints_for_a_far_leader_do_not_delay_the_writes_of_a_dead_node() -
     assert scene.ask(5, f"EXISTS {' '.join(KEYS)}") == [len(KEYS)]
 
 
+@pytest.mark.slow
 def test_a_coordinator_that_restarts_at_once_leaves_no_write_behind() -> None:
     scene = Scene(regions="eu eu eu eu us", directives=ONLY_OWED)
     key = next(key for key in KEYS if 0 not in scene.replicas(key, "eu"))
@@ -87,6 +90,7 @@ def test_a_dead_region_that_has_reached_only_one_other_leaves_them_equal() -> No
     assert held_in(scene, "us") == len(KEYS)
 
 
+@pytest.mark.slow
 def test_wait_counts_a_region_only_when_w_of_its_replicas_have_the_writes_of_a_dead_node() -> None:
     scene = Scene(regions=TWO, directives=ONLY_OWED)
     scene.run(3.0)
@@ -102,6 +106,7 @@ def test_wait_counts_a_region_only_when_w_of_its_replicas_have_the_writes_of_a_d
     assert scene.ask(1, "WAIT 3 5000") == [3]
 
 
+@pytest.mark.slow
 def test_wait_counts_no_region_while_all_replicas_that_could_compare_the_write_are_dead() -> None:
     scene = Scene(regions="eu eu us", directives={**ONLY_OWED, "replication-factor": "1"})
     scene.run(3.0)
@@ -113,6 +118,7 @@ def test_wait_counts_no_region_while_all_replicas_that_could_compare_the_write_a
     assert (copies, held_record(scene.process(2), key.encode())) == (0, b"")
 
 
+@pytest.mark.slow
 def test_the_lag_of_a_dead_node_counts_until_the_others_have_compared() -> None:
     scene = Scene(regions=TWO)
     scene.cut(*scene.around("us"), breaks=True)
@@ -127,6 +133,7 @@ def test_the_lag_of_a_dead_node_counts_until_the_others_have_compared() -> None:
     assert held_in(scene, "us") == len(KEYS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [{"max-hints-size": "1"}, {"max-hint-window": "0"}])
 def test_regions_are_equal_soon_after_a_cut_in_which_hints_were_dropped(limit: dict[str, str]) -> None:
     scene = Scene(regions="eu eu eu eu us us us us", directives={**ONLY_OWED, **limit})
@@ -144,6 +151,7 @@ def test_regions_are_equal_soon_after_a_cut_in_which_hints_were_dropped(limit: d
     assert (lag_s(scene, 0, "us"), lag_s(scene, 4, "eu")) == (0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("elements", ["one", MEMBERS], ids=["small", "large"])
 @pytest.mark.parametrize("max_hints_size", ["1", "1gb"], ids=["compared", "hinted"])
 def test_what_is_repaired_wakes_blocked_commands_and_reaches_all_replicas(elements: str, max_hints_size: str) -> None:
@@ -163,6 +171,7 @@ def test_what_is_repaired_wakes_blocked_commands_and_reaches_all_replicas(elemen
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("elements", ["one", MEMBERS], ids=["small", "large"])
 def test_hints_that_enter_at_another_replica_wake_the_commands_that_wait_at_the_leader(elements: str) -> None:
     scene = Scene(regions=TWO, directives=ONLY_OWED)
@@ -184,6 +193,7 @@ def lose_copies(scene: Scene, region: str, keys: list[str]) -> None:
             process.node.store.forget(process.node.store.partition(key), key)
 
 
+@pytest.mark.slow
 def test_repair_covers_all_regions_and_names_those_that_it_cannot_reach() -> None:
     scene = Scene(regions=TWO, directives=ONLY_OWED)
     write(scene, 0)
@@ -200,6 +210,7 @@ def test_repair_covers_all_regions_and_names_those_that_it_cannot_reach() -> Non
     assert unreached == sorted(process.me for process in scene.world.processes_in("us"))
 
 
+@pytest.mark.slow
 def test_regions_are_compared_once_in_each_interval_and_cheaply() -> None:
     scene = Scene(regions=TWO, directives={"anti-entropy-interval": "20"})
     write(scene, 0)
@@ -212,6 +223,7 @@ def test_regions_are_compared_once_in_each_interval_and_cheaply() -> None:
     assert sum(node.anti_entropy.figures.exchange_bytes for _, node in scene.world.nodes()) - before < 10_000
 
 
+@pytest.mark.slow
 def test_the_last_writes_of_a_node_that_is_forgotten_while_it_runs_reach_the_other_region():
     """The other region refuses them once it knows the new ring."""
     scene = Scene(regions="eu eu eu eu us", directives={"anti-entropy-interval": "0"})

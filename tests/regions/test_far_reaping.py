@@ -18,6 +18,7 @@ def holders(scene: Scene, key: str) -> list[int]:
     return [process.index for process in scene.world.processes if held_record(process, key.encode())]
 
 
+@pytest.mark.slow
 def test_tombstones_are_reaped_once_while_writes_are_on_their_way() -> None:
     scene = Scene(regions="eu eu eu us us us", directives=GRACE)
     keys = [f"k{number}" for number in range(40)]
@@ -51,6 +52,7 @@ def test_a_tombstone_stays_while_another_region_lacks_it() -> None:
     scene.wait_until(lambda: not holders(scene, "k"))
 
 
+@pytest.mark.slow
 def test_a_tombstone_stays_while_an_older_write_is_on_its_way_to_another_region() -> None:
     """Its coordinator is no replica. The write becomes a hint only after three times `request-timeout`."""
     patient = {"request-timeout": "10000", "replication-factor": "1"}
@@ -79,6 +81,7 @@ def change_during_the_last_step(scene: Scene, command: str) -> None:
         scene.wait_until(lambda: reaper.settled_total + reaper.reaped_total, step_s=0.1)
 
 
+@pytest.mark.slow
 def test_a_field_that_another_region_deletes_while_it_is_settled_does_not_return() -> None:
     scene = Scene(regions="eu us", directives={"tombstone-grace": "10"})
     count_in_lives(scene, "HINCRBY h f 1", lives=INTERVALS_KEPT + 1)
@@ -90,6 +93,7 @@ def test_a_field_that_another_region_deletes_while_it_is_settled_does_not_return
     assert scene.differences() == []
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "commands", [["SADD s a", "DEL s"], ["SADD s a"] * (INTERVALS_KEPT + 1)], ids=["reaped", "settled"]
 )
@@ -103,6 +107,7 @@ def test_regions_become_equal_if_one_has_changed_a_collection_before_the_last_st
     assert scene.node(0).store.trees.roots == scene.node(1).store.trees.roots
 
 
+@pytest.mark.slow
 def test_numbers_are_folded_while_two_regions_increment_them() -> None:
     scene = Scene(regions="eu us", directives=GRACE)
     for life in range(RESTARTS):

@@ -21,6 +21,7 @@ def held_by(scene: Scene, index: int) -> int:
     return sum(bool(held_record(scene.process(index), key.encode())) for key in KEYS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("regions", ["eu eu eu eu us us us", "eu us", "eu eu eu us"])
 def test_a_long_cut_makes_no_region_outdated(regions: str) -> None:
     scene = Scene(regions=regions, directives=BRIEF)
@@ -35,6 +36,7 @@ def test_a_long_cut_makes_no_region_outdated(regions: str) -> None:
     assert scene.ask(0, f"EXISTS {' '.join(KEYS)}") == [len(KEYS)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("regions", ["eu eu eu eu us us us", "eu eu eu us"])
 def test_a_region_that_restarts_during_a_long_cut_serves_its_clients(regions: str) -> None:
     scene = Scene(regions=regions, directives=BRIEF)
@@ -46,6 +48,7 @@ def test_a_region_that_restarts_during_a_long_cut_serves_its_clients(regions: st
     write(scene, scene.indexes("us")[0])
 
 
+@pytest.mark.slow
 def test_a_node_that_is_away_for_too_long_is_rebuilt_from_its_own_region() -> None:
     scene = Scene(regions="eu eu eu us us us", directives=BRIEF)
     write(scene, 0)
@@ -59,6 +62,7 @@ def test_a_node_that_is_away_for_too_long_is_rebuilt_from_its_own_region() -> No
     assert scene.node(5).coordinator.statistics.copied_bytes_total < 2.1 * len(KEYS) * len(VALUE)
 
 
+@pytest.mark.slow
 def test_copies_in_other_regions_do_not_allow_to_discard_a_node() -> None:
     scene = Scene(regions="eu eu eu us")
     (reply,) = scene.ask(0, f"RESPKV REBUILD {scene.process(3).me}")

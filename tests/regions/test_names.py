@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.simulation.scene import Scene
 
 
@@ -18,6 +20,7 @@ def restart(scene, index, region):
     scene.run(5)
 
 
+@pytest.mark.slow
 def test_the_default_region_is_named_once():
     scene = Scene(nodes=3)
     scene.ask(0, "SET k v")
@@ -53,12 +56,14 @@ def test_a_second_region_switches_the_format():
     assert scene.node(0).cluster.ring.format == 5
 
 
+@pytest.mark.slow
 def test_more_than_sixteen_copies_are_refused():
     scene = Scene(regions="a " * 9 + "b " * 9, ring_size=32)
     assert "would hold 18 copies" in str(scene.ask(0, "CONFIG SET replication-factor 9"))
     assert scene.ask(0, "CONFIG SET replication-factor 8") == [b"OK"]
 
 
+@pytest.mark.slow
 def test_two_regions_that_have_removed_each_other_say_so_and_can_be_united():
     scene = Scene(regions="eu eu us us")
     scene.cut(*scene.around("us"), breaks=True)

@@ -42,6 +42,7 @@ def scene_without_comparisons(regions: str, *, first_format: int = formats.NEWES
     return scene
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("regions", "down", "directives"),
     [
@@ -68,6 +69,7 @@ def test_old_hints_enter_at_the_first_attempt(regions: str, down: tuple[int, ...
     assert scene.differences() + scene.strays() == []
 
 
+@pytest.mark.slow
 def test_a_fallback_of_an_earlier_release_gets_no_message_that_it_does_not_know() -> None:
     scene = scene_without_comparisons("eu us us us us us", first_format=6)
     for _, node in scene.world.nodes():
@@ -83,6 +85,7 @@ def test_a_fallback_of_an_earlier_release_gets_no_message_that_it_does_not_know(
     assert scene.differences() + scene.strays() == []
 
 
+@pytest.mark.slow
 def test_a_tombstone_stays_while_an_older_record_that_has_entered_is_on_its_way_to_a_replica() -> None:
     """The sender has dropped its hint by then, and the leader makes one of the record when its time is over."""
     scene = scene_without_comparisons("eu eu us us us", **{"request-timeout": "20000", "replication-factor": "3"})

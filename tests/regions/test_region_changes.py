@@ -34,6 +34,7 @@ def wait_for_copies(scene: Scene, **wanted: int) -> None:
     scene.wait_until(lambda: copies(scene) == wanted, within_s=120.0, step_s=0.1)
 
 
+@pytest.mark.slow
 def test_a_running_cluster_gets_a_second_region_loses_it_and_gets_it_again() -> None:
     scene = Scene(regions="default default default us us us", newcomers=3)
     keys = fill(scene, 0, 300)
@@ -80,6 +81,7 @@ def seconds_to_add(regions: str, *, size: int, count: int, seed: int = 1) -> tup
     return scene, scene.world.schedule.now - began
 
 
+@pytest.mark.slow
 def test_the_data_of_a_new_region_crosses_once() -> None:
     """Pieces that are under way when a further node joins cross again. With this seed, the last one joins earlier."""
     scene, _ = seconds_to_add(TWO, size=2000, count=3000, seed=2)
@@ -88,6 +90,7 @@ def test_the_data_of_a_new_region_crosses_once() -> None:
     assert scene.world.network.wide_bytes.total() < 1.2 * 2000 * 3000
 
 
+@pytest.mark.slow
 def test_a_far_copy_takes_few_round_trips() -> None:
     scene = Scene(regions="eu us", newcomers=1, round_trip_s=0.5)
     keys = fill(scene, 0, 10_000)
@@ -110,6 +113,7 @@ def test_a_new_region_gets_the_writes_that_its_source_lacks() -> None:
     assert scene.node(3).store.keys_count() == len(keys)
 
 
+@pytest.mark.slow
 def test_a_region_that_leaves_loses_no_acknowledged_write() -> None:
     scene = Scene(regions=TWO, directives={"max-hints-size": "1", "anti-entropy-interval": "0"})
     keys = fill(scene, 3, 1000, size=1000)
@@ -132,6 +136,7 @@ def test_a_region_that_leaves_loses_no_acknowledged_write() -> None:
     assert scene.node(0).cluster.ring.regions == ("eu",)
 
 
+@pytest.mark.slow
 def test_a_region_that_returns_after_a_recovery_hands_over_what_only_it_has() -> None:
     scene = Scene(regions=TWO, directives={"max-hints-size": "1", "anti-entropy-interval": "0"})
     scene.cut(*scene.around("us"), breaks=True)
@@ -160,6 +165,7 @@ def test_regions_are_refused_with_the_reason() -> None:
     assert "region us is the last one" in str(scene.ask(1, "RESPKV LEAVE us")[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "wanted"),
     [
@@ -183,6 +189,7 @@ def test_copies_move_inside_their_regions(command: str, wanted: dict[str, int]) 
     assert json.loads(scene.ask(0, "RESPKV REBALANCE PLAN")[0])["copies"] == 0
 
 
+@pytest.mark.slow
 def test_a_new_replica_waits_for_enough_replicas_of_its_own_region() -> None:
     """Those of the other region may lack its last writes."""
     scene = Scene(regions="eu eu eu us us us us", newcomers=1)
@@ -198,6 +205,7 @@ def test_a_new_replica_waits_for_enough_replicas_of_its_own_region() -> None:
     assert (copies(scene), scene.differences()) == ({"eu": 3, "us": 3}, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("round_trip_s", [0.08, 0.5])
 def test_a_database_becomes_linearizable_moves_and_becomes_available_again(round_trip_s: float) -> None:
     scene = Scene(regions="eu eu us us", newcomers=1, round_trip_s=round_trip_s, directives={"request-timeout": "3000"})

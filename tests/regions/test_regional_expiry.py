@@ -25,6 +25,7 @@ def listen(scene: Scene, index: int) -> Listener:
     return listener
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("window_ms", "round_trip_s"), [(300, 0.08), (130, 0.08), (400, 0.5)])
 def test_every_key_of_a_rate_limiter_expires(window_ms: int, round_trip_s: float) -> None:
     scene = Scene(regions="eu us", round_trip_s=round_trip_s)
@@ -78,6 +79,7 @@ def test_a_new_window_does_not_count_what_another_region_added_to_the_last() -> 
     assert scene.ask(0, "GET n") == scene.ask(1, "GET n") == [b"1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("round_trip_s", [0.08, 0.8])
 def test_deleting_an_expired_key_spares_the_writes_on_their_way(round_trip_s: float) -> None:
     scene = Scene(regions=TWO, round_trip_s=round_trip_s)
@@ -89,6 +91,7 @@ def test_deleting_an_expired_key_spares_the_writes_on_their_way(round_trip_s: fl
         assert scene.ask(index, "SMEMBERS a", "GET b", "SMEMBERS c") == [[b"x"], b"text", [b"y"]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("expires_after_s", [0.5, 6.0])
 def test_a_key_that_expires_during_a_cut_keeps_what_the_other_region_wrote(expires_after_s: float) -> None:
     scene = Scene(regions=TWO)
@@ -106,6 +109,7 @@ def test_a_key_that_expires_during_a_cut_keeps_what_the_other_region_wrote(expir
         assert scene.ask(index, "SMISMEMBER used eu us", "SMEMBERS idle", "DBSIZE") == [[1, 1], [b"x"], 2]
 
 
+@pytest.mark.slow
 def test_the_expiry_of_a_key_is_published_once() -> None:
     scene = Scene(regions=TWO, directives=EVENTS)
     listeners = [listen(scene, index) for index in (EU, US)]
@@ -138,7 +142,7 @@ def evicted(scene: Scene, region: str) -> int:
     return sum(scene.node(index).statistics.evicted_keys for index in scene.indexes(region))
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["db0-maxmemory", "maxmemory"])
 def test_the_first_region_evicts_for_all_and_spares_what_the_others_use(limit: str) -> None:
     scene = Scene(regions="eu us", directives={limit: "100000", "maxmemory-policy": "allkeys-lru"})
@@ -162,6 +166,7 @@ def test_a_region_with_less_memory_makes_the_first_one_evict() -> None:
     assert 30_000 < live_bytes(scene, 0) == live_bytes(scene, 1) <= 50_000
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("limit", ["db0-maxmemory", "maxmemory"])
 def test_a_cache_that_is_cut_off_neither_fills_up_nor_waits(limit: str) -> None:
     scene = Scene(regions="eu us", directives={limit: "100000", "maxmemory-policy": "allkeys-lru"})
@@ -186,6 +191,7 @@ def test_a_counter_that_is_incremented_elsewhere_while_it_is_evicted_keeps_its_e
     assert scene.ask(0, "TTL n") == scene.ask(1, "TTL n") == [98]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("breaks", [False, True])
 @pytest.mark.parametrize("longer", ["PERSIST k", "EXPIRE k 1000"])
 def test_a_counter_keeps_the_number_that_another_region_has_dropped_at_its_former_expiry(longer, breaks):

@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
+import pytest
+
 from respkv.datatypes.types.entry_ids import NO_ID, REPLICAS_MAX, first_range, new_id
 from tests.simulation.scene import Scene
 
@@ -14,6 +16,7 @@ def read(scene: Scene, index: int) -> list[bytes]:
     return [entry_id for entry_id, _ in reply[0][1]] if reply else []
 
 
+@pytest.mark.slow
 def test_two_regions_never_make_the_same_id() -> None:
     scene = Scene(regions="eu us us us")
     scene.cut(*scene.around("us"))
@@ -30,6 +33,7 @@ def test_two_regions_never_make_the_same_id() -> None:
     assert scene.ask(0, "XLEN log") == scene.ask(1, "XLEN log") == [4]
 
 
+@pytest.mark.slow
 def test_the_ids_of_a_region_do_not_depend_on_the_ring() -> None:
     """So they also differ while the regions use different rings."""
     assert len({first_range("us", regions) for regions in (["eu", "us"], ["us", "eu"], ["ap", "eu", "us"])}) == 1
@@ -40,6 +44,7 @@ def test_the_ids_of_a_region_do_not_depend_on_the_ring() -> None:
     assert len({new_id(last_id, 5, replica=place) for place in places}) == len(places)
 
 
+@pytest.mark.slow
 def test_a_group_gets_each_late_entry_once_while_its_leader_stops_and_dies() -> None:
     scene = Scene(regions="eu eu eu us")
     leader, _, client = scene.replicas("log", "eu")

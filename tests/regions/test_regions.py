@@ -30,6 +30,7 @@ def test_a_write_that_waits_for_another_region_holds_up_no_other_client(head_sta
     assert "TIMEOUT write needed 2 regions" in str(careful.replies[1])
 
 
+@pytest.mark.slow
 def test_with_write_regions_a_read_waits_for_the_own_replicas_only():
     scene = Scene(regions=TWO, directives={"write-regions": "2", "read-quorum": "one"})
     leader, *others = scene.replicas("k", "eu")
@@ -42,6 +43,7 @@ def test_with_write_regions_a_read_waits_for_the_own_replicas_only():
     assert (replies, seconds) == ([1], pytest.approx(0.2, abs=LOCAL_S))
 
 
+@pytest.mark.slow
 def test_a_far_acknowledgement_does_not_count_for_w():
     scene = Scene(regions=TWO)
     for index in (1, 2):
@@ -51,6 +53,7 @@ def test_a_far_acknowledgement_does_not_count_for_w():
     assert all(scene.node(index).store.get(b"k") for index in scene.indexes("us"))
 
 
+@pytest.mark.slow
 def test_a_leader_does_not_ask_another_region_that_has_hints_for_it():
     scene = Scene(regions=TWO, directives={"handoff-rate-min": "1024", "handoff-rate-max": "1024"})
     leader = scene.replicas("{k}", "us")[0]
@@ -62,6 +65,7 @@ def test_a_leader_does_not_ask_another_region_that_has_hints_for_it():
     assert (replies, seconds < LOCAL_S, bool(scene.node(0).hints.rows)) == ([1], True, True)
 
 
+@pytest.mark.slow
 def test_a_region_acknowledges_a_write_when_w_of_its_nodes_have_it():
     scene = Scene(regions=TWO, directives={"write-regions": "2"})
     for index in scene.replicas("k", "us")[1:]:
@@ -70,6 +74,7 @@ def test_a_region_acknowledges_a_write_when_w_of_its_nodes_have_it():
     assert (replies, seconds) == ([b"OK"], pytest.approx(0.54, abs=LOCAL_S))
 
 
+@pytest.mark.slow
 def test_a_write_crosses_once_to_each_region():
     scene = Scene(regions="eu eu us us asia asia")
     crossed, size = scene.world.network.wide_bytes, 50_000
@@ -82,6 +87,7 @@ def test_a_write_crosses_once_to_each_region():
     }
 
 
+@pytest.mark.slow
 def test_a_write_that_arrives_later_does_not_replace_a_later_one():
     scene = Scene(regions=TWO)
     scene.ask(0, "SET k first")
@@ -91,6 +97,7 @@ def test_a_write_that_arrives_later_does_not_replace_a_later_one():
     assert [scene.ask(index, "GET k") for index in (0, 3)] == [[b"second"]] * 2
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("claim", ["XAUTOCLAIM s g other 0 0", "XCLAIM s g other 0 1-1 2-1 3-1"])
 def test_a_claim_does_not_take_an_entry_on_its_way_for_a_deleted_one(claim):
     """It was no longer pending, so no consumer got it again."""
@@ -108,7 +115,7 @@ def test_a_claim_does_not_take_an_entry_on_its_way_for_a_deleted_one(claim):
     assert scene.ask(2, claim, "XPENDING s g")[1][:3] == [1, b"3-1", b"3-1"]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("is_one_way", [False, True])
 @pytest.mark.parametrize(
     ("first", "second", "read", "expected"),
@@ -134,6 +141,7 @@ def test_a_key_that_outlives_its_expiry_in_another_region_returns_whole(first, s
     assert ([scene.ask(index, read) for index in (0, 2)], scene.differences()) == ([[expected]] * 2, [])
 
 
+@pytest.mark.slow
 def test_a_write_that_enters_at_another_replica_wakes_those_who_wait_at_the_leader():
     """They waited for up to ten seconds while the other region could not reach their leader."""
     scene = Scene(regions="eu us us us")

@@ -18,6 +18,7 @@ def lag(scene, index, region):
     return scene.node(index).coordinator.relay.lags()[region]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("regions", "round_trip_s"), [(TWO, FAR_S), ("a b c", FAR_S), ("eu " * 5 + "us " * 5, 0.5)])
 def test_commands_are_local_and_their_writes_reach_the_other_regions(regions, round_trip_s):
     scene = Scene(regions=regions, round_trip_s=round_trip_s)
@@ -34,6 +35,7 @@ def test_commands_are_local_and_their_writes_reach_the_other_regions(regions, ro
     assert [node.hints.statistics.stored_total for _, node in scene.world.nodes()] == [0] * (last + 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("breaks", [False, True])
 def test_both_regions_go_on_during_a_cut(breaks):
     scene = Scene(regions=TWO)
@@ -49,6 +51,7 @@ def test_both_regions_go_on_during_a_cut(breaks):
     assert lag(scene, 0, "us") == 0
 
 
+@pytest.mark.slow
 def test_a_region_without_its_quorum_does_not_borrow_one():
     scene = Scene(regions=TWO)
     scene.process(1).kill(power_lost=False)
@@ -57,6 +60,7 @@ def test_a_region_without_its_quorum_does_not_borrow_one():
     assert all("NOQUORUM" in str(reply) for reply in scene.ask(0, "SET k v", "GET k", "INCR n"))
 
 
+@pytest.mark.slow
 def test_hints_for_another_region_leave_room_for_a_sloppy_quorum():
     scene = Scene(regions="eu eu eu eu us", directives={"max-hints-size": "40000"})
     scene.kill_region("us")
@@ -70,6 +74,7 @@ def test_hints_for_another_region_leave_room_for_a_sloppy_quorum():
     assert scene.ask(0, f"SET {key} {'v' * 200}") == [b"OK"]
 
 
+@pytest.mark.slow
 def test_a_hint_moves_to_the_next_far_leader():
     scene = Scene(regions=TWO)
     leader = scene.replicas("k", "us")[0]
@@ -82,6 +87,7 @@ def test_a_hint_moves_to_the_next_far_leader():
     assert all(scene.node(index).store.get(b"k") for index in scene.replicas("k", "us")[1:])
 
 
+@pytest.mark.slow
 def test_a_far_push_serves_those_who_wait_in_their_order():
     scene = Scene(regions=TWO)
     first = scene.send(3, "BRPOP q 0")
@@ -104,6 +110,7 @@ def test_a_restarted_node_sends_what_it_had_not_sent():
     scene.wait_until(lambda: scene.ask(1, "GET k") == [b"v"], within_s=5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asks", ["CONFIG SET write-regions all", "RESPKV QUORUM REGIONS 2"])
 def test_a_write_can_wait_for_another_region(asks):
     scene = Scene(regions=TWO, round_trip_s=FAR_S)
@@ -126,6 +133,7 @@ def test_a_connection_cannot_ask_for_more_regions_than_there_are():
     assert "must be at most 2" in str(Scene(regions="eu us").ask(0, "RESPKV QUORUM REGIONS 3"))
 
 
+@pytest.mark.slow
 def test_wait_counts_a_far_region_once_it_has_the_write():
     scene = Scene(regions=TWO, round_trip_s=FAR_S)
     key = scene.key_of(primary=1)
@@ -142,6 +150,7 @@ def test_wait_counts_a_far_region_once_it_has_the_write():
     assert (reader.replies[2], scene.ask(3, f"GET {key}")) == (3, [b"2"])
 
 
+@pytest.mark.slow
 def test_a_new_region_refuses_clients_until_it_has_its_copy():
     scene = Scene(regions=TWO, newcomers=3)
     scene.ask(0, *[f"SET k{number} v" for number in range(200)])
@@ -158,6 +167,7 @@ def test_a_new_region_refuses_clients_until_it_has_its_copy():
     assert (scene.ask(4, "GET n"), scene.differences()) == ([b"200"], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_hints_cross_soon_after_a_long_cut(seed):
     """The first batch went to a node that had no link back yet, and all hints of its region waited for the timeout."""
@@ -171,6 +181,7 @@ def test_hints_cross_soon_after_a_long_cut(seed):
     scene.wait_until(lambda: not any(scene.node(index).hints.rows for index in range(6)), within_s=3.5, step_s=0.1)
 
 
+@pytest.mark.slow
 def test_the_writes_on_a_broken_link_become_hints_over_several_turns(monkeypatch):
     """Those of some seconds may be on their way, and clients must not wait for all of them."""
     scene = Scene(regions="eu us")
@@ -202,6 +213,7 @@ def test_the_lag_has_the_age_of_writes_for_which_there_was_no_hint():
     assert scene.ask(1, "GET k0") == [b"v"]
 
 
+@pytest.mark.slow
 def test_wait_does_not_count_a_fallback_beside_its_owner():
     scene = Scene(regions="eu eu eu eu us", directives={"write-quorum": "all"})
     key = next(f"k{number}" for number in range(100) if set(scene.replicas(f"k{number}", "eu")) == {0, 1, 2})

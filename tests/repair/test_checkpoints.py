@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from respkv.repair.checkpoints import Checkpoints
 from respkv.storage.log_format import LOG_CHECKPOINT, LOG_CONFIRMED
 from tests.support.harness import World
@@ -23,6 +25,7 @@ def test_a_checkpoint_is_confirmed_when_no_older_write_is_in_flight() -> None:
     assert checkpoints.tick(now=6.0, turn_number=60, oldest_in_flight=None) == []
 
 
+@pytest.mark.slow
 def test_an_idle_node_logs_nothing() -> None:
     """Each checkpoint was a reason for the next one, so the disk had to sync once a second."""
     world = World(3)

@@ -168,6 +168,7 @@ def sync_in_disorder(history: History) -> list[Replica]:
     return replicas
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seeds", [(83, 112, 125, 397, 806, 841, 1533), range(200)])
 def test_disorderly_syncs_lose_nothing_and_bring_nothing_back(seeds, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
@@ -190,6 +191,7 @@ def large(*, kind: int = HASH, count: int = 20_000) -> Collection:
     return collection
 
 
+@pytest.mark.slow
 def test_one_element_of_a_large_collection_costs_a_few_kilobytes() -> None:
     collection = large()
     older = collection.pack()
@@ -235,6 +237,7 @@ def test_a_copy_that_gives_way_in_a_sync_misleads_no_third_one(*, takes: bool) -
     assert open_record(first.store.get_whole(KEY)).count() == 599
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("takes", [True, False])
 @pytest.mark.parametrize("late", ["the string", "an older string", "an older element"])
 def test_what_the_floor_has_removed_stays_removed_if_it_arrives_during_a_sync(late: str, *, takes: bool) -> None:
@@ -259,6 +262,7 @@ def test_what_the_floor_has_removed_stays_removed_if_it_arrives_during_a_sync(la
         assert behind.contents() == ahead.contents() == contents(whole), f"after {moment} steps"
 
 
+@pytest.mark.slow
 def test_a_replica_without_the_collection_gets_it_in_pieces() -> None:
     first, second = Replica(b""), Replica(large(kind=LIST).pack())
     assert first.sync_with(second)
@@ -360,6 +364,7 @@ def test_a_copy_is_released_when_nobody_asks_for_it_any_more() -> None:
     assert found[1].startswith(b"-ERR it has forgotten")
 
 
+@pytest.mark.slow
 def test_old_elements_stay_if_only_one_replica_knows_that_the_expiry_was_removed() -> None:
     collection = large(count=2000)
     collection.set_expiry(pack_stamp((1 << 50) + 2000) + b"an actor", 1 << 35)

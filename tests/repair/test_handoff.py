@@ -327,7 +327,7 @@ def test_a_long_write_does_not_settle_the_hint_of_a_later_write() -> None:
     assert holder.hints.count() == 1
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("is_answered", [True, False])
 def test_other_hints_wait_only_a_few_seconds_for_a_long_write(is_answered: bool) -> None:  # noqa: FBT001
     """They waited for as long as the write would have taken at `handoff-rate-min`: a minute for 64 MB."""

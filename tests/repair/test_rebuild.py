@@ -28,6 +28,7 @@ def held(node: Node) -> dict[bytes, bytes]:
     return {key: record for shard in node.store.shards for key, record in shard.items() if record}
 
 
+@pytest.mark.slow
 def test_node_copies_its_partitions() -> None:
     world = World(5)
     fill(world, 300)
@@ -53,6 +54,7 @@ def test_its_answers_do_not_count_meanwhile() -> None:
         assert [reader.ask(f"GET key:{number}") for reader in readers] == [b"$5\r\nxxxxx\r\n"] * 3
 
 
+@pytest.mark.slow
 def test_sources_that_lack_data_do_not_count() -> None:
     world = World(5, replication_factor="5", write_quorum="3", read_quorum="3")
     fill(world, 20)
@@ -65,6 +67,7 @@ def test_sources_that_lack_data_do_not_count() -> None:
     assert world.nodes[1].rebuild.needed
 
 
+@pytest.mark.slow
 def test_a_rebuild_does_not_wait_for_a_dead_node_that_was_told_to_leave() -> None:
     world = World(5)
     fill(world, 60)
@@ -76,6 +79,7 @@ def test_a_rebuild_does_not_wait_for_a_dead_node_that_was_told_to_leave() -> Non
     assert world.run_until(lambda: not world.nodes[1].rebuild.needed, within_s=LOST_S + 10.0)
 
 
+@pytest.mark.slow
 def test_a_rebuild_does_not_wait_for_nodes_that_have_left() -> None:
     world = World(4)
     fill(world, 60)
@@ -92,6 +96,7 @@ def test_a_rebuild_does_not_wait_for_nodes_that_have_left() -> None:
     assert world.run_until(lambda: not world.nodes[1].rebuild.needed, within_s=20.0)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("count", [1, 5])
 def test_members_of_a_new_cluster_have_nothing_to_copy(count: int) -> None:
     world = World(count)
@@ -102,6 +107,7 @@ def test_members_of_a_new_cluster_have_nothing_to_copy(count: int) -> None:
     assert world.connect(0).ask("SET k v", "GET k") == b"+OK\r\n$1\r\nv\r\n"
 
 
+@pytest.mark.slow
 def test_long_records_do_not_slow_down_the_pace() -> None:
     """Their transfer takes time, which does not mean that the source is busy with clients.
 

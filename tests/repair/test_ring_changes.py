@@ -98,6 +98,7 @@ def test_nodes_join_and_leave() -> None:
     assert [len(node.cluster.ring.members) for node in world.nodes[1:]] == [4] * 4
 
 
+@pytest.mark.slow
 def test_a_plan_says_what_moves_and_fits_only_its_ring() -> None:
     world = World(5)
     fill(world, range(100))
@@ -114,6 +115,7 @@ def test_a_plan_says_what_moves_and_fits_only_its_ring() -> None:
     assert client.ask(f"RESPKV LEAVE {leaving} EPOCH 1") == b"+OK\r\n"
 
 
+@pytest.mark.slow
 def test_a_change_waits_for_a_node_that_is_away_until_that_leaves() -> None:
     world = World(4)
     fill(world, range(100))
@@ -133,6 +135,7 @@ def test_a_change_waits_for_a_node_that_is_away_until_that_leaves() -> None:
     assert all(world.connect(4).ask(f"GET key:{number}") == b"$5\r\nvalue\r\n" for number in range(100))
 
 
+@pytest.mark.slow
 def test_hints_for_a_node_that_has_left_go_to_the_present_replicas() -> None:
     world = World(5)
     world.crash(4)
@@ -147,6 +150,7 @@ def test_hints_for_a_node_that_has_left_go_to_the_present_replicas() -> None:
     assert sum(node.store.keys_count() for node in left) == 3 * 60
 
 
+@pytest.mark.slow
 def test_a_node_that_has_left_keeps_no_hints() -> None:
     world = World(5)
     world.add()
@@ -164,6 +168,7 @@ def test_a_node_that_has_left_keeps_no_hints() -> None:
     assert world.connect(0).ask("GET k") == b"$1\r\nv\r\n"
 
 
+@pytest.mark.slow
 def test_hints_of_a_node_that_has_left_do_not_circle_while_all_replicas_are_away() -> None:
     world = World(4)
     leaver = world.nodes[3]
@@ -193,6 +198,7 @@ def test_dead_nodes_can_leave_although_they_are_most_replicas_of_some_keys() -> 
     assert world.connect(0).ask(*(f"GET key:{number}" for number in range(60))) == b"$5\r\nvalue\r\n" * 60
 
 
+@pytest.mark.slow
 def test_a_change_can_be_taken_back() -> None:
     world = World(3, handoff_rate_max="2000", handoff_rate_min="2000")
     fill(world, range(300))
@@ -206,6 +212,7 @@ def test_a_change_can_be_taken_back() -> None:
     assert world.nodes[3].store.keys_count() == 0
 
 
+@pytest.mark.slow
 def test_a_node_that_dies_while_it_joins_can_leave() -> None:
     """The others that join at the same time go on."""
     world = World(3, handoff_rate_max="2000", handoff_rate_min="2000")
@@ -227,6 +234,7 @@ def test_a_node_that_dies_while_it_joins_can_leave() -> None:
     assert all(world.connect(3).ask(f"GET key:{number}") == b"$5\r\nvalue\r\n" for number in range(300))
 
 
+@pytest.mark.slow
 def test_a_change_goes_on_while_a_node_leaves_that_has_no_part_in_it() -> None:
     world = World(3, handoff_rate_max="2000", handoff_rate_min="2000")
     fill(world, range(300))
@@ -255,6 +263,7 @@ def test_the_last_node_stays_even_if_all_are_told_to_leave_at_once() -> None:
     assert clients[0].ask(f"RESPKV LEAVE {left}").startswith(b"-ERR no node would be left; nothing was changed")
 
 
+@pytest.mark.slow
 def test_two_nodes_are_forgotten_at_once() -> None:
     """The second command was refused, because the ring was another one by then."""
     world = World(5)
@@ -283,6 +292,7 @@ def test_the_ring_names_the_new_directory_of_a_node_that_has_lost_its_own(count:
     )
 
 
+@pytest.mark.slow
 def test_two_nodes_go_on_after_three_were_lost() -> None:
     world = World(5, handoff_rate_max="100mb")
     fill(world, range(100))
@@ -323,6 +333,7 @@ def test_either_of_two_nodes_goes_on_without_the_other(lost: int) -> None:
     assert client.ask("GET key:1", "SET key:1 x") == b"$5\r\nvalue\r\n+OK\r\n"
 
 
+@pytest.mark.slow
 def test_impossible_quorums_are_refused() -> None:
     world = World(5, replication_factor="3", write_quorum="3")
     assert b"write-quorum 3 is more than replication-factor 2" in world.connect(0).ask(
@@ -333,6 +344,7 @@ def test_impossible_quorums_are_refused() -> None:
     assert [node.coordinator.quorum.n for node in world.nodes] == [2] * 5
 
 
+@pytest.mark.slow
 def test_copies_that_are_only_in_the_tables_are_deleted_as_well() -> None:
     world = World(5, replication_factor="3", maxmemory="1mb")
     fill(world, range(100))
@@ -347,6 +359,7 @@ def test_copies_that_are_only_in_the_tables_are_deleted_as_well() -> None:
     assert all(client.ask(f"GET key:{number}") == b"$5\r\nvalue\r\n" for number in range(100))
 
 
+@pytest.mark.slow
 def test_a_node_that_left_soon_after_it_had_joined_is_not_added_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes that do not decide about the ring wait longer before they add those who have asked."""
     monkeypatch.setattr(newcomers, "OTHERS_GATHER_S", 60.0)

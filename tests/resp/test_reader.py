@@ -196,6 +196,7 @@ class TestLimits:
         finally:
             tracemalloc.stop()
 
+    @pytest.mark.slow
     def test_a_value_that_arrives_in_small_pieces_takes_little_memory(self) -> None:
         size = 1_000_000
         reader = RequestReader()

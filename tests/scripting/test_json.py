@@ -48,6 +48,7 @@ def text_of(rng: random.Random) -> bytes:
     return text.encode()
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-8")
 def test_random_texts_get_the_replies_of_redis(tmp_path: Path) -> None:
     rng, machine = random.Random(1), new_machine()
@@ -59,6 +60,7 @@ def test_random_texts_get_the_replies_of_redis(tmp_path: Path) -> None:
             assert ours == theirs.ask([b"EVAL", AGAIN, b"0", *arguments]), arguments
 
 
+@pytest.mark.slow
 def test_what_cjson_remembers_of_names_has_a_limit() -> None:
     script = b"""
         for round = 1, 20 do

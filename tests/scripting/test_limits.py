@@ -45,6 +45,7 @@ def test_endless_script_is_stopped(machine: Machine, script: str) -> None:
     assert evaluate(machine, b"return 1") == b":1\r\n"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "script",
     [
@@ -62,6 +63,7 @@ def test_script_without_memory_fails(machine: Machine, script: bytes) -> None:
     assert evaluate(machine, b"return 1") == b":1\r\n"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "use",
     [
@@ -94,6 +96,7 @@ def test_script_that_ends_before_it_begins_leaves_nothing_to_the_next_one(machin
     assert evaluate(machine, b"return KEYS[1] .. #KEYS .. #ARGV", [b"mine"], []) == b"$6\r\nmine10\r\n"
 
 
+@pytest.mark.slow
 def test_long_arguments_and_replies_need_memory(machine: Machine) -> None:
     half, whole = b"x" * (MEMORY_BYTES // 2), b"x" * MEMORY_BYTES
     for text, expected in ((half, b":%d\r\n" % len(half)), (whole, b"-ERR not enough memory")):

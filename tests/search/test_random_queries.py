@@ -68,6 +68,7 @@ def small_sizes(monkeypatch):
     monkeypatch.setattr(effort, "SLICE_NS", 100_000)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_sizes")
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 10))])
 def test_queries_between_changes_agree_with_the_naive_filter(seed):
@@ -83,6 +84,7 @@ def test_queries_between_changes_agree_with_the_naive_filter(seed):
     assert len(totals) > 4
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", range(4))
 def test_a_single_document_is_checked_as_the_naive_filter_does(seed):
     rng, verdicts = random.Random(seed), set()

@@ -352,6 +352,7 @@ async def test_reported_space_excludes_what_a_compaction_needs(tmp_path: Path) -
         assert room_bytes == statistics.free_bytes - log_bytes - run.tables.compaction_bytes_max(log_bytes)
 
 
+@pytest.mark.slow
 async def test_stall_is_counted_and_ends(tmp_path: Path) -> None:
     async with running(tmp_path, options=TablesOptions(write_buffer_bytes=1 << 16)) as run:
         record = os.urandom(3_000)
@@ -396,6 +397,7 @@ async def test_failed_sync_ends_the_disk_without_a_report(tmp_path: Path) -> Non
         os.close(descriptor)
 
 
+@pytest.mark.slow
 async def test_damaged_tables_end_the_disk_and_are_rebuilt_by_the_next_start(tmp_path: Path) -> None:
     keys = [(number % 50, b"key:%d" % number) for number in range(4_000)]
     async with running(tmp_path) as run:

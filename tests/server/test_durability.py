@@ -14,6 +14,7 @@ def world(request: pytest.FixtureRequest) -> World:
     return World(3, appendfsync=request.param, write_quorum="3", read_quorum="1")
 
 
+@pytest.mark.slow_cases
 def test_a_write_that_comes_later_than_a_reaped_deletion_is_answered(world: World) -> None:
     """Its replicas keep nothing of it, and say so: it is stamped again."""
     client = world.connect(0)

@@ -27,6 +27,7 @@ def missing_addresses(_folder: Path) -> None:
         _listen(settings, settings.bind, 0)
 
 
+@pytest.mark.slow
 @needs_namespace
 def test_an_address_with_a_dash_may_be_missing_but_not_all(tmp_path: Path) -> None:
     run_in_namespace(missing_addresses, tmp_path)

@@ -56,6 +56,7 @@ def connect(*, client: ssl.SSLContext, server: ssl.SSLContext) -> ssl.SSLObject:
     return ends[1]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("allowed", "other"), [("TLSv1.2", "TLSv1.3"), ("TLSv1.3", "TLSv1.2")])
 def test_protocols_bind_clients_and_both_ends_of_links(authority: Authority, allowed: str, other: str) -> None:
     strict = contexts(authority, protocols=f"tlsv1.1 {allowed}")
@@ -115,6 +116,7 @@ def test_cipher_suites_are_accepted_if_they_exclude_nothing(authority: Authority
     assert connect(client=usual.links, server=server).version() == "TLSv1.2"
 
 
+@pytest.mark.slow
 def test_the_file_of_the_manual_restricts_cipher_suites(authority: Authority) -> None:
     blocks = (ROOT / "docs/security.md").read_text().split("```")
     (text,) = [block.removeprefix("text\n") for block in blocks if "Ciphersuites =" in block]
