@@ -1,10 +1,10 @@
-"""Get old records of other regions to the nodes that refuse them as writes. Pure.
+"""Sends old records from other regions as repairs, when a replica has refused them as writes. Pure.
 
 A node refuses a write of an absent key if it is older than a reaped tombstone (`Replica.late`). Hints and comparisons
-bring such records from other regions, however long ago they were written, and they enter as writes.
+bring such records from other regions, however long ago they were written, and they enter this region as writes.
 
-Rule 1: the leader answers that refusal with a repair, which is taken at any age.
-Rule 2: it sends the copy that it holds then, not the record that has entered. A deletion may have replaced that one.
+Rule 1: the leader answers that refusal with a repair, which a replica accepts however old the record is.
+Rule 2: the repair has the leader's present record, not the refused one, because the key may have been deleted since.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class LateRepairs:
-    """The repairs that follow the entering writes of this node."""
+    """Repairs the replicas that have refused a write which this node took in from another region."""
 
     def __init__(self, *, store: Store, load_queue: LoadQueue, turn: Turn, lose: Callable[[NodeId, int], None]) -> None:
         """`lose` is called with a peer and the sequence of a write if no repair can be sent, so that hints are kept."""
@@ -36,10 +36,10 @@ class LateRepairs:
         self._turn = turn
         self._lose = lose
         self.takes_fallback_repairs: Callable[[NodeId], bool]
-        """Returns whether the release of a peer knows FALLBACK_REPAIR. Set by `regions`, where writes enter."""
+        """Returns whether the release of a peer knows FALLBACK_REPAIR. The package `regions` sets this."""
 
     def send(self, sent: WriteBatch | Share, peer: NodeId, keys: list[bytes]) -> None:
-        """Repair the keys that a peer has not stored. Its answer then counts for all that it was `sent`."""
+        """Repair the keys that a peer has not stored. Its answer to the repair acknowledges all of `sent`."""
         batch = sent.batch if isinstance(sent, Share) else sent
         assert batch.is_entering, "rule 1: only writes of other regions are repaired at any age"
         owners = (sent.owner,) if isinstance(sent, Share) else dict(sent.route.fallback_peers).get(peer, ())

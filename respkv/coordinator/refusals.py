@@ -1,7 +1,7 @@
-"""Which errors say that nothing was done, and what takes their place once something was. Pure.
+"""Recognizes errors that promise that nothing was done, and rewrites them if a part of the command was done. Pure.
 
-A step knows only that it has done nothing itself. Clients repeat a refused command, so that must not be passed on as
-the reply to a command whose earlier steps have taken effect.
+Some commands run in several steps. A step that is refused says that nothing was done, but earlier steps may have taken
+effect. Clients retry a refused command, which would repeat those steps. So such a refusal becomes a TIMEOUT.
 """
 
 from __future__ import annotations
@@ -46,5 +46,5 @@ def in_part(error: bytes) -> bytes:
 
 
 def after_effect(reply: bytes) -> bytes:
-    """Return the reply of a step, unless it would deny the effect of an earlier one."""
+    """Return the reply of a step that follows one with an effect. A refusal becomes a TIMEOUT."""
     return in_part(reply) if denies_effect(reply) else reply

@@ -1,11 +1,12 @@
-"""Gives the cluster the lines of a member's configuration that were edited since its last start. Pure.
+"""Applies to the whole cluster the lines of a node's configuration that were edited since its last start. Pure.
 
 Rule 1: Edits become a part of the shared config before the node runs, so they need no other node.
-Rule 2: An edit loses against every change of its line that this node has missed (see `config.origins`). It replaces no
-change of another line.
-Rule 3: Unchanged lines never override the cluster. Without a last start, no line counts as changed.
-Rule 4: What is missing as a whole is no edit (see `config.last_start`), and no absent line opens the default user.
-Rule 5: An edit that is impossible is not remembered, so the next start tries it again.
+Rule 2: An edit loses against every change of its line that this node has missed (see `config.origins`). It never
+undoes a change of another line.
+Rule 3: Unchanged lines never override the cluster. If no earlier start is recorded, no line counts as edited.
+Rule 4: Lines that vanish together, as with a missing file, do not count as edited (see `config.last_start`). Removing
+a line never lets the default user in without a password.
+Rule 5: An edit that is refused is not recorded, so the next start tries it again.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ class Edits:
         remembered: LastStart,
         wall_ms: int,
     ) -> None:
-        """`given` and `users` are what the configuration says now, and `remembered` is made of them."""
+        """`given` and `users` are what the configuration says now, and `remembered` is the record of both."""
         self.traced = origins.restarted(saved, node=remembered.node, wall_ms=wall_ms)
         self.remembered = remembered
         self.events: list[tuple[str, str]] = []
@@ -79,7 +80,7 @@ class Edits:
         now.follow(last, keeps_password=self.kept_password is not None)
         self._report_missing()
         directives = last.directives_edited_in(now)
-        # A line that a missing file had overridden looks edited at the first start without that file.
+        # If a file is missing, the lines that it overrode look edited at the first start without it. They are not.
         edited = [name for name in directives if last.is_missing(name) or not now.is_missing(name)]
         self._apply_directives([name for name in edited if name not in {FACTOR, PASSWORD}], last)
         if not self._settings.restore_users:
@@ -199,7 +200,11 @@ class Edits:
             self.events.append(("warning", f'{said}. To do without one, write `{PASSWORD} ""`'))
 
     def _apply_password(self, last: LastStart) -> None:
-        """If the cluster has passwords for the default user, the `requirepass` of a node alone has no effect."""
+        """Apply an edited `requirepass`.
+
+        If the cluster has passwords for the default user, they take precedence over the directive. So they are
+        replaced, unless the configuration gives that user passwords too.
+        """
         password, rules = self._given.get(PASSWORD), shared_config.users_in(self._config).get(_DEFAULT)
         if not rules or not (user := read_user(DEFAULT, rules)).needs_password:
             self._say(f"{PASSWORD} has changed on this node")
@@ -231,7 +236,7 @@ class Edits:
     # --- The log.
 
     def _report_missing(self) -> None:
-        """Name the missing lines, except those that would change nothing any more."""
+        """Warn of lines that have vanished together, if the cluster still has their users or values."""
         users, directives = shared_config.users_in(self._config), shared_config.shared_settings(self._config)
         differing = {USER + name for name in users}
         differing |= {name for name, text in directives.items() if text != self._settings.show(name)}

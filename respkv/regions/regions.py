@@ -23,9 +23,9 @@ from respkv.transport.rpc_methods import RpcHandler
 
 
 class Regions:
-    """What a node has for other regions. Each node has it, because a second region may join at any time.
+    """The parts of a node that deal with other regions. Each node has them, because a region may join at any time.
 
-    Its machines are `joining`, `comparisons` and `arrivals`. The node gives each its place in a turn.
+    `joining`, `comparisons` and `arrivals` are state machines, which the node runs in its turns.
     """
 
     def __init__(
@@ -39,7 +39,7 @@ class Regions:
         figures: ExchangeStats,
         rng: random.Random,
     ) -> None:
-        """`returns` counts how many times each node has returned, and `figures` what exchanges do."""
+        """`returns` counts how often each node has come back after an absence. `figures` counts the comparisons."""
         self._coordinator = local.coordinator
         self.joining = RegionJoining(local.cluster, ring_paxos, local.upgrades)
         self.comparisons = FarComparisons(local, returns=returns, figures=figures, rng=rng)
@@ -53,9 +53,9 @@ class Regions:
         )
         self._exchange_server = FarExchangeServer(local, spread=self.entrance.spread, figures=figures)
         writes = local.coordinator.writes
-        # Comparisons send through the coordinator, so they cannot be its argument.
+        # Set here, because the comparisons need the coordinator and so are built after it.
         writes.relay.owed_since = self.comparisons.owed_since
-        # Only writes that enter need this, and the coordinator knows no releases.
+        # Only writes from other regions need this, and the coordinator does not know which release a peer runs.
         writes.late_repairs.takes_fallback_repairs = partial(
             local.upgrades.is_read_by, feature=formats.FALLBACK_REPAIRS
         )

@@ -1,13 +1,14 @@
-"""Decide whether to mark an absent member before `max-downtime`, because the dead keys for it cost too much. Pure.
+"""Decide whether to mark an absent member for a rebuild before `max-downtime`, because dead keys pile up. Pure.
 
-No tombstone is reaped while a member is away. Once they take more room than its rebuild would copy, it is cheaper to
-mark it. But a marked node sets aside its data, and the others may already lack a node then. So:
+No tombstone is reaped while a member is away, unless it is marked. A marked node sets aside its data when it returns,
+and copies it from the others. That is cheaper once the tombstones take more room than this copy. But it must not lose
+a write that only the absent node has. So a member is marked early only if all of these hold:
 
 Rule 1: in each region, fewer members are away than the lowest W of any member there (see `lowest_quorums`). Marked ones
-count, too. Otherwise they may have acknowledged writes among themselves, as fallbacks or as replicas.
-Rule 2: all hints for live members were delivered, and then all live replicas were compared, since any node last reached
-an absent one. So a further lost disk loses nothing that the marked node could have brought back.
-Rule 3: nobody is marked unless reaping can go on afterwards: all absent members qualify, and no partitions move.
+count as away. Otherwise the absent nodes may have acknowledged writes among themselves, as fallbacks or as replicas.
+Rule 2: since the last contact with an absent node, all hints for live members were delivered, and then all live
+replicas were compared. So if another disk fails, no write is lost that the marked node could have brought back.
+Rule 3: reaping can go on afterwards: all absent members qualify for a mark, and no partitions move.
 Rule 4: all members run a release that publishes its W, and hands over its `lone_writes`.
 """
 
@@ -44,7 +45,7 @@ class Readiness(msgspec.Struct, array_like=True):
 
     actor: bytes
     returns_count: int
-    """How many times other nodes have returned. With `actor`, it shows whether a node was reached in between."""
+    """How often other nodes have come back. If this and `actor` are unchanged, no absent node was reached meanwhile."""
     is_compared: bool
 
 
@@ -52,7 +53,7 @@ COMPARE_WITHOUT: Final = RpcMethod("compare-without", argument=packed(Absence), 
 
 
 class EarlyMarks:
-    """Both roles: the node that marks, and the members that it asks."""
+    """Decides on early marks, and answers the node that does so when it asks for comparisons."""
 
     def __init__(
         self,
@@ -70,7 +71,7 @@ class EarlyMarks:
         self._quorums = quorums
         self._returns = returns
         self._round = 0
-        """A hash of the last answers that this node has got."""
+        """A hash of the last answers to `prepare`. It changes when a node returns, so that comparisons start again."""
         self._asked: tuple[int, float] | None = None
         """The round that this node was last asked for, and since when it compares for it."""
 
@@ -100,7 +101,7 @@ class EarlyMarks:
         return next(filter(None, (self._rebuild.objection(node, among=usable) for node in self.awaited())), "")
 
     def is_worthwhile(self) -> bool:
-        """Return whether some node keeps more dead keys than the limit, and than a rebuild would copy."""
+        """Return whether the dead keys of some node exceed both the limit and the size of each needed rebuild."""
         local = self._local
         told = [local.membership.application_value(node, published.DEAD_KEYS) for node in local.live.usable()]
         dead_bytes = max((found.bytes for found in map(published.decode_dead_keys, told) if found), default=0)
@@ -109,7 +110,7 @@ class EarlyMarks:
         )
 
     def _rebuild_bytes(self, member: NodeId) -> int:
-        """Return what a member held when it was last heard, or else what this node holds."""
+        """Return the size of the data that a member last published, or else the size of this node's data."""
         local, store = self._local, self._local.store
         keys, size = (local.membership.application_value(member, name) for name in (published.KEYS, published.BYTES))
         if isinstance(keys, int) and isinstance(size, int):
@@ -118,7 +119,7 @@ class EarlyMarks:
         return store.live_bytes(range(store.layout.count)) - overdue.memory_bytes - overdue.dropped_bytes
 
     def prepare(self) -> Generator[Step, Any, bool]:
-        """Ask the live members to compare themselves. Returns whether the absent ones may be marked in this turn."""
+        """Ask the live members to compare their data. Returns whether the absent ones may be marked in this turn."""
         local = self._local
         usable, ring, asked_round = local.live.usable(), local.cluster.ring, self._round
         absent = sorted(local.cluster.members - usable)

@@ -18,7 +18,7 @@ from respkv.versions.records import is_identity
 
 
 def give_records(local: LocalNode, node: NodeId, rows: Rows, backoff: PeerBackoffs) -> Generator[Step, Any, set[bytes]]:
-    """Send rows until the node has them in its log. Returns the keys of those that fit no frame, and were left out.
+    """Send rows, and wait until the node has logged them. Returns the keys of rows that were too large to send.
 
     Raises RpcFailedError or PeerProtocolError if the node may lack others, too.
     """

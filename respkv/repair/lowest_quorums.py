@@ -4,10 +4,10 @@ The present `write-quorum` does not tell that. A connection may have chosen its 
 before, and a node that is away goes on with the one that it knows.
 
 Rule 1: each node publishes the lowest W that is in force on it, for any database or connection.
-Rule 2: it also publishes the lowest W that it has seen in its region. That one rises only after `min-downtime`, and
-after this node has then been compared with all other replicas.
-Rule 3: a small file keeps these numbers, because a member that is away cannot repeat its own. Earlier releases publish
-none.
+Rule 2: it also publishes the lowest W that it has seen in its region. This number rises only when that W has been out
+of use for `min-downtime`, and this node has been compared with all other replicas since then.
+Rule 3: a small file keeps the numbers of all members, because one that is away cannot publish them again. Nodes of
+earlier releases publish none.
 Rule 4: the file also says since when this node uses a W that the others may not have heard of (see `lone_writes`).
 """
 
@@ -33,7 +33,7 @@ from respkv.versions.clock import LOGIC_BITS
 LOWEST_QUORUMS_FILE: Final = "lowest-quorums"
 LOOK_S: Final = 1.0
 HEARD_AFTER_INTERVALS: Final = 100
-"""What a node has published this many rounds of gossip ago, and has been with the majority since, is known there."""
+"""After this many rounds of gossip with the majority, a node assumes that the others know what it has published."""
 
 
 class LowestQuorumsFile(msgspec.Struct, array_like=True):
@@ -77,17 +77,17 @@ class LowestQuorums:
         """The lowest W of any database, or 0 while this node belongs to no cluster."""
         self._in_force = 0
         self._told_until = 0.0
-        """Until then `_in_force` does not rise, so that the others hear even of a short connection."""
+        """Until then `_in_force` does not rise, so that the others also learn the W of a short-lived connection."""
         self._lowest: dict[NodeId, int] = {}
         """The number of rule 2 for each member that has published one."""
         self._used_at = local.turn.now
-        """When a member last had this node's number in force."""
+        """When the lowest W that this node has seen was last in force on any member of its region."""
         self._alone_at = local.turn.now
         """When this node was last without a majority, or lowered its W."""
         self._majority_at = local.turn.now
         """When this node was last with a majority."""
         self._saved: bytes | None = None
-        """The content of the small file. Nothing is saved before it is known."""
+        """The content of the small file, or None until `restore`. Nothing is saved before that."""
         self.unheard_since = 0
         """The stamp from which this node may have acknowledged writes with a lower W than the others know, or 0."""
 
@@ -100,7 +100,7 @@ class LowestQuorums:
         self._use(self._in_force)
 
     def of(self, member: NodeId) -> int | None:
-        """Return the lowest W that a member has seen, or None if it has not told."""
+        """Return the lowest W that a member has seen, or None if it has published none."""
         return self._lowest.get(member)
 
     def heard_after_s(self) -> float:
@@ -139,7 +139,8 @@ class LowestQuorums:
     def _unheard_from(self) -> int:
         """Return the stamp for a W that is lowered now.
 
-        `lone_writes` needs hints for the first seconds. After a long cut none are kept, so count from the cut.
+        `lone_writes` hands over a record of the first seconds after this stamp only if it has a hint. Late in a long
+        network partition no hints are kept, so the stamp is moved back towards the loss of the majority.
         """
         local = self._local
         alone_s = 0.0 if local.live.has_majority() else min(local.turn.now - self._majority_at, self.heard_after_s())
@@ -174,7 +175,7 @@ class LowestQuorums:
         self._tell()
 
     def _listen(self) -> list[int]:
-        """Take in what the other members have published. Returns the W that is in force on the live ones near it."""
+        """Take in what the other members have published. Returns the W in force on each live one of this region."""
         local, usable, found = self._local, self._local.live.usable(), []
         members = local.cluster.members
         self._lowest = {node: w for node, w in self._lowest.items() if node in members or node == local.me}
@@ -192,7 +193,7 @@ class LowestQuorums:
         return found
 
     def _is_compared(self) -> bool:
-        """Return whether all replicas have what was acknowledged with the former W. If not, see to it."""
+        """Return whether all replicas have what was acknowledged with the former W. If not, schedule comparisons."""
         local = self._local
         since = self._used_at + local.cluster.settings.min_downtime
         return (

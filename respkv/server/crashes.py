@@ -1,4 +1,4 @@
-"""Remembers the bugs that have stopped the node. A supervisor starts it again, and it would look healthy."""
+"""Saves the internal errors that have stopped the node. Otherwise it would look healthy after an automatic restart."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Carries out the orders of `engine.syncs`: has a child write a snapshot into a file, and sends that to a client.
+"""Serves the snapshots that `engine.syncs` orders: a child process writes an RDB file, which is then sent to a client.
 
-The file is complete before its first byte is sent. So a failure reaches the client as an error, and a slow client holds
-no process and no share. The file loses its name when the child has ended.
+The file is complete before its first byte is sent. So a failure reaches the client as an error, and a slow client ties
+up neither the child process nor the nodes' shares of the snapshot. The file is unlinked when the child has ended, and
+stays open until it is sent.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ class SyncSender:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run until the node stops, which kills the children."""
         async with trio.open_nursery() as self._nursery:
-            # A node that was killed may have left some.
+            # A node that was killed may have left folders of unsent snapshots.
             for folder in await trio.Path(self._directory / HOLDS_NAME).glob(f"{_PREFIX}*"):
                 await _remove(Path(folder))
             task_status.started()
@@ -97,12 +98,12 @@ class SyncSender:
         finally:
             await _remove(folder)
         is_written.set()
-        # This closes it in a thread. Freeing a large file takes long.
+        # `async with` closes the file in a thread. That frees its blocks, which takes long for a large file.
         async with file:
             try:
                 await self._send_file(channel, file.wrapped, mark)
             except BaseException:
-                # The client would take an error for a part of the file.
+                # Send no error reply, because the client would read it as a part of the file.
                 self._clients.close(channel)
                 raise
         return True, text

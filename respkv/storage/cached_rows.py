@@ -1,6 +1,6 @@
-"""Reads rows within a turn, as far as the tables can answer from memory. Pure: it is given the function that reads.
+"""Reads rows from the cache of the tables, so that a request need not wait. Pure: it is given the function that reads.
 
-Rule 1: That function never waits for the disk. If it does not know a row, the request waits in `LoadQueue`.
+Rule 1: That function never waits for the disk. If a row is not cached, the request waits in `LoadQueue`.
 Rule 2: A turn reads only a limited amount in this way, however large the cache is.
 Rule 3: A key for which a request waits is not read in this way. A later command could overtake that request otherwise.
 """
@@ -11,15 +11,15 @@ from collections.abc import Callable
 from typing import Final
 
 ReadCached = Callable[[int, bytes], bytes | None]
-"""Takes a partition and a key. Returns the record, ABSENT if there is no such row, or None if the disk has to tell."""
+"""Takes a partition and a key. Returns the record, ABSENT if there is no such row, or None if the row is not cached."""
 
 BYTES_PER_TURN: Final = 4 << 20
 READ_BYTES: Final = 2048
-"""Each read counts as this many bytes more. So all reads of a turn take about ten milliseconds at most."""
+"""Each read is charged this many extra bytes. So all reads of a turn take about ten milliseconds at most."""
 
 
 class CachedRows:
-    """The way of a store to the cache of its tables."""
+    """A store's access to the cache of its tables, with a budget for each turn."""
 
     __slots__ = ("_awaited", "_left_bytes", "_read")
 

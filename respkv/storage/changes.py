@@ -3,15 +3,15 @@
 Commands, replication, repairs, moves and reaping all end in a few methods of `Store`, which note the key here. The
 node publishes the notes at the end of each turn. Without a listener, a write only tests `is_on`.
 
-Rule 1: Notes are published between commands, when nothing can be undone. A key that is as it was is left out, so
-listeners never hear of a script that was undone or of a write that was not decided.
-Rule 2: A key is published once for all its changes since the last time, with its present record. A listener keeps what
-it needs of the old one.
-Rule 3: A flush is published before the keys, and does not list its own. It removes what was written below its stamp,
-which may be only some elements or siblings of a key. The store does that later, so a listener reads through
-`Store.open` or `without_flushed`.
-Rule 4: Time changes no record. A listener checks for itself whether a key or a field has expired.
-Rule 5: Loading, unloading, opening and packing a record are no changes. But each row that is read at the start is one.
+Rule 1: Changes are published between commands, when nothing can be undone. A key that has its old record again is left
+out, so listeners never see a script that was rolled back, or a linearizable write that was not decided.
+Rule 2: A key is published once, with its present record, however often it has changed since the last publication. The
+old record is not published, so a listener keeps what it needs of it.
+Rule 3: A flush is published before the changed keys, without the keys that it removes. It removes what was written
+below its stamp, which may be only some elements or siblings of a key. The store removes them later, so a listener reads
+through `Store.open` or `without_flushed`.
+Rule 4: Nothing is published at the moment when a key or a field expires. A listener checks expiry times itself.
+Rule 5: Loading, unloading, opening and packing a record are not published. The rows that a starting node reads are.
 Rule 6: A listener does not write to the store.
 """
 
@@ -48,9 +48,9 @@ class Feed:
         self._listeners: list[Listener] = []
         self._noted: list[Change] = []
         self._before: dict[bytes, bytes] = {}
-        """The first write of each key, and the record that it has replaced."""
+        """For each key in `_noted`, its record before the first write."""
         self._unsure: set[bytes] = set()
-        """The keys whose records may differ from what was noted by now, or be as they were before."""
+        """The keys to look up again before publishing: the noted record may be outdated, or equal to the old one."""
         self._flush_stamps: dict[range, bytes] = {}
 
     def add(self, listener: Listener) -> None:
@@ -96,7 +96,7 @@ class Feed:
         assert not self._noted, "rule 6: a listener does not write to the store"
 
     def _corrected(self, held: Callable[[int, bytes], bytes]) -> list[Change]:
-        """Return the noted changes with the present records, without the keys that are as they were."""
+        """Return the noted changes with the present records, without the keys that have their old record again."""
         changes: list[Change] = []
         for partition, key, record in self._noted:
             if key not in self._unsure:
@@ -107,7 +107,7 @@ class Feed:
         return changes
 
     def tell(self, changes: list[Change]) -> None:
-        """Publish changes at once. That is for rows at the start, which may not stay in memory."""
+        """Publish changes at once. A starting node needs this, because its rows may not stay in memory."""
         for listener in self._listeners:
             listener.on_changes(changes)
 

@@ -24,7 +24,7 @@ class DirtyKeys:
         self._new_counts: list[int] = [0] * partitions_count
         self._frozen: list[dict[bytes, None]] = [{} for _ in range(partitions_count)]
         self._frozen_counts: list[int] = [0] * partitions_count
-        """The same for the freeze. Its new keys come just before those of `_new_counts`."""
+        """`listed` and `_new_counts` of the freeze under way. In a dictionary, its new keys precede the later ones."""
         self._above = ABSENT
         """Keys with records above this are dirty already. A comparison is cheaper than adding the key again."""
 
@@ -39,7 +39,7 @@ class DirtyKeys:
         self.listed[partition][key] = None
 
     def note_unchanged(self, record: bytes) -> None:
-        """Note that a record is in memory which the tables have already."""
+        """Note that a record was loaded from the tables, so its key is not dirty."""
         if record > self._above:
             self._above = ceiling_of(record)
 

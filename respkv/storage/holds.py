@@ -1,12 +1,12 @@
 """Holds: hard links that keep the tables and the log of a running node for a backup or the archive.
 
-    holds/NAME/tables   the files of RocksDB as they were when the base was made
+    holds/NAME/tables   the files of RocksDB as they were when `make_base` ran
     holds/NAME/log      the segments of the log. The node adds each segment before it deletes it
 
 Rule 1: The files are those of the running node, so they are only read. Open the tables with `is_read_only`: otherwise
 RocksDB could write a new table over a link.
 Rule 2: The manifest and the mark of the log change in place, so they are copied.
-Rule 3: The folder for the log exists before the tables are linked. So it gets every segment that they may lack.
+Rule 3: The folder for the log exists before the tables are linked. So it gets each segment whose writes they lack.
 
 rocksdict's `Checkpoint` would do the same for the tables, but holds the GIL for up to a third of a second.
 """
@@ -28,7 +28,7 @@ from respkv.storage.mark import MARK_NAME
 
 HOLDS_NAME: Final = "holds"
 ARCHIVE_HOLD: Final = "archive"
-"""It has the segments that are not shipped yet, and no tables."""
+"""The hold with the segments that are not shipped to the archive yet. It has no tables."""
 ARCHIVE_BASE_HOLD: Final = "archive-base"
 ARCHIVE_MOUNT: Final = "archive-mount"
 """A file beside the holds, which names the mount that has the folder of the archive."""
@@ -48,7 +48,7 @@ def make_base(directory: Path, hold: Path) -> None:
         for folder in (hold.parent, hold, hold / "log"):
             folder.mkdir(mode=0o700, exist_ok=True)
         link_log(directory, hold)
-        # A segment that was deleted before the folder existed is below the start of this mark.
+        # The hold lacks segments that were deleted before its folder existed. By this mark, the log begins after them.
         shutil.copyfile(directory / "log" / MARK_NAME, hold / "log" / MARK_NAME)
         link_log(directory, hold)
         shutil.rmtree(hold / "tables", ignore_errors=True)
@@ -66,7 +66,7 @@ def link_log(directory: Path, hold: Path) -> None:
 
 
 def keep_in_holds(directory: Path, segments: list[Path]) -> None:
-    """Link segments that are about to be deleted into all holds. If that fails, their readers notice the gap."""
+    """Link segments that are about to be deleted into all holds. If that fails, a hold's reader sees the gap."""
     with suppress(OSError):
         for folder in list((directory / HOLDS_NAME).glob("*/log")):
             with suppress(OSError):
@@ -84,7 +84,10 @@ def held_bytes(holds: Iterable[Path]) -> int:
 
 
 def _link_tables(source: Path, target: Path) -> bool:
-    """Return whether the target has all tables that its manifest names. RocksDB deletes one only after a new entry."""
+    """Link the tables and copy the manifest. Returns False if the manifest has changed meanwhile.
+
+    RocksDB adds an entry to the manifest before it deletes a table. So if the manifest is unchanged, none is missing.
+    """
     current = (source / "CURRENT").read_bytes()
     manifest = source / current.decode().strip()
     content = manifest.read_bytes()

@@ -46,7 +46,7 @@ def was_copied(directory: Path, small_files: Mapping[str, bytes]) -> bool:
 
 
 def save_identity(directory: Path, small_files: Mapping[str, bytes]) -> dict[str, bytes]:
-    """Make a directory the original, and all earlier states of it copies. Returns the small files about that."""
+    """Save a new identity, so that all earlier states of the directory count as copies. Returns both small files."""
     lock, path = directory / LOCK_NAME, directory / "state" / IDENTITY_NAME
     with trying_to(f"write {path}"):
         inode = b"%d" % lock.stat().st_ino
@@ -64,7 +64,10 @@ def save_identity(directory: Path, small_files: Mapping[str, bytes]) -> dict[str
 
 
 def _was_copied_before_upgrade(directory: Path, saved_inode: bytes) -> bool:
-    """A node writes to its directory after it has made the lock. In a copy that keeps the mtimes, the lock is newer."""
+    """Return whether a directory of release 0.5.0 or earlier is a copy. These releases saved only the lock's inode.
+
+    A node creates the lock before it writes other files. In a copy that preserves mtimes, the lock is newer than they.
+    """
     with _opened(directory / LOCK_NAME) as descriptor:
         inode, birth_ns = os.fstat(descriptor).st_ino, _birth_ns(descriptor)
     written_ns = max(path.lstat().st_mtime_ns for name in ("state", "log") for path in (directory / name).iterdir())

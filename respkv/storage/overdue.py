@@ -1,11 +1,11 @@
 """Counts the collections that have expired and cannot be deleted yet, because a replica is away. Pure.
 
-Clients do not see such *overdue* keys, so DBSIZE leaves them out. They may wait for days, and in the tables. A hash
-also counts once all its fields have expired.
+Clients do not see such *overdue* keys, so DBSIZE leaves them out. They may wait for days, and may be unloaded to the
+tables meanwhile. A hash is also overdue once all its fields have expired.
 
-Rule 1: `Expiry` adds the keys that are in memory. A key leaves when its record changes.
+Rule 1: `Expiry` adds the keys that are in memory. A key is no longer counted once its record changes.
 Rule 2: of the keys that are only in the tables, exactly those are counted that expired before `before_ms`. So `Expiry`
-raises that time only as far as it has loaded the keys that came up.
+raises `before_ms` only after it has loaded the keys that expired before the new time.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ class Overdue:
         self._dropped: list[int] = [0] * partitions_count
         self.memory_bytes = 0
         self.dropped_bytes = 0
-        """About what those take that are only in the tables."""
+        """The approximate size of the overdue keys that are only in the tables. These are called *dropped* here."""
         self.before_ms = 0
         self.waiting: set[int] = set()
-        """The partitions whose overdue keys wait for a replica. Those in the tables are in no timetable meanwhile."""
+        """The partitions whose overdue keys wait for a replica. Meanwhile no timetable lists the dropped ones."""
 
     def in_memory(self, partition: int) -> dict[bytes, int]:
         return self._keys.get(partition, _NO_KEYS)
@@ -66,13 +66,13 @@ class Overdue:
         return True
 
     def add_dropped(self, partition: int, size: int) -> None:
-        """Count a record that is only in the tables, and that this `covers`."""
+        """Count a record that is only in the tables. `covers` must be true of it."""
         self._dropped[partition] += 1
         self.counts[partition] += 1
         self.dropped_bytes += size
 
     def load(self, partition: int, key: bytes, size: int) -> None:
-        """Note that a record which this `covers` came into memory."""
+        """Note that a record was loaded into memory. `covers` must be true of it."""
         if self._dropped[partition]:
             self._dropped[partition] -= 1
             self.counts[partition] -= 1

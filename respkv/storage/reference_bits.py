@@ -1,8 +1,9 @@
 """Which records in memory requests have used, so that others are unloaded first. Pure.
 
 This is the CLOCK algorithm: unloading clears the bit of a record and spares it until its next round. The stamp of a
-record chooses its bit, because hashing the key made a pipelined GET a quarter dearer. So a new version begins without a
-bit, but it stays until the tables have it. Records that share a bit at worst spare or unload each other.
+record chooses its bit, because hashing the key made a pipelined GET cost 25% more. So a new version begins with its bit
+clear, but it stays in memory anyway until the tables have it. If two records share a bit, one of them may be unloaded
+too early or too late, which does no harm.
 """
 
 from __future__ import annotations
@@ -12,14 +13,14 @@ from typing import Final
 from librt.strings import BytesWriter, read_u16_be, read_u32_be
 
 RECORD_BYTES_PER_BIT: Final = 64
-"""Each bit is kept in a byte. There are about three for each of the shortest records."""
+"""There is one bit, kept in a byte, for this much of `maxmemory`. That is about three bits for a very short record."""
 BITS_MAX: Final = 1 << 25
 _SCATTER: Final = 0x1E3779B1
 """Puts the stamps of successive milliseconds far apart. Those of one millisecond lie side by side."""
 
 
 class ReferenceBits:
-    """There are none until a record is used while memory is limited. A key that does not exist has no bit."""
+    """The bits are allocated when a record is first used while memory is limited. An absent key has no bit."""
 
     __slots__ = ("_bits", "_count", "cleared_total")
 

@@ -1,13 +1,14 @@
 """Notices that a node has started with an earlier state of its directory, such as a restored snapshot. Pure.
 
-Nothing in a snapshot of a volume tells it from the original. But the other members know how far the node had come. A
-*position* names one run of the node's process, and a step in it. The node takes a step when it has logged or voted
-since the last one, at most once a second. The other members remember the last position that they have heard of.
+A snapshot of a volume looks exactly like the original, so only the other members can notice that data is missing. A
+*position* names one run of the node's process, and a step in that run. The node counts a step, at most once a second,
+if it has written to its log or voted. The other members remember its latest position. If they know a position that the
+directory has not reached, the directory is outdated.
 
 Rule 1: a position is saved before any member hears of it. So a crash or a power cut never makes a directory look old.
 Rule 2: a member's first message on each link is the position that it remembers. So the node checks its directory before
 it answers that member or sends it data, and an ordinary restart waits for no further round trip.
-Rule 3: a member remembers a position of another run only after the node has checked the last one. Otherwise a new run
+Rule 3: a member accepts a position of a new run only after the node has checked the remembered one. Otherwise a new run
 on an old directory would erase the evidence.
 Rule 4: a node that finds its directory outdated saves that fact, and then forgets its earlier runs. So the other
 members do not report the same loss again.
@@ -33,7 +34,7 @@ LOOK_S: Final = 0.2
 SAVE_S: Final = 1.0
 """The shortest time between two regular saves of the small file."""
 RUNS_MAX: Final = 100
-"""A position from before the oldest of this many runs counts as reached."""
+"""How many runs a node remembers. A position of an even earlier run counts as reached."""
 ANSWER_S: Final = 5.0
 _NUMBER_MAX: Final = (1 << 63) - 1
 _Number = Annotated[int, msgspec.Meta(ge=0, le=_NUMBER_MAX)]
@@ -112,7 +113,7 @@ class Positions:
         self._listen()
         if now < self._save_at or not self._file.is_saved:
             return
-        # While no member can hear of them, steps would only push the evidence out of the list of runs.
+        # Take no step while no member is reachable: each restart would add a run, and push out those that members know.
         if len(local.live.usable()) > 1 and self._changes() != self._stepped_with:
             self._take_step()
         elif self._has_unsaved:

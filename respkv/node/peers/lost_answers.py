@@ -1,9 +1,9 @@
-"""Tells a caller which of its RPCs were answered over a link that may have lost the answers. Pure.
+"""When a link opens, tells the peer which of its RPCs were answered before, because the answers may be lost. Pure.
 
 A request and its answer travel on different links. The caller is not told when the link back breaks, or has not opened
 yet. So it would wait for the whole timeout, which for the repair of a large collection is more than twenty seconds.
 
-Rule: Commands are left out. One of them may have several answers, and its client waits only for `request-timeout`.
+Rule: Forwarded commands are left out. They may have several answers, and a client waits only for `request-timeout`.
 """
 
 from __future__ import annotations

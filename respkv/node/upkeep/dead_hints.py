@@ -1,8 +1,10 @@
-"""Gives up hints for dead keys while their owners stay away, because hints are always in memory. Pure.
+"""Drops the hints for dead keys while their owner stays away, because hints cannot be unloaded from memory. Pure.
 
-The records stay, and anti-entropy brings them to the owner, as it does beyond `max-hints-size`.
+The owner of a hint is the node that has missed the write. The records are kept, and anti-entropy brings them to the
+owner later, as it does when hints exceed `max-hints-size`.
 
-Rule 1: a hint goes only if a replica keeps the record. A fallback gives it to the live replicas instead, or keeps it.
+Rule 1: a hint is dropped only if a live replica will have the record. So a fallback replaces the hint by hints for the
+live replicas, and keeps it if there are none.
 Rule 2: the newest hints stay, up to half of `max-dead-keys-size`. So do all hints for keys that have a value.
 Rule 3: nothing is done while the hints of all dead keys fit into that half, because a round may load every hinted key.
 """
@@ -65,7 +67,7 @@ class DeadHints:
         return b""
 
     def _waits(self, owner: NodeId) -> bool:
-        """Return whether the hints of an owner can be neither delivered nor passed on to its region."""
+        """Return whether an owner is unreachable. In another region, that means that its whole region is away."""
         table = self._local.table
         is_far = owner in table.far_members
         return table.far_members[owner] in table.away_regions if is_far else owner not in table.reachable

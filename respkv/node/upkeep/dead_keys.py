@@ -2,11 +2,11 @@
 
 Dead keys are tombstones, and collections that have expired and cannot be deleted yet (`storage.overdue`).
 
-Rule 1: they leave memory only if they take more than `max-dead-keys-size`, and would stay for long. Once any record is
-only in the tables, each write of a new key has to look there, until `reloading` has ended that.
-Rule 2: so they stay during the first `min-downtime` of an absence, and as long again if the absent nodes are about to
-be marked (see `repair.early_marks`).
-Rule 3: a small file tells the next process to leave them in the tables, too.
+Rule 1: they leave memory only if they take more than `max-dead-keys-size`, and will not be reaped soon. Unloading has a
+price: each write of a new key must look into the tables, until `reloading` has brought all records back.
+Rule 2: so they stay in memory during the first `min-downtime` of an absence. They stay twice as long if the absent
+nodes are about to be marked for a rebuild, after which reaping goes on (see `repair.early_marks`).
+Rule 3: a small file tells the node to leave them in the tables after a restart, too.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from respkv.transport.steps import Pause, Steps
 from respkv.versions.records import holds_value
 
 DEAD_KEYS_FILE: Final = "dead-keys"
-"""Unless it is empty: dead keys are only in the tables, and this was `Overdue.before_ms`."""
+"""The small file of rule 3. It holds `Overdue.before_ms` while dead keys are unloaded, and is empty otherwise."""
 LOOK_S: Final = 1.0
 LISTS_BYTES: Final = 100
 """What a tombstone costs besides its `entry_bytes`, for its places in the lists of the store."""
@@ -41,7 +41,7 @@ PAUSE_S: Final = 0.002
 FREEZE_PAUSE_S: Final = 5.0
 GROWTH_LOOKS: Final = 120
 GROWTH_LOOKS_MIN: Final = 10
-"""The growth on the disk is measured over the last looks."""
+"""Growth on the disk is measured over the last `GROWTH_LOOKS` ticks, once there are at least this many."""
 
 
 def left_in_tables(content: bytes) -> int | None:
@@ -50,13 +50,13 @@ def left_in_tables(content: bytes) -> int | None:
 
 
 class _Sample(NamedTuple):
-    """Some of the records that the reaper has work with."""
+    """A sample of the records in memory that wait for the reaper."""
 
     size: int
     dead_count: int
-    """The others are siblings and collections, which it only shortens."""
+    """The tombstones among them. The others are siblings and collections, which the reaper only shortens."""
     old_count: int
-    """Dead ones that are much older than tombstones usually get."""
+    """The tombstones that would long have been reaped in a healthy cluster."""
     dead_bytes: int
 
 
@@ -73,7 +73,7 @@ class DeadKeys:
         freeze_soon: Callable[[], None],
         save_file: Callable[[str, bytes], None],
     ) -> None:
-        """`unrest` returns why nothing is reaped at present, if so."""
+        """`unrest` returns why nothing can be reaped at present, or an empty string."""
         self._local = local
         self._store = local.store
         self._settings = local.cluster.settings
@@ -90,13 +90,13 @@ class DeadKeys:
         self._sampled_partition = self._unloaded_partition = 0
         self._samples: deque[_Sample] = deque(maxlen=SAMPLES_KEPT)
         self._sample = _Sample(0, 0, 0, 0)
-        """The sum of them."""
+        """The sum of `_samples`."""
         self._record_bytes = 0
         """The mean size of a tombstone with its key."""
         self._in_memory_count = self._dropped_count = 0
         """How many tombstones are in memory, and how many only in the tables."""
         self._disk_bytes: deque[tuple[float, int]] = deque(maxlen=GROWTH_LOOKS)
-        """What dead keys take in the tables once they are written, at the last looks without calm."""
+        """The time and the estimated size of dead keys in the tables, for each recent tick while reaping is blocked."""
         self._free_bytes: int | None = None
 
     def on_free_disk(self, free_bytes: int) -> None:
@@ -192,7 +192,7 @@ class DeadKeys:
         return self._dropped_count * self._tombstone_bytes() + self._store.key_counts.overdue.dropped_bytes
 
     def _old_bytes(self) -> int:
-        """Return what old tombstones take. A node that returns may get those of days."""
+        """Return the memory that old tombstones take. A node that returns may receive those of several days."""
         sample = self._sample
         return self._in_memory_count * self._tombstone_bytes() * sample.old_count // max(sample.dead_count, 1)
 
@@ -226,7 +226,7 @@ class DeadKeys:
     # --- moving them
 
     def _unload(self, excess_bytes: int) -> Steps:
-        """Free this many bytes. Dead keys that the tables lack are written to them, for the next time."""
+        """Free this many bytes. If too few dead keys are in the tables yet, ask for a freeze for the next try."""
         local, store = self._local, self._store
         if not store.residency.unloads_dead:
             text = "dead keys cannot be reaped and exceed max-dead-keys-size, so they move from memory to the disk"

@@ -1,6 +1,7 @@
 """Brings all records back into memory, so that requests need not look into the tables any more. Pure.
 
-Rule 1: records are loaded like those of any request. A row of a scan may be outdated by the time it arrives.
+Rule 1: the scan only finds the keys. They are loaded like those of a request, because a scanned row may be outdated by
+the time it arrives.
 Rule 2: the store is complete only if no record has left memory since the first partition was read.
 """
 
@@ -20,7 +21,7 @@ def reload(local: LocalNode, statistics: NodeStatistics) -> Steps:
     """Load what is only in the tables. Returns OK if the store is resident afterwards."""
     store, unloaded_total = local.store, statistics.unloaded_records_total
     for partition in range(store.layout.count):
-        # The trees show that a partition is unused, once they have taken in its records. Unloading sees to that.
+        # `is_unused` relies on the hash trees. They cover all unloaded records, because unloading updates them.
         next_hash = None if store.residency.resident or store.is_unused(partition) else 0
         while next_hash is not None:
             rows, next_hash = yield from local.rows.fetch_tables(partition, next_hash, ROWS_PER_STEP)
