@@ -1,4 +1,4 @@
-"""Check rules for which there is no linter: sizes, names, and which code may wait."""
+"""Check rules for which there is no linter: sizes, names, which code may wait, and who writes to a keyspace."""
 
 from __future__ import annotations
 
@@ -9,6 +9,9 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+
+from tests.support.keyspace_writes import keyspace_writes
 from tests.support.sources import statements
 
 ROOT = Path(__file__).parent.parent
@@ -22,6 +25,7 @@ SOURCES = [path for path in FILES if path.is_file()]
 PYTHON = [path for path in SOURCES if path.suffix == ".py"]
 FUNCTION_LINES_MAX = 60
 BANNED_NAMES = {"util", "utils", "common", "helper", "helpers", "manager", "managers", "misc"}
+KEYSPACE_WRITES_ALLOWED = ["respkv/node/upkeep/caches.py: room", "respkv/node/upkeep/caches.py: sample"]
 
 
 class Function(NamedTuple):
@@ -37,10 +41,16 @@ class Content(NamedTuple):
     functions: list[Function]
     task_starts: list[int]
     """The lines that start tasks."""
+    keyspace_writes: list[str]
+    """The fields of keyspaces that it changes."""
 
 
 def relative(path: Path) -> str:
     return str(path.relative_to(ROOT))
+
+
+def may_not_write_keyspaces(path: Path) -> bool:
+    return path.is_relative_to(ROOT / "respkv") and not path.is_relative_to(ROOT / "respkv" / "keyspace")
 
 
 @cache
@@ -48,7 +58,8 @@ def content_of(path: Path) -> Content:
     """Parse a file. That takes seconds for all of them, so no test does it again."""
     text = path.read_text()
     module = ast.parse(text)
-    content = Content(ast.get_docstring(module) or "", [], [])
+    writes = keyspace_writes(module) if may_not_write_keyspaces(path) else []
+    content = Content(ast.get_docstring(module) or "", [], [], writes)
     for node in ast.walk(module) if "start_soon" in text else statements(module):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             lines = (node.end_lineno or 0) - node.lineno + 1
@@ -115,3 +126,25 @@ def test_only_server_and_cli_wait_and_start_tasks() -> None:
     ]
     assert waiting == []
     assert [f"{relative(path)}:{line}" for path in MACHINES for line in content_of(path).task_starts] == []
+
+
+def test_only_the_keyspace_writes_its_fields() -> None:
+    writes = [f"{relative(path)}: {field}" for path in PYTHON for field in content_of(path).keyspace_writes]
+    assert writes == KEYSPACE_WRITES_ALLOWED, "call a method of `Keyspace`, or add one"
+
+
+@pytest.mark.parametrize(
+    ("source", "fields"),
+    [
+        ("db.resp = 3", ["resp"]),
+        ("job.events, self._keyspace.events = self._keyspace.events, []", ["events"]),
+        ("used = context.executor.keyspace.asked = []", ["asked"]),
+        ("db.unions.unsent_bytes += 1; db.events[1:] = []; del db.pairs[-2:]", ["unions", "events", "pairs"]),
+        ("self._db.events.append(event)", ["events"]),
+        ("def run(keys: Keyspace):\n if keys: keys.prefix = b''", ["prefix"]),
+        ("copies = scratch.db; copies.no_touch = True", ["no_touch"]),
+        ("self.keyspace = db; job.resp = db.resp; db.add_event(event); scripts_in(db).caller = b''", []),
+    ],
+)
+def test_writes_to_a_keyspace_are_found(source: str, fields: list[str]) -> None:
+    assert keyspace_writes(ast.parse(source)) == fields

@@ -112,7 +112,7 @@ def _add(db: Keyspace, key: bytes, items: list[bytes], *, part: Filter | None, f
         replies.append(boolean(is_new, db.resp))
     if batch.added:
         batch.write(db.write(key, FILTER_KIND), is_merged=db.rules.merges_writes)
-        db.unions.unsent_bytes += batch.changed_bytes
+        db.unions.note_written(batch.changed_bytes)
     return replies
 
 

@@ -179,7 +179,7 @@ def _expire_at_ms(fields: Part, name: bytes) -> int | None:
 def _publish(db: Keyspace, key: bytes, events: list[str]) -> None:
     if db.observer is not None:
         for event in events:
-            db.events.append((event, key))
+            db.add_event((event, key))
 
 
 def _delete(db: Keyspace, key: bytes, fields: Part, names: list[bytes]) -> None:

@@ -12,7 +12,6 @@ from xxhash import xxh64_digest
 
 from respkv.commands.shared.elements import elements_of
 from respkv.commands.streams.reads import find_group_to_read
-from respkv.databases import prefix_of
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.elements.cells import versions_in
 from respkv.datatypes.elements.parts import Part
@@ -245,8 +244,9 @@ def monitored(db: Keyspace, words: list[bytes]) -> bytes:
         reply = error.reply()
     finally:
         scripts_in(db).is_monitored = False
-    lines = [event[1] for event in db.events[start:] if event[0] == CALLED]
-    db.events[start:] = [event for event in db.events[start:] if event[0] != CALLED]
+    events = db.take_events_from(start)
+    lines = [event[1] for event in events if event[0] == CALLED]
+    db.add_events([event for event in events if event[0] != CALLED])
     return WITH_CALLS + array(lines) + reply if lines else reply
 
 
@@ -254,11 +254,11 @@ def monitored(db: Keyspace, words: list[bytes]) -> bytes:
 @internal(NO_TOUCH_READER, keys=KeyPositions(find=_keys_behind_name), flags="readonly")
 def no_touch(db: Keyspace, words: list[bytes]) -> bytes:
     """Run a command without counting the keys that it reads as used."""
-    db.no_touch = True
+    db.set_no_touch(is_on=True)
     try:
         return _run(db, words[1:])
     finally:
-        db.no_touch = False
+        db.set_no_touch(is_on=False)
 
 
 # --- transactions
@@ -278,7 +278,8 @@ def execute(db: Keyspace, words: list[bytes]) -> bytes:
     watched, lines = _decode_transaction(words[-1])
     if _has_any_changed(db, watched):
         return NULL_2
-    scripts, db.prefix = scripts_in(db), prefix_of(words[2])
+    db.begin_transaction(words[2])
+    scripts = scripts_in(db)
     for line in lines:
         command = find(line[0])
         if command is not None and command.load_script is not None:
@@ -350,7 +351,7 @@ def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max:
     replies, asked_count = [], len(db.asked or ())
     left, end = db.limits.reply_bytes_max, scripts.clock() + ABANDONED_S
     for line in lines:
-        db.resp = resp
+        db.set_resp(resp)
         command = find_with_subcommand(line)
         named = [] if command is None else command.keys.of(line)
         if left < 0 and command is not None and "readonly" in command.flags:

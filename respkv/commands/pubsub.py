@@ -151,7 +151,7 @@ def publish_led(db: Keyspace, words: list[bytes]) -> bytes:
     """Publish a message together with the changes of a script or a transaction."""
     name, channel, message = words
     kind = _kind_to_publish(name, channel)
-    db.events.append((kind, channel, message))
+    db.add_event((kind, channel, message))
     return integer(scripts_in(db).node.receivers(kind, channel))
 
 

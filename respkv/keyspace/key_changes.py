@@ -6,7 +6,7 @@ command if the next one would see a difference, and otherwise at the next `take`
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from typing import Any
 
 from respkv.datatypes.collection import Collection
@@ -32,6 +32,9 @@ class UnionWrites:
         self.unsent_bytes = 0
         """About how much was written since the last `KeyChanges.take`. A short command writes a whole cell."""
 
+    def note_written(self, size: int) -> None:
+        self.unsent_bytes += size
+
 
 class KeyChanges:
     """What commands have changed since the last `take`. `Keyspace` adds the operations that they call.
@@ -52,7 +55,8 @@ class KeyChanges:
         self.store, self.clock, self._turn, self.local_actor = store, clock, turn, local_actor
         self.statistics = statistics
         self.rules = rules
-        """Those of the keys that commands use now. A leader changes them with the kind of database that it serves."""
+        """The rules for the keys that commands use now. A rehearsal has its own."""
+        self._rules_outside_rehearsals = rules
         self.unions = UnionWrites()
         self.missing: set[bytes] | None = None
         """On copies (see `engine.plans.scratch`): the keys that a command has looked for in vain."""
@@ -76,12 +80,14 @@ class KeyChanges:
         self.known: Container[bytes] = ()
         """Further keys that need no version check: those that the leader of a linearizable database has asked about, or
         those of `leader.summaries`."""
+        self.has_fragments = False
+        """Whether this node is only a fallback for the batch's keys, so that it may lack elements of collections."""
         self.makes_events = False
         """Whether keyspace notifications are on."""
         self.is_watched = False
         """Whether the observer will ask for `changed_since`, so that each change has to add to `pairs`."""
         self.events: list[Event | Message] = []
-        """What the observer has found and scripts have published. The caller of a command takes it from here."""
+        """What the observer has found and scripts have published. The caller of a command calls `take_events`."""
 
     @property
     def now_ms(self) -> int:
@@ -103,6 +109,52 @@ class KeyChanges:
         return Undo(
             self.store, pairs=self.pairs, events=self.events, collections=self.collections, outdated=self._outdated
         )
+
+    # --- batches
+
+    def use_rules(self, rules: Rules) -> None:
+        """Change the rules for all commands outside rehearsals."""
+        self.rules = self._rules_outside_rehearsals = rules
+
+    def begin_batch(self, known: Container[bytes], *, has_fragments: bool) -> None:
+        """Begin the commands that share a version check. The arguments hold until `end_batch`."""
+        self.known, self.has_fragments = known, has_fragments
+
+    def end_batch(self) -> None:
+        self.known, self.has_fragments = (), False
+
+    def add_merged(self, pairs: list[bytes]) -> None:
+        """Add [key, record, ...] to the next `take`. The caller has merged them into the store already."""
+        self.pairs += pairs
+
+    # --- events
+
+    def begin_watch(self) -> None:
+        """Record every change in `pairs` until `end_watch`, so that `changed_since` misses none."""
+        self.is_watched = True
+
+    def end_watch(self) -> None:
+        self.is_watched = False
+
+    def add_event(self, event: Event | Message) -> None:
+        self.events.append(event)
+
+    def add_events(self, events: Iterable[Event | Message]) -> None:
+        self.events.extend(events)
+
+    def insert_events(self, place: int, events: Iterable[Event | Message]) -> None:
+        self.events[place:place] = events
+
+    def take_events(self) -> list[Event | Message]:
+        """Remove and return all events. Call it only between commands: an `Undo` would keep the old list."""
+        events, self.events = self.events, []
+        return events
+
+    def take_events_from(self, place: int) -> list[Event | Message]:
+        """Remove and return the events from a place on. This is safe inside a script or a transaction."""
+        events = self.events[place:]
+        del self.events[place:]
+        return events
 
     # --- reading
 
@@ -143,6 +195,10 @@ class KeyChanges:
         if key != self.located:
             self.located, self.located_in = key, self.store.partition(key)
         return self.located_in
+
+    def note_partition(self, key: bytes, partition: int) -> None:
+        """Remember a partition that the caller has computed already, so that the key is not hashed again."""
+        self.located, self.located_in = key, partition
 
     def keep(self, partition: int, key: bytes) -> None:
         if self._rehearsal is not None:
@@ -264,15 +320,17 @@ class KeyChanges:
 
     # --- linearizable databases
 
-    def begin_rehearsal(self, known: Container[bytes]) -> None:
-        """Let the next commands change nothing for good. Call `take` before."""
+    def begin_rehearsal(self, known: Container[bytes], rules: Rules) -> None:
+        """Begin a batch with its own rules, whose changes `end_rehearsal` will undo. Call `take` before."""
         assert not self.pairs
-        self.known = known
+        self.begin_batch(known, has_fragments=False)
+        self.rules = rules
         self._rehearsal = Undo(self.store, pairs=[], events=[], collections=self.collections, outdated=self._outdated)
 
     def end_rehearsal(self) -> list[bytes]:
         """Return [key, record, ...] for everything that was changed since `begin_rehearsal`, and undo it."""
-        undo, self._rehearsal, self.known = self._rehearsal, None, ()
+        self.end_batch()
+        undo, self._rehearsal, self.rules = self._rehearsal, None, self._rules_outside_rehearsals
         assert undo is not None
         pairs, self.pairs = self.pairs, []
         self._taken = self.clock.last

@@ -7,6 +7,7 @@ Rule 1: A command raises its errors before it changes anything.
 Rule 2: A key that has expired does not exist. Its elements are removed before the next write, never by reading.
 Rule 3: A collection without elements does not exist either, and has lost its expiry.
 Rule 4: Nor does a hash whose fields have all expired. A write adds to it nevertheless (see `datatypes.types.fields`).
+Rule 5: Only this package writes the fields of a keyspace. Other code calls a method (`tests/test_tidy.py` checks that).
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import random
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from respkv.databases import SPREAD, prefix_of
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.kinds.base import Kind, P
@@ -87,8 +89,6 @@ class Keyspace(KeyChanges):
         """The keys that the other replicas were asked about. They are in memory. None if no replica has to be asked."""
         self.usable: set[bytes] | None = None
         """`asked` as a set, because scripts may have thousands. The first script of a command makes it."""
-        self.has_fragments = False
-        """Whether this node is only a fallback for these keys, so that it may lack elements of collections."""
         self.prefix = b""
         """The prefix of the database, inside a script or a transaction. Other commands can tell it by their keys."""
         self.resp, self.has_replaced = 2, False
@@ -101,6 +101,40 @@ class Keyspace(KeyChanges):
         self.no_touch = False
         """Whether the client of the present script or SORT has sent CLIENT NO-TOUCH."""
 
+    def for_copies(
+        self,
+        *,
+        clock: HybridClock,
+        turn: Turn,
+        rng: random.Random,
+        statistics: KeyStatistics,
+        rules: Rules,
+        features: Features,
+        host: Host,
+        sample: Sample | None,
+        no_touch: bool,
+    ) -> Keyspace:
+        """Return an empty keyspace for copies of keys, with the actor, the observer and the limits of this one.
+
+        A new setting that affects commands has to be copied here, or to become an argument without a default.
+        """
+        store = Store(ring_size=1)
+        copies = Keyspace(
+            store=store,
+            clock=clock,
+            turn=turn,
+            local_actor=LocalActor(actor=self.local_actor.actor, store=store, clock=clock, turn=turn, rng=rng),
+            statistics=statistics,
+            rng=rng,
+            rules=rules,
+            features=features,
+            host=host,
+            limits=self.limits,
+        )
+        copies.set_observer(self.observer)
+        copies.sample, copies.no_touch = sample, no_touch
+        return copies
+
     @property
     def nil(self) -> bytes:
         return null(self.resp)
@@ -108,13 +142,41 @@ class Keyspace(KeyChanges):
     def begin(
         self, asked: list[bytes] | None, *, resp: int, seen: bytes | None = None, missing: set[bytes] | None = None
     ) -> None:
-        """Begin a command. Those inside a script or a transaction share its state, and only set `resp`."""
+        """Begin a command. Those inside a script or a transaction share its state, and only call `set_resp`."""
         self.asked = asked
         self.usable = None
         self.resp = resp
         self.seen = seen
         self.has_replaced = False
         self.missing = missing
+
+    def begin_transaction(self, key: bytes) -> None:
+        """Let the current command run a transaction in the database of this key."""
+        self.prefix = prefix_of(key)
+
+    def begin_script(self, keys: list[bytes]) -> set[bytes]:
+        """Let the current command run a script on these keys. Returns `usable`, to which the script adds further keys.
+
+        `keys` is `asked`, or the first declared key if no replica had to be asked.
+        """
+        self.prefix = prefix_of(keys[0]) if keys else SPREAD
+        if self.usable is None:
+            self.usable = set(keys)
+        return self.usable
+
+    def begin_pipelined_script(self, keys: list[bytes], resp: int) -> None:
+        """Narrow `asked` to the keys of one script of a pipeline. `usable` keeps the keys of all its scripts."""
+        if self.usable is None:
+            assert self.asked is not None
+            self.usable = set(self.asked)
+        self.asked, self.resp = keys, resp
+
+    def set_resp(self, resp: int) -> None:
+        """Choose the protocol version for the reply of the next command inside a script or a transaction."""
+        self.resp = resp
+
+    def set_no_touch(self, *, is_on: bool) -> None:
+        self.no_touch = is_on
 
     def set_observer(self, observer: Observer | None) -> None:
         """Turn keyspace notifications on, or off with None."""
@@ -270,6 +332,11 @@ class Keyspace(KeyChanges):
         asked += further
         usable.update(further)
         return further
+
+    def withdraw(self, keys: list[bytes]) -> None:
+        """Remove keys that `use` has returned from `usable`, because they are not in memory. They stay in `asked`."""
+        assert self.usable is not None
+        self.usable.difference_update(keys)
 
     def remove_seen(self, key: bytes, seen: bytes) -> None:
         """Delete what another node has seen of a key, but nothing that was written since."""

@@ -124,7 +124,7 @@ def set_bit(db: Keyspace, key: bytes, offset: int, bit: int) -> None:
     part = write_string(db, key)
     count = len(part.touched.before)
     unions.set_bit(part, offset, bit, keeps_base=not may_be_dropped)
-    db.unions.unsent_bytes += (len(part.touched.before) - count) * BITMAP_PIECE_BYTES
+    db.unions.note_written((len(part.touched.before) - count) * BITMAP_PIECE_BYTES)
 
 
 def write_pieces(db: Keyspace, key: bytes, pieces: dict[bytes, bytes]) -> int:
@@ -139,7 +139,7 @@ def write_pieces(db: Keyspace, key: bytes, pieces: dict[bytes, bytes]) -> int:
     part = write_string(db, key)
     for name, bits in pieces.items():
         part.put(name, bits)
-        db.unions.unsent_bytes += len(bits)
+        db.unions.note_written(len(bits))
     return len(part)
 
 
@@ -147,6 +147,6 @@ def set_registers(db: Keyspace, key: bytes, value: bytes) -> None:
     """Write a packed HyperLogLog that includes the present one. The expiry stays."""
     if unites(db, key):
         unions.set_registers(write_string(db, key), value)
-        db.unions.unsent_bytes += len(value)
+        db.unions.note_written(len(value))
     else:
         db.set_string(key, value, db.expire_at_ms(key))

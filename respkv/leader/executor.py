@@ -209,7 +209,7 @@ class Executor:
         self._routes, self._leaders, self._epoch = table.routes, table.first_live, table.ring.epoch
         self._has_new_routes = True
         self._rules = self._rules_by_kind(has_regions=table.has_regions)
-        self.keyspace.rules = self._rules[False]
+        self.keyspace.use_rules(self._rules[False])
         for database in sorted(set(self._linearizable) ^ set(table.ring.linearizable)):
             queue = self._queues[table.ring.layout.first(database)]
             jobs, queue.waiting = queue.waiting, []
@@ -324,8 +324,7 @@ class Executor:
     def send_changes(self) -> None:
         """Send what commands have changed and published that ran at once."""
         if self.keyspace.events:
-            events, self.keyspace.events = self.keyspace.events, []
-            self.publish(events)
+            self.publish(self.keyspace.take_events())
         pairs = self._take_changes()
         if pairs:
             self._writes.add(pairs, self._route if self._routes_count == 1 else None)
@@ -494,12 +493,13 @@ class Executor:
             self.others.redirect(batch.jobs)
             return
         self._end_late(batch)
-        keyspace.has_fragments = self._me not in route.primary_set
-        self._merge(found)
+        known: Container[bytes] = ()
         if batch.equal_keys is not None and batch.routes is self._routes:
-            keyspace.known = batch.equal_keys
+            known = batch.equal_keys
+        keyspace.begin_batch(known, has_fragments=self._me not in route.primary_set)
+        self._merge(found)
         self._run_jobs(batch, partition, bytes_max=RUN_BYTES_MAX)
-        keyspace.known = ()
+        keyspace.end_batch()
         pairs = self._take_changes()
         before = list(
             dict.fromkeys([queue.last for queue in batch.queues if queue.last is not None and queue.last.open])
@@ -523,16 +523,13 @@ class Executor:
         Scripts may also use the `known` keys without starting again.
         """
         self.send_changes()
-        self.keyspace.has_fragments = False
         batch.events = self._expired = []
-        self.keyspace.rules = self._rules[True]
-        self.keyspace.begin_rehearsal(known)
+        self.keyspace.begin_rehearsal(known, self._rules[True])
         try:
             queue = batch.queues[0]
             self._run_jobs(batch, queue.partition, bytes_max=1 if queue.singles_count else RUN_BYTES_MAX)
         finally:
             write = self.keyspace.end_rehearsal()
-            self.keyspace.rules = self._rules[False]
         return write
 
     def _run_jobs(self, batch: CommandBatch, partition: int, *, bytes_max: int) -> None:
@@ -644,7 +641,7 @@ class Executor:
             if self.keyspace.has_fragments:
                 # Nobody would remove what this node has taken in for the replicas, unless it is written for them, with
                 # hints.
-                self.keyspace.pairs += news
+                self.keyspace.add_merged(news)
 
     def _write_error(self, batch: CommandBatch, partition: int, *, is_deletion: bool) -> ClientError | None:
         """Return the error for writes if they are not possible now.
@@ -662,7 +659,7 @@ class Executor:
         """Call the function of a command."""
         keyspace = self.keyspace
         keyspace.begin(job.keys, resp=job.resp, seen=job.seen)
-        keyspace.located, keyspace.located_in = job.keys[0], job.partition
+        keyspace.note_partition(job.keys[0], job.partition)
         if job.sought:
             self.host.scripts.texts.sought = job.sought
         try:
@@ -691,7 +688,7 @@ class Executor:
         keyspace.end()
         job.has_replaced = keyspace.has_replaced
         if keyspace.events:
-            job.events, keyspace.events = keyspace.events, []
+            job.events = keyspace.take_events()
 
     def _delete_expired(self, job: Job) -> None:
         """Delete the expired keys of a command, so that no later leader with a slower clock sees them again."""
@@ -712,8 +709,7 @@ class Executor:
         for key in job.keys if job.words[0] != EXPIRED else ():
             if hashes.has_expired_fields(keyspace, key) and key not in self.reservations.reserved:
                 hashes.delete_expired_fields(keyspace, key, until_ms=keyspace.now_ms)
-                self._expired += keyspace.events
-                keyspace.events.clear()
+                self._expired += keyspace.take_events()
                 if hashes.has_expired_fields(keyspace, key):
                     return False
         return True

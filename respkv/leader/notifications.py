@@ -195,15 +195,16 @@ class Notifications:
                 reply = run(db, words)
                 if self._reports_removals and not declared.omits_del:
                     db.end()
-                    db.events += [] if db.exists(key) else [("del", key)]
+                    if not db.exists(key):
+                        db.add_event(("del", key))
                 return reply
             if not holds_value(record):
                 return run(db, words)
-        db.is_watched = True
+        db.begin_watch()
         try:
             return self._compare(run, db, words, names, declared=declared)
         finally:
-            db.is_watched = False
+            db.end_watch()
 
     def _may_be_chosen(self, declared: KeyEvents) -> bool:
         """Return whether a command can have a chosen event, other than `del` and those of an expired key."""
@@ -231,8 +232,7 @@ class Notifications:
         ):
             return reply
         # The command has added some events itself. They come last, unless it has overwritten expired fields.
-        further = db.events[events_count:]
-        del db.events[events_count:]
+        further = db.take_events_from(events_count)
         events = (named if isinstance(named, str) else named(words)).split(" ")
         found = [(key, events[min(place, len(events) - 1)]) for place, key in enumerate(names)]
         done: set[tuple[bytes, str]] = set()
@@ -246,11 +246,11 @@ class Notifications:
                 if exists and (not before[key] or event in _REPLACING):
                     first.append(("new", key))
                 start = events_count if event in _REPLACING else len(db.events)
-                db.events[start:start] = first
+                db.insert_events(start, first)
             elif not (declared.repeats and exists):
                 continue
-            db.events += _events_on(declared, key, event, exists=exists)
-        db.events += [each for each in further if each[0] != "hexpired"]
+            db.add_events(_events_on(declared, key, event, exists=exists))
+        db.add_events([each for each in further if each[0] != "hexpired"])
         return reply
 
 

@@ -128,13 +128,10 @@ def test_copies_become_equal_whatever_is_undone_or_late(seed: int, cells_max: in
                 remove_expired(peer)
             case 3:
                 before = identity(peer.store.get(b"k"))
-                rules = peer.db.rules
-                peer.db.rules = Decided(rules.resets)
-                peer.db.begin_rehearsal(())
+                peer.db.begin_rehearsal((), Decided(peer.db.rules.resets))
                 for _ in range(4):
                     peer(*draw().split())
                 peer.db.end_rehearsal()
-                peer.db.rules = rules
                 assert identity(peer.store.get(b"k")) == before
             case _:
                 peer.do(draw(), draw())

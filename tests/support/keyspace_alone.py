@@ -73,7 +73,7 @@ class Leader:
         assert command.run is not None
         if not command.accepts(len(arguments)):
             return ClientError(f"wrong number of arguments for '{command.shown_name}' command").reply()
-        self.db.resp = resp
+        self.db.set_resp(resp)
         try:
             reply = command.run(self.db, arguments)
         except ClientError as error:

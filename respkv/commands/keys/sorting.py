@@ -113,8 +113,7 @@ def _require_further_keys(db: Keyspace, words: list[bytes]) -> None:
     if unchecked(db, further) and scripts_in(db).may_restart and not scripts_in(db).has_restarted:
         raise NotReadyError(keys=further)
     if not db.has_loaded(further):
-        assert db.usable is not None
-        db.usable.difference_update(further)
+        db.withdraw(further)
         raise RefusalError("the keys that SORT reads keep changing, and are not in memory; nothing was done")
 
 

@@ -32,7 +32,6 @@ def run_scripts(db: Keyspace, words: list[bytes]) -> bytes:
     """Run the first of some scripts, and as many of the others as possible. Return each reply as a string."""
     asked, resp = db.asked, db.resp
     assert asked is not None
-    db.usable = set(asked)
     found = asked[int(words[1]) :]
     """The keys for which the first script has started again."""
     meter = db.new_undo()
@@ -45,8 +44,9 @@ def run_scripts(db: Keyspace, words: list[bytes]) -> bytes:
             # Its node sends it again, alone.
             break
         # A script that takes long reserves its own keys only.
-        used = db.asked = declared + found
-        named_count, found, db.resp = len(used), [], resp
+        used = declared + found
+        db.begin_pipelined_script(used, resp)
+        named_count, found = len(used), []
         try:
             reply = command.run(db, line)
         except ClientError as error:

@@ -212,7 +212,7 @@ def xadd(db: Keyspace, words: list[bytes]) -> bytes:
     entries.put(entry_id, bulks(fields))
     count = trim.count(entries)
     if count and _trim(entries, trim, count) and db.observer is not None:
-        db.events.append(("xtrim", words[1]))
+        db.add_event(("xtrim", words[1]))
     return bulk(format_id(entry_id))
 
 

@@ -60,7 +60,7 @@ def _delete(stream: Stream, entry_id: bytes, references: References) -> bytes:
 
 def _note_deletion(db: Keyspace, key: bytes, replies: list[bytes]) -> None:
     if db.observer is not None and DELETED in replies:
-        db.events.append(("xdel", key))
+        db.add_event(("xdel", key))
 
 
 @_deletion(f"XDELEX key {_ARGUMENTS}", key_flags="RW delete")

@@ -398,7 +398,7 @@ def note_consumer(db: Keyspace, key: bytes, group: Group, name: bytes, *, is_act
     """Note that a consumer has asked for entries, and whether it has got any. It is created if it does not exist."""
     known = group.consumer(name)
     if known is None and db.observer is not None:
-        db.events.append(("xgroup-createconsumer", key))
+        db.add_event(("xgroup-createconsumer", key))
     active_ms = db.now_ms if is_active else UNKNOWN if known is None else known.active_ms
     group.put_consumer(Consumer(name, db.now_ms, active_ms))
 

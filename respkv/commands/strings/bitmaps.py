@@ -259,7 +259,7 @@ def bitfield(db: Keyspace, words: list[bytes]) -> bytes:
         if db.observer is not None and any(
             reply is not None and operation.name != b"GET" for operation, reply in zip(operations, replies, strict=True)
         ):
-            db.events.append(("setbit", words[1]))
+            db.add_event(("setbit", words[1]))
     return array([db.nil if reply is None else integer(reply) for reply in replies])
 
 

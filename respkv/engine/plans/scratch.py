@@ -10,15 +10,12 @@ from respkv import formats
 from respkv.databases import is_linearizable
 from respkv.engine.context import Context, Request
 from respkv.engine.spec import Command
-from respkv.keyspace.actor import LocalActor
 from respkv.keyspace.endings import Endings
-from respkv.keyspace.keyspace import Keyspace
 from respkv.keyspace.resets import Resets
 from respkv.keyspace.rules import Rules, rules_for
 from respkv.keyspace.sample import Sample
 from respkv.leader.host import CommandHost
 from respkv.leader.reservations import Reservations
-from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
 
@@ -35,24 +32,21 @@ class Scratch:
         turn, clock, rng = coordinator.turn, coordinator.clock, coordinator.local_actor.rng
         if thread_turn is not None:
             turn, clock, rng = thread_turn, HybridClock(clock.last), random.Random(rng.random())
-        store = self._store = Store(ring_size=1)
         self.host = _host_for_copies(context, records, turn)
-        db = self.db = Keyspace(
-            store=store,
+        leading = context.executor.keyspace
+        sample = leading.sample
+        db = self.db = leading.for_copies(
             clock=clock,
             turn=turn,
-            local_actor=LocalActor(actor=coordinator.actor, store=store, clock=clock, turn=turn, rng=rng),
-            statistics=coordinator.statistics.keys,
             rng=rng,
+            statistics=coordinator.statistics.keys,
             rules=rules_for_copies(context, records),
             features=formats.FixedFeatures(context.upgrades.in_use),
             host=self.host,
-            limits=context.limits,
+            sample=sample if sample is None or thread_turn is None else Sample(sample.databases),
+            no_touch=request.client is not None and request.client.no_touch,
         )
-        db.set_observer(context.executor.keyspace.observer)
-        sample = context.executor.keyspace.sample
-        db.sample = sample if sample is None or thread_turn is None else Sample(sample.databases)
-        db.no_touch = request.client is not None and request.client.no_touch
+        self._store = db.store
         for key, record in records.items():
             if record:
                 db.load(key, record)

@@ -21,7 +21,7 @@ from typing import Final, NoReturn
 
 from respkv import formats
 from respkv.config.command_names import is_known_command, why_left_out
-from respkv.databases import SPREAD, database_of, prefix_of, shown, stored
+from respkv.databases import SPREAD, database_of, shown, stored
 from respkv.engine.acl import check_in_script, is_allowed_in_script
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
@@ -200,14 +200,12 @@ class ScriptRun(Caller):
                 # Other commands may wait for one of the keys.
                 raise NotReadyError
             asked = declared[:1]
-        self._prefix = db.prefix = prefix_of(asked[0]) if asked else SPREAD
+        self._known = db.begin_script(asked)
+        self._prefix = db.prefix
         self._ready = asked
         """The keys that the script may use."""
         self._home = -1
         """Their home, once it was needed."""
-        if db.usable is None:
-            db.usable = set(asked)
-        self._known = db.usable
         for key in declared:
             if key not in self._known:
                 self._admit(key)
@@ -328,7 +326,7 @@ class ScriptRun(Caller):
             _check_written(self._written_bytes)
         if self.clock() > self.end:
             raise ScriptEndedError(_TOO_LONG)
-        db.resp = resp
+        db.set_resp(resp)
         if self._showable_bytes > 0:
             self._show(called)
         try:
@@ -362,7 +360,7 @@ class ScriptRun(Caller):
         self._showable_bytes -= len(line)
         if self._showable_bytes <= 0:
             line = line_for([b"... (further calls are not shown)"])
-        self._db.events.append((CALLED, line))
+        self._db.add_event((CALLED, line))
 
     def _admit_further(self, allowed: _Allowed, words: list[bytes]) -> list[bytes]:
         """Admit and return the keys that a command uses although its words do not name them."""
@@ -458,8 +456,7 @@ def run_without_leader(request: Request, command: Command) -> Steps:
         db.begin([], resp=request.resp)
         try:
             reply = command.run(db, words)
-            events, db.events = db.events, []
-            request.context.notifications.publish(events)
+            request.context.notifications.publish(db.take_events())
             return reply
         except NotReadyError as needed:
             if needed.keys:
