@@ -1,8 +1,11 @@
-"""What a node knows about its archive, for INFO and `respkv status`. A child process ships it. Pure.
+"""The state of a node's archive, for INFO and `respkv status`. A child process uploads the data. Pure.
 
-Rule 1: The members of a cluster write to an archive only while no more of them are copies than originals. So a restored
-node goes on in its living cluster, and a trial on copied directories does not. RESPKV CLAIM-ARCHIVE overrules this.
-Rule 2: Only the members with the same `archive-url` count. A copy with an archive of its own is the original of that.
+A data directory that was copied or restored has the id of its original, and could overwrite the original's archive.
+
+Rule 1: A cluster writes to an archive only while the copies among its members do not outnumber the originals. So one
+restored node in a running cluster resumes archiving, but a test cluster on copied directories does not. RESPKV
+CLAIM-ARCHIVE overrides this.
+Rule 2: Only members with the same `archive-url` are counted. A copy that has its own archive is that one's original.
 """
 
 from __future__ import annotations
@@ -21,13 +24,13 @@ from respkv.moments.recorder import Recorder
 from respkv.transport.turn import Turn
 
 ROLE_KEY: Final = "archive_role"
-"""In gossip: ROLE,DIGEST OF THE URL,1 while RESPKV CLAIM-ARCHIVE is in force. Release 0.6.0 ignores it."""
+"""The gossip key for `ROLE,URL_DIGEST,CLAIM`. CLAIM is 1 while RESPKV CLAIM-ARCHIVE is in force. 0.6.0 ignores it."""
 CLAIM_S: Final = 60.0
-"""How long RESPKV CLAIM-ARCHIVE is in force. It must not wait until somebody stops production."""
+"""How long RESPKV CLAIM-ARCHIVE is in force. A forgotten claim must not take effect when the originals stop later."""
 
 
 class Role(enum.Enum):
-    """What a node's directory is to the archive."""
+    """Whether this data directory, or another one with the same node id, has written the node's archive."""
 
     UNKNOWN = ""
     NEW = "new"
@@ -37,17 +40,17 @@ class Role(enum.Enum):
     COPY = "copy"
     """Another directory has written some of it."""
     RIVAL = "rival"
-    """That other directory is still writing."""
+    """Like COPY, and the other directory is still writing."""
 
 
 class Report(msgspec.Struct, frozen=True):
     """A line that the child sends to its node."""
 
     reaches_ms: int = 0
-    """Up to when the archive has this node's data, in unix ms. 0 if that is not known, or it has no base yet."""
+    """The unix time in ms up to which this node's data is archived. 0 if unknown, or if there is no base yet."""
     problem: str = ""
     wants_state: bool = False
-    """Whether a new base waits for a state note."""
+    """Whether the child needs the node to log a state note before it can make a new base."""
     role: Role = Role.UNKNOWN
     url_digest: str = ""
     asks: bool = False
@@ -84,7 +87,7 @@ class Archiving:
         self._publish()
 
     def may_write(self) -> bool:
-        """Apply rule 1."""
+        """Return whether this node may write to the archive (rule 1)."""
         roles, is_claimed = self._count_roles()
         return is_claimed or roles[Role.COPY.value] + roles[Role.RIVAL.value] <= roles[Role.ORIGINAL.value]
 

@@ -14,9 +14,10 @@ from respkv.leader import internal_names as names
 _LOOKING: Final = frozenset(
     (names.FETCH, names.ISOLATE, names.LAST, names.LIST_END, names.MEMBER, names.SECTIONS, names.UNREAD)
 )
-"""They need the leader's quorum for writes, because a write follows, but change no key."""
+"""Internal commands that change no key. They are declared as writes only because the write that follows needs that
+quorum."""
 _INNER_AT: Final = {names.INSIDE: 2, names.RELEASE: 3, names.RESERVE: 4, names.MOVE: 4}
-"""Where the command begins that each of these runs, if there is one."""
+"""For each internal command that can wrap another one: the index of the inner command's first word."""
 _UNCHANGED: Final = (*names.NOTHING, names.APART)
 """The replies of pops that have found nothing, and of transactions that have not run."""
 

@@ -1,7 +1,7 @@
-"""Which kind of Redis server a node is for a connection. The port decides that. Pure.
+"""The kind of Redis server that a node imitates on each port: standalone, Sentinel or a cluster's shard. Pure.
 
-Rule: Commands ask the mode of their connection, never `scan-scope`, `cluster-redirect` or `cluster-enabled`. Those only
-choose parts of the mode of `port`, which is also that of `tls-port` and `unixsocket`.
+Rule: Commands read the mode of their connection, never `scan-scope`, `cluster-redirect` or `cluster-enabled`. These
+directives only configure the mode of `port`, which `tls-port` and `unixsocket` share.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ CLUSTER: Final = "cluster"
 
 
 class PortMode:
-    """What the connections of one port have in common. At first it is that of one Redis. `PortModes` changes it."""
+    """How a node behaves on one port. `PortModes.follow_settings` sets the parts that depend on the configuration."""
 
     __slots__ = (
         "divides_keys",
@@ -32,15 +32,15 @@ class PortMode:
 
     def __init__(self, kind: str = "", port: Port | None = None) -> None:
         self.kind = kind
-        """STANDALONE, SENTINEL or SHARD, and empty for `port`. Maps and Sentinel's replies name ports by it."""
+        """STANDALONE, SENTINEL or SHARD; empty for `port`. Cluster maps and Sentinel name the ports of this kind."""
         self.port = port
         """Set together with `kind`."""
         self.name = SENTINEL if kind == SENTINEL else STANDALONE
-        """What INFO and HELLO say. Only CLUSTER has the commands of Redis Cluster."""
+        """The mode that INFO and HELLO report. The commands of Redis Cluster work only if it is CLUSTER."""
         self.has_data = kind != SENTINEL
-        """Whether it has keys, and the messages of other clients."""
+        """Whether the port serves keys, and delivers the messages that other clients publish."""
         self.has_sentinel = kind in {"", SENTINEL}
-        """Whether it has SENTINEL and `+switch-master`."""
+        """Whether the port answers SENTINEL and publishes `+switch-master`."""
         self.has_databases = True
         """Whether SELECT takes other numbers than 0."""
         self.redirects = False
@@ -50,7 +50,7 @@ class PortMode:
         self.divides_subscribers = False
         """Whether PUBSUB and PUBLISH count only this node's share of the subscribers."""
         self.for_tools: PortMode | None = None
-        """The mode after RESPKV REDIRECT NO, if that is another one."""
+        """The mode of a connection that has sent RESPKV REDIRECT NO, or None if that changes no mode."""
 
     def directives(self) -> dict[str, str]:
         """Return the values that CONFIG GET shows in place of those of `port`."""
@@ -76,9 +76,9 @@ class PortModes:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self.usual = PortMode()
-        """That of `port`."""
+        """The mode of `port`."""
         self.further = {kind: PortMode(kind, port) for kind, port in settings.mode_ports().items()}
-        """Those of the other open ports, by their kind."""
+        """The modes of the other open ports, by their kind."""
         self._by_number = {str(port.number): self.further[kind] for kind, port in settings.mode_ports().items()}
         if SHARD in self.further:
             self.further[SHARD].for_tools = PortMode(SHARD, settings.shard_port)
@@ -88,7 +88,7 @@ class PortModes:
         return self._by_number.get(local_address.rpartition(":")[2], self.usual)
 
     def follow_settings(self, *, is_spread: bool) -> None:
-        """Choose the parts that can change. Without a spread database there are no slots, and so no shards."""
+        """Update the modes from the settings. Without a spread database there are no slots, and so no shards."""
         usual, shard = self.usual, self.further.get(SHARD)
         usual.name = CLUSTER if is_spread else STANDALONE
         usual.redirects = self._settings.cluster_redirect

@@ -1,8 +1,8 @@
-"""The state of SYNC: how many snapshots a node sends to clients, and when it gives one up. Pure.
+"""The state of SYNC: limits the snapshots that a node sends to clients, and decides when to abort one. Pure.
 
-The process around the node has the file written as for SAVE, and sends it (`server.syncs`).
+`server.syncs` does the I/O: it lets a child process write the file, as for SAVE, and sends it.
 
-Rule: That process writes to the connection while the reply to SYNC is pending. So no other reply can come in between.
+Rule: The file is sent while the reply to SYNC is pending, so no other reply can be written into the middle of it.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from respkv.errors import ClientError
 from respkv.transport.steps import Pause, Result, Steps, Until
 
 SYNCS_MAX: Final = 2
-"""Each takes a process, and the disk space of a backup."""
+"""Each snapshot takes a process, and the disk space of a backup."""
 REFUSAL_DELAY_S: Final = 1.0
-"""Redis connects again as soon as its SYNC is refused, and logs each try."""
+"""The delay before a replica's SYNC is refused. Without it, Redis would reconnect in a tight loop and fill its log."""
 REFUSAL_LOG_S: Final = 60.0
-"""A replica asks again every second."""
+"""The shortest time between two log lines about refused replicas, which retry every second."""
 NO_REPLICAS: Final = (
     "respkv sends no stream of changes, so it can have no replica. SYNC only serves `redis-cli --rdb` of 6.2 or later. "
     "`respkv backup` writes the same file"
@@ -30,11 +30,11 @@ NO_REPLICAS: Final = (
 
 
 class Send(NamedTuple):
-    """Send a snapshot. Then tell whether all was sent, and the lines of the child or the reason."""
+    """The order to send a snapshot. `on_ended` gets (True, the child's output) or (False, why it failed)."""
 
     client_id: int
     mark: bytes
-    """What follows the file, or nothing."""
+    """The marker that ends the file. If it is empty, the file's length is sent first instead."""
     on_ended: Callable[[tuple[bool, str]], None]
 
 
@@ -68,12 +68,12 @@ class Syncs:
         return ClientError(NO_REPLICAS)
 
     def refuse_sync(self, client: Client) -> Steps:
-        """Reply with that error after a delay, which paces the tries of a replica."""
+        """Reply with the error of `refuse_replica` after a delay, which slows down the replica's retries."""
         yield Pause(self._turn.now + REFUSAL_DELAY_S)
         return self.refuse_replica(client).reply()
 
     def begin(self, client: Client, mark: bytes) -> Result[bytes]:
-        """Begin to send a snapshot, and return the future rest of the reply. Raises ClientError if it cannot begin."""
+        """Start sending a snapshot, or raise ClientError. The result will be empty on success, else an error reply."""
         if self._count >= SYNCS_MAX:
             raise ClientError(f"this node is sending {SYNCS_MAX} snapshots already. Try again later, or another node")
         if obstacle := self._snapshots.obstacle():

@@ -19,9 +19,9 @@ def note_uses(context: Context, client: Client, command: Command, words: list[by
 
 
 def with_no_touch(context: Context, client: Client | None, words: list[bytes]) -> list[bytes]:
-    """Return what to send to the leader of a script, a transaction or a SORT, which counts uses by itself.
+    """Wrap a script, a transaction or a SORT, so that its leader, which counts its uses, honours NO-TOUCH.
 
-    NO-TOUCH is no reason to switch the format, which would end the way back to an earlier release.
+    Under an older format the words stay unwrapped: NO-TOUCH is not worth a format switch, which prevents a downgrade.
     """
     is_sampled = context.executor.keyspace.sample is not None
     if client is None or not (client.no_touch and is_sampled) or not context.upgrades.has(formats.NO_TOUCH):

@@ -23,15 +23,15 @@ from respkv.versions.records import newest_stamp_of, restamped, siblings_in, str
 from respkv.versions.vectors import successor
 
 CONTEXT_AHEAD_MAX_MS = CLOCK_AHEAD_MAX_MS // 2
-"""A context that is further in the future is forged. Following it would spoil every clock. Other nodes believe twice as
-much."""
+"""A client's context that is further in the future is refused as forged, because it would advance every node's clock.
+This is half of what other nodes accept."""
 
 
 class LocalActor:
-    """Has the actor as which this node writes, and makes the new records of keys that keep siblings."""
+    """Holds this node's actor, its id in version vectors, and makes the new records of keys that keep siblings."""
 
     def __init__(self, *, actor: bytes, store: Store, clock: HybridClock, turn: Turn, rng: random.Random) -> None:
-        """`rng` makes the next actors."""
+        """`rng` generates the ids for `renew_actor`."""
         self._store = store
         self._clock = clock
         self._turn = turn
@@ -59,7 +59,7 @@ class LocalActor:
         self.string_tail = string_tail(self.actor)
 
     def replaced(self, key: bytes, plain: bytes, seen: bytes | None) -> bytes:
-        """Turn a plain record into the one that is to be written. The key is in memory.
+        """Return the record that results from writing a plain record over a key's siblings. The key must be in memory.
 
         `seen` is what the writer has seen of the key, or None for what this node holds. Raises ClientError before any
         effect.

@@ -1,7 +1,7 @@
-"""The JSON of a whole document, for the most frequent command that reads one. Pure.
+"""A fast path for JSON.GET of a whole document. Pure.
 
-A packed document stays packed if nothing lies over its text. Opening it would take most of the time of JSON.GET, and
-twice the memory of a document of 1 KB. Any other is opened.
+If a packed document is stored as one text, without later partial updates, that text is returned as it is. Opening the
+document would take most of the time of JSON.GET, and twice the memory for one of 1 KB. All other documents are opened.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def get_text(db: Keyspace, key: bytes) -> bytes | None:
 
 
 def _packed_text(record: bytes) -> bytes:
-    """Return nothing unless the only cells are one root link and its body, without blanks."""
+    """Return the stored text if the only cells are one root link and its body without blanks, else empty bytes."""
     if len(record) > sections.BYTES_MAX:
         return b""
     parts = decode(record[context_end(record) :])[0]

@@ -1,6 +1,6 @@
 """What commands publish: messages, and events that tell `notifications` what has happened to keys.
 
-While clients use MONITOR, the calls of scripts are events, too. So those of a script that was undone are not shown.
+While clients use MONITOR, each call in a script is an event too, so that undoing the script also removes its lines.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The values of a hash, for the most frequent commands. Pure.
+"""Fast paths for the most frequent commands on hashes. Pure.
 
-A small hash stays packed if `datatypes.packed_hashes` can do the work. Any other is opened.
+A small hash stays packed if `datatypes.packed_hashes` can do the work. All other hashes are opened.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ SEARCHES_MAX: Final = 16
 
 
 def _packed(db: Keyspace, key: bytes) -> bytes:
-    """Return the record of a hash that clients see, or ABSENT unless it is packed. Raises WrongTypeError."""
+    """Return the record of a hash if it exists and is packed, else ABSENT. Raises WrongTypeError."""
     partition, record = db.locate(key)
     return record if db.holds(record, HASH) and db.store.is_packed(partition, record) else ABSENT
 

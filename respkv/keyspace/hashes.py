@@ -15,7 +15,7 @@ from respkv.versions.records import (
 
 
 def write_fields(db: KeyChanges, key: bytes, *, hides_expired: bool = True) -> Fields:
-    """Return a hash to change its fields and their expiry. Otherwise it is like `Keyspace.write`."""
+    """Like `Keyspace.write`, but the returned hash can also change the expiry of its fields."""
     partition, record = db.locate(key)
     is_emptied = records.has_only_expired_fields(record, db.now_ms)
     is_new = not (is_emptied or db.holds(record, HASH))

@@ -1,4 +1,4 @@
-"""Where a keyspace is used. Pure."""
+"""The interface from a keyspace to its owner: the leader, or a node that runs a command on copies. Pure."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 
 
 class Host(ABC):
-    """What a keyspace needs of its user. Handlers reach scripts and reservations through a subclass, `leader.host`."""
+    """What a keyspace needs from its owner. The subclass in `leader.host` adds scripts and reservations."""
 
     @abstractmethod
     def place_in(self, partition: int) -> int:

@@ -6,7 +6,7 @@ else happens while it runs. `executor` calls it, and sends what `key_changes` ha
 Rule 1: A command raises its errors before it changes anything.
 Rule 2: A key that has expired does not exist. Its elements are removed before the next write, never by reading.
 Rule 3: A collection without elements does not exist either, and has lost its expiry.
-Rule 4: Nor does a hash whose fields have all expired. A write adds to it nevertheless (see `datatypes.types.fields`).
+Rule 4: A hash whose fields have all expired does not exist, but a write adds to it (see `datatypes.types.fields`).
 Rule 5: Only this package writes the fields of a keyspace. Other code calls a method (`tests/test_tidy.py` checks that).
 """
 
@@ -61,7 +61,7 @@ class Observer(Protocol):
 
 
 class Keyspace(KeyChanges):
-    """The keys.
+    """The operations on keys that commands call.
 
     The caller of a command calls `begin` before it, and `end` after it.
     """
@@ -86,11 +86,11 @@ class Keyspace(KeyChanges):
         self.rng, self.limits, self.features, self.host = rng, limits, features, host
         self.observer: Observer | None = None
         self.asked: list[bytes] | None = None
-        """The keys that the other replicas were asked about. They are in memory. None if no replica has to be asked."""
+        """The keys that the version check has covered. They are in memory. None if the command needs no check."""
         self.usable: set[bytes] | None = None
         """`asked` as a set, because scripts may have thousands. The first script of a command makes it."""
         self.prefix = b""
-        """The prefix of the database, inside a script or a transaction. Other commands can tell it by their keys."""
+        """The prefix of the database, inside a script or a transaction. Other commands derive it from their keys."""
         self.resp, self.has_replaced = 2, False
         self.seen: bytes | None = None
         """What the client has read of a key that keeps siblings. Its SET replaces only that."""
@@ -187,7 +187,7 @@ class Keyspace(KeyChanges):
         return run(self, words) if self.observer is None else self.observer.watch(run, self, words, names)
 
     def note_uses(self, name: str, group: str, keys: list[bytes]) -> None:
-        """Count a command as a use of keys that the node of its client does not know."""
+        """Count uses of keys that the client's node cannot count, because the request does not name them."""
         if self.sample is not None:
             self.sample.note_command(name, group, keys, is_blind=False, no_touch=self.no_touch)
 
@@ -241,7 +241,7 @@ class Keyspace(KeyChanges):
         return True
 
     def evict(self, key: bytes) -> None:
-        """Delete the value of a key to make room, but no write that this node has not seen."""
+        """Delete the value of a key to make room. Writes that this node has not seen yet survive."""
         record = self.store.get(key)
         if records.is_collection(record):
             self._clear(key, record, keeps_expiry=self.rules.expects_late_writes)
@@ -272,7 +272,7 @@ class Keyspace(KeyChanges):
         return True
 
     def _clear(self, key: bytes, record: bytes, *, keeps_expiry: bool = False) -> None:
-        """With `keeps_expiry`, what another leader adds meanwhile still expires."""
+        """Remove all elements. With `keeps_expiry`, those that another leader adds meanwhile still expire."""
         partition = self.partition(key)
         self.keep(partition, key)
         collection = self.store.open(partition, key)
@@ -288,7 +288,7 @@ class Keyspace(KeyChanges):
     def version(self, key: bytes) -> bytes:
         """Return a value that changes with each write to a key, and with FLUSHALL.
 
-        It begins with the stamp of the last one.
+        It begins with the timestamp of the last write or flush.
         """
         if key in self._outdated and records.is_collection(self.store.get(key)):
             self.store.update(self.partition(key), key, self.collections[key])
@@ -391,7 +391,7 @@ class Keyspace(KeyChanges):
         )
 
     def may_change_packed(self, key: bytes) -> bool:
-        """Return whether a key may be changed in packed form. One that changes often in a turn is opened instead."""
+        """Return whether a key may be changed in packed form. A key that changes often in a turn is opened instead."""
         if not self.rules.merges_writes or key in self.collections:
             return False
         return not ((len(self.pairs) > 5 and self.pairs[-6] == key) or self.keeps_siblings(key))

@@ -1,7 +1,7 @@
 """The rules by which a leader changes the keys of a database. They depend on who else writes these keys. Pure.
 
 rules                   OneLeader                LeaderInEachRegion            Decided
-who else writes         others, in a cut         other regions, all the time   nobody
+who else writes         others, in a netsplit    other regions, all the time   nobody
 an increment writes     a total for each actor   a total for each actor        its result
 an expired collection   is cleared               ends as `endings` says        is cleared, before any command on it
 an evicted collection   loses its expiry         keeps it                      loses it
@@ -23,24 +23,24 @@ from respkv.versions.records import FOREVER, HASH, fields_due_ms, has_only_expir
 
 
 class Rules(ABC):
-    """What all three answer."""
+    """The decisions that differ between the three kinds of rules."""
 
     def __init__(self, resets: Resets, *, merges_writes: bool, expects_late_writes: bool, is_decided: bool) -> None:
         self.resets = resets
         self.merges_writes = merges_writes
         """Whether a write may have to be merged with a concurrent one. Only then are totals, unions and bounds used."""
         self.expects_late_writes = expects_late_writes
-        """Whether earlier writes of the keys may be on their way even if nothing has failed."""
+        """Whether earlier writes of the keys may still be in transit, even if nothing has failed."""
         self.is_decided = is_decided
         """Whether every outcome needs a majority, even that a key has expired or holds nothing."""
 
     @abstractmethod
     def end_before_write(self, collection: Collection, version: bytes, *, now_ms: int) -> None:
-        """Remove what a key held in its former life."""
+        """Remove what is left of an expired or deleted value before the key is written again."""
 
     @abstractmethod
     def may_delete(self, expiry: bytes) -> bool:
-        """Return whether a collection that has expired may be deleted unasked."""
+        """Return whether an expired collection may be deleted in the background."""
 
     @abstractmethod
     def delete_expired(self, collection: Collection, version: bytes) -> None:
@@ -48,7 +48,7 @@ class Rules(ABC):
 
     @abstractmethod
     def fields_until_ms(self, now_ms: int) -> int:
-        """Return the time up to which expired fields may be deleted unasked."""
+        """Return the time up to which expired fields may be deleted in the background."""
 
     @abstractmethod
     def delete_expired_fields(self, collection: Collection, version: bytes, *, record: bytes, until_ms: int) -> int:
@@ -115,13 +115,13 @@ class LeaderInEachRegion(Rules):
 
     def delete_expired_fields(self, collection: Collection, version: bytes, *, record: bytes, until_ms: int) -> int:
         assert until_ms <= self._endings.fields_until_ms()  # Rule 3.
-        # Rule 5. The expiry of the key stays, because another leader may have given it to the key's next life.
+        # Rule 5. The expiry of the key stays, because another leader may have set it after recreating the key.
         collection.part(HASH, min(version, earliest_version(collection, fields_due_ms(record) << LOGIC_BITS, version)))
         return self._remove_fields(collection, until_ms)
 
 
 class Decided(OneLeader):
-    """A linearizable database, in any number of regions. Its keys end like those of `OneLeader`."""
+    """A linearizable database, in any number of regions. Its keys expire like those of `OneLeader`."""
 
     def __init__(self, resets: Resets) -> None:
         super().__init__(resets)

@@ -1,7 +1,7 @@
 """The keys that clients have used on this node lately. `node.upkeep.caches` sends them to their leaders. Pure.
 
-The node of the client counts the keys that a command names. The keys of a script's calls, and those of the patterns of
-SORT, are only known where they are read, so they are counted there (`Keyspace.note_uses`).
+Eviction ranks keys by these counts. The client's node counts the keys that a command names. Keys that a script or a
+pattern of SORT uses are known only to the node that runs the command, so it counts them (`Keyspace.note_uses`).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ NO_USE_GROUPS: Final = ("scripting", "pubsub")
 
 
 class Sample:
-    """How often keys were used, up to a limit of keys."""
+    """Counts how often each key was used, for a limited number of keys."""
 
     def __init__(self, databases: int = 0) -> None:
         self.databases = databases

@@ -50,7 +50,7 @@ def view_read(db: Keyspace, key: bytes) -> StringView | None:
 
 
 def add_to_string(db: Keyspace, key: bytes, amount: bytes, total: bytes) -> None:
-    """Add to the number in a string, which is `total` afterwards. Increments on both sides of a cut add up."""
+    """Add to the number in a string, which is `total` afterwards. Increments on both sides of a netsplit add up."""
     if db.keeps_siblings(key) or not db.rules.merges_writes:
         db.set_string(key, total, db.expire_at_ms(key))
         return
@@ -128,7 +128,7 @@ def set_bit(db: Keyspace, key: bytes, offset: int, bit: int) -> None:
 
 
 def write_pieces(db: Keyspace, key: bytes, pieces: dict[bytes, bytes]) -> int:
-    """Put valid pieces into a key that holds nothing else, and return how many it has. Raises ClientError otherwise."""
+    """Add validated pieces to a bitmap, and return how many it has. Raises ClientError if the key is no bitmap."""
     found = view(db, key)
     is_bitmap = found is None or (found.is_union and has_only_pieces(db.collection(key).parts[STRING].cells))
     if not is_bitmap or min(pieces) < unions.PIECE:

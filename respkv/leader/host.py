@@ -1,4 +1,4 @@
-"""What the handlers of commands reach through their keyspace, apart from keys. Pure."""
+"""Gives command handlers, which only get a keyspace, access to scripts and reservations. Pure."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ def scripts_in(db: Keyspace) -> Scripts:
 
 
 def unchecked(db: Keyspace, further: list[bytes]) -> list[bytes]:
-    """Return for which of some keys that it has not named a command has to start again (see `summaries`).
+    """Return those of a command's undeclared keys that need a version check, and so a restart (see `summaries`).
 
-    In a linearizable database these are all, because the leader first deletes what has expired of them.
+    In a linearizable database all of them do, because the leader must first delete those that have expired.
     """
     return further if db.rules.is_decided else [key for key in further if key not in db.known]
 

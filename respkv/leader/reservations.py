@@ -1,6 +1,8 @@
-"""Keys that only some commands may use for a while. `blocked` has the rules, and holds the other commands. Pure.
+"""Reservations: locks with a timeout, which keep keys for one command that takes several steps. Pure.
 
-Rule: Others only read the fields of this class.
+A token identifies the owner. `blocked` has the rules, and makes other commands wait.
+
+Rule: Only this file writes the fields of `Reservations`.
 """
 
 from __future__ import annotations
@@ -17,21 +19,21 @@ class Reservations:
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
         self.reserved: dict[bytes, dict[bytes, tuple[float, bytes | None]]] = {}
-        """For each key and token: until when, and the element that is moved."""
+        """For each key and token: when the reservation ends, and the element being moved (None for the whole key)."""
         self.busy: dict[bytes, bool] = {}
-        """Reserved keys on which commands get -BUSY, because a script, or a function (true), has used them for long."""
+        """Keys of a slow script, on which commands get -BUSY. The value is True if the script is a function."""
         self.isolated: set[bytes] = set()
         """Reserved keys that a long script has copied. The writes of other regions wait for them, too."""
         self._offered = b""
         self.is_followed = False
-        """Whether keys are reserved, or commands wait, so that `blocked` has to follow each command."""
+        """Whether any key is reserved or any command waits. Only then does `blocked` have to check each command."""
 
     def follow(self, *, has_waits: bool) -> None:
         """Note whether commands wait."""
         self.is_followed = has_waits or bool(self.reserved)
 
     def reserve(self, key: bytes, token: bytes, *, seconds: float, moving: bytes | None = None) -> None:
-        """Let other commands on a key wait until this token is released, except those that move other elements."""
+        """Make other commands on a key wait until this token is released. Moves of other elements may still run."""
         self.reserved.setdefault(key, {})[token] = self._turn.now + seconds, moving
         self.is_followed = True
 
@@ -67,7 +69,7 @@ class Reservations:
         return {name for _, name in self.reserved.get(key, {}).values()}
 
     def shorten(self, is_orphaned: Callable[[bytes, bytes], bool], *, until: float) -> None:
-        """Let the reservations end by this time whose release will not arrive here.
+        """End orphaned reservations, whose release will never reach this node, by `until` at the latest.
 
         `is_orphaned` gets the key and the token.
         """
@@ -77,7 +79,7 @@ class Reservations:
                     owners[token] = until, element
 
     def release(self, is_over: Callable[[bytes, float], bool]) -> tuple[list[bytes], list[bytes]]:
-        """End some reservations, given their tokens and ends. Returns these tokens, and the keys that are free now."""
+        """End the reservations for which `is_over(token, end)` holds. Returns their tokens, and the freed keys."""
         tokens, freed = [], []
         for key, owners in list(self.reserved.items()):
             for token in [token for token, (until, _) in owners.items() if is_over(token, until)]:

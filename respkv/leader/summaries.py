@@ -1,17 +1,17 @@
 """Checks all keys of a home at once, for scripts that use keys which they have not declared. Pure.
 
-A version check names its keys, so a script that uses another one has to start again, and all commands behind it wait.
-The *summary* of a home is a row of hashes that cover all its records: the leaves of the hash tree of a spread
-partition, or the roots of the partitions of a database that is together. Where a hash is equal on R replicas, a version
-check of any key under it would find nothing.
+A version check covers only the keys that it names. A script that uses another key has to start again, and all commands
+behind it wait. Summaries avoid that. A home is a group of partitions with one leader, and its *summary* is a list of
+hashes that cover all its records: the leaves of the Merkle tree of a spread partition, or the roots of the partitions
+of a database that is together. If a hash is equal on R replicas, no key under it needs a version check.
 
 Rule 1: Summaries are compared just before the version check of a batch, and count only for that batch. So they are as
-recent as its answers (rule 1 of `executor`). They travel behind the leader's earlier writes, which is why they are
-equal under load.
-Rule 2: Nobody waits for them. They arrive before the answer to the version check, or they do not count.
-Rule 3: Only trees that have taken in all changes, and are not spoilt, have a summary.
-Rule 4: Only replicas with the same ring count, and none while one of them may lack hinted writes.
-Rule 5: Any other key gets a version check of its own (`EqualKeys`).
+recent as its answers (rule 1 of `executor`). The request follows the leader's earlier writes on the same connection, so
+summaries match even under load.
+Rule 2: A batch does not wait for summaries. Those that arrive after the answer to the version check are ignored.
+Rule 3: A home has a summary only while its trees are valid and include all changes.
+Rule 4: Only replicas that use the leader's ring are compared. None is while any replica may lack hinted writes.
+Rule 5: A key without an equal hash gets a version check of its own (`EqualKeys`).
 Rule 6: Only batches with scripts pay for summaries, and only while the scripts of their home use undeclared keys.
 """
 
@@ -43,7 +43,7 @@ each home an empty list if the digest is equal, else the summary, or None if the
 BATCHES_COUNT: Final = 16
 """After a script has used a key that it has not declared, this many batches of scripts compare summaries."""
 CHANGES_MAX: Final = 2000
-"""How many changes the trees take in for one comparison. The next one goes on with the rest."""
+"""The most pending changes that are applied to the trees for one comparison. The next comparison continues."""
 
 
 def _digests_of(store: Store, homes: list[int]) -> list[int | None]:
@@ -53,7 +53,7 @@ def _digests_of(store: Store, homes: list[int]) -> list[int | None]:
 
 
 def _digest_of(store: Store, home: int, *, until: int) -> int | None:
-    """Update the trees as long as more than `until` changes wait in the store."""
+    """Return the digest of a home, or None. Pending changes are applied until only `until` are left in the store."""
     layout, digest = store.layout, 0
     for partition in range(home, home + (1 if home < layout.ring_size else layout.width)):
         root = store.current_root(partition, store.tree_changes.count() - until)
@@ -79,7 +79,7 @@ class _Comparison:
     def __init__(self, own: array[int] | None, *, lacking_count: int) -> None:
         self.own = own
         self.lacking_count = lacking_count
-        """How many further replicas have to agree on a hash, beside those whose whole summary is equal."""
+        """How many replicas a read quorum still lacks, after counting those whose whole summary is equal."""
         self.differing: list[list[int]] = []
 
     def take(self, summary: list[int] | None) -> None:
@@ -130,7 +130,7 @@ class EqualKeys:
         return comparison.agrees_at(xxh64_intdigest(key) >> store.trees.shift if is_spread else partition - home)
 
     def take_answer(self, _: NodeId, answer: Any) -> None:
-        """Errors and timeouts leave the keys to rule 5."""
+        """Record a replica's answer. Errors and timeouts are ignored: the keys then get a version check (rule 5)."""
         if isinstance(answer, list) and len(answer) == len(self._comparisons):
             for place, comparison in enumerate(self._comparisons.values()):
                 comparison.take(answer[place])
@@ -156,7 +156,7 @@ class Summaries:
         self._using_further: set[Run] = set()
         """The functions of the commands that have used keys which they do not name."""
         self._batches_left: dict[int, int] = {}
-        """For each home where one has: how many of the next batches with such commands compare summaries."""
+        """For each home on which that has happened: how many more batches with such commands compare summaries."""
 
     def note_restart(self, job: Job) -> None:
         """Note that a command starts again, because it has used keys that it does not name."""
@@ -182,7 +182,7 @@ class Summaries:
         return homes
 
     def compare(self, jobs: list[Job], quorum: Quorums | None, *, waits: BlockedCommands) -> EqualKeys | None:
-        """Ask the other replicas about the homes of a batch. Returns None if that is not needed, or too few count."""
+        """Ask the other replicas about the homes of a batch. Returns None if not needed, or without a quorum."""
         if not self._batches_left:
             return None
         homes = self._take_homes(jobs)

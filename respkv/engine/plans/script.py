@@ -1,5 +1,12 @@
 """Runs the commands of a script on the leader of its keys, all within one turn.
 
+A script has to be atomic, so it cannot wait for the disk or for another node while it runs. But it may use keys that it
+has not declared, which may be outdated on this node or not in memory, and it may run too long for one turn. So the
+leader runs it optimistically. `ScriptRun` checks each `redis.call`, runs the command on the keyspace, and remembers the
+old state of each key that it writes. If the script needs a further key, its writes are undone, the leader loads the key
+and asks the other replicas about it, and the script starts again. If it takes too long, its writes are undone as well,
+and the node of its client runs it in a thread.
+
 Rule 1: All keys of a script are together. So its changes leave in one write, and all replicas get all of them.
 Rule 2: A key that was not declared is treated like the others: what the script has written is undone, and it starts
 again once the replicas were asked about the key. In a transaction it sees what this node holds. In a database that is
