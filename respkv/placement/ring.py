@@ -472,7 +472,8 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
             sets = first_sets(nodes, ring_size=count, replica_count=self.regional(region).replica_count)
             parts.append(_renumbered(in_turns(with_even_owners(sets, nodes)), inside))
         added = joined_sets(parts)
-        is_due = self.is_due or len(added[0]) < self.replica_count
+        # The new sets take no part in a change that is under way, so another one has to follow.
+        is_due = self.is_due or bool(self.stage) or len(added[0]) < self.replica_count
         return msgspec.structs.replace(self, sets=self.sets + added, together_count=count, is_due=is_due)
 
     def with_default_named(self, region: str) -> Ring:

@@ -155,3 +155,12 @@ def test_an_invalid_ring_is_refused(title: str) -> None:
 def test_random_bytes_are_refused(data: bytes) -> None:
     with pytest.raises(msgspec.DecodeError):
         decode_ring(data)
+
+
+def test_databases_that_are_placed_during_a_move_are_planned_again() -> None:
+    """N fell to 1 while they got three replicas. With N=3 again, database 0 kept a single copy."""
+    members = [Member(f"{number:x}" * 40) for number in range(1, 4)]
+    ring = first_ring(members, ring_size=16, replica_count=3, format_in_use=3)
+    moving = ring.moving_to(tuple(replicas[:1] for replicas in ring.sets))
+    ended = moving.with_format(4).at_stage(BOTH + 1)
+    assert ({len(replicas) for replicas in ended.sets}, ended.is_due) == ({1, 3}, True)
