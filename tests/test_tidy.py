@@ -25,7 +25,6 @@ SOURCES = [path for path in FILES if path.is_file()]
 PYTHON = [path for path in SOURCES if path.suffix == ".py"]
 FUNCTION_LINES_MAX = 60
 BANNED_NAMES = {"util", "utils", "common", "helper", "helpers", "manager", "managers", "misc"}
-KEYSPACE_WRITES_ALLOWED = ["respkv/node/upkeep/caches.py: room", "respkv/node/upkeep/caches.py: sample"]
 
 
 class Function(NamedTuple):
@@ -130,7 +129,7 @@ def test_only_server_and_cli_wait_and_start_tasks() -> None:
 
 def test_only_the_keyspace_writes_its_fields() -> None:
     writes = [f"{relative(path)}: {field}" for path in PYTHON for field in content_of(path).keyspace_writes]
-    assert writes == KEYSPACE_WRITES_ALLOWED, "call a method of `Keyspace`, or add one"
+    assert writes == [], "call a method of `Keyspace`, or add one"
 
 
 @pytest.mark.parametrize(

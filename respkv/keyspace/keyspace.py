@@ -178,6 +178,11 @@ class Keyspace(KeyChanges):
     def set_no_touch(self, *, is_on: bool) -> None:
         self.no_touch = is_on
 
+    def use_room(self, room: DatabaseLimits) -> None:
+        """Turn the checks of memory limits and the counting of uses on or off. Call it whenever `room` has changed."""
+        self.room = room if room.is_active else None
+        self.sample = room.sample if room.sample.databases else None
+
     def set_observer(self, observer: Observer | None) -> None:
         """Turn keyspace notifications on, or off with None."""
         self.observer, self.makes_events = observer, observer is not None

@@ -157,8 +157,7 @@ class Caches:
         self._show_room()
 
     def _show_room(self) -> None:
-        self._keyspace.room = self._room if self._room.is_active else None
-        self._keyspace.sample = self._room.sample if self._room.sample.databases else None
+        self._keyspace.use_room(self._room)
 
     def next_due(self) -> float:
         if not self._is_needed:
