@@ -19,7 +19,7 @@ FURTHER_KINDS: Final = "further kinds of errors"
 
 
 class KeyStatistics:
-    """Counters of what has happened to keys since the start of the process."""
+    """Counters of what has happened to keys since the start of the process, or the last CONFIG RESETSTAT."""
 
     def __init__(self) -> None:
         self.hits_total = 0
@@ -27,6 +27,9 @@ class KeyStatistics:
         self.misses_total = 0
         self.expired_fields_total = 0
         """Fields of hashes that this node has removed as their leader, because they had expired."""
+
+    def reset(self) -> None:
+        self.hits_total = self.misses_total = self.expired_fields_total = 0
 
 
 class LatencyHistogram:

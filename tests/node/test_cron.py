@@ -78,3 +78,12 @@ def test_background_work_notices_clients_after_the_figures_were_reset() -> None:
     client("SET", "a", "1")
     world.run(1.0)
     assert foreground.has_clients
+
+
+def test_reads_on_the_leader_are_counted_after_a_reset_of_the_statistics() -> None:
+    client = World(1).connect()
+    client("HSET", "hash", "field", "value")
+    client("HGET", "hash", "field")
+    client("CONFIG", "RESETSTAT")
+    client("HGET", "hash", "field")
+    assert b"keyspace_hits:1\r\n" in client("INFO", "stats")
