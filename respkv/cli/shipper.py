@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
-from respkv.server.children.shipper import main
+from respkv.server.children import shipper
 
-__all__ = ["main"]
+
+def main() -> None:
+    shipper.main(may_ask_node=False)

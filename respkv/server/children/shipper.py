@@ -64,10 +64,11 @@ AWAITS_SILENCE: Final = "this directory is a copy. It goes on in a few seconds, 
 class _Process:
     """One thread ships the log, and another one bases, which can take hours."""
 
-    def __init__(self, directory: Path, place: Place, *, retention_s: int) -> None:
+    def __init__(self, directory: Path, place: Place, *, retention_s: int, may_ask_node: bool) -> None:
         self._directory = directory
         self._place = place
         self._retention_s = retention_s
+        self._may_ask_node = may_ask_node
         self._node = socket.socket(fileno=sys.stdin.fileno())
         self._is_ending, self._is_answered = threading.Event(), threading.Event()
         self._may_write = self._is_hurried = False
@@ -99,7 +100,9 @@ class _Process:
     def _ask_node(self) -> bool:
         """Return whether the cluster may write to the archive. After the node has ended, its last answer counts."""
         self._is_answered.clear()
-        if not self._is_ending.is_set():
+        if not self._may_ask_node:
+            self._may_write = self._role is not Role.COPY
+        elif not self._is_ending.is_set():
             self._report(asks=True)
             self._is_answered.wait()
         return self._may_write
@@ -242,7 +245,8 @@ def _space_for_node(directory: Path, min_free_bytes: int, folder: Path) -> int:
     return min_free_bytes + DISK_MARGIN_BYTES + min(2 * used_bytes, COMPACTION_BYTES_MAX)
 
 
-def main() -> None:
+def main(*, may_ask_node: bool = True) -> None:
+    """A node of 0.6.0 answers no questions. Without `may_ask_node`, the child writes unless the directory is a copy."""
     directory, place = Path(sys.argv[1]), Place(*sys.argv[2:5])
     retention_s, min_free_bytes = map(int, sys.argv[5:7])
     setproctitle(f"respkv archive {directory}")
@@ -250,7 +254,7 @@ def main() -> None:
     # systemd sends it to all processes of a unit at once.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     threading.excepthook = lambda failure: _end(f"a bug: {failure.exc_value!r}")
-    process = _Process(directory, place, retention_s=retention_s)
+    process = _Process(directory, place, retention_s=retention_s, may_ask_node=may_ask_node)
     make_directory(directory / HOLDS_NAME)
     # The child of a node that was killed may still be running.
     fcntl.flock(os.open(directory / HOLDS_NAME, os.O_RDONLY), fcntl.LOCK_EX)
