@@ -1,39 +1,41 @@
-"""The command line. `respkv --help` lists the commands.
+"""The command line: options, questions, tables and exit codes. `respkv --help` lists the commands.
 
-`entry`         the start of every process: hides passwords from `ps`, and runs a node or `app`
-`app`           the table of commands, and the options for reaching a node
-`server_arguments` tells whether the arguments start a node
-`server_options` has the options of redis-server that start no node
-`status`        shows the state of the cluster
-`ready`         declares the command that says whether clients should be sent to a node
-`probe`         runs it, without libraries
-`probe_target`  finds the node for it
-`probe_connection` asks that node
-`console/`      serves a page that shows the cluster, and metrics for Prometheus
-`key`           shows where a key is stored and what each replica holds
-`ring_changes`  lets nodes leave, and shows before what would move
-`repair`        compares replicas and shows the progress
-`importing`     copies the keys of a running Redis into the cluster
-`following`     runs `import --follow`: handles signals and outages, and decides when both sides are equal
-`backup`        writes all keys into a file
-`restoring`     writes the keys of such a file into the cluster
-`going_back`    asks and deletes before a time of an archive is restored
-`archive`       shows and checks an archive
-`archive_options` parses the URL and the options that choose data in an archive
-`copy_commands` has the reporter and the final report of the commands that copy data
-`conf`          prints the files for configuration and deployment
-`conf_files`    says which these are, and where
-`compilation`   compiles the hot files
-`extras`        says whether optional libraries are installed, and how to add them
-`output`        prints lines and tables
+`entry`             the start of every process: hides passwords from `ps`, and runs a node or `app`
+`app`               the table of commands, and the options for reaching a node
+`server_arguments`  tells whether the arguments start a node
+`server_options`    has the options of redis-server that start no node
+`status`            shows the state of the cluster
+`ready`             declares the command that says whether clients should be sent to a node
+`probe`             runs that command, without libraries
+`probe_target`      finds the node that the probe asks
+`probe_connection`  asks that node
+`console/`          serves a page that shows the cluster, and metrics for Prometheus
+`key`               shows where a key is stored and what each replica holds
+`ring_changes`      lets nodes leave, and first shows what would move
+`repair`            compares replicas and shows the progress
+`conf`              prints the files for configuration and deployment
+`conf_files`        lists these files
+`compilation`       compiles the hot files
+`extras`            says whether optional libraries are installed, and how to add them
+`output`            prints lines and tables
+
+The commands that copy data, with the package `copying`:
+`importing`         copies the keys of a running Redis into the cluster
+`following`         runs `import --follow`: handles signals and outages, and decides when both sides are equal
+`backup`            writes all keys into a file
+`restoring`         writes the keys of such a file, or of a time in an archive, into the cluster
+`going_back`        chooses that time, and asks before the restore deletes keys
+`archive`           shows and checks an archive
+`archive_options`   parses the URL and the options that choose data in an archive
+`copy_commands`     has what these commands share: the reporter and the final report
 
 `up` runs a local cluster. Its parts:
-`local_cluster`  manages the folder with the files of all nodes
-`processes`      starts and stops nodes
-`slow_link`      puts a delay between regions, and cuts them apart
-`forwarder`      is the process of that link
-`legacy`         decides when `--restart` starts a node again
-`readiness`      checks whether all nodes agree
+`local_cluster`     manages the folder with the files of all nodes
+`processes`         starts and stops nodes
+`slow_link`         puts a delay between regions, and cuts them apart
+`forwarder`         is the process of that link
+`legacy`            decides when `--restart` starts a node again
+`readiness`         checks whether all nodes agree
 
 `share`, `shipper` and `snapshot` are the names by which a node of 0.6.0 starts the programs in `server.children`.
 """

@@ -101,7 +101,7 @@ def run_archive(
 
 
 def _show(archived: Archived, request: Request, *, verify: bool, now_ms: int, age_max_s: int) -> int:
-    """Print what the archive has of the cluster that a request for `latest` names."""
+    """Print what the archive has of one cluster. `request` asks for the latest time of that cluster."""
     latest = archived.choose(request)
     cluster, chains = latest.cluster, latest.chains
     table = new_table(("Node", "Chain", "From", "To"), ("Bases", "Size"))
@@ -196,7 +196,7 @@ def _print_configuration(moment: ArchivedMoment) -> int:
     for directive in SHARED:
         if settings.value(directive) != defaults.value(directive):
             print(line_for(directive.name, directive.words(settings.value(directive))))
-    # The ring has these.
+    # These directives are stored in the ring, not in the shared config.
     if not cut.ring.is_spread:
         print("cluster-enabled no")
     for number in cut.ring.linearizable:

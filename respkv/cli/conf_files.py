@@ -1,6 +1,6 @@
 """The files of conf/ that are installed with respkv. It imports no library, because the build of a wheel uses it.
 
-Rule 1: they are named one by one, because operators keep their secrets in that folder too.
+Rule 1: The files are listed one by one, because operators keep their secrets in that folder too.
 """
 
 from __future__ import annotations

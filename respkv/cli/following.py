@@ -1,7 +1,8 @@
-"""Follows a source until a signal, and then decides whether both sides are equal.
+"""Runs `respkv import --follow` until a signal arrives, and then decides whether both sides are equal.
 
-The end has rounds. Each deals with all that either side had named when it began. Both sides are equal when rounds have
-found no difference for a while, and the numbers of keys agree.
+After the signal, the keys that have changed are copied in rounds. A round handles all changes that either side had
+reported when it began. Both sides are equal when the rounds have found no difference for a while, and the numbers of
+keys agree.
 """
 
 from __future__ import annotations
@@ -28,12 +29,12 @@ from respkv.errors import RefusedError
 IDLE_S: Final = 0.05
 LOOK_INTERVAL_S: Final = 1.0
 RETRY_INTERVAL_S: Final = 30.0
-"""For functions and indexes, and for keys whose copy has failed."""
+"""How often functions and indexes are copied, and failed keys are retried."""
 LINE_INTERVAL_S: Final = 10.0
 QUIET_S: Final = 1.0
-"""Writers count as stopped when nothing has changed for so long."""
+"""Writers count as stopped when nothing has changed for this long."""
 QUIET_AFTER_WRITES_S: Final = 3.0
-"""The same if they were still running after the signal."""
+"""Takes the place of `QUIET_S` if the writers were still running after the signal."""
 OUTAGE_S_MAX: Final = 30.0
 """How long a server is waited for after the signal. Before it, there is no limit."""
 RECOUNTS: Final = 3
@@ -93,7 +94,7 @@ class _Run:
     def __init__(self, follower: Follower, rest: Rest) -> None:
         self._follower, self._rest = follower, rest
         self._of_definitions = Tally("copied")
-        """What the last copy of functions and indexes before the signal has left out."""
+        """The failures of the last copy of functions and indexes before the signal."""
         self._of_databases = Tally("copied")
         """The databases in which only the cluster had keys at the start."""
         self._show: Callable[..., None] = lambda **_: None
@@ -181,7 +182,7 @@ class _Run:
         if self._lines.is_due() and not sys.stderr.isatty():
             say(said)
 
-    # --- after it
+    # --- after the signal
 
     def _round(self, *, is_watching: bool = True) -> tuple[list[bytes], Tally]:
         """Deal with all changes until now. Return what was not equal, and what could not be copied."""

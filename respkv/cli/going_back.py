@@ -1,6 +1,6 @@
-"""What a restore from an archive adds to that of a file: it chooses the time, and asks before keys are deleted.
+"""The extra steps of a point-in-time restore: it chooses the time in the archive, and asks before keys are deleted.
 
-Rule 1: Nothing is deleted before the whole moment was read, checked and written into that file.
+Rule 1: Nothing is deleted until all data of that time was read, checked and written into a temporary RDB file.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ FENCING: Final = (
 def request_for(
     source: str, *, at: str | None, cluster: str | None, chains: str | None, occurrence: int | None
 ) -> Request | None:
-    """Return None for a file. Raises RefusedError unless an archive comes with a time, and a file without one."""
+    """Return what to look for in an archive, or None for a file. An archive needs `--at`, and a file refuses it."""
     if at is None and (is_bucket(source) or Path(source).is_dir()):
         raise RefusedError("an archive needs --at, with a time or `latest`. `respkv archive URL` shows its times")
     if at is not None and not is_bucket(source) and Path(source).is_file():
@@ -50,7 +50,7 @@ def request_for(
 
 
 def choose_moment(url: str, target: RedisNode, request: Request) -> ArchivedMoment:
-    """The running cluster may ship to the same archive, beside another one or beside the one that it replaces."""
+    """Find the requested time. If the archive has several clusters, the running one may be among them."""
     archived = open_archive(url, cluster=request.cluster)
     if len(archived.chains) > 1:
         databases = find_databases([target], TERMINAL)
@@ -61,7 +61,7 @@ def choose_moment(url: str, target: RedisNode, request: Request) -> ArchivedMome
 
 
 def ask(target: RedisNode, numbers: Collection[int] | None, *, is_confirmed: bool) -> list[RedisNode]:
-    """Return where FLUSHDB deletes the keys and indexes of some databases, or of all, once the user has agreed."""
+    """Ask whether to empty these databases, or all. Return the connections on which FLUSHDB has to run."""
     found = find_databases([target], TERMINAL) if numbers is None else numbers
     if found is None:
         raise RefusedError("nothing was written: the user may not list the databases. Give it +select +dbsize")
@@ -87,7 +87,7 @@ def ask(target: RedisNode, numbers: Collection[int] | None, *, is_confirmed: boo
 
 
 def _check_rights(target: RedisNode) -> None:
-    """A user who may delete, but not write, must not begin. No node accepts this payload, so nothing changes."""
+    """Refuse a user who may delete keys but not restore them. The empty payload is invalid, so nothing changes."""
     (reply,) = target.ask([b"RESTORE", b"any key", 0, b"", b"REPLACE"])
     if isinstance(reply, NoPermissionError) or is_unknown(reply):
         raise RefusedError(
@@ -96,7 +96,7 @@ def _check_rights(target: RedisNode) -> None:
 
 
 def half_done(moment: ArchivedMoment) -> str:
-    """`latest` is not repeated: the archive goes on, so by now it may be the half that is done."""
+    """Say how to repeat an interrupted restore. It names the exact time: `latest` may now be the half-done state."""
     request, choice = moment.request, moment.choice
     options = f"--at {show_time(choice.clocks.wall_ms)} --cluster {choice.cluster[:8]}"
     options += f" --chains {','.join(request.chains)}" if request.chains else ""

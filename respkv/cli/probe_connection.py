@@ -1,4 +1,4 @@
-"""The connection of `respkv ready`. Its errors have the words that the other commands get from `connection`."""
+"""The connection of `respkv ready`. Its errors have the same texts as those of `client.connection`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class NoAnswerError(RespkvError):
 
 
 class _CommandRefusedError(NoAnswerError):
-    """The connection is still usable."""
+    """The node has answered with an error. The connection is still usable."""
 
 
 class ProbeConnection:
@@ -51,7 +51,7 @@ class ProbeConnection:
             self.execute_command("AUTH", user, self._target.password)
         elif self._target.password:
             self.execute_command("AUTH", self._target.password)
-        # After this, a port with one mode answers like `port`. Redis and older nodes do not know the command.
+        # This makes a shard port or a standalone port answer like `port`. Redis and older nodes lack the command.
         with suppress(_CommandRefusedError):
             self.execute_command("RESPKV", "REDIRECT", "NO")
 

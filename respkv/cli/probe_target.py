@@ -1,7 +1,7 @@
 """Finds the node that `respkv ready` asks: by its options, and then by the node's configuration file.
 
-Rule 1: only the lines that lead to the node count. The files of all nodes are often edited at once, and a mistake in
-another line must not take them all out of service.
+Rule 1: Only the directives that are needed to reach the node are checked. The files of all nodes are often edited at
+once, and a mistake in another line must not take them all out of service.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from respkv.server.config_file import read_files
 LOOPBACK: Final = "127.0.0.1"
 PORT_WITHOUT_FILE: Final = "7001"
 DEFAULTS: Final = {"bind": LOOPBACK, "port": "6379", "tls-port": "0", "tls-auth-clients": "yes", "dir": "./respkv-data"}
-"""Those of `config.directives` that are not empty. To import that table would double the time of a probe."""
+"""A copy of the defaults in `config.directives` that are not empty. Importing it would double a probe's time."""
 _HOST_OF_BIND: Final = {"*": LOOPBACK, "0.0.0.0": LOOPBACK, "::*": "::1", "::": "::1"}
 
 
@@ -34,7 +34,7 @@ class Target:
         self.ca_file = options.get("ca_file", "")
         self.ca_dir = ""
         self.node_cert_file = ""
-        """It is trusted like a CA, because the CAs of a node are those of its clients, and need not have signed it."""
+        """The node's certificate is trusted directly: the node's CAs verify clients, and may not have signed it."""
         self.cert_file = options.get("cert_file", "")
         self.key_file = options.get("key_file", "")
         self.passphrase = ""
@@ -107,7 +107,7 @@ def _choose_listener(target: Target, file: _File, options: Mapping[str, str]) ->
     """Prefer the plain port, then the socket, then TLS."""
     port, tls_port, socket = file.port("port"), file.port("tls-port"), file.inside_dir("unixsocket")
     if "port" in options:
-        # The node may have got it on its command line. The image sets RESPKV_PORT for all its commands.
+        # The node may have got its port on the command line. The image sets RESPKV_PORT for all its commands.
         target.has_tls |= target.port == tls_port
     elif port and not (target.has_tls and tls_port):
         target.port = port

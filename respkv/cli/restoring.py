@@ -94,7 +94,7 @@ def _restore_moment(
     may_replace: bool,
     is_confirmed: bool,
 ) -> int:
-    """`restore` is `_restore_file` with the cluster and the chosen databases."""
+    """Write the moment into a temporary file, and pass that to `restore`, a partial of `_restore_file`."""
     saved, advice = Tally("restored"), "nothing was changed"
 
     def prepare(counts: dict[int, int]) -> None:
@@ -109,7 +109,7 @@ def _restore_moment(
     try:
         with moment.merged() as (cut, folder):
             write_cut(cut, folder / "moment.rdb", saved, TERMINAL)
-            # Functions belong to all databases, and the others go on.
+            # Functions are shared by all databases, so a restore of one database leaves them alone.
             code = restore(folder / "moment.rdb", name=str(moment), prepare=prepare, has_libraries=is_whole)
     except (KeyboardInterrupt, UnreachableError):
         complain(advice)
@@ -129,7 +129,7 @@ def _restore_file(
     prepare: Callable[[dict[int, int]], None] | None,
     has_libraries: bool = True,
 ) -> int:
-    """`prepare` gets the databases that will be written, and how many keys each gets, after all other checks."""
+    """Restore an RDB file. After all other checks, `prepare` gets the number of keys for each target database."""
     tally = Tally("restored")
     try:
         if not path.stat().st_size:
@@ -177,7 +177,7 @@ def _choose_targets(counts: dict[int, int], *, database: int | None, into: int |
 
 
 def _check_linearizable(cluster: RedisNode, numbers: set[int]) -> None:
-    """Refuse to make databases available unasked. Once they have keys, that cannot be corrected."""
+    """Refuse to restore a linearizable database into an available one, whose kind cannot change once it has keys."""
     if numbers and (found := find_linearizable(cluster)) is not None and (lacking := sorted(numbers - found)):
         pairs = " ".join(f"db{number}-consistency linearizable" for number in lacking)
         raise RefusedError(
@@ -201,8 +201,8 @@ def _restore(
 ) -> Iterator[None]:
     """Write the libraries of a file, and the indexes and keys of some databases. Yields after each batch.
 
-    Indexes come first, so that they are complete when the last key is. But a cluster can hold more keys than its
-    indexes let it accept. Then all begins again, and the indexes come last.
+    Indexes come first, so that they are complete when the last key is. But indexes may fill `maxmemory`, and
+    the cluster then refuses further keys. In that case the restore starts over, and creates the indexes last.
     """
 
     def wanted() -> Iterator[files.Record]:
@@ -215,7 +215,7 @@ def _restore(
     if indexes:
         say("the search indexes fill maxmemory, so they are dropped, and created again after the last key")
     for index in indexes:
-        # One that is not there needs nothing. One that stays makes keys fail, which are named.
+        # Errors are ignored. If an index remains, the keys that it blocks are reported.
         cluster.in_database(targets[index.database]).ask([b"FT.DROPINDEX", index.name])
     tally.begin_again()
     yield from _write((each for each in wanted() if not isinstance(each, files.Index)), cluster, targets, tally)

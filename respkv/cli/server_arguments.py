@@ -1,4 +1,4 @@
-"""Tells from the arguments whether `respkv server` runs a node. It imports nothing, for rule 1 of `entry`."""
+"""Tells from the arguments whether `respkv server` runs a node. It imports nothing, so that nodes start quickly."""
 
 from __future__ import annotations
 

@@ -41,8 +41,8 @@ class Address:
     """Further options for a connection of redis-py: those for TLS, or those in a URL."""
     password_advice: str = "Give it with -a, or in REDISCLI_AUTH."
     tls_files: Mapping[str, str] = field(default_factory=dict, compare=False)
-    """The CA, certificate and key on the command line, as options of redis-py. They are also here if this server has no
-    TLS."""
+    """The CA, certificate and key on the command line, as options of redis-py. They are kept even without TLS here,
+    because the source of an import may need them."""
 
     def __str__(self) -> str:
         return str(self.options.get("path") or host_and_port(self.host, self.port))

@@ -1,4 +1,4 @@
-"""Sends batches of commands to a Redis or a node of respkv, and retries those that a cluster refuses for now."""
+"""Sends batches of commands to a Redis or a node of respkv, and retries those that a cluster refuses temporarily."""
 
 from __future__ import annotations
 
@@ -61,8 +61,8 @@ class RedisNode:
         self.client = connect(address, timeout_s=REPLY_TIMEOUT_S)
         self._is_asking = is_asking
         self._refusal: Exception | None = None
-        """The error if the last request stayed refused. Then the next is not repeated, or an outage would cost half a
-        minute per batch."""
+        """The error of the last request, if all its retries failed. The next request is then not retried, or an outage
+        would cost half a minute per batch."""
 
     @property
     def database(self) -> int:
@@ -82,7 +82,7 @@ class RedisNode:
     def ask(self, *commands: Command, together: int = 1) -> list[Any]:
         """Run commands in one round trip, and return replies and errors.
 
-        Each run of `together` commands is only repeated as a whole.
+        The commands form groups of `together`, and a group is only retried as a whole.
         """
         replies = self._send(commands)
         for repeat in range(0 if self._refusal else REPEATS_MAX):
@@ -97,7 +97,7 @@ class RedisNode:
         return replies
 
     def check_serving(self) -> None:
-        """Raise UnreachableError if the last request stayed refused because of an outage or an overload."""
+        """Raise UnreachableError if all retries of the last request failed because of an outage or an overload."""
         self.checked(self._refusal)
 
     def demand(self, *command: bytes | int) -> Any:

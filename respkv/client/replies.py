@@ -1,4 +1,4 @@
-"""Reads what a node says about itself. It imports no library, for rule 1 of `probe`."""
+"""Parses what a node reports about itself. It imports no library, so that `cli.probe` starts quickly."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def service_of(client: Any) -> dict[str, str]:
 
 def why_not_ready(fields: Mapping[str, str]) -> str:
     """Judge the fields of INFO and of `service_of`. Returns an empty string if the node is ready."""
-    # Other regions have no part in what this one serves.
+    # Only the nodes of this region matter for what it serves.
     members = int(fields.get("respkv_near_nodes") or fields["cluster_known_nodes"])
     counting = int(fields.get("respkv_near_nodes_counting") or fields["respkv_nodes_counting"])
     served, slots = int(fields["cluster_slots_ok"]), int(fields["cluster_slots_assigned"])
@@ -51,15 +51,15 @@ def why_not_ready(fields: Mapping[str, str]) -> str:
         return "this node belongs to no cluster"
     if fields.get("respkv_stopping") == "1":
         return "this node is stopping"
-    # A rolling upgrade must not stop the next node while this one does not count.
+    # A rolling upgrade must not stop the next node while this one does not count towards quorums.
     if int(fields["respkv_rebuilding"]):
         return "this node is being rebuilt from the other replicas"
     if int(fields.get("respkv_indexes_building_since_start", 0)):
         return "this node has just started, and builds its indexes"
     if "respkv_near_nodes" in fields and fields.get("respkv_n") == "0":
         return f"region {fields['respkv_region']} has no copy of the data: it is still being added, or has left"
-    # What the majority cannot serve, no other node can. Without any ready node, clients would lose all other keys as
-    # well.
+    # A node in the majority stays ready even if some slots lack a quorum. No other node could serve these, and without
+    # any ready node, clients would lose all other keys as well.
     if served == slots or (served and 2 * counting > members):
         return ""
     unit = fields.get("unit", "slots")

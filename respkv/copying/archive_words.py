@@ -24,7 +24,10 @@ def show_time(wall_ms: int) -> str:
 
 
 def show_stretches(chains: Sequence[Chain]) -> list[str]:
-    """The chains of nodes never begin or end in the same instant. Those few seconds are left out."""
+    """Describe the periods that can be restored.
+
+    Nodes begin and end shipping a few seconds apart. The short, incomplete periods that result are left out.
+    """
     stretches = times.stretches_of(chains)
     worth = [
         each
@@ -114,7 +117,7 @@ def _show_chains(chains: Sequence[Chain]) -> Iterator[str]:
 
 
 def _show_place(chains: Sequence[Chain], moment: int) -> str:
-    """Describe a moment by what the clock of one node showed in the pieces around it."""
+    """Describe a moment by the wall clock of one node in the log pieces before and after it."""
     places = (
         f"when the clock of node {chain.node[:8]} went from {show_time(run.walls_ms[max(index - 1, 0)])} to "
         f"{show_time(run.walls_ms[index])}, in piece {index + 1} of {len(run)}"

@@ -1,4 +1,8 @@
-"""Finds a moment in an archive, and merges the data that the nodes had then."""
+"""Finds a point in time (a *moment*) in an archive, and merges the data that the nodes had then.
+
+Each node has archived *bases*, which are copies of its tables, and its commit log. A base and the log up to the moment
+give the node's *share*: a temporary file with its rows. The merged shares of all nodes are the *cut*.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +46,7 @@ _RECORD: Final = struct.Struct(">BI")
 
 
 class Archived:
-    """The listing of some clusters in a storage."""
+    """What an archive holds of some clusters: the chain of bases and log pieces of each node, and the faults found."""
 
     def __init__(self, storage: Storage, reporter: Reporter, *clusters: str) -> None:
         self.storage = storage
@@ -65,7 +69,10 @@ class Archived:
             return choose(self.chains, request, self._notes_of)
 
     def demand(self, request: Request, *, needs_keys: bool = True) -> ArchivedMoment:
-        """Raises RefusedError, with the choices. Without `needs_keys`, later writes of keys are no fault."""
+        """Return the requested moment, or raise RefusedError with the possible choices.
+
+        Without `needs_keys`, it is no fault that some nodes have shipped writes after that moment.
+        """
         choice = self.choose(request)
         if isinstance(choice, Refusal):
             with readable():
@@ -75,7 +82,7 @@ class Archived:
         return self._moment_of(choice, request)
 
     def _caught_up(self, choice: Choice, request: Request) -> Choice:
-        """Return a moment with all writes that the archive has now, if the cluster runs and its nodes ship them."""
+        """If the cluster still runs, wait for all nodes to ship the writes that some have, and return that moment."""
         end = _end_of(choice.chains)
         for _ in range(CATCH_UP_LOOKS if time.time_ns() // 1_000_000 - end.wall_ms < SILENT_MS else 0):
             with self.reporter.progress_bar("waiting for the nodes to ship their last writes"):
@@ -87,7 +94,7 @@ class Archived:
         return choice
 
     def _moment_of(self, choice: Choice, request: Request) -> ArchivedMoment:
-        # Later faults count for `latest`, too: without them, it might be a later moment.
+        # For `latest`, faults after the chosen moment are reported too, because they may hide a later moment.
         stamp, faults = choice.clocks.stamp, self.faults_of(choice.cluster, choice.chains)
         texts = [
             each.text for each in faults if stamp <= each.last and (each.first <= stamp or request.wall_ms is None)
@@ -111,7 +118,7 @@ def readable() -> Iterator[None]:
 
 @dataclass
 class ArchivedMoment:
-    """One moment of a cluster, and what was noticed while it was read."""
+    """One moment of a cluster, and the faults and warnings that came up while it was read."""
 
     archived: Archived
     request: Request
@@ -125,7 +132,7 @@ class ArchivedMoment:
 
     @contextmanager
     def merged(self, *, has_rows: bool = True) -> Iterator[tuple[ConsistentCut, Path]]:
-        """Yield the cut, and a temporary folder. Without rows, it only has the ring and the config."""
+        """Yield the cut, and a temporary folder. Without `has_rows`, the cut only has the ring and the config."""
         try:
             with signals_as_interrupts(), tempfile.TemporaryDirectory(prefix="respkv-") as name, readable():
                 folder, moment = Path(name), self.choice.clocks.stamp
@@ -140,7 +147,7 @@ class ArchivedMoment:
             raise RefusedError(f"nothing was restored: {error}{advice}") from None
 
     def _share_of(self, spans: list[Span], folder: Path, *, has_rows: bool) -> Summary | None:
-        """An earlier base may do without a chunk that is damaged."""
+        """Build the share of one node. If a base is damaged, try an earlier one, which may not need the bad chunk."""
         node, progress_bar = spans[0].chain.node, self.archived.reporter.progress_bar
         for span in spans:
             try:
@@ -175,7 +182,7 @@ class ArchivedMoment:
         if cut is None or cut.coverage == Coverage.NONE:
             raise RefusedError("\n".join([f"too little of {self} can be read:", *self.faults]))
         known = {chain.node for chain in self.archived.chains[self.choice.cluster]}
-        # Chains never end in the same instant, so `latest` usually lacks a node that has done nothing wrong.
+        # Nodes ship at different times, so `latest` usually lacks a healthy node. That deserves no warning.
         since_ms = self.choice.clocks.wall_ms - times.LAG_MS
         recent = {
             chain.node

@@ -22,13 +22,13 @@ from respkv.moments.coverage import Coverage
 from respkv.storage.files import replace_file
 
 MOMENTS_MAX: Final = 3
-"""How often a backup begins, if nodes fail while their shares are read."""
+"""How many times a backup is attempted if nodes fail while their shares are read."""
 
 
 def write_backup(node: RedisNode, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str = "") -> list[str]:
-    """Replace a file, and return warnings. Raises RefusedError or UnreachableError if the file stays as it was.
+    """Write a backup to `path`, and return warnings. After RefusedError or UnreachableError, the file is unchanged.
 
-    For SAVE, `saved_by` is the id of the node. It answers for all keys then, whatever its `scan-scope` is.
+    For SAVE, `saved_by` is the id of the node. That node then answers for all keys, whatever its `scan-scope` is.
     """
     try:
         warnings = _write_moment(node, path, tally, reporter, saved_by=saved_by)
@@ -41,7 +41,7 @@ def write_backup(node: RedisNode, path: Path, tally: Tally, reporter: Reporter, 
 
 
 def _write_moment(node: RedisNode, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str) -> list[str]:
-    """Return warnings."""
+    """Write a point-in-time snapshot, and return warnings."""
     lost = ""
     for _ in range(MOMENTS_MAX):
         try:
@@ -106,7 +106,7 @@ def _packed(items: list[Item | Large], tally: Tally) -> bytes:
 
 
 def _whole(item: Item | Large, tally: Tally) -> Item | None:
-    """Return a key with what DUMP would return: None for a collection that is gone or cannot be read."""
+    """Return a key with its whole DUMP payload, or None for a collection that is gone or cannot be read."""
     if isinstance(item, Item):
         return item
     try:

@@ -1,4 +1,4 @@
-"""Writes the data of one moment into an RDB file."""
+"""Writes a point-in-time snapshot (a cut) into an RDB file."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from respkv.storage.files import replace_file
 
 
 def write_cut(cut: ConsistentCut, path: Path, tally: Tally, reporter: Reporter, *, saved_by: str = "") -> None:
-    """Replace a file.
+    """Write the cut to `path`, replacing that file atomically.
 
     For SAVE, `saved_by` is the id of the node. Raises OSError, and what reading the cut raises.
     """

@@ -1,6 +1,8 @@
-"""Names the parts of a source's search that no definition of an index carries, and that respkv lacks.
+"""Reports the search features of a source that are not copied: aliases, synonyms, dictionaries, PHONETIC, TEMPORARY.
 
-Rule: What is known to be lost is a failure. What the source cannot show gets one warning.
+respkv lacks them, and FT.INFO does not show them.
+
+Rule: A feature that is known to be in use counts as a failure. Features that the source cannot list get one warning.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ def is_redis(info: Mapping[str, str]) -> bool:
 
 
 class Extras:
-    """Aliases, synonyms, dictionaries, PHONETIC and TEMPORARY."""
+    """Looks for these features, and remembers whether the warning was given."""
 
     def __init__(self, reporter: Reporter) -> None:
         self._reporter = reporter
@@ -34,7 +36,7 @@ class Extras:
     def name_lost(
         self, source: RedisNode, names: Mapping[int, list[bytes]], tally: Tally, *, shown: Callable[[bytes], bytes]
     ) -> None:
-        """Look at some indexes, by database. `shown` describes one for the user."""
+        """Add what these indexes lose to the tally. `names` is by database, and `shown` formats a name for the user."""
         if not names:
             return
         (reply,) = source.ask([b"INFO", b"all"])
@@ -82,7 +84,7 @@ def _aliases_of(node: RedisNode, names: list[bytes]) -> list[bytes] | None:
 
 
 def _name_counted_aliases(info: Mapping[str, str], tally: Tally) -> list[str]:
-    """Fail if INFO shows that aliases were made and not deleted. Otherwise return what stays unknown."""
+    """Note a failure if INFO counts more added than deleted aliases. Return the features that stay unknown."""
     if _calls(info, "aliasadd") + _calls(info, "aliasupdate") > _calls(info, "aliasdel"):
         tally.fail_in_part(b"the aliases of FT.ALIASADD or FT.ALIASUPDATE", _NO_ALIASES)
         return []

@@ -1,10 +1,10 @@
-"""Rebuilds the words of FT.CREATE from a reply to FT.INFO in RESP2, and compares definitions. Pure.
+"""Rebuilds the arguments of FT.CREATE from a reply to FT.INFO in RESP2, and compares definitions. Pure.
 
-Rule: Options that respkv lacks stay in the words. The cluster then refuses the index by their name, instead of creating
-one that finds other documents.
+Rule: Options that respkv lacks stay in the arguments. The cluster then refuses the index and names the option, instead
+of creating an index that finds other documents.
 
 Redis shows a flag of a field only if it is set. Valkey shows each flag with 0 or 1, spells some of them differently,
-nests the facts of vectors, and has the options for text beside the definition.
+nests the attributes of vectors, and lists the options for text outside the definition.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _OF_INDEX: Final = {
     b"payload_field": (b"PAYLOAD_FIELD", b"__payload"),
     b"indexes_all": (b"INDEXALL", b"false"),
 }
-"""By its name in the reply, an option, and the value that is shown if it was not given."""
+"""For each field of the reply: its option of FT.CREATE, and the value that FT.INFO shows if that was not given."""
 _OF_VECTORS: Final = {
     b"data_type": b"TYPE",
     b"dim": b"DIM",
@@ -56,7 +56,7 @@ class _UnsupportedError(Exception):
 
 
 def words_in(reply: Any, *, prefix: bytes = b"") -> tuple[bytes, ...]:
-    """Return the words behind the name, for keys that get a further prefix. Raises ValueError."""
+    """Return the arguments after the index name, with `prefix` before each key prefix. Raises ValueError."""
     try:
         return tuple(map(_word, _words_of_index(_by_name(reply), prefix)))
     except _UnsupportedError as error:

@@ -27,7 +27,7 @@ def signals_as_interrupts() -> Iterator[None]:
 
 @contextmanager
 def deferred_signals() -> Iterator[Callable[[], bool]]:
-    """Put off a signal that would end the process until the block ends. Yields what tells whether one has come.
+    """Delay a fatal signal until the block ends. Yields a function that says whether one has arrived.
 
     A second signal acts at once. Signals that the program handles or ignores are left alone.
     """

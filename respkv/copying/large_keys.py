@@ -1,9 +1,9 @@
-"""Writes a key in pieces, so that none of them holds up a node for long.
+"""Writes a large key in pieces, so that no single command blocks a node for long.
 
-Types that have `Pieces` are written with their ordinary commands. All others travel as their cells, with RESPKV PIECE.
+Types that have `Pieces` are written with their ordinary commands. All others are sent as cells, with RESPKV PIECE.
 
-Rule 1: A key is complete, or it is deleted again and named. A part of one would look complete, and never expire.
-Rule 2: A piece is sent when the one before it is acknowledged. A node would run a pipeline of them in one turn.
+Rule 1: A key is written completely, or it is deleted and reported. A partial key would look complete, and never expire.
+Rule 2: A piece is sent only after the previous one is acknowledged. A node would run a pipeline of them in one turn.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ TOO_LONG: Final = (
     "(restore: with --replace)"
 )
 CLOCK_DIFFERENCE_S: Final = 10
-"""By so much the clock that ends a field may be ahead of that of the node that is asked."""
+"""How far the clock of the node that expires a field may be ahead of the clock of the node that is asked."""
 PUSHES_MAX: Final = 5
 """How often a piece of a list is sent, if it times out."""
 _EVICTED: Final = "it was evicted, or clients removed from it, while it was written in pieces"
@@ -42,7 +42,7 @@ _PART_LEFT: Final = "a part of it may be in the cluster"
 _NOT_OFFERED: Final = re.compile(
     rf"has no permissions to run|{NO_PIECES}|unknown (sub)?command|does not know the command"
 )
-"""The last is what a leader of an earlier release answers."""
+"""The last alternative is what a leader of an earlier release answers."""
 
 Element = tuple[bytes, ...]
 
@@ -73,7 +73,7 @@ class LargeKeys:
         return self._replace(value.key, self._add_elements(value), value.expiry)
 
     def write_value(self, key: bytes, value: Value, expiry: int) -> None:
-        """Write what a payload holds. It has to be a bitmap, or of a divisible type."""
+        """Write a decoded payload. The value has to be a bitmap, or of a divisible type."""
         kind = value.kind
         if self._has_passed(expiry):
             self._need([b"DEL", key])
@@ -90,7 +90,7 @@ class LargeKeys:
 
     def _replace(self, key: bytes, steps: Iterator[None], last_expiry: Callable[[], int | None]) -> bool:
         """Return whether the key exists afterwards. `steps` yields after each piece that it has written."""
-        # Without this, the DEL of the cleanup could overtake a piece that is on its way.
+        # Without this, the DEL of the cleanup could overtake a piece that is in flight.
         with deferred_signals() as is_interrupted:
             try:
                 self._need([b"DEL", key])
@@ -161,10 +161,11 @@ class LargeKeys:
             raise LeftOutError(_EVICTED if length < count else _PUSHED_TWICE)
 
     def _add_named(self, value: Large) -> Iterator[None]:
-        """Write a collection whose elements have names.
+        """Write a hash, a set or a sorted set.
 
-        A cache may evict the key between two pieces, and the later ones then begin it anew. Its length shows that,
-        unless fields expire. Then the earlier field that lives longest shows it: it is missing if any is.
+        A cache may evict the key between two pieces, and the later pieces then create it anew. The final length reveals
+        that, unless fields expire. In that case each piece is followed by a check of the earlier field that expires
+        last: if the key was evicted, that field is missing.
         """
         lasting_count, has_expiring = 0, False
         witnesses: list[Element] = []
@@ -182,7 +183,7 @@ class LargeKeys:
             raise LeftOutError(_EVICTED)
 
     def _need_fields(self, key: bytes, elements: list[Element]) -> None:
-        """Raise LeftOutError if a field is missing before its time."""
+        """Raise LeftOutError if a field is missing although it has not expired."""
         question: Command = [b"HPEXPIRETIME", key, b"FIELDS", len(elements), *(element[0] for element in elements)]
         times, (now_s, _) = self._need(question, [b"TIME"])
         due_ms = (int(now_s) + CLOCK_DIFFERENCE_S) * 1000

@@ -1,4 +1,8 @@
-"""Reads the data of one moment from a running cluster, through one of its nodes (see `moments.taking`)."""
+"""Reads a point-in-time snapshot from a running cluster, through one of its nodes.
+
+The nodes agree on a *moment* (see `moments.taking`). Each builds its *share*, a file with the rows that it had then.
+This module waits for the shares, and reads ranges of them with RESPKV MOMENT. The merged shares are the *cut*.
+"""
 
 from __future__ import annotations
 
@@ -24,16 +28,16 @@ from respkv.moments.taking import AWAY, BUSY, LEASE_S, NO_SHARE, RANGES_MAX, REA
 POLL_S: Final = 0.05
 POLL_MAX_S: Final = 0.5
 BUSY_WAIT_S: Final = 3600.0
-"""How long a backup waits for others to end. BGSAVE on all nodes at once makes as many backups."""
+"""How long a backup waits for other backups to end. BGSAVE on all nodes at once starts one backup for each node."""
 BUSY_PAUSE_MAX_S: Final = 10.0
 
 
 class NoMomentError(RespkvError):
-    """The keys can only be read one by one. The text says why."""
+    """The cluster cannot take a snapshot, so the keys have to be read one by one. The text says why."""
 
 
 class ShareLostError(RespkvError):
-    """A share cannot be read any more. Another moment may succeed."""
+    """A share cannot be read any more. A new snapshot may succeed."""
 
 
 class LiveShares:
@@ -44,13 +48,13 @@ class LiveShares:
         self._moment = moment
         self._asked_at = time.monotonic()
         self.absent = dict(moment.absent)
-        """Why members have no share."""
+        """The members that have no share, each with the reason."""
 
     def wait_for_cut(self) -> ConsistentCut:
-        """Return the cut, which is not whole if many nodes were down from the start.
+        """Wait for the shares, and return the cut. It may be incomplete if many nodes were down from the start.
 
-        If too many others have no share, it raises ShareLostError for nodes that have failed since then, and
-        NoMomentError for nodes that refuse. If some keys are on none of the nodes, it raises RefusedError.
+        If it is incomplete for another reason, this raises ShareLostError for nodes that have failed since the start,
+        or NoMomentError for nodes that refuse. It raises RefusedError if too many replicas of some keys are missing.
         """
         summaries = self._read_summaries(self._wait_for_sizes())
         cut = ConsistentCut(summaries, read=self.read) if summaries else None
@@ -101,7 +105,7 @@ class LiveShares:
             time.sleep(min(POLL_S + (time.monotonic() - began) / 50, POLL_MAX_S))
 
     def _ask_sizes(self) -> dict[NodeId, int | str]:
-        """This also keeps the nodes from deleting their shares."""
+        """Return the size of each share, or why it is absent. Asking renews the lease that keeps the shares."""
         self._asked_at = time.monotonic()
         reply = self._node.demand(b"RESPKV", b"MOMENT", b"SIZES", self._moment.backup)
         with explained(self._node.address):

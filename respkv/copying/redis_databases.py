@@ -30,7 +30,7 @@ def find_databases(nodes: Iterable[RedisNode], reporter: Reporter) -> dict[int, 
 
 
 def databases_with_keys(cluster: RedisNode) -> list[int] | None:
-    """Return what `find_databases` does for one node, without a warning that would repeat."""
+    """Return the databases that have keys, or None if the server does not tell. It gives no warnings."""
     counts = _databases_of(cluster, warn=lambda _: None)
     return None if counts is None else [number for number, count in counts.items() if count]
 
@@ -40,7 +40,7 @@ def _databases_of(node: RedisNode, *, warn: Callable[[str], None]) -> dict[int, 
     if fields and "respkv_version" not in fields:
         return counts_in(fields)
     if fields and not formats.DATABASES.is_in(int(fields.get("respkv_format", formats.BASE))):
-        # SELECT would switch the format, which ends the way back to the former release.
+        # SELECT would switch the format, after which the cluster cannot be downgraded.
         return {0: node.demand(b"DBSIZE")}
     counts: dict[int, int] = {}
     for number in range(PROBED_MAX):
@@ -66,7 +66,7 @@ def counts_in(info: dict[str, str], field: str = "keys") -> dict[int, int]:
 def _check_hidden(
     node: RedisNode, listed: dict[int, int], *, selectable_count: int, warn: Callable[[str], None]
 ) -> None:
-    """Refuse a node that holds keys which its `databases` hides. If it holds none, other nodes still may."""
+    """Refuse a node that has keys in databases beyond its `databases` directive. Otherwise warn: other nodes may."""
     limit = f"the configuration of {node.address} says `databases {selectable_count}`"
     if hidden := [number for number, count in listed.items() if number >= selectable_count and count]:
         raise RefusedError(f"database {hidden[0]} has keys, but {limit}. Remove that line, or use another node")

@@ -1,6 +1,6 @@
 """Reads the definitions of the search indexes of a source, and creates them in the cluster.
 
-Rule: An index that cannot be copied is named, and stops nothing else. No key depends on it.
+Rule: An index that cannot be copied is reported, and the copy goes on. No key depends on it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def find_indexes(node: RedisNode, tally: Tally) -> dict[int, list[bytes]]:
     """Return the names of the indexes in each database that has some."""
     info = node.info()
     if "respkv_version" in info and not formats.SEARCH.is_in(int(info.get("respkv_format", formats.BASE))):
-        return {}  # It has none, and SELECT could switch its format.
+        return {}  # This format has no indexes, and SELECT could switch to a later one.
     found: dict[int, list[bytes]] = {}
     for number in range(DATABASES):
         names = _listed_in(node, number)
@@ -89,7 +89,7 @@ def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
     """Create an index in the selected database, in place of a different one. Return whether it is there."""
     creation = [b"FT.CREATE", index.name, *index.words]
     (reply,) = cluster.ask(creation)
-    # The cluster has checked the words before it says this, so the index that is dropped will be replaced.
+    # The cluster validates the arguments before it gives this error, so FT.CREATE will succeed after the drop.
     if str(reply) == "Index already exists":
         if (other := _read_back(cluster, index.name)) and are_equivalent(other, index):
             return True
@@ -100,26 +100,26 @@ def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
 
 
 class Indexes:
-    """The indexes that a source has had. Other indexes of the cluster are only dropped on request."""
+    """Keeps the cluster's copies of the source's indexes up to date. Its other indexes are dropped on request."""
 
     def __init__(self, cluster: RedisNode, reporter: Reporter, *, prefix: bytes) -> None:
         self._cluster, self._prefix = cluster, prefix
         self._in_database = cache(cluster.in_database)
         self._extras = Extras(reporter)
         self._written: dict[Place, tuple[Index, Index | None]] = {}
-        """Each as the source showed it, and as the cluster showed it afterwards."""
+        """For each copied index: its definition in the source, and the one that the cluster showed afterwards."""
         self._listed: set[Place] | None = None
-        """All that the source had at the last copy, or None if it did not tell."""
+        """The indexes that the source had at the last copy, or None if they could not be listed."""
 
     @property
     def count(self) -> int:
         return len(self._written)
 
     def copy(self, source: RedisNode, targets: Mapping[int, int] | None, tally: Tally) -> list[bytes]:
-        """Create those that differ and drop those that are gone. Return the names of both.
+        """Create the indexes that differ, and drop those that the source no longer has. Return the names of both.
 
-        `targets` has, for each database of the source that is copied, the one that gets its indexes. Without it, all
-        are copied and keep their numbers.
+        `targets` maps databases of the source to databases of the cluster. Without it, all databases are copied and
+        keep their numbers.
         """
         failed_count = tally.failed_count
         found = find_indexes(source, tally)

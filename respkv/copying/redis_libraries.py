@@ -15,16 +15,16 @@ _NAME: Final = re.compile(rb"#!.*?\bname=[\"']?(\w+)", re.IGNORECASE)
 
 
 class Libraries:
-    """The libraries that a source has had. Other libraries of the cluster are only deleted on request."""
+    """Keeps the cluster's copies of the source's libraries up to date. Its other libraries are deleted on request."""
 
     def __init__(self, cluster: RedisNode, reporter: Reporter) -> None:
         self._cluster, self._reporter = cluster, reporter
         self._names: set[bytes] = set()
         self.surplus: list[bytes] = []
-        """The names of those that only the cluster had at the last copy."""
+        """The names of the libraries that only the cluster had at the last copy."""
 
     def copy(self, nodes: list[RedisNode], tally: Tally) -> list[bytes]:
-        """Load those that differ and delete those that are gone. Return the names of both."""
+        """Load the libraries that differ, and delete those that the source no longer has. Return the names of both."""
         failed_count, sources = tally.failed_count, libraries_of(nodes, tally)
         self.surplus = []
         if tally.failed_count > failed_count:
@@ -74,6 +74,6 @@ def libraries_of(nodes: list[RedisNode], tally: Tally, *, side: str = "source") 
 
 
 def _libraries_count(node: RedisNode) -> str | None:
-    """Return what INFO says, or None. A server that has libraries lacks FUNCTION only if it was renamed."""
+    """Return `number_of_libraries` from INFO, or None. It reveals libraries if FUNCTION was renamed."""
     (info,) = node.ask([b"INFO", b"memory"])
     return pairs_of(info).get("number_of_libraries") if isinstance(info, bytes) else None

@@ -107,7 +107,7 @@ class Masters:
             tally.fail_in_part(b"keys of other nodes, if any", f"the user may not ask where they are. {advice}")
 
     def _check_slots(self, tally: Tally) -> None:
-        """Note the slots that had no single master all the time."""
+        """Report the slots that did not have exactly one master during the whole copy."""
         claims = self._claims.values()
         owners = Counter(slot for claim in claims for slot in claim.owned)
         unsure = {slot for slot in range(SLOT_COUNT) if owners[slot] != 1}
@@ -195,7 +195,7 @@ def _find_masters(first: RedisNode) -> dict[RedisNode, Claim]:
 
 
 def _reach(first: RedisNode, master: str, places: list[tuple[str, int]]) -> tuple[RedisNode, _Line]:
-    """Connect to a master at the first of its addresses where it answers itself.
+    """Connect to a master at the first of its addresses where that very node answers.
 
     Behind a load balancer another node may answer.
     """

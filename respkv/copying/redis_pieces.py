@@ -11,12 +11,12 @@ from typing import Any, Final
 from respkv.client.redis_node import COUNT_MAX
 
 CAREFUL_COUNT: Final = 8
-"""The elements in the first piece, and in each piece while larger elements lie ahead."""
+"""The most elements in the first piece, and in each piece while the unread elements are larger on average."""
 ELEMENT_BYTES: Final = 16
 PACKING_BYTES: Final = 3
 """About what an element takes besides its content: in a reply, and in a listpack."""
 OVERLAP_COUNT: Final = 4
-"""How many elements of the last piece show where the next one begins in a list."""
+"""How many elements of the previous piece are read again, to find where the next piece of a list begins."""
 SEARCHES_MAX: Final = 32
 """How many pieces of a list are searched for these elements after they have moved."""
 
@@ -77,11 +77,11 @@ def list_by_index(ask: Ask, key: bytes, pace: Pace) -> list[bytes]:
 
 
 def list_by_overlap(ask: Ask, key: bytes, pace: Pace) -> tuple[list[bytes], bool] | None:
-    """Return the elements of a list that may be in use, and whether each piece fitted in only one place.
+    """Return the elements of a list that may be in use, and whether each overlap matched in only one place.
 
     A push or a pop at the head shifts all indexes. So each piece begins with the last elements that were read, wherever
-    they are now. Like a scan, this returns each element that stays in the list once and in order, unless a piece fitted
-    in several places. None means that the last elements were removed, or have moved too far.
+    they are now. Like a scan, this returns each element that stays in the list once and in order, unless an overlap
+    matched in several places. None means that the last elements were removed, or have moved too far.
     """
     length = ask(b"LLEN", key)
     elements: list[bytes] = []
@@ -115,6 +115,6 @@ def _windows(expected: int, *, count: int, overlap_count: int) -> Iterator[tuple
 
 
 def _ends_of(overlap: list[bytes], window: list[bytes]) -> list[int]:
-    """Return the position behind each occurrence of some elements."""
+    """Return the position after each occurrence of `overlap` in `window`."""
     ends = range(len(overlap), len(window) + 1)
     return [end for end in ends if window[end - 1] == overlap[-1] and window[end - len(overlap) : end] == overlap]

@@ -12,12 +12,12 @@ FEW_SAMPLES: Final = 128
 EXACT_BYTES_MAX: Final = 2048
 """A key that seems to take no more than this has fewer elements than `FEW_SAMPLES`, so its size is exact."""
 MANY_SAMPLES: Final = 16_384
-"""Covers each collection that fits into a batch, and takes Redis about a millisecond."""
+"""Enough to measure any collection that fits into a batch exactly. That takes Redis about a millisecond."""
 ASSUMED_ELEMENT_BYTES: Final = 1024
 ASSUMED_BYTES: Final = 256 << 10
 """The sizes of an element and of a value of another type, if the server has no MEMORY USAGE."""
 HARMLESS_BYTES_MAX: Final = 1 << 20
-"""So much is read at once even from a full server. A cache is always full, and its clients get such replies too."""
+"""A reply up to this size is read even from a full server. A cache is always full, and serves such replies too."""
 WHOLE_BYTES_MAX: Final = 64 << 20
 """A longer reply would block a server for a second or so."""
 ROOM_FACTOR: Final = 3

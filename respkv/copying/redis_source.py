@@ -40,15 +40,15 @@ READ_PIECE_BYTES: Final = 1 << 20
 BATCH_BYTES_MAX: Final = 4 << 20
 """A batch ends when its values take this much memory. A collection that takes more travels in pieces."""
 REPLY_BYTES_MAX: Final = 256 << 10
-"""Both limits if the server is a Redis."""
+"""Takes the place of `READ_PIECE_BYTES` and `BATCH_BYTES_MAX` if the server is a Redis."""
 CHANGING_BYTES_MAX: Final = 4 << 20
-"""A string or a list whose pieces do not fit together is read at once, up to this size."""
+"""A string or a list that keeps changing between its pieces is read with one command, up to this size."""
 CHUNK_BYTES_MAX: Final = 16 << 20
 """The longest reply to BF.SCANDUMP."""
 PASSES_MAX: Final = 3
-"""How often a large string or list is read that keeps changing."""
+"""How many times a large string or list is read if it keeps changing."""
 READS_MAX: Final = 20
-"""How often a key is read that gains or loses its expiry each time."""
+"""How many times a key is read if it gains or loses its expiry each time."""
 NO_EXPIRY, MISSING = -1, -2
 """What PTTL and similar commands return instead of a time."""
 _SCRIPT: Final = b"return {redis.call(ARGV[1], KEYS[1]), redis.call('DUMP', KEYS[1])}"
@@ -64,7 +64,7 @@ class LeftOutError(RespkvError):
 
 
 class Item(NamedTuple):
-    """A key on its way."""
+    """A key with its whole value."""
 
     key: bytes
     expiry: int
@@ -90,7 +90,7 @@ class KeyReader:
     def __init__(self, node: RedisNode, tally: Tally, *, expiry: bytes, is_followed: bool = False) -> None:
         """`expiry` is PTTL, or PEXPIRETIME, which old servers lack.
 
-        `is_followed` says that a key which changes while it is read will be read again. Its pieces need not fit then.
+        `is_followed` says that a key which changes while it is read will be read again. Its pieces may then disagree.
         """
         self._node = node
         self._tally = tally
@@ -158,7 +158,7 @@ class KeyReader:
         return items
 
     def _readable(self, items: list[Item]) -> list[Item | Large]:
-        """Read the values again whose payloads have a version that respkv does not know, if their type has a way."""
+        """If respkv does not know the version of a payload, read the value with its type's own command, if any."""
         found: list[Item | Large] = []
         again: dict[Rereading, list[bytes]] = {}
         for item in items:
@@ -297,7 +297,7 @@ class KeyReader:
         if is_unknown(reply) or set(self._checked(reply)) == {NO_EXPIRY}:
             yield from pairs
             return
-        # The values are read again, between two looks at their expiry.
+        # The values are read again, between two reads of their expiry.
         for _ in range(READS_MAX):
             asking = _asking_expiries(key, names)
             replies = self._node.ask(asking, [b"HMGET", key, *names], asking, together=3)

@@ -73,10 +73,10 @@ def _pending_of(ask: Ask, key: bytes, group: dict[bytes, Any]) -> list[Pending]:
     }
     found: dict[bytes, Pending] = {}
     start, position = NO_ID, _id_in(group[b"last-delivered-id"])
-    # Entries behind the position are pending after XGROUP SETID, or were delivered while this function ran.
+    # Pending entries after the group's position come from XGROUP SETID, or were delivered while this function ran.
     while start < position or len(found) < group[b"pel-count"]:
         reply = ask(b"XPENDING", key, group[b"name"], format_id(start), b"+", COUNT_MAX)
-        # Here the time is that since the delivery. It is negative if XNACK has released the entry.
+        # For now, `delivered_ms` holds the idle time. It is negative if XNACK has released the entry.
         piece = [
             Pending(_id_in(entry_id), consumer or b"", idle_ms, count) for entry_id, consumer, idle_ms, count in reply
         ]
@@ -92,7 +92,7 @@ def _pending_of(ask: Ask, key: bytes, group: dict[bytes, Any]) -> list[Pending]:
 
 
 def _time_of_reply(piece: list[Pending], known: dict[bytes, Pending]) -> int:
-    """Return the server's time. If consumers have changed all known entries, the local clock has to do."""
+    """Return the server's time. If consumers have changed all known entries, use the local clock."""
     for entry in piece:
         earlier = known.get(entry.entry_id)
         if earlier and entry.delivered_ms > 0 and entry._replace(delivered_ms=earlier.delivered_ms) == earlier:

@@ -1,7 +1,7 @@
 """Writes keys, libraries and indexes into a cluster. Each is replaced as a whole, so it can be written again.
 
-Rule: The commands of a round trip cost a node at most `WORK_MAX`, because it may run them in one turn. That cost goes
-by elements, of which a short payload can have thousands. So each payload is read here first.
+Rule: The commands of a round trip cost a node at most `WORK_MAX`, because it may run them in one turn. The cost
+depends on the number of elements, and a short payload can have thousands. So each payload is decoded here first.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def _payload_bytes_max(cluster: RedisNode) -> int:
 
 
 class Bitmap(Item):
-    """A string that respkv has held in pieces, and that gets this form again."""
+    """A string that respkv had stored as a bitmap, in pieces. It is restored in that form."""
 
     __slots__ = ()
 
@@ -93,7 +93,7 @@ class Writer:
         write_index(self._cluster, index, self._tally)
 
     def _write_large(self, item: Item, value: Value) -> None:
-        """A single command is also left for nodes of earlier releases, and for users who may run nothing else."""
+        """Write in pieces if possible. Fall back to one command for earlier releases, and for users without rights."""
         is_string = value.kind.code == STRING
         if is_string and len(value.elements[0]) > self._payload_bytes_max:
             raise LeftOutError(TOO_LONG)
@@ -111,7 +111,7 @@ class Writer:
         """A plain string is one record. SET copies it less often than RESTORE, and has no footer."""
         expiry: Command = [b"PXAT" if self._is_expiry_absolute else b"PX", item.expiry] if item.expiry else []
         (reply,) = self._cluster.ask([b"SET", item.key, text, *expiry])
-        # RESTORE also takes an expiry that is too far for SET.
+        # RESTORE also takes an expiry that is too far in the future for SET.
         if is_not_offered(reply) or "invalid expire time" in str(reply):
             self._restore([item])
         else:

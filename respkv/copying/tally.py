@@ -11,7 +11,7 @@ from respkv.client.units import show_duration
 from respkv.config.quoting import printable
 
 KEYS_SHOWN_MAX: Final = 3
-"""In the line of a reason. The others follow it, one in each line."""
+"""How many keys are named on the line of a reason. Further keys follow below, one on each line."""
 NAMES_MAX: Final = 10_000
 """Further failures are only counted."""
 OTHER_REASONS: Final = "other reasons"
@@ -34,11 +34,11 @@ class Tally:
         self._partial_count = 0
         self._counts: Counter[str] = Counter()
         self._names: defaultdict[str, list[bytes]] = defaultdict(list)
-        """Both by the reason."""
+        """The number of failures and the names of the failed keys, by reason."""
         self._surplus_reasons: set[str] = set()
 
     def enter(self, database: int) -> None:
-        """Name this database of the source in the next failures, unless it is 0."""
+        """Mention this database of the source in the failures that follow, unless it is database 0."""
         self._place = f"in database {database}: " if database else ""
 
     def fail(self, name: bytes, reason: str) -> None:
@@ -63,7 +63,7 @@ class Tally:
 
     @property
     def has_gaps(self) -> bool:
-        """Whether anything is missing altogether."""
+        """Whether anything was not copied at all, as opposed to copied in part."""
         return self.failed_count > self._partial_count
 
     def has_reason(self, words: str) -> bool:
@@ -92,6 +92,6 @@ def _show_key(key: bytes) -> str:
 
 
 def show_keys(keys: list[bytes], count: int) -> str:
-    """Name the first of `count` keys."""
+    """Name the first few keys, and say how many of `count` are not shown."""
     shown = ", ".join(map(_show_key, keys[:KEYS_SHOWN_MAX]))
     return f"{shown} and {count - KEYS_SHOWN_MAX} more" if count > KEYS_SHOWN_MAX else shown

@@ -1,6 +1,6 @@
 """Says in one line what is wrong with the cluster, and whether clients are served. Pure.
 
-Rule 1: Nodes that run are never called lost. `respkv recover` on one side of a cut would split the cluster in two.
+Rule 1: A running node is never called lost. `respkv recover` on one side of a network cut would split the cluster.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def judge(picture: Picture, separated: Sequence[tuple[str, str]], *, problem: st
 
 
 def _without_losses(status: Status) -> Status:
-    """Remove what one side of a cut concludes from not hearing the other one (rule 1)."""
+    """Remove the claims that a running node or its region is lost, which one side of a cut makes (rule 1)."""
     running = [node for node in status.nodes if node.state != "down" and not node.has_left]
     regions = [
         replace(region, is_away=region.is_away and all(node.region != region.name for node in running))

@@ -29,7 +29,7 @@ def is_covered(node: Node, views: Sequence[Status]) -> bool:
 
 
 def joined(views: Sequence[Status]) -> Picture:
-    """Return the picture of some views. What they do not disagree on comes from the first one."""
+    """Merge some views. The first is the base, and each other one adds what it knows of its own side."""
     status = views[0]
     for view in views[1:]:
         status = _with_view(status, view)
@@ -44,7 +44,7 @@ def joined(views: Sequence[Status]) -> Picture:
 
 
 def unanswered(status: Status) -> Picture:
-    """Return the picture while no node answers. It keeps what the cluster consists of, but none of its figures."""
+    """Return the picture while no node answers. It keeps the nodes, regions and databases, without their figures."""
     unknown = {"keys": None, "bytes": None}
     nodes = [replace(node, state="down", hints_held_for=None, uptime_s=None, **unknown) for node in status.nodes]
     databases = [replace(each, has_quorum=False, **unknown) for each in status.databases]

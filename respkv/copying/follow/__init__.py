@@ -1,13 +1,13 @@
-"""`respkv import --follow` keeps the cluster equal to a Redis that is in use.
+"""`respkv import --follow` keeps the cluster equal to a Redis that is in use. `cli.following` drives this package.
 
-Both sides name the keys that change (`CLIENT TRACKING`). A key that the source names is copied, and a key that was
-written in the cluster is compared. So a key is always equal, waiting, or part of a pass over all keys. The end only has
-to deal with those that wait, however many keys there are.
+Both sides report the names of the keys that change (`CLIENT TRACKING`). A key that changed in the source is copied, and
+a key that was written in the cluster is compared. So each key is equal on both sides, waits in a backlog, or is still
+to be reached by a *pass*, a scan of all keys. The switchover only has to handle the backlogs, however many keys exist.
 
 `follower`  decides which keys are copied or compared next, and when all have to be compared again
 `rest`      copies functions and indexes, and finds what only the cluster has
 `mirror`    copies and compares the keys of one database
 `equality`  decides whether two values are equal
-`source`    keeps up with the masters of the source, and finds the one that has a key
-`changes`   listens for the names of keys that change, and holds them until their turn
+`source`    tracks the masters of the source, and finds the one that has a key
+`changes`   receives the names of changed keys, and queues them in a backlog
 """

@@ -1,9 +1,9 @@
-"""Listens for the names of the keys that change on a server, and holds them until their turn.
+"""Receives the names of the keys that change on a server, and queues them in a backlog.
 
-Rule 1: A name leaves the backlog before its key is read. A change during the reading then adds it again.
-Rule 2: Whenever names may be missing, the backlog has a gap, and all keys have to be compared.
-Rule 3: A source buffers the names that were not read yet, and counts them against `maxmemory`. A listener that cannot
-keep up closes its connection instead.
+Rule 1: A name leaves the backlog before its key is read. A change during the read then adds it again.
+Rule 2: Whenever names may have been lost, the backlog records a *gap*, and all keys have to be compared.
+Rule 3: A source buffers the names that were not read yet, and counts them against `maxmemory`. So a listener that
+cannot keep up closes its connection.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ NAMES_MAX: Final = 500_000
 NAME_BYTES_MAX: Final = 64 << 20
 PING_INTERVAL_S: Final = 0.02
 SILENCE_S_MAX: Final = 20.0
-"""A connection on which nothing arrives for so long is lost."""
+"""A connection counts as lost if nothing arrives for this long."""
 LAG_BYTES_MAX: Final = 2 << 20
 LAG_S_MAX: Final = 0.25
-"""A source's connection is closed if the reply to a PING is behind the names by both of these."""
+"""The connection to a source is closed if a PING stays unanswered for this long, and this many bytes have arrived."""
 _NOT_NOW: Final = ("LOADING", "MASTERDOWN", "CLUSTERDOWN", *REPEATED)
 
 
@@ -76,13 +76,13 @@ class Backlog:
         return gap
 
     def oldest(self, *, skipped: Container[bytes] = ()) -> float:
-        """Return since when a name has been waiting: infinity if none is."""
+        """Return when the oldest name was added, or infinity if there is none."""
         with self._lock:
             return next((since for name, since in self._since.items() if name not in skipped), math.inf)
 
     @contextmanager
     def taken(self, count: int, *, until: float = math.inf, skipped: Container[bytes] = ()) -> Iterator[list[bytes]]:
-        """Take the oldest names that were added until a time. They return if the work on them fails."""
+        """Take up to `count` of the oldest names, added by `until`. They are put back after UnreachableError."""
         with self._lock:
             due = takewhile(lambda entry: entry[1] <= until, self._since.items())
             entries = list(islice((entry for entry in due if entry[0] not in skipped), count))
@@ -101,7 +101,7 @@ class Backlog:
 
 
 class Listener:
-    """A connection on which a server names the keys that change, in any database. A thread reads it.
+    """A connection on which a server reports the keys that change, in any database. A thread reads it.
 
     It uses RESP3, which needs no right to subscribe. The thread sends PING all the time. The reply comes after the
     names of all earlier changes, and its absence shows a connection that was lost silently.
@@ -119,7 +119,7 @@ class Listener:
         chosen: Callable[[list[bytes]], Iterable[bytes]],
         is_source: bool,
     ) -> None:
-        """The server only names keys with `prefix`. `chosen` makes the names for the backlog out of these."""
+        """The server reports only keys with `prefix`. `chosen` filters and renames them for the backlog."""
         self._address, self._backlog, self._chosen = address, backlog, chosen
         self._heard_until = -math.inf
         self._is_source = is_source
@@ -159,7 +159,7 @@ class Listener:
             socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 
     def wait_until_heard(self, moment: float) -> None:
-        """Wait until the backlog has the changes that the server had made at a moment."""
+        """Wait until the backlog has all changes that the server had made by `moment`, a monotonic time."""
         while self._heard_until < moment:
             if self._ended.wait(PING_INTERVAL_S / 2) or time.monotonic() > moment + SILENCE_S_MAX:
                 raise UnreachableError(f"no answer from {self._address}, which names the keys that change")

@@ -1,6 +1,6 @@
-"""Decides whether a key of the source and its copy are equal. Their payloads differ, because each server packs its own.
+"""Decides whether a key of the source and its copy are equal. Each server encodes its payloads differently.
 
-What time alone changes does not count: keys and fields that are about to expire, and when a consumer was last seen.
+Differences that only time causes are ignored: keys and fields about to expire, and when a consumer was last seen.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from respkv.datatypes.types.streams import Stream
 from respkv.errors import ClientError
 
 EXPIRY_SLACK_MS: Final = 2000
-"""A copy gets the remaining time of its key, so it expires later by the time that it was on its way."""
+"""A copy gets the remaining time of its key, so it expires later by as long as the copy took."""
 
 
 def is_stream(item: Item) -> bool:
@@ -44,7 +44,7 @@ def are_payloads_equal(first: bytes, second: bytes, *, now_ms: int) -> bool:
 
 
 def content_of(payload: bytes, *, now_ms: int) -> object:
-    """Return what is equal for equal values. None stands for a hash whose fields are all about to expire."""
+    """Return a form of the value that can be compared. None stands for a hash whose fields are all about to expire."""
     kind, value = restored(payload)
     if isinstance(value, Stream):
         return _content_of_stream(value)
@@ -70,7 +70,7 @@ class Elements:
                 self._lasting.append(hash(element))
 
     def content(self, now_ms: int) -> object:
-        """Return what `content_of` would. The time has to be one after both sides were read."""
+        """Return what `content_of` would. `now_ms` has to be taken after both sides were read."""
         if self._scan == b"LRANGE":
             return self._scan, self._lasting
         hashes = {*self._lasting, *(each for each, at_ms in self._expiring.items() if at_ms > now_ms + EXPIRY_SLACK_MS)}

@@ -1,7 +1,7 @@
 """Decides which keys are copied or compared next, and when all have to be compared again.
 
 Rule 1: A key that was written is compared afterwards, unless it is waiting to be copied again.
-Rule 2: A gap in either backlog begins the pass over all keys anew, on both sides.
+Rule 2: A gap in either backlog restarts the pass over all keys, on both sides.
 Rule 3: Nothing is written into a database that had keys of its own, unless the user has allowed it.
 """
 
@@ -24,15 +24,15 @@ from respkv.errors import RefusedError
 
 BATCH_NAMES: Final = 2000
 PASS_AHEAD_NAMES: Final = 10 * BATCH_NAMES
-"""A pass goes on while fewer names are waiting."""
+"""The pass pauses while this many names are waiting."""
 ECHO_S: Final = 0.2
-"""Each replica names a key that was written. A comparison waits so long, to serve for all of them."""
+"""Each replica reports a written key. The comparison waits this long, so that one covers all those reports."""
 REST_FACTOR: Final = 10
-"""A large key that keeps changing rests this many times as long as its copy took, or nothing else would be copied."""
+"""After its copy, a large key *rests* this many times as long as the copy took, so that it cannot starve others."""
 FAILED_REST_S: Final = 5.0
 """A key that cannot be copied rests too. Measuring a large document at each of its changes would slow the source."""
 COPIES_MAX: Final = 3
-"""How often a key is copied that differs again, although the source has not named it."""
+"""How many times a key is copied if it keeps differing, although the source has reported no change."""
 FAILED_MAX: Final = 100_000
 DIFFERENCES_MAX: Final = 10_000
 KEEPS_DIFFERING: Final = "it differs after each copy. Does the cluster evict it, or does a client write it there?"
@@ -44,11 +44,11 @@ class Plan:
 
     selection: Selection
     database: int | None
-    """The one in the URL."""
+    """The database in the URL of the source."""
     into: int | None
     may_replace: bool
     may_replace_all: bool
-    """Whether whole databases, libraries and indexes are deleted that only the cluster has."""
+    """Whether to delete the databases, libraries and indexes that only the cluster has."""
     has_definitions: bool
     """Whether functions and search indexes are copied."""
     advice: str
@@ -61,7 +61,7 @@ class Plan:
 
 
 class Follower:
-    """The keys that wait, and the pass over all keys."""
+    """Works through the two backlogs, and through the pass over all keys."""
 
     def __init__(self, origin: RedisNode, cluster: RedisNode, plan: Plan, reporter: Reporter) -> None:
         self._cluster, self._plan, self._reporter = cluster, plan, reporter
@@ -74,7 +74,7 @@ class Follower:
         """The databases that the pass has yet to finish, and whether the cluster has none of their keys."""
         self._scan: Iterator[None] | None = None
         self._resting: dict[bytes, float] = {}
-        """Until when."""
+        """The keys that are not copied for now, each with the end of its rest."""
         self._copies: Counter[tuple[int, bytes]] = Counter()
         self._unnamed: object = None
         """`unnamed_changes` of the source when all streams were last equal."""
@@ -134,7 +134,7 @@ class Follower:
         self._close_gaps()
 
     def step(self) -> bool:
-        """Do a share of each kind of work, and return whether there was any."""
+        """Scan, copy and compare one batch each, and return whether there was any."""
         self._close_gaps()
         now = time.monotonic()
         self._resting = {name: end for name, end in self._resting.items() if end > now}
@@ -158,7 +158,7 @@ class Follower:
             for name in names if self._copies else ():
                 self._copies.pop((mirror.database, name), None)
             if self._differences is not None:
-                # Keys that expire are named too, and so are those that move to another master.
+                # The source also reports keys that expire or move to another master. Count only real differences.
                 self._note_differences(mirror.differing(names))
             self._copy(mirror, names)
 
@@ -257,7 +257,7 @@ class Follower:
             yield
         self.source.look()
         if self.source.moves_count != moves_count:
-            # A whole slot can move without its keys being named, to a master that had been scanned.
+            # A whole slot can move without its keys being reported, to a master that had been scanned.
             self._reporter.say("slots of the source have moved during the pass: comparing all keys again")
             self.scanned_count = 0
             return
@@ -301,7 +301,7 @@ class Follower:
             self._unchecked.add(mirror.streams)
 
     def miscounted(self) -> dict[int, str]:
-        """Return the databases whose numbers of keys cannot both be right. The source's are of the round's beginning.
+        """Return the databases whose numbers of keys differ. The source's numbers are from the last `look`.
 
         Redis counts expired keys until it finds them, so with keys that expire there is only a range.
         """

@@ -37,11 +37,11 @@ READERS_MAX: Final = 64
 ENDING_FIELDS_MAX: Final = 100
 """A longer hash that only the cluster has counts as a difference, even if all its fields are about to expire."""
 STREAMS_MAX: Final = 200_000
-"""The names of more streams are not kept. The end then takes a pass over all keys."""
+"""The most names of streams that are remembered. With more streams, the switchover needs a pass over all keys."""
 
 
 class _Failures(Tally):
-    """Keeps the reason of each key that a reader or a writer has failed on, until it is asked."""
+    """Collects the keys that a reader or a writer has failed on, with the reasons, until `take` is called."""
 
     def __init__(self) -> None:
         super().__init__("copied")
@@ -107,7 +107,7 @@ class Mirror:
         return written
 
     def _write(self, items: list[Item | Large]) -> None:
-        """Write a batch. What SET has refused goes the usual way, which names the reason."""
+        """Write a batch. Short strings use SET. If that fails, the `Writer` tries again and reports the reason."""
         texts = _short_strings(items)
         strings = [item for item in items if isinstance(item, Item) and item.key in texts]
         replies = self.target.ask(*[_setting(item, texts[item.key]) for item in strings])
@@ -117,7 +117,7 @@ class Mirror:
         self.target.check_serving()
 
     def _read(self, places: Places) -> Iterator[list[Item | Large]]:
-        """Yield the keys that are still there. The source names those that have gone meanwhile."""
+        """Yield the keys that are still there. The source will report those that have gone meanwhile."""
         self._unread.take()
         self.streams.difference_update(places.absent)
         yield from self._read_at(places)
@@ -156,7 +156,7 @@ class Mirror:
         return [*found, *self._unread.take()]
 
     def _surplus(self, absent: list[bytes], began: float) -> Iterator[bytes]:
-        """Yield those of the keys which the source lacks that are in the cluster, and not about to expire."""
+        """Yield the keys among `absent` that exist in the cluster, and are not about to expire."""
         for batch in batched(absent, len, READ_PIECE_BYTES):
             if self.target.ask([b"EXISTS", *[self._selection.prefix + name for name in batch]]) == [0]:
                 continue
@@ -215,7 +215,7 @@ class Mirror:
 
 
 def _short_strings(items: Iterable[Item | Large]) -> dict[bytes, bytes]:
-    """Return their values by their keys. SET costs a cluster a quarter of RESTORE, and MGET a tenth of DUMP."""
+    """Return the short strings, by key. SET costs a cluster a quarter of RESTORE, and MGET a tenth of DUMP."""
     texts: dict[bytes, bytes] = {}
     for item in items:
         if isinstance(item, Item) and not _is_large(item) and KINDS.by_reader.get(item.payload[0]) is STRING_KIND:

@@ -1,7 +1,7 @@
-"""Deals with all that no server names when it changes: functions, indexes, and databases that are empty in the source.
+"""Handles what `CLIENT TRACKING` does not report: functions, indexes, and databases that are empty in the source.
 
 Rule: What only the cluster has may be left from a trial, or may belong to another program. It is deleted with
-`--replace-all`. Otherwise it is named, and the two sides are not equal.
+`--replace-all`. Otherwise it is reported, and the two sides are not equal.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class Rest:
         return range(DATABASES) if self._plan.is_whole_server else [self._plan.into or 0]
 
     def check_databases(self, tally: Tally) -> None:
-        """Name or empty the databases in which the source has never had a key, while the cluster has."""
+        """Report or empty the databases that have keys in the cluster, but have never had any in the source."""
         if self._plan.database is not None:
             return
         numbers = databases_with_keys(self._cluster)

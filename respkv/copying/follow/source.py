@@ -1,8 +1,8 @@
-"""Keeps up with the masters of a source, and finds the one that has a key.
+"""Tracks the masters of a source, and finds the one that has a key.
 
-Rule 1: A master is listened to before anything is read from it.
-Rule 2: Another master, or another run of one, is a gap. After a failover it may lack writes that were copied.
-Rule 3: Servers name no keys for SWAPDB, nor for the commands of consumer groups. Their counts in INFO show these.
+Rule 1: Tracking is turned on for a master before anything is read from it.
+Rule 2: A new or restarted master is a gap in the backlog. After a failover it may lack writes that were copied.
+Rule 3: Servers report no keys for SWAPDB, nor for the commands of consumer groups. The call counts in INFO reveal them.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class Places:
     present: defaultdict[RedisNode, list[bytes]]
     absent: list[bytes]
     refused: dict[bytes, str]
-    """With the reason."""
+    """The keys for which the source has answered with an error, each with the reason."""
 
 
 class LiveSource:
@@ -78,7 +78,7 @@ class LiveSource:
         self._first, self._backlog, self._selection = first, backlog, selection
         self._listeners: dict[str, Listener] = {}
         self._infos: dict[str, dict[str, str]] = {}
-        """Both by the run of a master."""
+        """The listener and the last INFO of each master, by its `run_id`."""
         self._connections: dict[tuple[str, int, bool], RedisNode] = {}
         self._masters = Masters(first)
         if not self._masters.knows_migrations:
@@ -87,7 +87,7 @@ class LiveSource:
             )
         self._owners, self._receivers = self._masters.routes()
         self.moves_count = 0
-        """How often the slots were found in other places."""
+        """How many times the masters or their slots have changed."""
 
     @property
     def nodes(self) -> list[RedisNode]:
@@ -159,7 +159,7 @@ class LiveSource:
         return sum((Counter(counts_in(info, field)) for info in self._infos.values()), Counter())
 
     def unnamed_changes(self) -> set[tuple[str, str, str]]:
-        """Return something that changes whenever a stream may have changed without being named."""
+        """Return the call counts of the commands that change a stream without reporting its key."""
         return {
             (run, name, text.partition(",")[0])
             for run, info in self._infos.items()
@@ -184,7 +184,7 @@ class LiveSource:
             yield from scan_names(self._connection(node, database), self._selection.pattern)
 
     def locate(self, database: int, names: list[bytes]) -> Places:
-        """Find the server that has each key. That of a slot which is moving may be on either of two."""
+        """Find the server that has each key. A key in a migrating slot may be on either of two masters."""
         places = Places(defaultdict(list), [], {})
         for _ in range(REDIRECTS_MAX):
             asked, names = self._ask_for(database, names, places, is_asking=False)

@@ -20,6 +20,6 @@ def begin_child(title: str) -> None:
 
 
 def _end_with_node() -> None:
-    """End when the node has been killed. Its successor may write the same files."""
+    """Exit as soon as the node has gone, because a restarted node may write the same files."""
     os.read(sys.stdin.fileno(), 1)
     os._exit(1)

@@ -1,7 +1,7 @@
-"""The child process of a node that builds its share of a backup.
+"""The child process of a node that builds its share of a backup: a file with the node's rows at one moment.
 
-`server.shares` starts it with the hold, the name of the file and the moment. With an exit code other than 0, standard
-error has the reason.
+`server.shares` starts it with the hold (a folder of hard links to the tables and the log), the path of the file and the
+moment. With an exit code other than 0, standard error has the reason.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def _read_log(folder: Path) -> Iterator[tuple[int, bytes]]:
 
 
 def _without_secrets(place: Place) -> Place:
-    """A client reads this share. It needs no users, and of the directives only the quorums."""
+    """Remove the users, and all directives but the quorums, because a client will read this share."""
     config = shared_config.decode(place.state.config)
     # A config whose quorums exceed its N is invalid.
     kept = (*shared_config.RULE, "replication-factor")

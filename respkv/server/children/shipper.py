@@ -1,8 +1,8 @@
 """The child process of a node that ships its log and its tables to the archive.
 
-`server.archiving` starts it. Standard input is a socket, on which it sends reports and asks whether it may write.
-When the node closes that, or is killed, it ships what is synced, and ends. If its chain cannot go on, it ends with the
-reason, and is started again.
+`server.archiving` starts it. Standard input is a socket, on which the child sends reports and asks whether it may
+write. When the node closes the socket or is killed, the child ships the log that is synced, and exits. If its *chain*
+(the node's log in the archive, without a gap) cannot be continued, it exits with the reason, and the node restarts it.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ from respkv.storage.files import make_directory
 from respkv.storage.holds import ARCHIVE_MOUNT, HOLDS_NAME, hold_path
 
 INTERVAL_S: Final = 3.0
-"""Between two pieces. With a second until the log is synced, the archive is about five seconds behind."""
+"""The time between two pieces of the log. Syncing takes another second, so the archive is about five seconds behind."""
 HURRIED_S: Final = 0.25
 LAST_S: Final = 3.0
-"""How long it may live without its node."""
+"""How long the child may keep running after its node has gone."""
 CHECK_S: Final = 60.0
-"""How often it checks its stored index, and looks for a second writer."""
+"""How often the child checks its stored index, and looks for a second writer."""
 RETRY_MAX_S: Final = 30.0
-"""Between two tries of a base. Each lists the whole chain."""
+"""The longest pause between two attempts to ship a base. Each attempt lists the whole chain."""
 PROBLEM_LEN_MAX: Final = 400
 DISK_MARGIN_BYTES: Final = 128 << 20
 COMPACTION_BYTES_MAX: Final = 2 << 30
@@ -62,7 +62,7 @@ AWAITS_SILENCE: Final = "this directory is a copy. It goes on in a few seconds, 
 
 
 class _Process:
-    """One thread ships the log, and another one bases, which can take hours."""
+    """One thread ships the log, and another ships bases (copies of the tables), which can take hours."""
 
     def __init__(self, directory: Path, place: Place, *, retention_s: int, may_ask_node: bool) -> None:
         self._directory = directory
@@ -108,7 +108,7 @@ class _Process:
         return self._may_write
 
     def _try(self, part: str, work: Callable[[], None]) -> None:
-        """Report a storage that is away. Any other error ends the process."""
+        """Run `work`, and report if the storage is unreachable. Any other error ends the process."""
         try:
             work()
             self._problems[part] = None
@@ -251,7 +251,7 @@ def main(*, may_ask_node: bool = True) -> None:
     retention_s, min_free_bytes = map(int, sys.argv[5:7])
     setproctitle(f"respkv archive {directory}")
     os.nice(NICENESS)
-    # systemd sends it to all processes of a unit at once.
+    # systemd sends SIGTERM to all processes of a unit at once. The child has to ship the node's last writes.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     threading.excepthook = lambda failure: _end(f"a bug: {failure.exc_value!r}")
     process = _Process(directory, place, retention_s=retention_s, may_ask_node=may_ask_node)

@@ -57,9 +57,9 @@ def _complain(text: str) -> None:
 
 
 def _keep_foreign_file(path: Path, node: str) -> list[str]:
-    """Give a second name to a file that this node has not saved, and return a warning about it.
+    """Keep a file that this node has not saved under a second name, and return a warning about it.
 
-    A start does not load the file of a Redis, so it may be the only copy of its keys.
+    A node does not load a dump.rdb of Redis when it starts, so the file may be the only copy of its keys.
     """
     aside = path.with_name(f"{path.name}.set-aside")
     try:
