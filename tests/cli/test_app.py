@@ -15,6 +15,7 @@ def test_help_names_every_command(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in COMMANDS if name != "version"])
+@pytest.mark.slow_cases
 def test_help_explains_the_exit_codes(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert respkv(name, "--help") == 0
     assert "Exit code 0" in " ".join(capsys.readouterr().out.split())
@@ -29,6 +30,7 @@ def test_version(argument: str, capsys: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.parametrize(
     "line", ["status", "key k", "leave a b --plan", "recover --without a -y", "console --listen 0"]
 )
+@pytest.mark.slow_cases
 def test_an_unreachable_node_means_exit_code_2(line: str, capsys: pytest.CaptureFixture[str]) -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))

@@ -45,6 +45,7 @@ print(compilation.describe(), key_slot(b"foo"))
     assert run.stdout == "compiled 12182\n"
 
 
+@pytest.mark.slow
 def test_an_edit_of_any_module_makes_compiled_files_stale(tmp_path: Path) -> None:
     """Mypyc copies the constants of files that it does not compile, so an upgraded node ran old values."""
     copy = shutil.copytree(compilation.PACKAGE, tmp_path / "respkv", ignore=shutil.ignore_patterns("__pycache__"))
@@ -64,6 +65,7 @@ def install_version(name: str, monkeypatch: pytest.MonkeyPatch, folder: Path) ->
     monkeypatch.syspath_prepend(folder)
 
 
+@pytest.mark.slow
 def test_other_tools_compile_again_and_nodes_use_the_old_result_until_then(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -103,6 +105,7 @@ def test_up_does_not_compile_without_a_compiler(monkeypatch: pytest.MonkeyPatch,
     assert compile_in_background(tmp_path / "compile.log") is None
 
 
+@pytest.mark.slow
 def test_class_fields_of_hot_files_have_types_that_exist_at_run_time() -> None:
     # mypyc evaluates these annotations when it creates the class. Imports for type checkers alone do not exist then.
     lacking = []
@@ -134,6 +137,7 @@ def test_class_fields_of_hot_files_have_types_that_exist_at_run_time() -> None:
     assert lacking == []
 
 
+@pytest.mark.slow
 def test_no_interpreted_class_inherits_from_a_compiled_one() -> None:
     # mypyc refuses to create an object of such a class.
     compiled, bases = set(), []

@@ -53,6 +53,7 @@ def test_it_refuses_to_run_without_assertions() -> None:
         ["import", "unix:///run/redis.sock?db=1&password=hush"],
     ],
 )
+@pytest.mark.slow_cases
 def test_the_process_list_shows_no_password(arguments: list[str]) -> None:
     program = (
         "import sys, pathlib; from respkv.cli.entry import hide_passwords; hide_passwords(); "
@@ -69,6 +70,7 @@ def test_the_process_list_shows_no_password(arguments: list[str]) -> None:
 
 
 @pytest.mark.parametrize("environment", [None, {}], ids=["inherited", "empty"])
+@pytest.mark.slow_cases
 def test_hiding_passwords_keeps_the_name_and_the_environment(environment: dict[str, str] | None) -> None:
     program = (
         "import os, pathlib; from respkv.cli.entry import hide_passwords; "
@@ -94,6 +96,7 @@ def test_the_launcher_says_why_it_installs_again() -> None:
     assert environment.reason_to_install(here.replace('["/', '["/old/', 1)) == "the clone was moved or copied"
 
 
+@pytest.mark.slow
 def test_the_launcher_passes_over_a_python_that_is_too_new(tmp_path: Path) -> None:
     """The installation of rocksdict failed, although another Python was installed."""
     as_315 = (

@@ -59,6 +59,7 @@ def address_of(client: Any) -> Address:
 
 
 @pytest.mark.parametrize("place", [0, 2])
+@pytest.mark.slow_cases
 def test_everything_is_copied(
     servers: list[Any], target: Any, place: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -86,6 +87,7 @@ def test_everything_is_copied(
     ("change", "expected"),
     [("PEXPIREAT set 1", (0, -2)), ("EXPIRE set 1000", (5000, 1000)), ("PERSIST set", (5000, -1))],
 )
+@pytest.mark.slow_cases
 def test_a_large_collection_is_copied_whole_with_its_last_expiry_or_not_at_all(
     servers: list[Any], target: Any, change: str, expected: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -121,6 +123,7 @@ def test_the_latest_expiry_is_saved_exactly(servers: list[Any], target: Any, tmp
 
 
 @pytest.mark.parametrize("place", [0, 2])
+@pytest.mark.slow
 def test_a_user_who_may_only_read_can_import(
     servers: list[Any], target: Any, place: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -164,6 +167,7 @@ def test_a_unix_socket_is_a_source(servers: list[Any], target: Any) -> None:
 
 
 @pytest.mark.stock("openssl")
+@pytest.mark.slow
 def test_a_source_with_a_private_ca_is_trusted(target: Any, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     authority, (port,) = Authority(tmp_path / "ca"), free_ports(1)
     authority.issue("own")
@@ -201,6 +205,7 @@ def put(server: Any, database: int, *keys: str) -> None:
         client.mset(dict.fromkeys(keys, database))
 
 
+@pytest.mark.slow
 def test_databases_keep_their_numbers_unless_one_is_named(
     servers: list[Any], target: Any, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -231,6 +236,7 @@ def test_databases_keep_their_numbers_unless_one_is_named(
 
 
 @pytest.mark.parametrize(("database", "place", "reason"), [(19, 1, "databases 0 to 15"), (3, 2, "answered to SELECT")])
+@pytest.mark.slow_cases
 def test_nothing_is_written_if_the_target_lacks_a_database(
     servers: list[Any], database: int, place: int, reason: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -32,6 +32,7 @@ def test_a_region_leaves_by_a_plan(capsys: pytest.CaptureFixture[str]) -> None:
         leave(client, ["asia"])
 
 
+@pytest.mark.slow
 def test_a_lost_region_is_given_up_and_forgotten(capsys: pytest.CaptureFixture[str]) -> None:
     scene = Scene(regions="eu eu us us")
     client = client_of(scene)

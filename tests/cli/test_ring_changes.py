@@ -72,6 +72,7 @@ def test_nodes_leave_by_a_plan_and_can_be_forgotten(capsys: pytest.CaptureFixtur
     assert shown(forget(client, leaving), capsys) == [[leaving[:8], "(127.0.0.1:7004)", "has", "left."]]
 
 
+@pytest.mark.slow
 def test_a_plan_warns_of_lost_replicas(capsys: pytest.CaptureFixture[str]) -> None:
     # Three of five nodes left without a word, and afterwards a single dead node stopped all writes.
     client = Client(World(4))
@@ -90,6 +91,7 @@ def test_a_node_is_replaced_only_by_a_member() -> None:
         replace(client, "127.0.0.1:7005", "127.0.0.1:7001")
 
 
+@pytest.mark.slow
 def test_a_node_is_replaced_only_by_another_one_that_stays() -> None:
     # The same node twice was accepted, and all data moved off it.
     world = World(5)
@@ -108,6 +110,7 @@ def test_a_node_is_replaced_only_by_another_one_that_stays() -> None:
         replace(client, nodes[0], nodes[3])
 
 
+@pytest.mark.slow
 def test_the_status_says_that_a_change_waits_for_a_node_that_has_died() -> None:
     # Only the estimate grew.
     world = World(5, handoff_rate_max="2000", handoff_rate_min="2000")
@@ -138,6 +141,7 @@ def test_without_a_terminal_nothing_is_asked(monkeypatch: pytest.MonkeyPatch) ->
         is_confirmed("Go on?")
 
 
+@pytest.mark.slow
 def test_two_operators_at_once() -> None:
     """Both were told that they were too late, although one change was made.
 
@@ -161,6 +165,7 @@ def test_two_operators_at_once() -> None:
                 assert any("the ring is now of epoch 2" in str(reply) for reply in replies)
 
 
+@pytest.mark.slow
 def test_a_plan_names_nodes_that_were_told_to_leave_before(capsys: pytest.CaptureFixture[str]) -> None:
     world = World(6)
     client = Client(world)
@@ -185,6 +190,7 @@ def test_the_cluster_goes_on_without_lost_nodes(capsys: pytest.CaptureFixture[st
     assert client.execute_command("RESPKV", *proposal.command) == b"OK"
 
 
+@pytest.mark.slow
 def test_a_recovery_warns_about_linearizable_databases(capsys: pytest.CaptureFixture[str]) -> None:
     world = World(3, db2_consistency="linearizable")
     for index in (1, 2):

@@ -74,6 +74,7 @@ def test_opening_takes_a_round_trip_and_each_way_half_of_one(ends):
     assert ends.link.carried_bytes() == 7
 
 
+@pytest.mark.slow
 def test_bytes_keep_their_order_despite_jitter_and_a_full_window(ends):
     ends.link.set_delay(round_trip_ms=10, jitter_ms=10)
     near, far = ends.pair("eu", "us")
@@ -97,6 +98,7 @@ def test_a_cut_holds_bytes_silently_and_only_between_its_regions(ends):
     assert (far.recv(5), near.recv(4)) == (b"there", b"back")
 
 
+@pytest.mark.slow
 def test_what_a_sender_gives_up_in_a_cut_never_arrives(ends):
     near, far = ends.pair("eu", "us")
     ends.link.cut("us")

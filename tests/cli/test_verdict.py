@@ -63,6 +63,7 @@ def test_a_region_is_only_given_up_if_it_does_not_answer():
         ]
 
 
+@pytest.mark.slow
 def test_the_minority_of_a_cut_does_not_give_up_the_others():
     scene = with_keys(nodes=3)
     scene.cut(*both_ways(0, 1, 2))
@@ -76,6 +77,7 @@ def test_the_minority_of_a_cut_does_not_give_up_the_others():
     assert not [note for note in verdict.notes if "recover" in note or "leave" in note]
 
 
+@pytest.mark.slow
 def test_no_figure_stays_when_no_node_answers():
     picture = picture_of(with_keys(nodes=3), 0)
     figures = ("database_has", "database_leader", "database_keys", "database_bytes", "hints_waiting")

@@ -101,6 +101,7 @@ def cells_in(trip: list[Any]) -> int:
 
 
 @pytest.mark.parametrize("consistency", ["available", "linearizable"])
+@pytest.mark.slow_cases
 def test_each_type_arrives_in_small_pieces_as_with_one_restore(consistency: str) -> None:
     scene = Scene(nodes=2, directives={"db1-consistency": consistency, "notify-keyspace-events": "KA"})
     target, other = Target(scene, database=1), Target(scene, 1, database=1)
@@ -119,6 +120,7 @@ def test_each_type_arrives_in_small_pieces_as_with_one_restore(consistency: str)
 
 
 @pytest.mark.parametrize(("consistency", "is_divided"), [("available", True), ("linearizable", False)])
+@pytest.mark.slow_cases
 def test_a_bitmap_arrives_in_pieces_where_it_can_have_them(consistency: str, *, is_divided: bool) -> None:
     scene = Scene(nodes=2, directives={"db1-consistency": consistency})
     target, other = Target(scene, database=1), Target(scene, 1, database=1)
@@ -144,6 +146,7 @@ def test_batches_go_by_elements_also_if_they_are_compressed() -> None:
 
 
 @pytest.mark.parametrize("name", LINES)
+@pytest.mark.slow_cases
 def test_a_piece_that_times_out_and_takes_effect_is_not_doubled(name: str) -> None:
     target = Target(Scene(nodes=1))
     payload = target.fill(name)
@@ -212,6 +215,7 @@ def test_a_key_that_has_expired_is_not_written() -> None:
     assert (max(map(cells_in, target.trips)), target.demand(b"EXISTS", b"k")) == (0, 0)
 
 
+@pytest.mark.slow
 def test_whatever_the_cluster_can_hold_is_restored_within_its_limits() -> None:
     """The payload of the longest string is longer than the limit, and so is that of many a stream."""
     limit = 1 << 20

@@ -96,6 +96,7 @@ def after_the_scan_of(port: int, action: Callable[[], None], monkeypatch: pytest
     monkeypatch.setattr(RedisNode, "ask", acting)
 
 
+@pytest.mark.slow_cases
 def test_a_half_moved_slot_is_copied_while_its_keys_move(
     scene: Scene, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -108,6 +109,7 @@ def test_a_half_moved_slot_is_copied_while_its_keys_move(
     assert min(map(scene.target.ttl, KEYS)) > 900
 
 
+@pytest.mark.slow
 def test_a_migration_that_begins_meanwhile_is_reported(
     scene: Scene, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -120,6 +122,7 @@ def test_a_migration_that_begins_meanwhile_is_reported(
     assert f"not copied: perhaps keys of the slots {SLOT}: they have moved meanwhile" in capsys.readouterr().out
 
 
+@pytest.mark.slow_cases
 def test_a_master_with_slots_and_without_an_endpoint_is_found(scene: Scene) -> None:
     """The node that the URL names has no slot."""
     assert respkv("import", f"redis://{HOST}:{scene.receiver_port}", "-p", scene.target_port) == 0
