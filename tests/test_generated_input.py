@@ -35,6 +35,7 @@ COUNTS = {
 MEMORY_BYTES_MAX = 64 << 20
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("name", TARGETS)
 def test_damaged_input_is_accepted_or_refused(name: str, tmp_path: Path) -> None:
     target, verdicts = TARGETS[name], set()
@@ -56,11 +57,13 @@ def test_damaged_input_is_accepted_or_refused(name: str, tmp_path: Path) -> None
     assert verdicts == {True, False} or name in {"frames", "log"}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("name", sorted(TARGETS.keys() - {"resp"}))
 def test_seeds_are_valid(name: str) -> None:
     assert all(map(TARGETS[name].accepts, TARGETS[name].seeds()))
 
 
+@pytest.mark.slow
 def test_conversations_have_each_kind_of_message_and_each_rpc() -> None:
     """For a new one, add a scene to `tools.fuzzing.cluster.frame_seeds`."""
     conversations = [msgspec.msgpack.decode(seed, type=cluster.Conversation) for seed in cluster.frame_seeds()]

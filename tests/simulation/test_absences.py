@@ -120,6 +120,7 @@ def test_cluster_that_slept_as_a_whole_keeps_its_data() -> None:
     assert incarnations(scene) == [2] * 5
 
 
+@pytest.mark.slow
 def test_minority_marks_nobody() -> None:
     scene = Scene(nodes=5, directives=FIVE)
     scene.cut(*both_ways(0, 2, 3, 4), *both_ways(1, 2, 3, 4))
@@ -130,6 +131,7 @@ def test_minority_marks_nobody() -> None:
     assert marked(scene) <= {scene.process(0).me, scene.process(1).me}
 
 
+@pytest.mark.slow
 def test_operator_has_a_node_rebuilt_once() -> None:
     scene = Scene(nodes=5, directives=FIVE)
     fill(scene)
@@ -176,6 +178,7 @@ def test_n_rises_and_falls_while_nodes_are_away_and_restart() -> None:
     assert set(written) == set(KEYS)
 
 
+@pytest.mark.slow
 def test_added_replica_that_loses_its_data_copies_it_again_before_it_counts() -> None:
     scene = Scene(nodes=5, directives={**FIVE, "write-quorum": "all", "read-quorum": "one"})
     fill(scene)
@@ -217,6 +220,7 @@ def test_node_that_loses_all_data_while_n_falls_is_rebuilt(stage: int) -> None:
     assert scene.differences() + scene.strays() == []
 
 
+@pytest.mark.slow
 def test_node_that_was_cut_off_for_too_long_restarts_by_itself() -> None:
     scene = Scene(nodes=5, directives=FIVE)
     key = scene.key_of(primary=4)
@@ -239,6 +243,7 @@ def test_node_that_was_cut_off_for_too_long_restarts_by_itself() -> None:
     assert not any(held_record(process, key.encode()) for process in scene.world.processes)
 
 
+@pytest.mark.slow
 def test_node_whose_writes_may_be_nowhere_else_is_not_marked() -> None:
     scene = Scene(nodes=5, directives={**FIVE, "write-quorum": "one"})
     scene.process(4).kill()
@@ -280,7 +285,7 @@ def test_damaged_node_brings_nothing_back(*, is_copied: bool) -> None:
     assert scene.differences() == []
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("more", [{}, {"write-quorum": "one"}])
 def test_damaged_node_keeps_what_may_be_the_last_copy(more: dict[str, str]) -> None:
     """All nodes are damaged at once, or a write quorum of one allows that other replicas lack a write."""
@@ -294,6 +299,7 @@ def test_damaged_node_keeps_what_may_be_the_last_copy(more: dict[str, str]) -> N
     assert ask_all(scene, "GET k") == [[b"old"]]
 
 
+@pytest.mark.slow
 def test_nobody_is_marked_while_another_replica_lacks_data() -> None:
     """A write that both have acknowledged may only be on the disk of the node that is away."""
     scene = Scene(nodes=3, directives=FIVE)
@@ -315,6 +321,7 @@ def test_nobody_is_marked_while_another_replica_lacks_data() -> None:
     assert ask_all(scene, "GET k") == [[b"v"]]
 
 
+@pytest.mark.slow
 def test_two_sides_of_a_cut_cannot_have_each_other_rebuilt() -> None:
     """Both replicas that had acknowledged a write set it aside, and the third one had missed it."""
     scene = Scene(nodes=3, directives=FIVE)
@@ -334,6 +341,7 @@ def test_two_sides_of_a_cut_cannot_have_each_other_rebuilt() -> None:
     assert ask_all(scene, "GET k") == [[b"v"]]
 
 
+@pytest.mark.slow
 def test_only_one_of_two_nodes_that_operators_name_at_the_same_time_is_rebuilt() -> None:
     """Two nodes that had not heard of each other's mark both set aside what they had acknowledged."""
     scene = Scene(nodes=3, directives=FIVE)
@@ -383,6 +391,7 @@ def test_count_of_downtime_survives_restarts() -> None:
     assert marked(scene) == {scene.process(4).me}
 
 
+@pytest.mark.slow
 def test_node_that_is_marked_during_a_rebuild_begins_anew() -> None:
     # It asked for one turn after another until the mark was on its disk, and used all of its processor.
     scene = Scene(nodes=5, directives=FIVE, sync_s=(0.3, 0.5))
@@ -418,6 +427,7 @@ def test_held_node_counts_again_when_max_downtime_is_turned_off() -> None:
     assert not scene.node(0).rebuild.is_held
 
 
+@pytest.mark.slow
 def test_one_broken_path_marks_nobody() -> None:
     # The node that marks could not reach one that all others reached. That one set aside its data again and again.
     scene = Scene(nodes=3, directives={"max-downtime": "10"})

@@ -77,7 +77,7 @@ def working(scene: Scene) -> int:
 # --- when replicas are compared
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("directives", [{}, ON_DISK], ids=["in memory", "on disk"])
 def test_a_replica_that_missed_writes_without_hints_is_repaired_when_it_returns(directives: dict[str, str]) -> None:
     scene = Scene(
@@ -92,6 +92,7 @@ def test_a_replica_that_missed_writes_without_hints_is_repaired_when_it_returns(
     assert [node.store.trees.corrected_total for _, node in scene.world.nodes()] == [0, 0, 0]
 
 
+@pytest.mark.slow
 def test_writes_missed_during_an_exchange_cause_another_one(monkeypatch: pytest.MonkeyPatch) -> None:
     scene = Scene(nodes=2, directives=RARELY)
     make_exchanges_last(monkeypatch, seconds=20)
@@ -111,6 +112,7 @@ def test_writes_missed_during_an_exchange_cause_another_one(monkeypatch: pytest.
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_only_keys_that_hints_did_not_repair_are_exchanged() -> None:
     scene = Scene(nodes=3, directives={"sloppy-quorum": "no", "anti-entropy-interval": "5"})
     differ(scene)
@@ -161,7 +163,7 @@ def test_an_overdue_exchange_waits_for_gossip_about_hints() -> None:
     assert figures.exchanges == before + 1
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("flapping_s", [0.3, 1.5])
 def test_an_exchange_waits_for_hints_but_not_for_ever(flapping_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
     """A pair that was long overdue did not wait for hints, and each return of a flapping node restarted the wait."""
@@ -213,6 +215,7 @@ def test_an_operator_can_compare_a_partition_a_node_or_everything() -> None:
     assert "no node" in str(scene.ask(0, "RESPKV REPAIR NODE nobody")[0])
 
 
+@pytest.mark.slow
 def test_replicas_that_are_away_are_reported() -> None:
     scene = Scene(nodes=4)
     key = scene.key_of(primary=0, without=3)
@@ -243,6 +246,7 @@ def test_writes_on_their_way_are_not_repaired() -> None:
     assert total(scene, "keys_repaired") == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("begins", [True, False])
 def test_a_collection_is_repaired_while_it_is_written(*, begins: bool) -> None:
     """It was skipped like a busy string, but its deltas lack the older elements.
@@ -274,6 +278,7 @@ def test_all_lost_keys_are_repaired_even_if_many_are_new(monkeypatch: pytest.Mon
     scene.wait_until(lambda: scene.differences() == [])
 
 
+@pytest.mark.slow
 def test_a_write_whose_coordinator_died_reaches_all_replicas() -> None:
     scene = Scene(nodes=4, directives={"write-quorum": "one", "anti-entropy-interval": "5"})
     key = scene.key_of(primary=0, without=3)
@@ -290,6 +295,7 @@ def test_a_write_whose_coordinator_died_reaches_all_replicas() -> None:
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_hashes_that_look_like_an_error_are_not_taken_for_one() -> None:
     scene = Scene(nodes=3, directives=NEVER)
     node, partition = scene.node(1), 0
@@ -349,6 +355,7 @@ def test_an_exchange_waits_for_a_slow_disk(slowness: float, count: int) -> None:
 # --- the hash trees
 
 
+@pytest.mark.slow
 def test_the_trees_are_rebuilt_after_flushall() -> None:
     scene = Scene(
         nodes=3, directives={**ON_DISK, "anti-entropy-interval": "2", "sloppy-quorum": "no"}, memtable_bytes=1 << 12
@@ -376,6 +383,7 @@ def write_all(node: Node, keys: list[bytes]) -> None:
             node.store.replace(node.store.partition(key), key, record)
 
 
+@pytest.mark.slow
 def test_the_trees_are_rebuilt_under_full_load(monkeypatch: pytest.MonkeyPatch) -> None:
     scene = Scene(nodes=3, directives={"anti-entropy-interval": "2"})
     keys = [b"k%d" % number for number in range(1500)]
@@ -418,6 +426,7 @@ def test_nodes_under_full_load_do_not_keep_each_other_waiting(monkeypatch: pytes
     assert [node.anti_entropy.figures.exchanges for _, node in scene.world.nodes()] == [4, 4, 4]
 
 
+@pytest.mark.slow
 def test_a_node_asks_again_while_the_trees_of_the_other_one_are_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(anti_entropy.AntiEntropy, "follow", lambda self: setattr(self, "follow_at", math.inf))
     monkeypatch.setattr(local_node, "CHANGES_PER_STEP", 5)

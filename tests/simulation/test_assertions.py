@@ -17,6 +17,7 @@ def fail_once(failures: list[None]) -> None:
         raise AssertionError("a rule is broken")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("place", ["machine", "operation", "command"])
 def test_one_failed_assertion_fails_the_seed(place: str, monkeypatch: pytest.MonkeyPatch) -> None:
     failures: list[None] = []

@@ -14,7 +14,7 @@ def in_use(scene: Scene) -> set[int]:
     return {node.upgrades.in_use for _, node in scene.world.nodes()}
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("members_count", [0, 40], ids=["small", "large"])
 @pytest.mark.parametrize("has_hints", [True, False], ids=["hints", "comparisons"])
 @pytest.mark.parametrize("regions", ["eu us us", ""], ids=["regions", "cut"])
@@ -45,6 +45,7 @@ def test_the_extreme_of_both_sides_stays_also_after_a_restart(
     check_equal(scene)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("line", ["ZADD z GT CH 20 m", "HEXPIRE h 1000 LT FIELDS 1 f"])
 def test_only_a_bound_that_is_written_where_leaders_can_differ_begins_the_switch(line: str) -> None:
     scene = Scene(first_format=6, directives={"db1-consistency": "linearizable"})

@@ -39,6 +39,7 @@ def replicas(scene):
     return [process.index for process in scene.world.primaries(PREFIX + b"k")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "cut"])
 def test_an_evicted_key_does_not_return_with_a_replica_that_was_away(fault):
     scene = Scene(nodes=3, directives=CACHE)
@@ -67,6 +68,7 @@ def test_an_evicted_key_does_not_return_with_a_replica_that_was_away(fault):
     assert not any(any(scene.node(index).store.key_counts.reapable) for index in range(3))
 
 
+@pytest.mark.slow
 def test_the_next_leader_goes_on_evicting_and_a_restart_counts_the_same_bytes():
     scene = Scene(nodes=3, directives={**CACHE, "maxmemory": "10000"}, memtable_bytes=1 << 13)
     leader, second, third = replicas(scene)
@@ -101,6 +103,7 @@ def test_the_next_leader_decides_whether_a_database_is_full():
     assert ask(scene, third, "SET a 1") == [b"OK"]
 
 
+@pytest.mark.slow
 def test_in_an_earlier_format_leaders_evict_without_telling_each_other(monkeypatch):
     names = set()
     serve = RpcClient.on_request

@@ -17,6 +17,7 @@ def ahead_ms(scene: Scene, index: int) -> float:
     return milliseconds(scene.node(index).clock.last) - process.clock.read(scene.world.schedule.now)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("hours", [-25.0, 23.9, 25.0])
 def test_a_single_wrong_reading_of_the_clock_has_no_effect(hours: float) -> None:
     # After a jump of more than a day, every peer refused the node until it restarted. After a smaller one, all clocks
@@ -33,6 +34,7 @@ def test_a_single_wrong_reading_of_the_clock_has_no_effect(hours: float) -> None
     assert scene.world.trace.problems == []
 
 
+@pytest.mark.slow
 def test_a_lasting_jump_is_accepted_after_a_while() -> None:
     scene = Scene(directives={"max-clock-skew": "2000000"})
     scene.skew(1, HOUR_MS)
@@ -42,6 +44,7 @@ def test_a_lasting_jump_is_accepted_after_a_while() -> None:
     assert abs(ahead_ms(scene, 1)) < 1000
 
 
+@pytest.mark.slow
 def test_a_jump_to_the_time_of_the_other_nodes_is_accepted_at_once() -> None:
     scene = Scene()
     scene.skew(1, -HOUR_MS)
@@ -53,6 +56,7 @@ def test_a_jump_to_the_time_of_the_other_nodes_is_accepted_at_once() -> None:
     assert scene.ask(1, "SET a 1") == [b"OK"]
 
 
+@pytest.mark.slow
 def test_a_node_reports_that_others_refuse_its_timestamps() -> None:
     scene = Scene()
     scene.process(1).kill()
@@ -64,6 +68,7 @@ def test_a_node_reports_that_others_refuse_its_timestamps() -> None:
     assert told[0].startswith("n1 warning")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_restarted", [False, True])
 def test_a_node_with_a_fast_clock_drops_no_value_early(is_restarted: bool) -> None:  # noqa: FBT001
     # Its copies looked equal to anti-entropy, so the values were still missing when its clock was right again.
@@ -93,6 +98,7 @@ def test_a_wrong_clock_does_not_stop_writes_on_other_nodes(nodes: int, hours: fl
     assert refusing == [1]
 
 
+@pytest.mark.slow
 def test_siblings_can_be_written_after_a_fast_clock_moved_all_timestamps() -> None:
     # The node refused contexts that the cluster itself had created, because their timestamps were too far ahead.
     scene = Scene(directives={"conflict-resolution": "siblings"})
@@ -106,6 +112,7 @@ def test_siblings_can_be_written_after_a_fast_clock_moved_all_timestamps() -> No
     assert scene.ask(0, *lines) == [b"OK", b"OK", b"2", b"OK", 2, b"34"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("unheard", [(1, 2), (1,)])
 def test_a_node_that_starts_with_a_fast_clock_drops_no_value_while_it_hears_too_few_peers(unheard) -> None:
     scene = Scene()

@@ -93,7 +93,7 @@ def test_restart_of_all_nodes(*, from_tables: bool) -> None:
     check(scene)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_hints_for_a_node_that_was_away(nodes: int) -> None:
     scene = Scene(nodes=nodes, directives={"anti-entropy-interval": "0"})
@@ -124,6 +124,7 @@ def test_writes_of_a_node_that_dies_before_it_can_send_them() -> None:
     check_equal(scene)
 
 
+@pytest.mark.slow
 def test_node_that_lost_its_data() -> None:
     scene = Scene(nodes=5)
     play(scene, 0, FIRST)
@@ -136,6 +137,7 @@ def test_node_that_lost_its_data() -> None:
     check(scene)
 
 
+@pytest.mark.slow
 def test_anti_entropy_finds_what_hints_have_lost() -> None:
     directives = {"anti-entropy-interval": "1", "max-hints-size": "1", "sloppy-quorum": "no", "read-repair": "off"}
     scene = Scene(directives=directives)
@@ -149,6 +151,7 @@ def test_anti_entropy_finds_what_hints_have_lost() -> None:
     check(scene)
 
 
+@pytest.mark.slow
 def test_change_of_the_replication_factor() -> None:
     scene = Scene(nodes=5, directives={"replication-factor": "2"})
     play(scene, 0, FIRST)
@@ -173,6 +176,7 @@ def collections_count(scene: Scene) -> int:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("from_tables", [False, True])
 def test_expired_collections_are_deleted_by_their_leaders(*, from_tables: bool) -> None:
     scene = Scene(
@@ -196,6 +200,7 @@ def test_expired_collections_are_deleted_by_their_leaders(*, from_tables: bool) 
     check_equal(scene)
 
 
+@pytest.mark.slow
 def test_flushall_removes_all_elements() -> None:
     scene = Scene()
     play(scene, 0, FIRST)
@@ -215,6 +220,7 @@ def test_flushall_removes_all_elements() -> None:
     check_equal(scene)
 
 
+@pytest.mark.slow
 def test_little_memory() -> None:
     scene = Scene(directives={"maxmemory": "2000"}, memtable_bytes=1 << 13)
     play(scene, 0, FIRST)
@@ -225,6 +231,7 @@ def test_little_memory() -> None:
     check(scene)
 
 
+@pytest.mark.slow
 def test_reads_repair_collections_that_leave_memory_meanwhile() -> None:
     quorums = {"read-quorum": "one", "write-quorum": "one", "sloppy-quorum": "no", "max-hint-window": "0"}
     scene = Scene(
@@ -251,6 +258,7 @@ def test_reads_repair_collections_that_leave_memory_meanwhile() -> None:
     check_equal(scene)
 
 
+@pytest.mark.slow
 def test_a_fallback_without_the_collection_is_not_synced_with() -> None:
     """Two of three replicas are down.
 
@@ -278,6 +286,7 @@ def test_a_fallback_without_the_collection_is_not_synced_with() -> None:
     assert scene.differences() == scene.strays() == []
 
 
+@pytest.mark.slow
 def test_a_longer_expiry_on_one_side_of_a_cut_keeps_a_collection() -> None:
     """The other side deleted it at the old time.
 

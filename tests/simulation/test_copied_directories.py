@@ -33,6 +33,7 @@ class Copy:
         process.start()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first_kind", ["linearizable", "available"])
 def test_an_old_copy_does_not_count_until_it_is_rebuilt(first_kind):
     """Only the leader and the original have the lock. The ring in the copy may not know that the database matters."""
@@ -60,6 +61,7 @@ def test_an_old_copy_does_not_count_until_it_is_rebuilt(first_kind):
     assert ask(scene, third, "SET lock two NX", "GET lock") == [None, b"one"]
 
 
+@pytest.mark.slow
 def test_an_old_copy_brings_no_deleted_key_back():
     scene = Scene(directives=LINEARIZABLE | {"tombstone-grace": "2"})
     ask(scene, 0, "SET lock one")
@@ -74,6 +76,7 @@ def test_an_old_copy_brings_no_deleted_key_back():
     assert ask(scene, 0, "GET lock") == [None]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
 def test_a_cluster_of_copies_serves_with_its_data(count):
     scene = Scene(nodes=count, directives=LINEARIZABLE | {"replication-factor": str(min(count, 3))})
@@ -108,6 +111,7 @@ def names_all_directories(scene):
     )
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("regions", "count", "copied"),
     [("", 1, 1), ("", 2, 1), ("", 2, 2), ("", 3, 1), ("", 3, 2), ("", 3, 3), ("", 5, 4), ("eu eu us us", 4, 4)],
@@ -127,6 +131,7 @@ def test_the_ring_changes_again_however_many_directories_are_copies(regions, cou
     assert scene.world.trace.problems == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("copied", [1, 2])
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_copies_change_no_ring_while_a_member_is_away_that_may_know_a_later_one(copied, is_lost):
@@ -152,6 +157,7 @@ def test_copies_change_no_ring_while_a_member_is_away_that_may_know_a_later_one(
     assert scene.world.trace.problems == []
 
 
+@pytest.mark.slow
 def test_old_copies_follow_the_later_ring_of_the_last_original():
     scene = Scene()
     assert change_ring(scene, 0, database=2) == b"OK"

@@ -1,5 +1,7 @@
 """The counters of INFO while commands are under way, and while nodes are away."""
 
+import pytest
+
 from tests.simulation.scene import Scene, both_ways
 
 FAILURES = ("reads_refused", "writes_refused", "read_timeouts", "write_timeouts")
@@ -24,6 +26,7 @@ def test_a_get_is_neither_a_hit_nor_a_miss_until_it_is_answered():
     assert counted(scene, "keyspace_hits", "keyspace_misses") == [3, 2]
 
 
+@pytest.mark.slow
 def test_refusals_and_timeouts_are_those_that_clients_get():
     scene = Scene(nodes=3)
     assert scene.ask(0, "CONFIG SET db2-consistency linearizable") == [b"OK"]
@@ -40,6 +43,7 @@ def test_refusals_and_timeouts_are_those_that_clients_get():
     assert counted(scene, *FAILURES) == [3, 4, 3, 2]
 
 
+@pytest.mark.slow
 def test_the_errors_that_a_script_makes_are_neither_refusals_nor_timeouts():
     scene = Scene(nodes=3)
     key = scene.key_of(primary=1)

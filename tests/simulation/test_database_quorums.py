@@ -70,6 +70,7 @@ def write_on_one_replica(scene, database, holder):
     return cut
 
 
+@pytest.mark.slow
 def test_a_rebuild_waits_for_the_only_replica_that_has_acknowledged_a_write():
     directives = {**STRICT, "db1-write-quorum": "one", "db1-read-quorum": "all"}
     scene = Scene(

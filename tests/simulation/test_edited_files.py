@@ -26,6 +26,7 @@ def assert_everywhere(scene: Scene, expected: dict[str, str]) -> None:
         assert {name: node.settings.show(name) for name in expected} == expected
 
 
+@pytest.mark.slow
 def test_a_rolling_restart_gives_the_cluster_a_stricter_quorum() -> None:
     scene = Scene(nodes=3)
     for index in range(3):
@@ -36,6 +37,7 @@ def test_a_rolling_restart_gives_the_cluster_a_stricter_quorum() -> None:
     assert str(scene.ask(0, "SET k v")[0]).startswith("NOQUORUM")
 
 
+@pytest.mark.slow
 def test_edits_of_two_nodes_and_a_change_that_both_have_missed_all_stay() -> None:
     scene = Scene(nodes=3)
     scene.process(1).kill()
@@ -47,6 +49,7 @@ def test_edits_of_two_nodes_and_a_change_that_both_have_missed_all_stay() -> Non
     assert_everywhere(scene, {"read-repair": "async", "max-siblings": "7", "read-quorum": "one"})
 
 
+@pytest.mark.slow
 def test_an_edit_loses_against_a_command_that_its_node_has_missed() -> None:
     scene = Scene(nodes=3)
     scene.process(2).kill()
@@ -61,6 +64,7 @@ def test_an_edit_loses_against_a_command_that_its_node_has_missed() -> None:
     assert_everywhere(scene, {"max-siblings": "8"})
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("missed", "outdated"), [("5", "7"), ("7", "5")])
 def test_an_edit_loses_against_an_edit_that_its_node_has_missed(missed: str, outdated: str) -> None:
     scene = Scene(nodes=3)
@@ -104,6 +108,7 @@ def test_a_founder_without_users_gets_those_of_the_other_founders() -> None:
     scene.wait_until(lambda: not any(node.context.users.is_open for _, node in scene.world.nodes()))
 
 
+@pytest.mark.slow
 def test_an_edit_of_a_node_that_is_cut_off_counts_at_once_and_outlasts_what_the_others_do() -> None:
     scene = Scene(nodes=3)
     scene.cut(*both_ways(2, 0, 1))
@@ -115,6 +120,7 @@ def test_an_edit_of_a_node_that_is_cut_off_counts_at_once_and_outlasts_what_the_
     assert_everywhere(scene, {"read-repair": "async", "write-quorum": "one"})
 
 
+@pytest.mark.slow
 def test_an_edit_that_a_missed_change_has_made_impossible_gives_way() -> None:
     scene = Scene(nodes=3)
     scene.process(2).kill()
@@ -125,6 +131,7 @@ def test_an_edit_that_a_missed_change_has_made_impossible_gives_way() -> None:
     assert any("read-quorum is now quorum" in line for _, line in scene.world.trace.lines)
 
 
+@pytest.mark.slow
 def test_the_file_of_a_node_that_joins_changes_nothing() -> None:
     scene = Scene(nodes=3)
     scene.process(2).kill(wiped=True)

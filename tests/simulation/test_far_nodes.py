@@ -33,6 +33,7 @@ def test_far_replicas_get_no_hints_and_are_not_suspected(round_trip_s: float, no
     assert trouble(scene) == before
 
 
+@pytest.mark.slow
 def test_a_far_replica_that_stops_answering_is_replaced_before_the_timeout() -> None:
     scene = apart(0.08, write_quorum="all")
     key = scene.key_of(primary=1)
@@ -41,6 +42,7 @@ def test_a_far_replica_that_stops_answering_is_replaced_before_the_timeout() -> 
     assert scene.node(0).coordinator.statistics.speculative_writes_total == 1
 
 
+@pytest.mark.slow
 def test_the_ring_changes_although_a_round_trip_takes_half_of_the_timeout() -> None:
     scene = apart(0.5, nodes=4)
     leaving = scene.node(3).me
@@ -48,6 +50,7 @@ def test_the_ring_changes_although_a_round_trip_takes_half_of_the_timeout() -> N
     scene.wait_until(lambda: not scene.node(0).cluster.ring.owned_counts.get(leaving))
 
 
+@pytest.mark.slow
 def test_the_log_says_once_that_the_timeout_is_too_short_for_the_distance() -> None:
     world = World(2, delay_s=(0.25, 0.25))
     world.run(30.0)

@@ -75,12 +75,14 @@ def play_rows(scene: Scene, keys: dict[str, str], sides: tuple[int, int], cut: l
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_the_table_of_cuts_holds_inside_a_region() -> None:
     scene = Scene(nodes=4, directives={"replication-factor": "4", "read-quorum": "2", "write-quorum": "2"})
     keys = {name: f"k{number}" for number, name in enumerate(ROWS)}
     play_rows(scene, keys, (0, 2), both_ways(0, 2, 3) + both_ways(1, 2, 3), breaks=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("sides", "breaks"), [((0, 1), False), ((1, 0), True)], ids=["late deltas", "hints"])
 def test_the_table_of_cuts_holds_between_regions(sides: tuple[int, int], *, breaks: bool) -> None:
     scene = Scene(regions="eu us")
@@ -118,6 +120,7 @@ def test_the_last_field_does_not_take_the_expiry_of_the_next_life_with_it() -> N
     assert scene.ask(0, "HKEYS k", "TTL k") == scene.ask(1, "HKEYS k", "TTL k") == [[b"g"], 98]
 
 
+@pytest.mark.slow
 def test_every_field_of_a_rate_limiter_expires() -> None:
     scene = Scene(regions="eu us")
     for step in range(100):
@@ -131,6 +134,7 @@ def test_every_field_of_a_rate_limiter_expires() -> None:
     scene.wait_until(lambda: not any(scene.node(index).store.keys_count() for index in (0, 1)), within_s=5)
 
 
+@pytest.mark.slow
 def test_a_cache_is_told_of_each_field_although_a_replica_is_away() -> None:
     scene = Scene(nodes=3)
     key = scene.key_of(primary=0)
@@ -148,6 +152,7 @@ def test_a_cache_is_told_of_each_field_although_a_replica_is_away() -> None:
     assert scene.node(0).store.keys_count() == 1
 
 
+@pytest.mark.slow
 def test_a_large_hash_is_repaired_restarted_and_emptied(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 8)
     monkeypatch.setattr(fields, "REMOVED_MIN", 10)
@@ -169,6 +174,7 @@ def test_a_large_hash_is_repaired_restarted_and_emptied(monkeypatch: pytest.Monk
     assert sum(node.coordinator.statistics.keys.expired_fields_total for _, node in scene.world.nodes()) == 120
 
 
+@pytest.mark.slow
 def test_fields_expire_in_keys_that_have_left_memory() -> None:
     scene = Scene(nodes=3, memtable_bytes=1 << 12, directives={"maxmemory": "2000"})
     scene.ask(0, *(f"HSETEX k{number} EX 20 FIELDS 1 f {'v' * 200}" for number in range(40)))
@@ -204,6 +210,7 @@ def linearizable() -> tuple[Scene, int]:
     return scene, next(process.index for process, node in scene.world.nodes() if node.linearizable.leaderships.led())
 
 
+@pytest.mark.slow
 def test_a_leader_with_a_slower_clock_does_not_see_expired_fields_again() -> None:
     """They are too many for one step."""
     scene, leader = linearizable()
@@ -241,6 +248,7 @@ SWITCHING = {
 }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("way", "nodes"), [*((way, 3) for way in SWITCHING), ("command", 1)])
 def test_the_first_expiry_waits_for_the_switch(way: str, nodes: int) -> None:
     scene = Scene(nodes=nodes, first_format=formats.REGIONS.format)
@@ -260,6 +268,7 @@ def moving_in_format_5() -> Scene:
     return scene
 
 
+@pytest.mark.slow
 def test_the_first_expiry_does_not_wait_for_a_change_of_the_ring() -> None:
     scene = moving_in_format_5()
     assert scene.ask(0, "HSETEX k EX 1000 FIELDS 1 f v") == [1]
@@ -268,6 +277,7 @@ def test_the_first_expiry_does_not_wait_for_a_change_of_the_ring() -> None:
     assert scene.ask(0, "HGET k f", "DBSIZE") == [b"v", 201]
 
 
+@pytest.mark.slow
 def test_a_long_script_begins_the_switch_during_a_change_of_the_ring_but_background_work_does_not() -> None:
     scene = moving_in_format_5()
     assert not scene.node(0).upgrades.want(formats.PATCHES)
@@ -279,6 +289,7 @@ def test_a_long_script_begins_the_switch_during_a_change_of_the_ring_but_backgro
     assert scene.node(0).cluster.ring.stage
 
 
+@pytest.mark.slow
 def test_a_switch_that_fails_disturbs_a_change_of_the_ring_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
     scene = moving_in_format_5()
     monkeypatch.setattr(RingChanges, "next_due", lambda _: math.inf)

@@ -106,6 +106,7 @@ def test_old_copies_are_not_read_while_they_are_handed_over() -> None:
     assert scene.ask(1, *(f"SISMEMBER {key} old" for key in keys)) == [0] * len(keys)
 
 
+@pytest.mark.slow
 def test_a_forgotten_node_hands_over_later_writes_that_only_it_has() -> None:
     """It was cut off, and went on serving.
 
@@ -133,6 +134,7 @@ def test_a_forgotten_node_hands_over_later_writes_that_only_it_has() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_a_lost_node_that_is_still_a_member_hands_over_old_elements() -> None:
     """Nothing is reaped while it is away, so none of them can have been deleted."""
     scene = Scene(nodes=3, directives={**QUICK_REAPING, "replication-factor": "1"})
@@ -149,6 +151,7 @@ def test_a_lost_node_that_is_still_a_member_hands_over_old_elements() -> None:
     assert scene.ask(0, f"SCARD {key}") == [2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["restarts", "is cut off", "is cut off and writes"])
 @pytest.mark.parametrize("regions", ["eu eu eu us", "eu eu eu us us us"])
 def test_a_forgotten_region_brings_nothing_back(regions: str, how: str) -> None:

@@ -35,6 +35,7 @@ def restart(scene, index, *, newest_format):
     process.start()
 
 
+@pytest.mark.slow
 def test_a_cluster_stays_in_format_2_until_a_feature_wants_more_and_then_keeps_format_3():
     scene = Scene(first_format=2)
     scene.ask(0, "SET k v")
@@ -53,6 +54,7 @@ def test_a_cluster_stays_in_format_2_until_a_feature_wants_more_and_then_keeps_f
     assert "cannot go back" in str(scene.ask(0, "RESPKV FORMAT 2"))
 
 
+@pytest.mark.slow
 def test_a_node_of_an_earlier_release_that_has_left_is_to_be_forgotten_and_not_upgraded():
     scene = Scene(first_format=2, nodes=4)
     restart(scene, 3, newest_format=2)
@@ -64,6 +66,7 @@ def test_a_node_of_an_earlier_release_that_has_left_is_to_be_forgotten_and_not_u
     assert f"have left and must be forgotten (respkv forget): {old[:8]} at " in str(scene.ask(0, "RESPKV FORMAT 3"))
 
 
+@pytest.mark.slow
 def test_a_command_names_the_nodes_that_are_behind_or_away_and_nothing_is_marked():
     scene = Scene(first_format=2, nodes=4)
     restart(scene, 1, newest_format=2)
@@ -138,6 +141,7 @@ def test_no_node_uses_format_3_unless_all_directories_are_marked(seed):
     assert scene.world.trace.problems == []
 
 
+@pytest.mark.slow
 def test_a_node_that_misses_the_new_ring_learns_it_later():
     scene = Scene(first_format=2, **SLOW_DISKS)
     reader = scene.send(0, "RESPKV FORMAT 3")
@@ -150,6 +154,7 @@ def test_a_node_that_misses_the_new_ring_learns_it_later():
     scene.wait_until(lambda: in_use(scene) == [3, 3, 3])
 
 
+@pytest.mark.slow
 def test_a_fresh_node_is_marked_before_it_uses_the_ring_and_is_free_again_after_it_has_left():
     scene = Scene(first_format=2, nodes=4, newcomers=1, **SLOW_DISKS)
     assert scene.ask(0, "SET k v", "RESPKV FORMAT 3") == [b"OK", b"OK"]
@@ -166,6 +171,7 @@ def test_a_fresh_node_is_marked_before_it_uses_the_ring_and_is_free_again_after_
     assert (marks(scene), newcomer.disk.files[FORMAT_NAME]) == ([3, 3, 3, 2], b"2")
 
 
+@pytest.mark.slow
 def test_a_forgotten_node_is_marked_before_it_is_a_member_again():
     scene = Scene(first_format=2, **SLOW_DISKS)
     old = scene.process(2)
@@ -180,6 +186,7 @@ def test_a_forgotten_node_is_marked_before_it_is_a_member_again():
     assert marks(scene) == [3, 3, 3]
 
 
+@pytest.mark.slow
 def test_a_node_of_an_earlier_release_that_asks_to_join_during_the_switch_is_not_added():
     scene = Scene(first_format=2, nodes=4, newcomers=1)
     restart(scene, 3, newest_format=2)
@@ -190,6 +197,7 @@ def test_a_node_of_an_earlier_release_that_asks_to_join_during_the_switch_is_not
     assert marks(scene) == [3, 3, 3, 2]
 
 
+@pytest.mark.slow
 def test_flushall_does_not_skip_databases_on_a_node_that_has_missed_the_switch() -> None:
     scene = Scene(first_format=formats.BASE)
     scene.send(0, "SELECT 1")
@@ -208,6 +216,7 @@ def test_flushall_does_not_skip_databases_on_a_node_that_has_missed_the_switch()
     assert scene.ask(0, "GET key") == [None]
 
 
+@pytest.mark.slow
 def test_flushall_that_waits_for_its_node_to_join_removes_all_databases() -> None:
     scene = Scene(nodes=4, newcomers=1, directives={"request-timeout": "8000"})
     assert scene.ask(0, "SELECT 1", "SET key value") == [b"OK", b"OK"]
@@ -266,6 +275,7 @@ def test_modules_are_named_only_while_all_members_have_their_commands():
     assert in_use(scene) == [6, 6, 6]
 
 
+@pytest.mark.slow
 def test_the_higher_version_of_redis_is_named_only_while_all_members_have_its_commands():
     scene = Scene(first_format=5)
     restart(scene, 1, newest_format=5)

@@ -176,6 +176,7 @@ def test_pipelines_keep_their_order_and_get_each_number_once(change):
         assert sorted(numbers) == list(range(1, len(numbers) + 1))
 
 
+@pytest.mark.slow
 def test_the_new_leader_waits_for_a_command_that_the_stopping_one_has_begun():
     scene = Scene(nodes=5, directives={"request-timeout": "3000"})
     key = scene.key_of(primary=0)
@@ -193,7 +194,7 @@ def test_the_new_leader_waits_for_a_command_that_the_stopping_one_has_begun():
     assert (first.replies, second.replies) == ([1], [2])
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["stops", "returns"])
 def test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader(change):
     scene = Scene(nodes=5, directives={"request-timeout": "3000"})
@@ -218,6 +219,7 @@ def test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader(change):
     assert (moving.replies, popping.replies) == ([b"a"], [b"b"])
 
 
+@pytest.mark.slow
 def test_blocked_clients_of_other_nodes_keep_their_places():
     scene = Scene(nodes=5)
     queue, jobs = keys_led_by(scene, 0, 2)
@@ -277,6 +279,7 @@ def test_a_stopping_node_first_delivers_its_hints():
     assert scene.node(2).store.keys_count() == 300
 
 
+@pytest.mark.slow
 def test_scripts_stay_known_and_status_has_no_warning_about_writes():
     scene = Scene(nodes=5)
     key = scene.key_of(primary=0)
@@ -286,6 +289,7 @@ def test_scripts_stay_known_and_status_has_no_warning_about_writes():
     assert {node["refuses_writes"] for node in json.loads(scene.ask(1, "RESPKV STATUS")[0])["nodes"]} == {""}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("nodes", [1, 5])
 def test_all_nodes_stop_promptly_and_answer_their_clients_first(nodes):
     scene = Scene(nodes=nodes, delay_s=(0.0005, 0.004))
@@ -295,6 +299,7 @@ def test_all_nodes_stop_promptly_and_answer_their_clients_first(nodes):
     assert all(isinstance(reply, int) for client in clients for reply in client.replies)
 
 
+@pytest.mark.slow
 def test_the_wait_has_a_limit_and_can_be_skipped():
     """Nodes 1 and 2 do not hear each other, so the nodes never agree on the leaders."""
     scene = Scene(nodes=3, directives={"shutdown-timeout": "4"})
@@ -346,6 +351,7 @@ def test_a_repair_that_ends_does_not_fail_the_commands_that_wait_for_the_same_co
     assert results == [True] * 20
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("index", range(3))
 def test_a_blocking_command_does_not_overtake_its_pipeline_while_the_leader_returns(index):
     scene = Scene(nodes=3, delay_s=(0.001, 0.001))
@@ -360,6 +366,7 @@ def test_a_blocking_command_does_not_overtake_its_pipeline_while_the_leader_retu
     assert sent.replies == [2, [key.encode(), b"new"]]
 
 
+@pytest.mark.slow
 def test_nodes_of_a_region_that_has_left_stop_at_once():
     scene = Scene(regions="eu eu eu us us us")
     assert scene.ask(0, "RESPKV LEAVE eu") == [b"OK"]

@@ -1,6 +1,7 @@
 """A bug that repeats shows on every node, and does not flood the log."""
 
 import msgspec
+import pytest
 
 from respkv.cli.status import exit_code, warnings
 from respkv.commands.cluster.reports import Status
@@ -8,6 +9,7 @@ from respkv.metrics import FURTHER_KINDS, INTERNAL_ERROR_KEPT_MS, INTERNAL_ERROR
 from tests.simulation.scene import Scene
 
 
+@pytest.mark.slow
 def test_an_error_that_repeats_shows_in_the_status_of_other_nodes_and_in_info():
     scene = Scene()
 

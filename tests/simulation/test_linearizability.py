@@ -126,6 +126,7 @@ def test_a_search_that_runs_out_of_steps_is_no_pass():
     assert "was not decided" in finding.text
 
 
+@pytest.mark.slow
 def test_long_histories_with_many_timeouts_take_few_steps():
     history, count = [], 0
     for number in range(2000):

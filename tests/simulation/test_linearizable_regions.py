@@ -63,6 +63,7 @@ def lose_each_region(scene: Scene, fault: str) -> None:
     assert sum(not isinstance(request.reply, Exception) for request in load.history.requests) > 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("regions", "fault", "round_trip_s"),
     [
@@ -80,6 +81,7 @@ def test_the_history_is_linearizable_while_each_region_is_lost_in_turn(
     lose_each_region(three_regions(regions, round_trip_s=round_trip_s), fault)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("regions", [SMALL, LARGE])
 def test_all_regions_go_on_while_one_link_of_the_leader_is_cut(regions: str) -> None:
     scene = three_regions(regions)
@@ -117,17 +119,20 @@ def go_on_without(scene: Scene, dead: list[int], *changes: str) -> None:
     assert [*load.finish(), *load.check_history(), *scene.world.trace.problems] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("regions", "lost"), [(SMALL, "ap"), (SMALL, "us"), (LARGE, "us")])
 def test_a_dead_region_leaves_while_the_others_go_on(regions: str, lost: str) -> None:
     scene = three_regions(regions, think_s=1.0)
     go_on_without(scene, scene.indexes(lost), f"RESPKV LEAVE {lost}")
 
 
+@pytest.mark.slow
 def test_a_dead_node_leaves_two_replicas_behind_in_a_single_region() -> None:
     scene = three_regions("eu eu eu", think_s=1.0)
     go_on_without(scene, [2], f"RESPKV LEAVE {scene.process(2).me}")
 
 
+@pytest.mark.slow
 def test_a_replica_that_returns_during_a_read_does_not_stand_in_for_a_next_one() -> None:
     """It is to leave. The read began without it, and so counts on any two answers being those of the next replicas."""
     scene = three_regions(SMALL)
@@ -148,6 +153,7 @@ def test_a_replica_that_returns_during_a_read_does_not_stand_in_for_a_next_one()
     assert reads._candidates(batch) == (scene.process(1).me,)
 
 
+@pytest.mark.slow
 def test_a_lock_has_one_holder_in_the_world_and_expires_while_a_region_is_away() -> None:
     scene = three_regions(SMALL)
     asking = [scene.send(index, "SELECT 2", f"SET lock {index} NX PX 15000") for index in range(3)]
@@ -165,6 +171,7 @@ def test_a_lock_has_one_holder_in_the_world_and_expires_while_a_region_is_away()
     assert [call(scene, index, "SET lock next NX") for index in (lost, other, one)] == ["NOQUORUM", b"OK", None]
 
 
+@pytest.mark.slow
 def test_blocked_clients_of_all_regions_keep_their_order_when_the_leader_is_lost() -> None:
     scene = three_regions(SMALL)
     lost = leader(scene)
@@ -180,6 +187,7 @@ def test_blocked_clients_of_all_regions_keep_their_order_when_the_leader_is_lost
     assert [each.replies[1] for each in waiting] == [[b"queue", element] for element in (b"a", b"b", b"c")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("regions", "round_trip_s"), [(SMALL, 0.08), (SMALL, 0.5), (LARGE, 0.5)])
 def test_a_restart_of_the_leader_causes_no_error_in_other_regions(regions: str, round_trip_s: float) -> None:
     scene = three_regions(regions, round_trip_s=round_trip_s)

@@ -59,13 +59,14 @@ def let_all_replicas_differ(scene: Scene) -> list[str]:
     return [f"k{away}:{number}" for away in range(3) for number in range(20)]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("more", [{}, {"sloppy-quorum": "no", "maxmemory": "2000"}])
 def test_keys_are_listed_that_each_replica_lacks_and_deleted_ones_are_not(more: dict[str, str]) -> None:
     scene = Scene(directives=NO_REPAIRS | more, memtable_bytes=1 << 11)
     assert_listed(scene, let_all_replicas_differ(scene))
 
 
+@pytest.mark.slow
 def test_nodes_of_an_earlier_release_are_asked_by_the_rpcs_that_they_know(monkeypatch: pytest.MonkeyPatch) -> None:
     publish, handlers = Membership.publish, Scans.rpc_handlers
     monkeypatch.setattr(Membership, "publish", lambda self, key, value: key == FORMAT or publish(self, key, value))
@@ -81,6 +82,7 @@ def test_nodes_of_an_earlier_release_are_asked_by_the_rpcs_that_they_know(monkey
     assert scan(scene, 2, "TYPE set") == [b"b"]
 
 
+@pytest.mark.slow
 def test_equal_counts_do_not_hide_that_replicas_lack_different_keys() -> None:
     scene = Scene(directives=NO_REPAIRS)
     for away in range(3):
@@ -88,6 +90,7 @@ def test_equal_counts_do_not_hide_that_replicas_lack_different_keys() -> None:
     assert_listed(scene, ["{tag}0", "{tag}1", "{tag}2"])
 
 
+@pytest.mark.slow
 def test_the_newest_type_and_expiry_count() -> None:
     scene = Scene(directives=NO_REPAIRS)
     scene.ask(
@@ -116,6 +119,7 @@ def test_a_set_is_not_listed_of_which_each_replica_has_another_removed_member() 
     assert scene.ask(0, "KEYS *", "RESPKV QUORUM R 2", "KEYS *") == [[b"s"], b"OK", []]
 
 
+@pytest.mark.slow
 def test_randomkey_finds_the_only_key_among_deleted_ones() -> None:
     scene = Scene(directives=NO_REPAIRS)
     scene.ask(0, *(f"SET k{number} v" for number in range(400)))
@@ -123,6 +127,7 @@ def test_randomkey_finds_the_only_key_among_deleted_ones() -> None:
     assert scene.ask(2, "RANDOMKEY", "DEL only", "RANDOMKEY") == [b"only", 1, None]
 
 
+@pytest.mark.slow
 def test_with_scope_primary_the_shares_add_up_and_flushall_finds_all_keys() -> None:
     scene = Scene(directives={**NO_REPAIRS, "scan-scope": "primary"})
     names = let_all_replicas_differ(scene)
@@ -144,6 +149,7 @@ def test_without_a_read_quorum_they_fail_like_get() -> None:
     assert scene.ask(0, "RESPKV QUORUM R 1", *commands) == [b"OK", b"v", [b"k"], [b"0", [b"k"]], 1, b"k"]
 
 
+@pytest.mark.slow
 def test_fallbacks_answer_for_replicas_that_are_down() -> None:
     """The only live replica was away, and fallbacks have acknowledged the write."""
     scene = Scene(nodes=5, directives={"anti-entropy-interval": "0", "read-repair": "off"})
@@ -163,6 +169,7 @@ def test_fallbacks_answer_for_replicas_that_are_down() -> None:
     assert_listed(scene, ["k"], nodes=(first.index, *fallbacks))
 
 
+@pytest.mark.slow
 def test_dbsize_reads_no_keys_on_a_healthy_cluster_under_load(monkeypatch: pytest.MonkeyPatch) -> None:
     def write(step: int) -> None:
         scene.send(step % 3, *(f"SET new{step}:{number} v" for number in range(10)))
@@ -179,6 +186,7 @@ def test_dbsize_reads_no_keys_on_a_healthy_cluster_under_load(monkeypatch: pytes
     assert scene.ask(0, "DBSIZE") == [5000]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("limit", [{"max-hint-window": "1"}, {"max-hints-size": "1"}])
 def test_status_names_a_replica_that_has_missed_writes_until_it_is_repaired(limit: dict[str, str]) -> None:
     def behind(index: int) -> list[bool]:

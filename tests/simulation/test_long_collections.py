@@ -51,7 +51,7 @@ def test_few_long_elements_reach_a_replica_that_was_away(nodes: int, directives:
     assert scene.strays() == []
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.usefixtures("_short_frames")
 @pytest.mark.parametrize("away", [0, 1], ids=["leader", "other replica"])
 def test_a_command_repairs_few_long_elements(away: int) -> None:
@@ -68,6 +68,7 @@ def test_a_command_repairs_few_long_elements(away: int) -> None:
     assert lengths(scene, key) == [JOBS_COUNT] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_short_frames")
 def test_few_long_elements_are_copied_from_the_tables_to_a_new_replica() -> None:
     scene = Scene(directives={**QUIET, "replication-factor": "1"})
@@ -84,6 +85,7 @@ def test_few_long_elements_are_copied_from_the_tables_to_a_new_replica() -> None
     assert lengths(scene, key) == [JOBS_COUNT] * 3
 
 
+@pytest.mark.slow_cases
 @pytest.mark.usefixtures("_short_frames")
 def test_what_one_command_has_written_reaches_the_replicas_although_it_fits_into_no_frame() -> None:
     scene = Scene(directives=QUIET)
@@ -145,6 +147,7 @@ def test_a_queue_takes_commands_while_a_replica_catches_up(
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_clients_wait_for_elements_while_the_leader_catches_up(monkeypatch: pytest.MonkeyPatch) -> None:
     scene, key = far_behind(monkeypatch, away=0)
     assert scene.ask(1, f"BLPOP {key} 1") == [[key.encode(), b"0"]]

@@ -90,6 +90,7 @@ def run_as_script(reader: Reader, tag: str, lines: list[str], *, is_long: bool) 
     return without_tag(reply, tag)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consistency", ["available", "linearizable"])
 def test_a_long_script_writes_what_a_short_one_does(consistency: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
@@ -108,6 +109,7 @@ def test_a_long_script_writes_what_a_short_one_does(consistency: str, monkeypatc
     check_equal(scene)
 
 
+@pytest.mark.slow
 def test_a_long_script_undoes_nothing_that_another_region_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     """It wrote each key as a whole, which removed increments and brought back removed elements."""
     monkeypatch.setattr(sections, "CELLS_MAX", 6)
@@ -162,7 +164,7 @@ def let_threads_take(takes_s: float, scene: Scene, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(Process, "_run_threads", run_slowly)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("jobs_count", "takes_s", "room"), [(400, 0.5, 9999), (400, 6.0, 9999), (400, 2.0, 0), (150, 6.0, 9999)]
 )
@@ -192,6 +194,7 @@ def test_a_backlog_is_moved_while_another_region_adds_to_it(
     assert sorted(due + ready) == sorted(job.encode() for job in [*jobs, "old0"])
 
 
+@pytest.mark.slow
 def test_hints_of_other_keys_pass_those_that_wait_for_a_script(monkeypatch: pytest.MonkeyPatch) -> None:
     scene = with_slow_scripts(regions="eu us")
     let_threads_take(30.0, scene, monkeypatch)
@@ -215,6 +218,7 @@ def test_hints_of_other_keys_pass_those_that_wait_for_a_script(monkeypatch: pyte
     assert [*worker.replies, *scene.ask(1, "LLEN {q}ready", "ZCARD {q}due")] in ([150, 150, 1], [151, 151, 0])
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("claim", ["XAUTOCLAIM @ g other 0 0", "XCLAIM @ g other 0 1-1"])
 def test_a_claim_keeps_an_entry_that_is_on_its_way_from_another_region(claim):
     """The copies were not told that there are regions, so the entry counted as deleted."""

@@ -2,6 +2,8 @@
 
 import gc
 
+import pytest
+
 from respkv.repair.collection_sync import BEGIN
 from respkv.transport.steps import RpcRequest
 from tests.simulation.scene import Scene
@@ -31,6 +33,7 @@ def test_the_caller_stops_waiting_when_its_own_link_opens_too_late_for_the_reque
     assert answers == [None]
 
 
+@pytest.mark.slow
 def test_an_answered_request_is_freed_without_the_collector():
     """A node freezes what has survived a slow collection, so a request in a cycle could stay for ever."""
     scene = Scene(nodes=2)

@@ -55,6 +55,7 @@ def test_a_founder_without_its_disk_is_replaced_by_a_new_node_at_its_address(nod
     assert scene.differences() + scene.strays() == []
 
 
+@pytest.mark.slow
 def test_a_new_member_that_loses_its_disk_at_once_is_replaced_after_a_restart() -> None:
     """The other node had not saved its address yet, so it did not know that the next one there replaces it."""
     scene = Scene(nodes=2, newcomers=1, directives=STRICT)
@@ -68,6 +69,7 @@ def test_a_new_member_that_loses_its_disk_at_once_is_replaced_after_a_restart() 
     scene.wait_for_rest()
 
 
+@pytest.mark.slow
 def test_a_node_that_cannot_be_replaced_yet_is_named_once_on_each_log() -> None:
     """Nodes without a majority try to change the ring every second."""
     scene = filled(3)
@@ -79,6 +81,7 @@ def test_a_node_that_cannot_be_replaced_yet_is_named_once_on_each_log() -> None:
     assert len(found) == len(set(found)) > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("maxmemory", ["0", "500"])
 def test_copies_for_a_lost_node_without_replicas_reach_the_next_one(maxmemory: str) -> None:
     """They kept the ring from changing, and waited for the change to tell them where to go.
@@ -99,6 +102,7 @@ def test_copies_for_a_lost_node_without_replicas_reach_the_next_one(maxmemory: s
     assert scene.ask(1, *(f"GET {key}" for key in KEYS)) == [b"v"] * len(KEYS)
 
 
+@pytest.mark.slow
 def test_a_majority_without_disks_changes_nothing_before_an_operator_says_so() -> None:
     scene = filled(3)
     lost, left = [scene.process(0), scene.process(1)], scene.node(2)
@@ -116,6 +120,7 @@ def test_a_majority_without_disks_changes_nothing_before_an_operator_says_so() -
     assert scene.ask(0, *(f"GET {key}" for key in KEYS)) == [b"v"] * len(KEYS)
 
 
+@pytest.mark.slow
 def test_empty_founders_wait_for_one_that_may_hold_data() -> None:
     scene = filled(3)
     cut = both_ways(2, 0, 1)
@@ -132,6 +137,7 @@ def test_empty_founders_wait_for_one_that_may_hold_data() -> None:
     assert scene.ask(0, *(f"GET {key}" for key in KEYS)) == [b"v"] * len(KEYS)
 
 
+@pytest.mark.slow
 def test_founders_that_have_all_lost_their_disks_hear_of_nodes_that_joined_later() -> None:
     scene = Scene(nodes=4, newcomers=1, directives=STRICT)
     scene.world.grow()
@@ -150,6 +156,7 @@ def test_founders_that_have_all_lost_their_disks_hear_of_nodes_that_joined_later
     assert set(found) == {b"v", None}
 
 
+@pytest.mark.slow
 def test_founders_without_disks_listen_until_members_have_dialled_them_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """After a power cut the members noticed them a second after their start.
 
@@ -172,6 +179,7 @@ def test_founders_without_disks_listen_until_members_have_dialled_them_again(mon
     assert not any(scene.node(process.index).cluster.is_founded for process in founders)
 
 
+@pytest.mark.slow
 def test_a_founder_that_comes_minutes_later_is_waited_for() -> None:
     world = World(Scenario(seed=1, nodes=3), keep_trace=True)
     *early, late = world.processes
@@ -186,6 +194,7 @@ def test_a_founder_that_comes_minutes_later_is_waited_for() -> None:
     assert not any("rebuilding" in line for _, line in world.trace.lines)
 
 
+@pytest.mark.slow
 def test_a_member_that_returns_late_is_not_replaced_by_another_one_that_got_its_address() -> None:
     """Containers that restart may get each other's addresses.
 
@@ -204,6 +213,7 @@ def test_a_member_that_returns_late_is_not_replaced_by_another_one_that_got_its_
     assert scene.node(0).cluster.ring.epoch == 1
 
 
+@pytest.mark.slow
 def test_a_leaving_member_that_restarts_at_another_address_is_still_waited_for() -> None:
     scene = filled(4)
     leaving, other = scene.process(1), scene.process(2)

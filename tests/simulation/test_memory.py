@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.simulation.scene import Scene
 
 MAXMEMORY = 100_000
@@ -20,6 +22,7 @@ def test_log_that_a_node_starts_with_counts_towards_the_next_freeze() -> None:
     assert sum(len(item[1]) for item in process.disk.log) < 2 * MEMTABLE_BYTES
 
 
+@pytest.mark.slow
 def test_keys_that_expire_in_the_tables_do_not_fill_memory() -> None:
     scene = Scene(
         nodes=1, directives={"maxmemory": str(MAXMEMORY), "tombstone-grace": "100000"}, memtable_bytes=MEMTABLE_BYTES
@@ -42,6 +45,7 @@ def test_small_changes_of_long_collections_do_not_fill_memory() -> None:
     assert scene.node(0).store.used_bytes <= MAXMEMORY + MEMTABLE_BYTES
 
 
+@pytest.mark.slow
 def test_young_tombstones_leave_memory_before_values() -> None:
     scene = Scene(nodes=1, directives={"maxmemory": str(MAXMEMORY)}, memtable_bytes=MEMTABLE_BYTES // 4)
     store, values = scene.node(0).store, [f"k{number}" for number in range(100)]

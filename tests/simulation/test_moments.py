@@ -73,6 +73,7 @@ def test_restores_keep_the_order_of_writes_although_clocks_differ() -> None:
     check_cuts_among_chains(scene)
 
 
+@pytest.mark.slow
 def test_a_restore_undoes_a_flush() -> None:
     scene = Scene()
     archive = Archive(scene.world, random.Random(1))

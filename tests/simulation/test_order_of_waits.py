@@ -86,6 +86,7 @@ def test_waiting_clients_are_served_in_order(seed: int) -> None:
     assert served(seed) == ELEMENTS
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_cut_off", [False, True])
 def test_a_leader_that_was_given_up_takes_nothing_for_the_waits_that_it_had(*, is_cut_off: bool) -> None:
     """It sent the element in answer to a call that had failed long ago."""
@@ -126,6 +127,7 @@ def test_waits_from_the_other_side_of_a_cut_are_served_in_order(seed: int) -> No
     assert [last_of(client.replies) for client in clients] == ELEMENTS
 
 
+@pytest.mark.slow
 def test_a_node_that_returns_does_not_delay_the_waits_of_others() -> None:
     scene = Scene(nodes=5)
     key = scene.key_of(primary=0, without=4)
@@ -140,6 +142,7 @@ def test_a_node_that_returns_does_not_delay_the_waits_of_others() -> None:
     assert last_of(client.replies) == ELEMENTS[0]
 
 
+@pytest.mark.slow
 def test_waits_keep_their_order_if_the_replicas_do_not_answer_for_a_moment() -> None:
     """The first client got an error. This happens to a leader that wakes just when its peers dial it again."""
     scene = Scene(nodes=5)
@@ -169,6 +172,7 @@ def test_a_short_timeout_does_not_end_before_a_leader_has_looked() -> None:
     assert scene.ask(1, f"BLPOP {key} 0.1") == [[key.encode(), b"0"]]
 
 
+@pytest.mark.slow
 def test_busy_consumers_of_several_queues_leave_no_key_reserved() -> None:
     """A wait survived its release while it was held, and reserved its key for nobody.
 
@@ -189,6 +193,7 @@ def successor_of(scene: Scene, key: str) -> int:
     return scene.world.primaries(key.encode())[1].index
 
 
+@pytest.mark.slow
 def test_a_leader_with_which_others_never_agree_serves_waiting_clients_in_the_end() -> None:
     scene = Scene(nodes=5)
     key = scene.key_of(primary=0)

@@ -5,6 +5,8 @@ Each of these tests fails with a planted bug, see `planted.SCENES`.
 
 from __future__ import annotations
 
+import pytest
+
 from respkv.placement.ring import Ring
 from respkv.repair.downtime import LOST_S
 from respkv.simulation.copies import held_record
@@ -47,6 +49,7 @@ def test_an_equal_forwarded_version_saves_the_version_check() -> None:
     assert scene.ask(1, "RESPKV QUORUM R quorum W quorum", f"INCR {key}") == [b"OK", 11]
 
 
+@pytest.mark.slow
 def test_a_node_without_a_copy_confirms_no_version() -> None:
     scene = Scene(nodes=4, directives={**STRICT, "request-timeout": "5000"})
     key = scene.key_of(primary=0, without=3)
@@ -93,6 +96,7 @@ def test_a_reply_tells_of_no_element_that_lacks_its_quorum() -> None:
     assert str(scene.ask(0, f"RPUSH {key} stored")[0]).startswith("TIMEOUT")
 
 
+@pytest.mark.slow
 def test_fallbacks_do_not_show_their_part_of_a_collection_as_the_whole() -> None:
     scene = Scene(nodes=5)
     leader, *others = scene.world.primaries(b"k")
@@ -119,6 +123,7 @@ def test_a_replica_that_hears_late_of_persist_still_has_the_elements() -> None:
     check_equal(scene)
 
 
+@pytest.mark.slow
 def test_a_large_collection_is_repaired_in_several_deltas() -> None:
     scene = Scene(directives={"sloppy-quorum": "no", "max-hint-window": "0"})
     scene.process(2).kill()
@@ -142,6 +147,7 @@ def test_a_leader_that_has_lost_its_last_write_does_not_remove_it_elsewhere() ->
     assert scene.ask(0, f"SADD {key} last", "RESPKV QUORUM R all", f"SCARD {key}") == [1, b"OK", 3]
 
 
+@pytest.mark.slow
 def test_a_fallback_does_not_replace_a_sibling_that_it_has_handed_on() -> None:
     scene = Scene(directives={"replication-factor": "1", "conflict-resolution": "siblings"})
     key, owner = scene.key_of(primary=0), scene.process(0)
@@ -206,6 +212,7 @@ def test_a_node_that_has_lost_its_data_does_not_say_that_a_key_is_missing() -> N
     assert scene.ask(2, "GET k") == [b"v"]
 
 
+@pytest.mark.slow
 def test_a_former_replica_hands_on_what_only_it_has() -> None:
     scene = Scene(nodes=4, directives={**STRICT, "write-quorum": "one", "max-hint-window": "0"})
     key, cut = scene.key_of(primary=3), both_ways(3, 0, 1, 2)
@@ -219,6 +226,7 @@ def test_a_former_replica_hands_on_what_only_it_has() -> None:
     assert scene.ask(0, "RESPKV QUORUM R all", f"GET {key}") == [b"OK", b"v"]
 
 
+@pytest.mark.slow
 def test_tombstones_stay_while_partitions_move() -> None:
     """A piece with the deleted value may still be on its way to a new replica."""
     slow = {"handoff-rate-min": "1024", "handoff-rate-max": "1024"}
@@ -232,6 +240,7 @@ def test_tombstones_stay_while_partitions_move() -> None:
     assert all(held_record(process, b"k0") for process in scene.world.primaries(b"k0"))
 
 
+@pytest.mark.slow
 def test_a_replica_that_is_cut_off_while_it_leaves_returns_no_old_value() -> None:
     """With R=1 it answers alone, so the change has to wait until it knows of it, or is taken for lost."""
     scene = Scene(nodes=4, directives={**READ_ONE, "replication-factor": "2"})
@@ -254,6 +263,7 @@ def test_a_later_write_wins_although_its_coordinator_has_not_heard_of_a_fast_clo
     ]
 
 
+@pytest.mark.slow
 def test_what_one_quorum_has_read_is_read_by_every_other_one() -> None:
     """The write has reached a single replica."""
     scene = Scene(directives={**STRICT, "max-hints-size": "1"})

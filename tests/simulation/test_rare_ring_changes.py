@@ -55,6 +55,7 @@ def test_the_votes_of_a_copied_directory_do_not_count() -> None:
     assert scene.node(2).cluster.ring.epoch == epoch
 
 
+@pytest.mark.slow
 def test_lost_nodes_that_return_after_a_recovery_hand_on_what_only_they_have() -> None:
     """If tombstones were deleted meanwhile, nobody could tell these keys from deleted ones."""
     scene = Scene(nodes=5, directives={**NO_REPAIRS, "tombstone-grace": "1"})
@@ -74,6 +75,7 @@ def test_lost_nodes_that_return_after_a_recovery_hand_on_what_only_they_have() -
     assert read(scene, left) == {b"v"}
 
 
+@pytest.mark.slow
 def test_fewer_replicas_do_not_mean_smaller_quorums_before_the_data_has_moved() -> None:
     """No partition moves while a node is away."""
     scene = Scene(nodes=4, directives=NO_REPAIRS)
@@ -100,6 +102,7 @@ def test_the_replica_that_remains_is_compared_anew_before_it_is_read_alone() -> 
     assert read(scene, 2) == {b"v"}
 
 
+@pytest.mark.slow
 def test_writes_stop_counting_on_a_newcomer_that_is_away() -> None:
     """While both replica sets count, it uses up the one failure that a strict quorum can bear."""
     scene = Scene(nodes=4, newcomers=1, directives=NO_REPAIRS)

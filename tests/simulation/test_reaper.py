@@ -75,6 +75,7 @@ def test_tombstones_are_reaped_as_fast_as_clients_can_make_them() -> None:
     assert reapable(scene) == 0
 
 
+@pytest.mark.slow
 def test_deleted_and_expired_collections_leave_memory_and_tables() -> None:
     scene = Scene(nodes=5, directives=GRACE, memtable_bytes=1 << 13)
     for number in range(30):
@@ -91,6 +92,7 @@ def test_deleted_and_expired_collections_leave_memory_and_tables() -> None:
     assert not any(node.store.elements.bytes or node.store.trees.corrected_total for _, node in scene.world.nodes())
 
 
+@pytest.mark.slow
 def test_contexts_forget_old_leaders() -> None:
     """Later formats also fold the numbers, and settle them once more."""
     scene = Scene(first_format=2, directives=GRACE)
@@ -117,6 +119,7 @@ def test_contexts_forget_old_leaders() -> None:
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_tombstones_stay_while_a_node_is_away() -> None:
     scene = Scene(nodes=3, directives={**GRACE, "sloppy-quorum": "no", "max-hints-size": "1", "speculative-retry": "0"})
     assert scene.ask(0, "SET k v") == [b"OK"]
@@ -133,6 +136,7 @@ def test_tombstones_stay_while_a_node_is_away() -> None:
     assert scene.ask(2, "GET k") == [None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_hint", [True, False])
 def test_tombstone_stays_while_a_fallback_has_a_hint_or_a_copy(*, is_hint: bool) -> None:
     scene = Scene(nodes=4, directives=GRACE)
@@ -169,6 +173,7 @@ def test_tombstone_stays_until_all_replicas_have_it() -> None:
     scene.wait_until(lambda: is_gone(scene, "k"))
 
 
+@pytest.mark.slow
 def test_tombstone_that_returns_after_a_crash_is_reaped_again() -> None:
     scene = Scene(nodes=3, directives={**GRACE, "anti-entropy-interval": "5", "appendfsync": "no"})
     scene.ask(0, "SET k v", "DEL k")
@@ -185,6 +190,7 @@ def test_tombstone_that_returns_after_a_crash_is_reaped_again() -> None:
     assert scene.ask(1, "GET k") == [None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_rebuilt", [False, True])
 def test_write_that_arrives_after_its_tombstone_was_deleted_is_ignored(*, is_rebuilt: bool) -> None:
     scene = Scene(nodes=3, directives=GRACE)
@@ -207,6 +213,7 @@ def test_write_that_arrives_after_its_tombstone_was_deleted_is_ignored(*, is_reb
     assert is_gone(scene, "k")
 
 
+@pytest.mark.slow
 def test_stamp_of_reaped_tombstones_survives_restarts() -> None:
     scene = Scene(nodes=3, directives=GRACE, memtable_bytes=1 << 12)
     scene.ask(0, "SET k v", "DEL k")
@@ -224,6 +231,7 @@ def test_stamp_of_reaped_tombstones_survives_restarts() -> None:
     assert is_gone(scene, "k")
 
 
+@pytest.mark.slow
 def test_reapable_records_that_are_only_in_the_tables_are_found() -> None:
     scene = Scene(nodes=3, directives={**GRACE, "maxmemory": "2000"}, memtable_bytes=1 << 12)
     for number in range(100):
@@ -241,6 +249,7 @@ def test_reapable_records_that_are_only_in_the_tables_are_found() -> None:
     assert scene.ask(2, "DBSIZE") == [150]
 
 
+@pytest.mark.slow
 def test_resolved_siblings_become_plain_records() -> None:
     scene = Scene(nodes=3, directives={**GRACE, "conflict-resolution": "siblings"})
     clock = scene.node(0).clock
@@ -258,6 +267,7 @@ def test_resolved_siblings_become_plain_records() -> None:
     assert [node.reaper.settled_total for _, node in scene.world.nodes()] == [1, 1, 1]
 
 
+@pytest.mark.slow
 def test_short_pauses_do_not_stop_reaping() -> None:
     scene = Scene(directives={"tombstone-grace": "10"})
     keys = [f"k{number}" for number in range(20)]
@@ -269,6 +279,7 @@ def test_short_pauses_do_not_stop_reaping() -> None:
     assert all(is_gone(scene, key) for key in keys)
 
 
+@pytest.mark.slow
 def test_time_in_which_a_node_is_away_does_not_count_as_grace() -> None:
     scene = Scene(directives={"tombstone-grace": "20"})
     scene.run(30.0)
@@ -293,6 +304,7 @@ def hold_hint(scene: Scene, index: int, key: str) -> None:
     node.store.merge(node.store.partition(name), name, old)
 
 
+@pytest.mark.slow
 def test_hint_keeps_only_the_tombstone_of_its_own_key() -> None:
     scene = Scene(nodes=4, directives=GRACE)
     key = scene.key_of(primary=0, without=3)
@@ -304,6 +316,7 @@ def test_hint_keeps_only_the_tombstone_of_its_own_key() -> None:
     assert scene.node(0).reaper.figures()["reaping_waits"] == "hints are held"
 
 
+@pytest.mark.slow
 def test_hint_that_arises_during_the_rest_keeps_the_tombstone() -> None:
     scene = Scene(nodes=4, directives=GRACE)
     key = scene.key_of(primary=0, without=3)
@@ -315,6 +328,7 @@ def test_hint_that_arises_during_the_rest_keeps_the_tombstone() -> None:
     assert reapable(scene) == 3
 
 
+@pytest.mark.slow
 def test_info_names_replicas_that_differ() -> None:
     scene = Scene(nodes=3, directives={**GRACE, "anti-entropy-interval": "0"})
     key = scene.key_of(primary=0)
@@ -343,6 +357,7 @@ def test_reaping_keeps_up_with_clients_that_find_the_node_slow(maxmemory: str) -
     assert max(counts) < per_s * (2 + 5 + 6 + 3)
 
 
+@pytest.mark.slow
 def test_long_keys_are_reaped() -> None:
     scene = Scene(nodes=3, directives={**GRACE, "proto-max-bulk-len": "1mb", "peer-queue-limit": "2mb"})
     for number in range(40):

@@ -55,6 +55,7 @@ def test_power_cut_takes_nothing_from_a_node_that_was_just_rebuilt(appendfsync: 
     assert has_all(scene)
 
 
+@pytest.mark.slow
 def test_an_emptied_node_without_other_replicas_counts_only_with_the_ring_of_the_others() -> None:
     """It had nothing to copy, so it answered by the cluster's first ring until it heard of the present one."""
     scene = Scene(nodes=5, directives={"replication-factor": "1"})
@@ -67,6 +68,7 @@ def test_an_emptied_node_without_other_replicas_counts_only_with_the_ring_of_the
     assert scene.node(1).cluster.ring.epoch == scene.node(0).cluster.ring.epoch > 1
 
 
+@pytest.mark.slow
 def test_a_damaged_log_is_replaced_by_copies_from_other_nodes() -> None:
     scene, process = emptied(damaged=True)
     scene.run(0.5)
@@ -77,6 +79,7 @@ def test_a_damaged_log_is_replaced_by_copies_from_other_nodes() -> None:
     assert has_all(scene)
 
 
+@pytest.mark.slow
 def test_nodes_that_are_rebuilt_at_the_same_time_read_large_collections_from_each_other() -> None:
     """Each of them needs all that the others may still have.
 
@@ -98,6 +101,7 @@ def test_nodes_that_are_rebuilt_at_the_same_time_read_large_collections_from_eac
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_copying_waits_for_a_slow_disk() -> None:
     # Everything that could be copied waited in front of the disk. Once that queue is full, clients are refused.
     scene, process = emptied(read_s=(0.4, 0.4))
@@ -111,6 +115,7 @@ def test_copying_waits_for_a_slow_disk() -> None:
     assert has_all(scene)
 
 
+@pytest.mark.slow
 def test_copying_waits_for_disk_space() -> None:
     scene, process = emptied()
 
@@ -129,6 +134,7 @@ def test_copying_waits_for_disk_space() -> None:
     assert has_all(scene)
 
 
+@pytest.mark.slow
 def test_sources_with_very_slow_disks_are_waited_for() -> None:
     scene, process = emptied(memtable_bytes=1 << 12)
     for index in (0, 2):
@@ -149,6 +155,7 @@ def test_transfer_waits_longer_for_slow_nodes(monkeypatch: pytest.MonkeyPatch) -
     scene.wait_until(lambda: scene.strays() == [])
 
 
+@pytest.mark.slow
 def test_rebuilt_node_lets_no_read_go_back_in_time() -> None:
     # With W = N one source was enough for acknowledged writes. This one was never acknowledged, but a client had read
     # it.

@@ -48,6 +48,7 @@ def test_a_flush_of_a_linearizable_database(command, pieces_count, monkeypatch):
     check(reply, has_changed=size < 200)
 
 
+@pytest.mark.slow
 def test_a_flush_that_loses_its_majority_does_not_promise_all_or_nothing(monkeypatch):
     monkeypatch.setattr(scan, "FLUSHED_PER_WRITE", 4)
     scene = Scene(directives={"db2-consistency": "linearizable"})
@@ -66,6 +67,7 @@ def test_a_flush_that_loses_its_majority_does_not_promise_all_or_nothing(monkeyp
     assert str(flush.replies[1]) == IN_PART + "no majority of the replicas has confirmed the write in time"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("setup", "command", "first", "last"),
     [
@@ -89,6 +91,7 @@ def test_a_move_between_leaders(setup, command, first, last, is_last, monkeypatc
     check(reply, has_changed=is_last)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("command", "step"),
     [
@@ -115,6 +118,7 @@ def test_config_set_that_has_changed_a_consistency(monkeypatch):
     assert scene.node(0).cluster.ring.linearizable == (2,)
 
 
+@pytest.mark.slow
 def test_a_blocked_move_whose_leader_falls_silent():
     """The leader moved the element, and the client's node, which was cut off by then, said that nothing was done."""
     scene = Scene(nodes=3, directives={"read-quorum": "quorum", "write-quorum": "quorum", "sloppy-quorum": "no"})

@@ -74,6 +74,7 @@ def cut_and_wait(scene: Scene, pairs: list[tuple[int, int]]) -> None:
     scene.run(6.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", COUNTERS)
 def test_a_job_collects_each_increment_of_two_regions_once(kind: str) -> None:
     scene = Scene(regions=TWO)
@@ -88,6 +89,7 @@ def test_a_job_collects_each_increment_of_two_regions_once(kind: str) -> None:
     job.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["string", "hash"])
 def test_a_job_collects_each_increment_once_across_an_ordinary_cut(kind: str) -> None:
     scene = Scene(nodes=5)
@@ -99,6 +101,7 @@ def test_a_job_collects_each_increment_once_across_an_ordinary_cut(kind: str) ->
     job.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cells_max", [256, 4], ids=["small", "large"])
 def test_receipts_go_away_when_they_are_unused(cells_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", cells_max)
@@ -127,6 +130,7 @@ def test_a_receipt_stays_as_long_as_its_total() -> None:
     assert scene.ask(0, "GET k") + scene.ask(1, "INCR k") == [b"1", 2]
 
 
+@pytest.mark.slow
 def test_receipts_stay_during_a_cut_and_go_although_the_leader_changes() -> None:
     scene = Scene(nodes=5, directives=SHORT_GRACE)
     key = key_on_both_sides(scene)
@@ -175,6 +179,7 @@ def test_the_first_receipt_that_is_due_begins_the_switch_to_format_5() -> None:
     scene.wait_until(lambda: receipts_held(scene, key) == {1})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flush", ["FLUSHALL", "FLUSHDB"])
 def test_a_flush_removes_the_total_that_another_region_is_adding_to(flush: str) -> None:
     scene = Scene(regions=TWO)
@@ -192,7 +197,7 @@ def test_a_flush_removes_the_total_that_another_region_is_adding_to(flush: str) 
     assert run_id in scene.ask(2, "INFO server")[0]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("has_regions", [True, False], ids=["regions", "ordinary cut"])
 def test_a_flush_beyond_a_cut_leaves_only_the_increments_that_it_has_not_seen(*, has_regions: bool) -> None:
     scene = Scene(regions=TWO) if has_regions else Scene(nodes=5)
@@ -209,6 +214,7 @@ def test_a_flush_beyond_a_cut_leaves_only_the_increments_that_it_has_not_seen(*,
     assert scene.ask(0, f"GET {key}") == scene.ask(2, f"GET {key}") == [b"2"]
 
 
+@pytest.mark.slow
 def test_the_end_of_an_expired_counter_does_not_bring_back_the_total_of_another_region() -> None:
     scene = Scene(regions=TWO)
     scene.ask(2, "INCRBY k 1000")

@@ -7,7 +7,7 @@ import pytest
 from tests.simulation.scene import Scene, both_ways
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("are_cut_off", [False, True])
 def test_incr_append_and_del_see_writes_that_two_returned_replicas_lack(*, are_cut_off: bool) -> None:
     # If the third replica was slow, the other two answered "no such key", which was enough for R=2. So INCR began at 1,

@@ -106,6 +106,7 @@ def test_a_change_goes_on_when_a_node_dies_in_the_middle(victim: str) -> None:
     assert scene.differences() + scene.strays() == []
 
 
+@pytest.mark.slow
 def test_replicas_are_divided_among_new_zones() -> None:
     """A node kept the zone with which it had joined."""
     scene = Scene(nodes=4, directives={**SIX, "replication-factor": "2"})
@@ -124,6 +125,7 @@ def test_replicas_are_divided_among_new_zones() -> None:
     assert scene.ask(0, *(f"GET {key}" for key in KEYS)) == [b"v"] * 60
 
 
+@pytest.mark.slow
 def test_of_two_nodes_a_dead_one_leaves() -> None:
     """The other one was no majority of the two.
 
@@ -186,6 +188,7 @@ def test_clients_go_on_if_two_of_five_nodes_die_while_all_become_replicas(stage:
         assert replies + scene.ask(2, *(f"SCARD {{{key}}}" for key in KEYS)) == [b"v"] * 60 + [1] * 60 + [count] * 60
 
 
+@pytest.mark.slow
 def test_a_whole_zone_can_die() -> None:
     scene = Scene(nodes=6, zones=3, directives=SIX)
     for index in (1, 4):
@@ -219,6 +222,7 @@ def test_new_replicas_are_not_read_before_they_were_compared() -> None:
     assert None not in found
 
 
+@pytest.mark.slow
 def test_a_node_that_cannot_be_rebuilt_can_leave() -> None:
     """No partition moved while a node lacked data, even if that node was to leave."""
     scene = Scene(nodes=5, directives=SIX)
@@ -268,6 +272,7 @@ def test_data_moves_away_from_nodes_whose_disks_are_nearly_full(full: Sequence[i
     assert scene.differences() + scene.strays() == []
 
 
+@pytest.mark.slow
 def test_a_lost_node_that_was_forgotten_joins_anew() -> None:
     """If it heard of the present ring before it had asked to join, it stayed outside for ever."""
     scene = Scene(nodes=5, directives=SIX)
@@ -290,6 +295,7 @@ def test_a_lost_node_that_was_forgotten_joins_anew() -> None:
     assert scene.ask(3, "GET k0") == [b"w"]
 
 
+@pytest.mark.slow
 def test_a_node_that_has_died_since_it_asked_to_join_is_not_added() -> None:
     """It was added ten seconds later, and then no partition could move.
 

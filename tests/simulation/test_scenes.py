@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from respkv.simulation.copies import check_idle
 from tests.simulation.scene import Scene, both_ways
 
@@ -22,6 +24,7 @@ def test_commands_of_one_packet_take_effect_in_order_whatever_clocks_say() -> No
     assert scene.ask(2, "GET k") == [b"second"]
 
 
+@pytest.mark.slow
 def test_read_repair_leaves_no_copy_on_a_fallback() -> None:
     # The fallback answered for a primary that was down. Read repair then gave it a copy, which it kept for ever.
     scene = Scene(nodes=4)
@@ -94,6 +97,7 @@ def test_a_new_node_copies_its_data_within_two_seconds() -> None:
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_mget_finds_a_key_that_leaves_memory_meanwhile() -> None:
     # MGET found one key in memory and waited for the others. Meanwhile the first one left memory, and MGET returned
     # nil.
@@ -116,6 +120,7 @@ def test_mget_finds_a_key_that_leaves_memory_meanwhile() -> None:
         assert set(others.replies) == {b"x" * 100}
 
 
+@pytest.mark.slow
 def test_the_copy_of_a_fallback_does_not_outlive_its_hint_in_a_power_cut() -> None:
     # The log recorded the end of the hint before the end of the copy. A power cut lost the second record.
     scene = Scene(nodes=4)
@@ -131,6 +136,7 @@ def test_the_copy_of_a_fallback_does_not_outlive_its_hint_in_a_power_cut() -> No
         assert scene.strays() == []
 
 
+@pytest.mark.slow
 def test_a_lone_fallback_keeps_hints_for_all_primaries() -> None:
     # The fallback kept a hint for only one of the primaries.
     scene = Scene(nodes=5, directives={"write-quorum": "one", "read-quorum": "one"})
@@ -146,6 +152,7 @@ def test_a_lone_fallback_keeps_hints_for_all_primaries() -> None:
     assert scene.strays() == []
 
 
+@pytest.mark.slow
 def test_a_node_that_missed_flushall_counts_its_new_keys() -> None:
     # Keys that had left memory before the node learned of FLUSHALL were no longer counted.
     scene = Scene(nodes=3, directives={"maxmemory": "4000", "read-quorum": "one", "write-quorum": "one"})
@@ -166,6 +173,7 @@ def test_a_node_that_missed_flushall_counts_its_new_keys() -> None:
     assert scene.ask(2, "DBSIZE") == [50]
 
 
+@pytest.mark.slow
 def test_the_copy_of_a_fallback_survives_a_freeze_before_it_was_merged() -> None:
     # The record was in the log but not yet merged. The freeze dropped the log and did not find the record in memory.
     scene = Scene(nodes=4, directives={"maxmemory": "100mb", "anti-entropy-interval": "0"}, read_s=(0.02, 0.02))

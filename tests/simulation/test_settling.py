@@ -47,6 +47,7 @@ def heal(scene: Scene) -> None:
     scene.wait_until(lambda: not scene.differences())
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("increment", "removal"),
     [
@@ -66,6 +67,7 @@ def test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_settling(incre
     assert [scene.ask(index, f"EXISTS {key}") for index in range(3)] == [[0]] * 3
 
 
+@pytest.mark.slow
 def test_a_member_that_two_leaders_have_added_does_not_return_by_settling() -> None:
     scene = Scene(directives={**GRACE, "read-quorum": "one", "write-quorum": "one"})
     key = scene.key_of(primary=0)
@@ -81,6 +83,7 @@ def test_a_member_that_two_leaders_have_added_does_not_return_by_settling() -> N
     assert [scene.ask(index, f"SMEMBERS {key}") for index in range(3)] == [[[b"stays"]]] * 3
 
 
+@pytest.mark.slow
 def test_an_expiry_that_is_set_beyond_a_cut_outlasts_settling() -> None:
     scene = Scene(directives=GRACE)
     key = scene.key_of(primary=0)
@@ -92,6 +95,7 @@ def test_an_expiry_that_is_set_beyond_a_cut_outlasts_settling() -> None:
     assert [scene.ask(index, f"EXISTS {key}") for index in range(3)] == [[0]] * 3
 
 
+@pytest.mark.slow
 def test_replicas_collapse_numbers_together_with_a_leader_of_the_first_release(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reaper, "RAISE_FLOOR", SETTLE)
     scene = Scene(directives=GRACE)
@@ -102,6 +106,7 @@ def test_replicas_collapse_numbers_together_with_a_leader_of_the_first_release(m
     assert scene.ask(1, f"HGET {key} f") == [b"%d" % LIVES]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("in_use", "totals_count"), [(2, RESTARTS), (3, TOTALS_MAX - 1)])
 def test_a_number_at_rest_is_folded_only_if_format_3_is_in_use(in_use: int, totals_count: int) -> None:
     """Its last change came before its totals were old enough for a fold."""

@@ -54,6 +54,7 @@ def test_busy_keys_stay_short(cells_max: int, monkeypatch: pytest.MonkeyPatch) -
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 def test_only_many_totals_begin_the_switch_to_format_3() -> None:
     scene = Scene(first_format=2, directives={"tombstone-grace": "2"})
     key = scene.key_of(primary=0)
@@ -69,6 +70,7 @@ def test_only_many_totals_begin_the_switch_to_format_3() -> None:
     assert scene.ask(1, f"HGET {key} f") == [b"%d" % (TOTALS_BEFORE_SWITCH_MAX + 1)]
 
 
+@pytest.mark.slow
 def test_nothing_is_folded_while_a_node_reads_only_format_2() -> None:
     scene = Scene(first_format=2, directives={"tombstone-grace": "2"})
     key = scene.key_of(primary=0)
@@ -129,6 +131,7 @@ def test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_a_fold(increme
     assert [scene.ask(index, f"EXISTS {key}") for index in range(3)] == [[0]] * 3
 
 
+@pytest.mark.slow
 def test_a_fold_does_not_outlive_a_flush_that_the_leader_hears_of_late() -> None:
     scene = Scene(directives={"tombstone-grace": "2"})
     key = scene.key_of(primary=0)

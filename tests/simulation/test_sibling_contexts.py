@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from respkv.versions.records import siblings_count
 from tests.simulation.scene import Scene, both_ways
 
@@ -29,6 +31,7 @@ def test_a_single_writer_creates_no_siblings_when_the_coordinator_changes() -> N
     assert values(scene, 3, key) == values(scene, 3, f"{{{key}}}2") == [b"b"]
 
 
+@pytest.mark.slow
 def test_a_set_replaces_what_its_connection_read_even_on_fallbacks() -> None:
     # Without the GET, the fallback would not know of "a", and "a" would be back after the cut.
     scene = Scene(nodes=5, directives=SIBLINGS)
@@ -48,6 +51,7 @@ def test_a_set_replaces_what_its_connection_read_even_on_fallbacks() -> None:
     assert values(scene, 0, key) == []
 
 
+@pytest.mark.slow
 def test_two_sets_in_one_pipeline_after_a_read_make_no_siblings() -> None:
     """Both replaced only what the GET had read. Earlier tests waited for the reply to the first SET."""
     scene = Scene(directives={"conflict-resolution": "siblings"})

@@ -11,6 +11,7 @@ import pytest
 from tests.simulation.scene import Scene, both_ways
 
 
+@pytest.mark.slow
 def test_commands_that_wait_for_their_leader_are_not_looked_at_one_by_one() -> None:
     # Each new command looked at all that waited. With 100,000 of them the node hung for minutes. Other tests let few
     # commands wait.
@@ -49,7 +50,7 @@ def test_another_replica_leads_while_the_disk_of_the_leader_is_full() -> None:
         assert [scene.ask(index, f"INCR {key}")[0] for index in range(3)] == counts
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("consistency", ["linearizable", "available"])
 def test_all_nodes_change_the_leader_at_once_when_its_disk_is_full_or_has_room_again(consistency: str) -> None:
     """Each node used to follow the news up to a second after it had got it by gossip.

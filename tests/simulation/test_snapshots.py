@@ -73,6 +73,7 @@ def test_a_snapshot_brings_no_deleted_key_back(layout, directives, restored):
     assert_nothing_has_returned(scene)
 
 
+@pytest.mark.slow
 def test_a_snapshot_answers_no_read_alone():
     scene = Scene(directives=QUICK_REAPING | ALONE)
     start_with(scene, delete_after_snapshots(scene, [1]))
@@ -120,6 +121,7 @@ def test_the_members_remember_through_a_power_cut_and_the_node_through_a_restart
     assert len(scene.process(1).wipes) == 1
 
 
+@pytest.mark.slow
 def test_a_snapshot_loses_no_linearizable_write():
     scene = Scene(directives={"db2-consistency": "linearizable"})
     leader, second, third = scene.world.primaries(linearizable_prefix(2))
@@ -163,7 +165,7 @@ def test_writes_that_only_two_snapshots_have_are_kept():
     assert scene.ask(2, "GET only", "LLEN long") == [b"two", 3000]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("is_together", [True, False])
 def test_a_cluster_of_snapshots_serves_with_its_data(is_together):
     scene = Scene()
@@ -196,6 +198,7 @@ def test_snapshots_merge_if_no_replica_is_complete():
     assert any("keeps its old records" in line for _, line in scene.world.trace.lines)
 
 
+@pytest.mark.slow
 def test_accept_data_loss_uses_a_snapshot_as_it_is():
     scene = Scene()
     snapshot = scene.process(1).disk.copy()
@@ -225,6 +228,7 @@ def test_crashes_and_power_cuts_make_no_directory_look_old():
     assert not any("old copy" in line for _, line in scene.world.trace.lines)
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_saves_no_positions():
     scene = Scene()
     scene.ask(0, "SET key 1")
@@ -236,7 +240,7 @@ def test_an_idle_cluster_saves_no_positions():
     assert "positions" not in saves
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 2])
 def test_a_forgotten_node_serves_nothing_from_its_old_directory(count):
     scene = Scene(nodes=3 + count, directives=ALONE | {"replication-factor": str(3 + count)})

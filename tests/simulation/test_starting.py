@@ -52,6 +52,7 @@ def test_a_lone_node_refuses_commands_after_request_timeout() -> None:
     assert [str(reply)[:8] for reply in early.replies] == ["NOQUORUM", "NOQUORUM", "b'PONG'"]
 
 
+@pytest.mark.slow
 def test_commands_wait_while_nodes_start_seconds_apart() -> None:
     # A node refused everything from `request-timeout` after its start until it met the next node.
     world = World(Scenario(seed=1, nodes=5, directives={"request-timeout": "2000"}))

@@ -46,6 +46,7 @@ def fill(scene, key):
     scene.ask(0, f"SETRANGE {key} 0 \0")
 
 
+@pytest.mark.slow
 def test_what_both_sides_of_a_cut_add_to_a_hyperloglog_is_counted():
     scene = Scene(directives=ALONE)
     key, source = scene.key_of(primary=0), scene.key_of(primary=1)
@@ -57,6 +58,7 @@ def test_what_both_sides_of_a_cut_add_to_a_hyperloglog_is_counted():
     assert everywhere(scene, f"PFCOUNT {key}") == [5]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("expiry", ["PERSIST {}", "EXPIRE {} 1000"])
 def test_the_first_setbit_of_both_sides_on_a_long_string_keeps_both_bits(expiry):
     scene = Scene(directives=ALONE)
@@ -70,6 +72,7 @@ def test_the_first_setbit_of_both_sides_on_a_long_string_keeps_both_bits(expiry)
     assert replies == [b"A\xff", LONG_BYTES, 8 * LONG_BYTES - 6, b"string"]
 
 
+@pytest.mark.slow
 def test_two_regions_that_write_all_the_time_lose_nothing():
     scene = Scene(regions="eu eu eu us us us")
     for number in range(0, 60, 2):
@@ -82,6 +85,7 @@ def test_two_regions_that_write_all_the_time_lose_nothing():
     assert scene.ask(0, "PFCOUNT count")[0] >= 59
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_divided", [False, True])
 def test_a_long_bitmap_survives_restarts_and_reaches_a_replica_that_has_missed_all_of_it(is_divided):
     scene = Scene(directives={"tombstone-grace": "10"}, memtable_bytes=1 << 20)
@@ -109,7 +113,7 @@ def test_a_long_bitmap_survives_restarts_and_reaches_a_replica_that_has_missed_a
     assert everywhere(scene, f"GET {key}", f"MGET {key} none") == [value, [value, None]]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["GETBIT {} 1", "RESPKV REPAIR"], ids=["a read", "anti-entropy"])
 def test_a_replica_that_gets_no_hints_is_repaired(line):
     scene = Scene(directives={"max-hint-window": "0", "anti-entropy-interval": "0"})
@@ -125,6 +129,7 @@ def test_a_replica_that_gets_no_hints_is_repaired(line):
     assert open_record(held_record(scene.process(0), key.encode())).string() == b"@\x7f" + b"\xff" * (LONG_BYTES - 2)
 
 
+@pytest.mark.slow
 def test_nodes_without_a_copy_read_and_move_a_bitmap_without_its_zeros():
     scene = Scene(nodes=5)
     key, other = scene.key_of(primary=0, without=4), scene.key_of(primary=1)
@@ -145,6 +150,7 @@ def test_watch_sees_a_bit_that_changes_and_no_other():
         assert scene.ask(0, "MULTI", "GETBIT k 1", "EXEC")[-1] == result
 
 
+@pytest.mark.slow
 def test_keys_with_siblings_stay_plain_strings():
     scene = Scene(directives={**ALONE, "conflict-resolution": "siblings"})
     key = scene.key_of(primary=0)
@@ -191,6 +197,7 @@ def test_bitmaps_leave_memory_and_are_evicted_like_other_keys():
     assert 0 < scene.ask(0, "DBSIZE")[0] <= 7
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("directives", [{}, ALONE], ids=["in batches", "at once"])
 def test_a_pipeline_of_setbit_is_sent_in_parts(monkeypatch, directives):
     monkeypatch.setattr(executor, "RUN_BYTES_MAX", 2000)

@@ -97,6 +97,7 @@ def test_a_healthy_directory_belongs_to_one_process(path: Path) -> None:
     node.stop()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("name", ["", "MANIFEST-*", "CURRENT", "*.sst"])
 def test_missing_tables_or_table_files_are_noticed(path: Path, name: str) -> None:
     if name:
@@ -165,6 +166,7 @@ def test_a_damaged_small_file_is_noticed(path: Path) -> None:
     state_path(path, "ring").unlink()
 
 
+@pytest.mark.slow
 def test_tables_that_a_running_node_found_damaged_are_rebuilt(path: Path) -> None:
     node = Node(path)
     node.freeze(b"c", *(b"%d" % number for number in range(400)))
@@ -235,6 +237,7 @@ def test_damaged_tables_are_reported_until_a_start_has_succeeded(path: Path, how
     node.stop()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("renamed", [1, 2])
 def test_an_interrupted_rebuild_of_the_tables_is_finished(path: Path, renamed: int) -> None:
     """It was interrupted after the first or the second rename."""
@@ -290,6 +293,7 @@ def test_data_that_was_set_aside_is_not_read_again_and_not_reported(path: Path) 
     assert list((path / "tables.set-aside").iterdir())
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("pattern", ["state/complete", "state/format", "log/mark", "log/*.seg"])
 def test_a_file_of_another_user_is_no_damage(path: Path, monkeypatch: pytest.MonkeyPatch, pattern: str) -> None:
     write_format(path, formats.BASE)

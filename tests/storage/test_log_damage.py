@@ -110,6 +110,7 @@ def damaged_log(directory: Path) -> tuple[Records, list[Path]]:
     return [*synced, (1, b"unsynced")], sorted(directory.glob("log-*.seg"))
 
 
+@pytest.mark.slow
 def test_every_flipped_byte_below_the_mark_is_reported(tmp_path: Path) -> None:
     written, paths = damaged_log(tmp_path)
     assert len(paths) > 3

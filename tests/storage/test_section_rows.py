@@ -96,6 +96,7 @@ def test_any_crash_leaves_a_whole_collection(seed: int, monkeypatch: pytest.Monk
     assert sum(partition >= 1 << 14 for partition, _ in table) <= used, "no row is forgotten"
 
 
+@pytest.mark.slow
 def test_a_change_writes_one_section_of_a_large_collection() -> None:
     leader, store = Leader(random.Random(1)), Store(ring_size=16)
     copy = leader.copies[b"a"]

@@ -234,6 +234,7 @@ TestStore = StoreAgainstModel.TestCase
 TestStore.settings = settings(max_examples=80, stateful_step_count=40)
 
 
+@pytest.mark.slow
 def test_only_some_absent_keys_are_remembered() -> None:
     store = Store(ring_size=RING_SIZE)
     store.residency.bound(1)
@@ -251,6 +252,7 @@ def test_only_some_absent_keys_are_remembered() -> None:
     assert len(store.cold(asked)) == 1000
 
 
+@pytest.mark.slow
 def test_keys_that_were_deleted_leave_memory_once_the_tables_lack_them() -> None:
     store = Store(ring_size=RING_SIZE)
     store.residency.bound(1 << 30)
@@ -292,6 +294,7 @@ def test_a_freeze_writes_big_records_one_by_one() -> None:
     assert [len(batch) for batch in store.freeze([]).batches()] == [1, 1, 1]
 
 
+@pytest.mark.slow
 def test_overwriting_takes_no_memory_until_the_next_freeze() -> None:
     store = Store(ring_size=RING_SIZE)
     partition = store.partition(b"hot")
@@ -429,6 +432,7 @@ def test_records_that_are_used_stay_in_memory_while_others_come_and_go() -> None
     assert sum(key in hot for key in read) < 1.2 * len(hot)
 
 
+@pytest.mark.slow
 def test_the_keys_of_a_freeze_are_freed_little_by_little() -> None:
     store, keys = Store(ring_size=RING_SIZE), [b"k%d" % number for number in range(3 * FREED_PER_TURN)]
     for key in keys:

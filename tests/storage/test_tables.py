@@ -145,6 +145,7 @@ def test_a_purge_deletes_only_records_below_the_stamp(tables: Tables, rows_max: 
     assert tables.watermark() == stamp(1)
 
 
+@pytest.mark.slow
 def test_a_stalled_write_is_refused_and_loses_nothing(tmp_path: Path) -> None:
     """A write that waited for RocksDB would hold the GIL. A tiny buffer makes it stall."""
     tables = Tables(tmp_path, TablesOptions(write_buffer_bytes=1 << 16))
@@ -254,6 +255,7 @@ def make_damaged_tables(directory: Path) -> list[tuple[int, bytes]]:
     return keys
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("open_files_max", [12, 512])
 def test_the_cache_answers_as_the_disk_would_or_not_at_all(tmp_path: Path, open_files_max: int) -> None:
     rng, options = random.Random(1), TablesOptions(block_cache_bytes=1 << 20, open_files_max=open_files_max)
@@ -274,6 +276,7 @@ def test_the_cache_answers_as_the_disk_would_or_not_at_all(tmp_path: Path, open_
     tables.close()
 
 
+@pytest.mark.slow
 def test_the_cache_does_not_take_a_damaged_row_for_absent(tmp_path: Path) -> None:
     keys = make_damaged_tables(tmp_path)
     tables, damaged = Tables(tmp_path), []
@@ -301,6 +304,7 @@ def test_every_way_of_reading_reports_a_damaged_block(tmp_path: Path) -> None:
     tables.close()
 
 
+@pytest.mark.slow
 def test_readable_rows_of_damaged_tables_are_salvaged(tmp_path: Path) -> None:
     keys = make_damaged_tables(tmp_path / "old")
     source, target = Tables(tmp_path / "old"), Tables(tmp_path / "new")
