@@ -7,7 +7,7 @@ from xxhash import xxh64_intdigest
 
 from respkv.background import rows as rows_module
 from respkv.background.rows import BUCKET_KEYS, HashOrder, Rows, Scanned
-from respkv.storage.store import ABSENT_KEYS_MAX
+from respkv.storage.residency import ABSENT_KEYS_MAX
 from respkv.transport.steps import Result, Steps
 from tests.support.harness import World
 
