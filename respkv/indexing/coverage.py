@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from respkv.background.local_node import LocalNode
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.rpc import is_error
-from respkv.errors import ClientError, NoQuorumError, QuorumTimeoutError, RefusalError, error_from
+from respkv.errors import ClientError, NoQuorumError, QuorumTimeoutError, error_from
 from respkv.ids import NodeId
 from respkv.indexing.catalog import Catalog, NoIndexError
 from respkv.indexing.questions import (
@@ -33,6 +33,7 @@ from respkv.indexing.questions import (
     LOADING,
     QUERY_TIMEOUTS,
     STATUS,
+    OutdatedError,
     Question,
     pack_partitions,
     unpack_partitions,
@@ -50,13 +51,6 @@ PATIENCE_TIMEOUTS: Final = 4
 HINTS_TIMEOUTS: Final = 0.5
 """How long a query waits for hints (rule 5), in units of `request-timeout`."""
 PLANS_MAX: Final = 64
-
-
-class OutdatedError(RefusalError):
-    """A node runs release 0.6.0, and the query asks for a later one."""
-
-    def __init__(self, node: NodeId) -> None:
-        super().__init__(f"node {node[:8]} runs respkv 0.6.0, which answers this query wrongly. Upgrade that node")
 
 
 def choose(

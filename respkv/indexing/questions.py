@@ -9,6 +9,8 @@ import msgspec
 import xxhash
 
 from respkv.config.index_definitions import Words
+from respkv.errors import RefusalError
+from respkv.ids import NodeId
 from respkv.resp.budget import Budget
 from respkv.search.definitions import Definition
 from respkv.search.results import SPARE_MAX, Found, Partial, Statistics
@@ -90,3 +92,10 @@ def unpack_partitions(packed_bits: bytes) -> frozenset[int]:
     return frozenset(
         [8 * at + bit for at, byte in enumerate(packed_bits) if byte for bit in range(8) if byte >> bit & 1]
     )
+
+
+class OutdatedError(RefusalError):
+    """A node runs release 0.6.0, and the query asks for a later one."""
+
+    def __init__(self, node: NodeId) -> None:
+        super().__init__(f"node {node[:8]} runs respkv 0.6.0, which answers this query wrongly. Upgrade that node")
