@@ -1,4 +1,4 @@
-"""Runs the child process that ships the archive of a node (`cli.shipper`), and limits what is kept for it.
+"""Runs the child process that ships the archive of a node (`children.shipper`), and limits what is kept for it.
 
 Rule 1: Nothing that happens to the archive ends the node or holds up a client.
 Rule 2: Links keep the segments and tables that are not shipped yet. They are given up before the node would refuse

@@ -1,4 +1,4 @@
-"""Runs the child process that writes the file of SAVE, BGSAVE and SYNC (`cli.snapshot`).
+"""Runs the child process that writes the file of SAVE, BGSAVE and SYNC (`children.snapshot`).
 
 The standard input of the child is a socket. For each connection that it needs, it makes a pair of sockets and sends one
 of them there. No other process can get such a connection, so it needs no password and no TLS.
