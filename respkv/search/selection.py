@@ -42,7 +42,7 @@ from respkv.search.words import pieces_of, words_of
 NO_ROWS: Final[Rows] = np.zeros(0, np.intp)
 _TERMS_AT_ONCE: Final = 2048
 _NODE_NS: Final = 15_000
-_PIECE_BYTES: Final = 8192
+_TEXT_PIECE_BYTES: Final = 8192
 _NO_WORDS: Final[frozenset[bytes]] = frozenset()
 
 
@@ -157,14 +157,14 @@ def _literal_mask(view: View, node: Literal, within: Mask | None, effort: Effort
             value = view.segment.values[row][field.position]
             for text in (value,) if type(value) is bytes else value or ():
                 words: list[bytes] = []
-                for piece in pieces_of(text, _PIECE_BYTES):
+                for piece in pieces_of(text, _TEXT_PIECE_BYTES):
                     words = words[-len(node.words) :] + words_of(piece, _NO_WORDS)
                     if wanted in b"\xff%b\xff" % b"\xff".join(words):
                         mask[row] = True
                         break
                     if effort.spend(2000 + 40 * len(piece)):
                         yield
-                if effort.spend(2000 + 40 * min(len(text), _PIECE_BYTES) * bool(mask[row])):
+                if effort.spend(2000 + 40 * min(len(text), _TEXT_PIECE_BYTES) * bool(mask[row])):
                     yield
         if effort.spend(200 * len(node.fields)):
             yield

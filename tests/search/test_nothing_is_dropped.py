@@ -107,7 +107,7 @@ def test_a_bare_stop_word_is_skipped_only_beside_other_words(query, expected, is
 
 
 def test_stop_words_are_found_across_the_pieces_of_a_long_text(monkeypatch):
-    monkeypatch.setattr(selection, "_PIECE_BYTES", 1)
+    monkeypatch.setattr(selection, "_TEXT_PIECE_BYTES", 1)
     shards = Shards(STAFF)
     shards.put(b"a", {b"name": b"so \xff\xfe to be or not"})
     shards.put(b"b", {b"name": b"to be so or not"})

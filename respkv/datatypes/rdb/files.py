@@ -35,7 +35,7 @@ _MARK: Final = re.compile(rb"[0-9a-f]{%d}" % MARK_BYTES)
 """It ends the reply to SYNC, and `redis-cli --rdb -` prints it behind the file."""
 _WITH_CHECKSUM: Final = 5
 _CHECKSUM_BYTES: Final = 8
-_PIECE_BYTES: Final = 1 << 20
+_CHECKSUM_PIECE_BYTES: Final = 1 << 20
 
 _KEY_METADATA = 243
 _SLOT_IMPORT = 243
@@ -297,6 +297,6 @@ def _checksum(data: bytes, end: int) -> int:
     It is calculated in pieces, because the file may not fit into memory.
     """
     checksum = 0
-    for start in range(0, end, _PIECE_BYTES):
-        checksum = encoding.checksum(data[start : min(start + _PIECE_BYTES, end)], checksum)
+    for start in range(0, end, _CHECKSUM_PIECE_BYTES):
+        checksum = encoding.checksum(data[start : min(start + _CHECKSUM_PIECE_BYTES, end)], checksum)
     return checksum
