@@ -2,9 +2,9 @@
 
 Pure.
 
-Rule 1: a step reads about a hundred records, or takes in a few hundred changes. Then clients have their turn.
+Rule 1: a step reads about a hundred records, or applies a few hundred changes to the trees. Then clients are served.
 Rule 2: a leaf is corrected only if none of its keys changed while they were read. If all keys are in memory, they are
-read within one turn. Otherwise the tree shows whether anything has changed.
+read within one turn. Otherwise the leaf's hash is compared before and after the read.
 """
 
 from __future__ import annotations
@@ -43,28 +43,29 @@ from respkv.versions.records import identity, is_collection, is_identity
 
 CHANGES_PER_STEP = 200
 CHANGES_PER_READ = 500
-"""How many changes the trees take in to check a leaf that is read anyway. It takes half a millisecond."""
+"""How many pending changes may be applied to the trees to check a leaf that is read anyway: about 0.5 ms of work."""
 CHANGES_PER_CHECK = 5000
-"""How many they take in if the leaf is read in order to be checked. It must be more than a turn of full load brings, or
-the tree never catches up."""
+"""The same limit for a leaf that is read in order to be checked. It must exceed the changes of one turn under full
+load, or the tree never catches up."""
 ROWS_MIN = 16
 ROWS_MAX = 500
 COST_PER_STEP = 100
 _FAR_PACE = 8
-"""A request to another region covers this many times more, because the round trip takes longer than the work."""
+"""A request to another region covers this many times the usual work, because the round trip takes longer than the
+work."""
 SIDE_BY_SIDE_MAX = 8
 _encode = msgspec.msgpack.Encoder().encode
 T = TypeVar("T")
 Leaf = tuple[int, int]
 """(partition, number of the leaf)."""
 Leaves = tuple[int, int, int]
-"""(partition, first leaf, end): the leaves from the first to before the end."""
+"""(partition, first leaf, end): a range of leaves that excludes `end`."""
 
 
 def is_sendable(turn: Turn, peer: NodeId, key: bytes, record: bytes) -> bool:
     """Return whether a record fits into a frame.
 
-    One that does not fit must be left out, so that the others can be sent.
+    If not, log a warning. The caller must skip that record, so that the other records can be sent.
     """
     size, size_max = len(key) + len(record), turn.record_bytes_max
     if size > size_max:
@@ -75,7 +76,7 @@ def is_sendable(turn: Turn, peer: NodeId, key: bytes, record: bytes) -> bool:
 
 
 def delete_copies(keys: list[bytes], *, store: Store, turn: Turn, by_all: bool = False) -> None:
-    """Delete records without a tombstone, and log that. `by_all` tells that all replicas do."""
+    """Delete records without a tombstone, and log that. `by_all` means that all replicas delete them."""
     for key in keys:
         store.forget(store.partition(key), key, by_all=by_all)
     if keys:
@@ -118,24 +119,24 @@ class LocalNode:
         return _FAR_PACE if self.is_far(peer) else 1
 
     def far_replicas(self, partition: int) -> list[NodeId]:
-        """Return the nodes that have all the data of a partition, and that `table` leaves out."""
+        """Return the replicas that have all the data of a partition, and that `table` omits because they are far."""
         near = self.table.primaries(partition)
         return [node for node in self.table.whole.placements[partition].present if node not in near]
 
     def is_with_its_region(self) -> bool:
-        """Return whether there are several regions, and this node reaches most holders of data in its own."""
+        """Return whether there are several regions, and this node reaches a majority of its region's data nodes."""
         holders = self.table.whole.holders & self.table.near
         return self.table.has_regions and 2 * len(holders & self.live.usable()) > len(holders)
 
     def may_merge_from(self, source: NodeId) -> bool:
-        """Return whether this node has all its data, and may merge what another one holds."""
+        """Return whether this node has all its data, and may merge records from `source`."""
         replica = self.replica
         return not (replica.rebuilding or source in replica.distrusted or self.live.has_missed_reaping(source))
 
     def side_by_side(self, works: Iterable[Steps]) -> Generator[Step, Any, bool]:
-        """Run a few works at a time, so that they wait for their round trips together.
+        """Run up to `SIDE_BY_SIDE_MAX` tasks concurrently, so that their round trips overlap.
 
-        Returns whether all have returned OK. No further one begins after a failure.
+        Returns whether all have returned OK. No further task begins after a failure.
         """
         listed = list(works)
         waiting, count = iter(listed), min(len(listed), SIDE_BY_SIDE_MAX)
@@ -174,10 +175,10 @@ class LocalNode:
     def follow_changes(
         self, *, look: int | None = None, until: float = math.inf, per_step: int = CHANGES_PER_STEP
     ) -> Generator[Rest, None, bool]:
-        """Let the trees take in all changes up to now, or up to an earlier look at them.
+        """Apply pending changes to the trees: all up to now, or up to `look`, an earlier `tree_changes.rounds`.
 
-        Returns False if `until` came first. Later changes are left out, because under load they never end. All they
-        cost is that equal keys are compared.
+        Returns False if the deadline `until` passes first. It does not wait for later changes, because under load they
+        never end. At worst, they cause equal keys to be compared.
         """
         store = self.store
         if look is None:
@@ -218,9 +219,9 @@ class LocalNode:
     def read(
         self, partition: int, first: int, end: int, *, must_check: bool = False
     ) -> Generator[Step, Any, tuple[Rows, bool]]:
-        """Return the rows of some leaves, and whether the leaves are known to be right.
+        """Return the rows of some leaves, and whether the leaves' hashes were checked against these rows (rule 2).
 
-        Without `must_check`, leaves are only checked while the trees have few changes to take in.
+        Without `must_check`, leaves are only checked while few changes are pending for the trees.
         """
         store, trees = self.store, self.store.trees
         held = store.size(partition)
@@ -238,7 +239,7 @@ class LocalNode:
         return rows, is_checked
 
     def _up_to_date(self, partition: int, first: int, end: int, *, must_check: bool) -> list[int] | None:
-        """Return some leaves of the tree, or None if too many changes are waiting."""
+        """Apply pending changes, and return the hashes of a range of leaves, or None if too many are pending."""
         store = self.store
         if not must_check and store.tree_changes.count() > CHANGES_PER_READ:
             return None
@@ -255,9 +256,10 @@ class LocalNode:
         return result.value
 
     def whole(self, rows: Rows) -> Generator[Step, Any, Rows]:
-        """Return rows that can be sent to another node. Rows from memory lack the elements of open collections.
+        """Complete rows for sending to another node: an open collection's row in memory lacks its elements.
 
-        Of large and long collections it returns the identity, because `collection_sync` has to send them.
+        A collection that is too large to be sent whole is reduced to its identity (the record without elements).
+        `collection_sync` sends its elements in pieces.
         """
         is_long = self.store.elements.travels_in_pieces
         keys = [key for key, record in rows if is_identity(record) and not is_long(key, record)]

@@ -1,16 +1,16 @@
-"""Run background work in small steps, as fast as clients do not notice it. Pure.
+"""Run background work in small steps, as fast as possible without slowing down clients. Pure.
 
 A step takes about half a millisecond and runs in a turn in which nothing arrived. While any node has clients, each step
 is followed by a pause of four times its length, but at most 5 ms. A node that is never idle still runs a step every 10
 ms.
-After each piece of work its owner rests for as long as the common pace of all nodes demands.
+After each piece of work, the task pauses long enough to keep to the rate that all nodes share.
 
 `Foreground` finds out whether clients wait longer than usual, and `Pace` is a rate that follows from it. A beat is
 about one second. One request in a hundred may be slow, as with any 99th percentile. This allowance is what background
 work can spend.
 
-Work that clients make all the time, expiry and reaping, cannot always yield to them. `Arrears` tells when it has to go
-on.
+Client writes keep creating work for expiry and reaping, so that work cannot always give way to clients. `Arrears`
+decides when it has to speed up.
 """
 
 from __future__ import annotations
@@ -40,22 +40,22 @@ PROMPT_S = 0.02
 """A node that takes longer to answer is busy with its clients."""
 PERCENT = 99.0
 REQUESTS_MIN = 500
-"""The percentile of fewer requests is mere chance, so several beats are taken together."""
+"""The percentile of fewer requests is mere chance, so the requests of several beats are pooled."""
 SLOW_RATIO = 1.25
 """A request is slow if it takes longer than this times the usual percentile."""
 SLOW_SHARE_MAX = 1 - PERCENT / 100
 SLOW_BEATS = 5
-"""How long slow requests are remembered."""
+"""The number of beats over which the share of slow requests is averaged."""
 CALM_BEATS, BUSY_BEATS, WORKING_BEATS = 10, 120, 1200
-"""How long it takes until a lower latency is the usual one, a higher one, and a higher one while background work is
-running."""
+"""The number of beats over which the usual latency adapts: to a lower latency, to a higher one, and to a higher one
+while background work is running."""
 GROWTH = 1.1
 """How much the rate can rise from one beat to the next."""
 KEEPING_UP = 2
 OWED_STEPS = 16
-"""A step pays off this part of the arrears."""
+"""Each step does one part in this many of the owed work."""
 OWED_MAX = 400_000
-"""So a step is at most about as long as a turn of clients that fill all their pipelines."""
+"""With this limit, a step takes at most about as long as a turn in which all clients send full pipelines."""
 
 
 class Foreground:
@@ -67,7 +67,7 @@ class Foreground:
         self._seen = [histogram.counts() for histogram in histograms]
         self._pooled = LatencyHistogram()
         self._pooled_beats = 0
-        """The requests, and the number of beats, since the last percentile."""
+        """The number of beats whose requests are in `_pooled`: those with clients since the last percentile."""
         self._slow_share = 0.0
         self.recent_us = 0
         """The last percentile; 0 if there were too few requests."""
@@ -137,7 +137,7 @@ class Pace:
     def follow(self, published_rates: list[int | None]) -> None:
         """Adopt the lowest of the rates that the nodes have published.
 
-        None stands for a node that has not published any rate yet. It may have clients that bear only the lower limit.
+        None stands for a node that has not published any rate yet. It may have clients, so the minimum rate is assumed.
         """
         rate_min, rate_max = self._settings.handoff_rate_min, self._settings.handoff_rate_max
         rates = [rate_min if rate is None else rate for rate in published_rates if rate != 0]
@@ -237,9 +237,9 @@ class Background:
 
 
 class Arrears:
-    """How much background work of one kind is owed to clients, whose writes make more of it all the time.
+    """The backlog of one kind of background work, such as expiry, to which client writes keep adding.
 
-    A backlog that stays the same is worked off in steps of the least size, with pauses. While clients add to it, the
+    A backlog that stays the same is worked off in steps of the minimum size, with pauses. While clients add to it, the
     steps grow and the pauses end, until the work is done `KEEPING_UP` times as fast as they add it.
     """
 
@@ -266,7 +266,7 @@ class Arrears:
 
 
 class PeerBackoffs(Backoff):
-    """The timeout for answers of a node."""
+    """The timeout for requests to one peer, which doubles after each request that times out."""
 
     def __init__(self, turn: Turn, first_s: float, *, factor_max: int = 32) -> None:
         """`first_s` is the timeout of a node that has always answered in time."""
@@ -275,7 +275,7 @@ class PeerBackoffs(Backoff):
 
     @property
     def factor(self) -> float:
-        """How much longer than at first it is now."""
+        """The present timeout divided by the first one."""
         return self.next_s / self.first_s
 
     def ask(self, step: Rpc) -> Generator[Rpc, Any, Any]:

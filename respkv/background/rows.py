@@ -3,9 +3,9 @@
 SCAN, KEYS, copying and hash trees all read this way. Rows come in the order of their keys' hashes, which is the same on
 every node, so a reader can go on from a position (a partition and a 64-bit hash) on another node.
 
-Rule 1: a walk through a partition meets every key that exists from its beginning to its end. So new keys are added to
-the sorted ones before each step. They are the last ones of the dictionary, unless a key was removed from it: then the
-order is built again.
+Rule 1: a walk through a partition meets every key that exists from its beginning to its end. So before each step, new
+keys are added to the `HashOrder`. They are the last keys of the partition's dictionary, unless a key was removed from
+it: then the order is built again.
 Rule 2: no step takes long, however many keys there are. Keys are added in portions, and a bucket of a few hundred keys
 is sorted when the walk reaches it.
 """
@@ -100,7 +100,7 @@ class HashOrder:
 
 
 class RowReader:
-    """Reads partitions for everyone on this node."""
+    """Reads partitions for all tasks of this node, which share the sorted keys."""
 
     def __init__(self, *, turn: Turn, store: Store) -> None:
         self._turn = turn
@@ -133,7 +133,7 @@ class RowReader:
         return self._merged(partition, [*rows, *found], end), end
 
     def fetch_tables(self, partition: int, first_hash: int, limit: int) -> Generator[Step, Any, Scanned]:
-        """Return rows of the tables only. Those above the flush stamp are as they would be in memory."""
+        """Return rows of the tables only. As in memory, rows newer than the last flush lose their flushed elements."""
         token = self._turn.next_sequence()
         scanned = self._scans[token] = Result()
         self.requests.append((token, partition, first_hash, limit))
@@ -178,7 +178,10 @@ class RowReader:
         return order
 
     def _merged(self, partition: int, rows: Rows, next_hash: int | None) -> Rows:
-        """Merge the records of each key below a hash. A record in memory already includes what the tables have."""
+        """Merge the records of each key whose hash is below `next_hash`.
+
+        A record in memory already includes what the tables have.
+        """
         shard, flush_stamp = self._store.records(partition), self._store.flush_stamps[partition]
         merged: dict[bytes, bytes] = {}
         places: dict[bytes, int] = {}

@@ -6,8 +6,9 @@ value in which each change carries a stamp of the hybrid clock. Nodes exchange w
 later version of each part, so all nodes end with the same config. This file has that value, its changes, its merge and
 its encoding. `cluster.state` saves it and sends it.
 
-Rule 1: Configs are totally ordered, and merging takes the greater one. But a directive that the other one has set later
-is carried over, into a config that is greater than both. Releases before 0.6.0 only compare, and so take that one too.
+Rule 1: Configs are totally ordered, and a merge starts from the greater one. If the lesser config has a more recent
+change of a directive, that change is copied into the result, which then ranks above both configs. Releases before 0.6.0
+do not merge directives: they keep the greater config, so they adopt that result too.
 Rule 2: The flush stamps, the marks for rebuilding, libraries, users and indexes are merged, whichever config wins.
 Rule 3: Until all nodes have confirmed a new quorum, the stricter of the old and the new one is in force.
 Rule 4: Earlier releases refuse a config with a directive that they lack. So those of databases are left out while they

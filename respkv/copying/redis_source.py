@@ -131,7 +131,7 @@ class KeyReader:
     # --- whole values
 
     def _read_whole(self, keys: list[bytes], *, small: list[bytes]) -> list[Item | Large]:
-        """Only the `small` keys are read in scripts, which copy each value once more."""
+        """Read each key with DUMP. Only the `small` keys use a script, because Lua makes another copy of each value."""
         items = self._dump_in_scripts(small) if self._runs_scripts else {}
         others = self._between_expiries([key for key in keys if key not in items], b"DUMP")
         found = self._readable([*filter(None, items.values()), *others])

@@ -206,7 +206,7 @@ def _incremented_again(record: bytes, elements: bytes, version: bytes, *, amount
 def is_counter(record: bytes) -> bool:
     """Return whether `incremented` can have made this.
 
-    Replicas check so many that decoding them would take too long.
+    Replicas check so many records that decoding them would take too long.
     """
     if (
         len(record) < FIRST_INTERVAL_END

@@ -11,10 +11,11 @@ Rule 2: `User.rules` is the form in which users are stored and sent, and `read_u
 Rule 3: Of passwords there are only hashes.
 Rule 4: A rule about a command that respkv lacks is kept. Users are read from their rules at each start, so it takes
 effect once the command exists. A rule that restricts a user and cannot be enforced is refused.
-Rule 5: Nodes of format 3 and earlier lock a user out if they do not know one of its rules. So the stored form wraps
-such rules in key patterns that the next rule discards: `+@all ~rule:+@all ~rule:-save resetkeys`. Format 4 cannot be
-waited for, because a cluster is founded with its users. Nodes of the formats 4 to 6 unwrap those, and know all rules
-but those about some subcommands. A user with such a rule has a second layer, `~rule7:`, which they discard.
+Rule 5: Nodes of format 3 and earlier lock a user out if they do not know one of its rules. So the stored form hides
+such rules in key patterns, which the next rule discards: `+@all ~rule:+@all ~rule:-save resetkeys`. The wrapping cannot
+depend on the format in use, because users already exist when a cluster is founded. Nodes of formats 4 to 6 unwrap
+`~rule:`, but do not know the rules about some subcommands. A user with such a rule gets a second layer, `~rule7:`,
+which those nodes discard.
 Rule 6: Releases without JSON, search and filters accept any name behind `json.`, `ft.` and `bf.`. Such a typo is
 refused now, but one in a stored user is skipped, because it must not lock the user out.
 """

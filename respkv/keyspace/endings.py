@@ -1,12 +1,12 @@
-"""How an expired collection or counter ends if its key has a leader in each of several regions. Pure.
+"""How an expired collection or counter is removed if its key has a leader in each of several regions. Pure.
 
 With one leader, the expiry is removed by a change with a new version. With two, that change could win over the EXPIRE
 of the key's next life in the other region, and the key would never expire again.
 
-Rule 1: It ends as if by a SET at the time of its expiry: the floor rises to that time, and no expiry is written.
+Rule 1: The key ends as if by a SET at the time of its expiry: the floor rises to that time, and no expiry is written.
 Rule 2: The floor also removes earlier writes that have not arrived. So it does not rise while a region is away, or is
 still sending what it wrote then. A command ends the key as with one leader in that case.
-Rule 3: Nothing is deleted unasked before all that other regions wrote until its expiry has arrived.
+Rule 3: Background expiry deletes a key only after all writes that other regions made before its expiry have arrived.
 Rule 4: That deletion gets the earliest possible version. It must not look like a write after the key's next life.
 Rule 5: Rules 3 and 4 also hold for the expired fields of a hash. No floor rises for them, because the key lives on.
 """
@@ -35,14 +35,15 @@ def earliest_version(collection: Collection, end: int, version: bytes) -> bytes:
 class Endings:
     """What a leader knows of the writes of other regions. Only `regions.arrivals` changes it.
 
-    That of copies is never in step. Their leader ends the key when it writes what has changed.
+    In a keyspace that holds copies (`engine.plans.scratch`), `is_in_step` is always false. The key's leader ends the
+    expired key when it applies the changes made to the copy.
     """
 
     def __init__(self) -> None:
         self.is_in_step = False
-        """Whether there are other regions, and they lag only by the writes on their way."""
+        """Whether there are other regions, and they lag only by the writes in transit."""
         self.arrived_ms = 0
-        """All that other regions wrote before this time, by their clocks, has arrived."""
+        """All writes that other regions made before this time, by their clocks, have arrived."""
 
     def may_raise_floor(self, collection: Collection, now_ms: int) -> bool:
         """Return whether a collection has expired, and rule 2 lets it end by rule 1."""
@@ -50,9 +51,9 @@ class Endings:
         return self.is_in_step and has_expiry and collection.expire_at_ms() <= now_ms
 
     def may_delete(self, expiry: bytes) -> bool:
-        """Return whether a collection that has expired may be deleted unasked."""
+        """Return whether background expiry may delete a collection with this past expiry (rule 3)."""
         return self.is_in_step and self.arrived_ms > milliseconds(end_of(expiry))
 
     def fields_until_ms(self) -> int:
-        """Return the time up to which expired fields may be removed unasked."""
+        """Return the time up to which background expiry may remove the expired fields of hashes (rule 5)."""
         return self.arrived_ms - 1 if self.is_in_step else -1

@@ -59,7 +59,7 @@ class KeyChanges:
         self._rules_outside_rehearsals = rules
         self.unions = UnionWrites()
         self.missing: set[bytes] | None = None
-        """On copies (see `engine.plans.scratch`): the keys that a command has looked for in vain."""
+        """On copies (see `engine.plans.scratch`): the keys that a command has looked for and not found."""
         self.pairs: list[bytes] = []
         """[key, record, ...] that the other replicas need."""
         self.collections: dict[bytes, Collection] = {}

@@ -1,7 +1,7 @@
 """Decide when a command that removes numbers leaves receipts for them (see `datatypes.elements.receipts`). Pure.
 
-Rule 1: Receipts are a feature. The first one that is due begins the switch to its format, and is not written.
-Rule 2: Deleting a key takes no time that grows without limit. So a large collection is deleted without receipts.
+Rule 1: Receipts need format 5. Before that, a removal that needs one begins the switch and leaves no receipt.
+Rule 2: Deleting a key must take bounded time. So a large collection is deleted without receipts.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from respkv.datatypes.kinds.table import KINDS
 from respkv.versions.records import ACTOR_AT
 
 CELLS_MAX = 10_000
-"""While there may be a second leader, a deletion looks at this many elements. Otherwise at one section. It is not
-`Final`, because tests change it."""
+"""The largest collection whose deletion leaves receipts while there may be a second leader. With one leader, the limit
+is one section. It is not `Final`, because tests change it."""
 
 
 class Resets:
-    """Removes elements under all `Rules`."""
+    """Removes elements, and leaves receipts where they are needed. All `Rules` use it."""
 
     def __init__(self, features: formats.Features, *, expects_other_leaders: Callable[[], bool]) -> None:
         self.features = features
@@ -60,7 +60,11 @@ class Resets:
                 part.reset = None
 
     def remove_seen(self, collection: Collection, seen: Collection, version: bytes) -> None:
-        """Remove what an earlier copy held. An element that was written since stays, a number with what was added."""
+        """Remove the elements that `seen`, an earlier copy of the collection, contains.
+
+        An element that was written after that copy stays. A number that was incremented after it keeps only the later
+        increments, if the format in use has receipts.
+        """
         early = collection.early_cells(collection.context) | collection.early_cells(seen.context)
         for kind in [kind for kind in collection.parts if kind != RECEIPTS]:
             part = collection.part(kind, version)

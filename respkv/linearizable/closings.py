@@ -126,7 +126,10 @@ class Closings:
                 self._hold(_Held(coordinator, closing, self._turn.now + CLOSED_S, is_sealed=True))
 
     def follow_routes(self) -> None:
-        """Open the databases once the next ring is in use. The file stays, because that ring may not be saved yet."""
+        """Reopen the closed databases once the next ring is in use.
+
+        The file of seals is kept: that ring may not be on disk yet, and a restart with the old ring needs the seals.
+        """
         epoch = self._local.table.ring.epoch
         for held in [each for each in self._held if each.closing.epoch != epoch]:
             if held.is_sealed or held.closing.epoch < epoch:

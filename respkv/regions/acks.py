@@ -1,11 +1,13 @@
-"""Find out which other regions have all that the nodes of this one had written before some moment. Pure.
+"""Find out which other regions have received all writes that this region made before a given time, for WAIT. Pure.
 
-The nodes are asked again and again how old their oldest write on the way is, so they keep nothing for those who wait.
+The node of the waiting client polls all nodes of its region for the age of their oldest unacknowledged write. So the
+other nodes keep no state for a waiting client.
 
-Rule 1: a node with hints for a region, or that owes it a comparison, confirms nothing. It cannot tell how old these
-writes are, because it may have restarted.
-Rule 2: all nodes must agree on who is away. Only then do they owe the comparisons for what that node had not sent yet.
-Rule 3: each partition needs a replica among the others. Otherwise nobody owes its comparison.
+Rule 1: a node confirms nothing for a region while it has hints for that region, or has yet to run a comparison that
+repairs lost writes there. It cannot tell how old these writes are, because it may have restarted.
+Rule 2: all nodes must agree on which nodes are unreachable. Only then has each of them scheduled the comparison that
+delivers the writes which an unreachable node had not relayed yet.
+Rule 3: each partition needs a reachable replica. Otherwise no node would run that comparison for it.
 """
 
 from __future__ import annotations
@@ -24,16 +26,17 @@ from respkv.transport.steps import Pause, RpcRequest, Step
 
 PAUSE_MIN_S, PAUSE_MAX_S = 0.005, 0.25
 PAUSE_RATIO = 0.1
-"""The pause before the next question, as a part of the time that was waited so far."""
+"""The pause before the next poll, as a fraction of the time waited so far."""
 
 
 class Unacknowledged(msgspec.Struct, frozen=True, array_like=True):
-    """A node's answer."""
+    """A node's answer to `UNACKNOWLEDGED`: how far the other regions lag behind its writes."""
 
     ages_s: dict[str, float]
-    """For each other region: of the oldest write that it may lack. Negative if there is none."""
+    """For each other region, the age of the oldest write that it has not acknowledged. Negative if there is no such
+    write, and infinite if the age is unknown (rule 1)."""
     reachable: list[str]
-    """The nodes of its own region that it reaches."""
+    """The nodes of its own region that the answering node can reach."""
     wall_ms: int
 
 
@@ -55,7 +58,7 @@ def rpc_handler(coordinator: Coordinator) -> RpcHandler:
 
 
 def _hold_all(nodes: list[NodeId], table: RouteTable) -> bool:
-    """Return whether some nodes have a replica of each partition of their region (rule 3)."""
+    """Return whether these nodes together have a replica of each partition of their region (rule 3)."""
     away = (table.whole.holders & table.near).difference(nodes)
     return not away or not any(each.present and away.issuperset(each.present) for each in table.ring.placements_of_sets)
 
@@ -63,13 +66,13 @@ def _hold_all(nodes: list[NodeId], table: RouteTable) -> bool:
 def wait_for_regions(coordinator: Coordinator, wanted: int, *, deadline: float) -> Generator[Step, Any, int]:
     """Wait until this many other regions have all earlier writes of this one, or until the deadline.
 
-    Returns how many have them.
+    Returns the number of regions that have these writes.
     """
     turn = coordinator.turn
     began_at = turn.now
     confirmed: set[str] = set()
     while len(confirmed) < min(wanted, len(coordinator.table.far_regions)) and turn.now < deadline:
-        # The first pause also lets the writes of this turn leave.
+        # During the first pause the writes of this turn are sent, so the first poll covers them.
         pause_s = min(max(PAUSE_RATIO * (turn.now - began_at), PAUSE_MIN_S), PAUSE_MAX_S)
         yield Pause(min(turn.now + pause_s, deadline))
         table, waited_s = coordinator.table, turn.now - began_at

@@ -1,8 +1,8 @@
 """Finds out up to which time the writes of other regions have arrived in this one (see `keyspace.endings`). Pure.
 
-Rule 1: All live nodes of other regions are asked, because each coordinates writes. Gossip would not do: after a silent
-cut it still shows the last small lag.
-Rule 2: Nothing is sent unless an expired key waits for it, or a region has just returned.
+Rule 1: All live nodes of other regions are asked, because each coordinates writes. The lag in gossip is not enough:
+after a network cut that is not detected yet, gossip still shows the last small lag.
+Rule 2: Other regions are polled only while an expired key waits to be deleted, or after a region has returned.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ class FarArrivals:
         self._turn = local.turn
         self._endings = endings
         self._returned_ms: int | None = None
-        """Since when all regions are heard, or None while one is not."""
+        """Since when every other region has had a responsive node, or None while one of them has none."""
         self._wanted_ms = 0
         self._ask_at = 0.0
-        """Infinite during a round."""
+        """When the next round of polling may begin. Infinite while a round is running."""
 
     def follow_routes(self) -> None:
         table = self._local.table
@@ -48,7 +48,7 @@ class FarArrivals:
         self._endings.is_in_step = self._returned_ms is not None and self._endings.arrived_ms > self._returned_ms
 
     def want(self, wall_ms: int) -> None:
-        """Ask until the writes up to this time have arrived."""
+        """Keep polling the other regions until their writes up to this time have arrived."""
         self._wanted_ms = max(self._wanted_ms, wall_ms)
 
     def next_due(self) -> float:
@@ -71,7 +71,7 @@ class FarArrivals:
         self._ask_at = self._turn.now + max(PAUSE_S, PAUSE_PER_NODE_S * len(nodes))
         if returned_ms == self._returned_ms:
             times_ms = [_delivered_ms(answer, table.region, asked=nodes) for answer in answers.values()]
-            # A clock that is ahead must not answer for the future.
+            # Limit the result to this node's time, because the clock of a far node may be ahead.
             self._endings.arrived_ms = max(self._endings.arrived_ms, min([self._turn.wall_ms, *times_ms]))
             self._update()
         return b""

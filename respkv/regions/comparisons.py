@@ -1,6 +1,7 @@
-"""Decide when this node compares its partitions with the leaders in other regions. Pure. `far_exchange` does it.
+"""Decide when this node compares its partitions with their leaders in other regions (anti-entropy). Pure.
 
-Relayed writes and their hints keep regions equal. A comparison brings what they have lost:
+Relayed writes and their hints usually keep the regions equal. A comparison, which `repair.far_exchange` runs, delivers
+the writes that they have missed. These events start one:
 
     when                                                     who compares            with
     a node of this region has gone, returned or started      all replicas            all regions
@@ -12,11 +13,15 @@ Relayed writes and their hints keep regions equal. A comparison brings what they
     only some regions have reaped or shortened a collection  the nodes that noticed  all regions, in its partition
     every `anti-entropy-interval`                            the first replica       all regions
 
-Rule 1: all replicas compare, because an acknowledged write may be on any W of them. Each begins with the partitions in
-which it comes first, so that a record usually crosses once.
-Rule 2: many hints are delivered first, because that is cheaper. A few do not delay it: a busy cluster may always have
-some. If they are for this node, it compares again afterwards, to pass on what they have brought.
-Rule 3: after the first two events a region may lack acknowledged writes. They count as lag until the comparison ends.
+Rule 1: all replicas compare, because an acknowledged write may be on any W of them. Each replica begins with the
+partitions of which it is the first replica, so that a record is usually sent to the other region only once.
+Rule 2: while many hints wait for either node, the comparison waits for their delivery, which is cheaper. A few hints do
+not delay it, because a busy cluster may always have some. If the hints are for this node, it compares again after their
+delivery, to pass those writes on.
+Rule 3: after the events in the first two rows, another region may lack acknowledged writes. The comparison is then
+*owed*, and those writes count as replication lag until it ends.
+
+A copy has *given way* if a merge has discarded it because it had expired (rule 3 of `entrance`).
 """
 
 from __future__ import annotations
@@ -40,7 +45,7 @@ from respkv.repair.far_exchange import FarExchange
 
 LOOK_S: Final = 0.2
 GATHER_S: Final = 0.5
-"""How long to wait after an event. Others often follow, and hints that it has caused have to become known."""
+"""The delay between an event and its comparison. More events often follow, and gossip has to report new hints first."""
 RETRY_S: Final = 1.0
 HINTS_PATIENCE_S: Final = 30.0
 FEW_HINTS: Final = 2000
@@ -62,10 +67,10 @@ class _Region:
     wanted_at: float = 0.0
     owed_since: float = math.inf
     epoch: int = 0
-    """That of the ring when all partitions were last added to `left`."""
+    """The epoch of the ring when all partitions were last added to `left`."""
     compared_epoch: int = 0
     awaits_hints: bool = False
-    """Whether hints for this node were outstanding while writes were owed."""
+    """Whether other nodes had hints for this node during an owed comparison, which must then be repeated (rule 2)."""
 
 
 class FarComparisons:
@@ -81,20 +86,20 @@ class FarComparisons:
         self._rng = rng
         self._look_at = 0.0
         self._table: RouteTable | None = None
-        """The routes at the last look."""
+        """The route table at the last call of `_watch`."""
         self._regions: dict[str, _Region] = {}
         self._ranks: dict[int, int] = {}
-        """The partitions to compare, each with the place of this node among its replicas in this region."""
+        """The partitions to compare, each with this node's position in its list of replicas in this region."""
         self._presences: dict[NodeId, tuple[bool, int]] = {}
-        """Whether each member was up with all its data, and how many times it had returned."""
+        """For each member at the last `_watch`: whether it was up with all its data, and how often it had returned."""
         self._unhinted: set[tuple[NodeId, str, int]] = set()
-        """Nodes of this region, each with another region and the number of hints that it has dropped for that."""
+        """(near node, other region, the number of hints for that region which the node has dropped)."""
         self._gave_way: set[tuple[NodeId, ApplicationValue | None]] = set()
-        """Far nodes, each with the number of its copies that have given way."""
+        """(far node, the `Replica.gave_way_count` that it has published)."""
         self._running: set[NodeId] = set()
         self._backoffs: dict[NodeId, PeerBackoffs] = {}
         self.completed_counts: Counter[str] = Counter()
-        """How many times nothing was left to compare with each region."""
+        """The number of completed comparisons with each region."""
         self._requests: dict[tuple[NodeId, tuple[int, ...]], OnExchanged] = {}
 
     def next_due(self) -> float:
@@ -120,7 +125,7 @@ class FarComparisons:
                 self._start_next(region)
 
     def owed_since(self, region: str) -> float:
-        """Return since when a region may lack writes that only a comparison can bring there, or infinity."""
+        """Return since when a region may lack writes that only a comparison can deliver, or infinity (rule 3)."""
         if self._table is not self._local.table:
             self._watch()
         return self._regions[region].owed_since if region in self._regions else math.inf
@@ -132,7 +137,7 @@ class FarComparisons:
                 self._add(region, partitions)
 
     def has_compared(self, names: Collection[str], epoch: int) -> bool:
-        """Return whether all partitions were compared with some regions since the ring of this epoch is in force.
+        """Return whether all partitions were compared with the named regions under the ring of this epoch.
 
         If not, schedule the comparison.
         """
@@ -145,11 +150,12 @@ class FarComparisons:
     # --- events
 
     def _watch(self) -> None:
-        """Follow the ring, and the members that have gone or returned."""
+        """Schedule comparisons for changes of the ring, and for members that have gone down or returned."""
         local, table = self._local, self._local.table
         if self._table is None or table.whole is not self._table.whole:
             self._follow_ring(table)
-            # The last writes of a node that is forgotten while it runs are refused on their way.
+            # A running near node was removed from the ring. Other regions refuse the writes that it was still relaying,
+            # so a comparison has to deliver them.
             if self._table is not None and (self._table.near & self._table.reachable) - table.whole.places.keys():
                 self._want(self._regions.keys(), owed_since=local.turn.now)
         self._table = table
@@ -184,17 +190,21 @@ class FarComparisons:
         has_gained, self._ranks = not ranks.keys() <= self._ranks.keys(), ranks
         self._regions = {name: self._regions.get(name) or _Region(name) for name in names}
         if has_gained:
-            # The last process may have died before it had relayed its writes, and perhaps no other node has seen that.
+            # After a start: the previous process of this node may have died before it had relayed its writes, and the
+            # other nodes may not have noticed the restart.
             self._want(names, owed_since=now if self._table is None else math.inf)
 
     def _owe_for(self, node: NodeId) -> None:
-        """Take over the lag of a node of this region that has gone."""
+        """Schedule owed comparisons after a near node has gone down. Their lag continues from the one it published."""
         lags = published.decode_lags(self._local.membership.application_value(node, published.LAGS))
         for name in self._regions:
             self._want([name], owed_since=self._local.turn.now - lags.get(name, 0.0))
 
     def watch_hints(self) -> None:
-        """Tell this region for which others this node has dropped hints, and find out what its nodes tell."""
+        """Publish how many hints this node has dropped for each other region.
+
+        If that count of any near node has changed, schedule a comparison with that region.
+        """
         local = self._local
         if not local.table.has_regions:
             return
@@ -213,7 +223,10 @@ class FarComparisons:
         self._watch_expired_copies()
 
     def _watch_expired_copies(self) -> None:
-        """A copy that has given way has forgotten writes, even its own. Other regions may have kept them."""
+        """Compare with the region of each far node that has discarded further expired copies in merges.
+
+        Such a node has lost writes, even its own, that this region may still have.
+        """
         local, far_members = self._local, self._local.table.far_members
         if local.replica.gave_way_count:
             local.membership.publish(published.GAVE_WAY, local.replica.gave_way_count)
@@ -222,7 +235,7 @@ class FarComparisons:
         self._want({far_members[node] for node, count in counts - former if count})
 
     def _want(self, names: Collection[str], *, owed_since: float = math.inf) -> None:
-        """Compare all partitions with some regions. Exchanges that have begun already do not count."""
+        """Schedule all partitions for comparison with these regions, including those in a running exchange."""
         for name in sorted(names):
             region = self._regions[name]
             region.epoch = self._local.table.ring.epoch
@@ -246,9 +259,10 @@ class FarComparisons:
     # --- exchanges
 
     def _by_leader(self, name: str, partitions: Iterable[int]) -> dict[NodeId, list[int]]:
-        """Group partitions by the node of a region to compare them with: the first able replica, or else the first.
+        """Group partitions by the node of the named region to compare them with.
 
-        Partitions are left out that this node does not hold, or that have no replica there.
+        That is the first replica without an `_obstacle`, or else the first replica. A partition is left out if this
+        node does not hold it, or if it has no replica in that region.
         """
         ring, live = self._local.table.whole, self._local.live
         members = ring.members_in(name) - live.lost
@@ -260,7 +274,7 @@ class FarComparisons:
         return found
 
     def _obstacle(self, peer: NodeId) -> str:
-        """Return why this node cannot give records to a far one now, or an empty string."""
+        """Return why this node cannot send records to a far node now, or an empty string."""
         local = self._local
         if local.replica.rebuilding:
             return f"{local.me[:8]} lacks data and is being rebuilt"
@@ -326,7 +340,7 @@ class FarComparisons:
     # --- requests of operators
 
     def request(self, partition: int | None, node: NodeId | None, on_end: OnExchanged) -> int:
-        """Queue exchanges: of all partitions or of one, with all nodes or with one. Returns how many were added."""
+        """Queue exchanges of one partition with one node, where None means all. Returns how many were added."""
         self._watch()
         count = len(self._requests)
         for name in self._regions:

@@ -1,14 +1,16 @@
-"""Take in the writes of other regions. Pure.
+"""Receive the writes of other regions, and replicate them in this one. Pure.
 
-Rule 1: they enter at the leader of their key, so that it is never behind its replicas. It writes them to these with the
-same versions, and acknowledges when W have them.
-Rule 2: they are never sent on to a third region. Each region gets a write from the node that coordinated it.
-Rule 3: a delta is refused if it would take the place of an expired copy, or adds to a value that was dropped here when
-it expired. Its hint then brings the whole key.
-Rule 4: a node that cannot reach the leader sends to the next replica. That one tells the leader, where commands wait.
-Rule 5: writes of a key that a long script has copied are held back until it ends, as if they were still on their way.
-Otherwise it would start again for each. They are not acknowledged meanwhile, so their sender keeps them, too.
-Rule 6: hints and comparisons bring records of any age. `late_repairs` gets them to the replicas that refuse old writes.
+Rule 1: a write from another region enters at the leader of its key, so that the leader is never behind its replicas.
+The leader replicates the write with unchanged versions, and acknowledges it when W replicas have it.
+Rule 2: a write is never forwarded to a third region. Each region gets a write from the node that coordinated it.
+Rule 3: a delta is refused if it would replace an expired copy, or if it adds to a value that this node dropped on
+expiry. The sender then stores a hint, which delivers the whole key.
+Rule 4: a sender that cannot reach the leader sends to the next replica. That replica also passes the write to the
+leader, because blocked commands wait there.
+Rule 5: writes of a key that a long script has copied are held back until it ends, as if they were still in transit.
+Otherwise each write would restart the script. They are not acknowledged meanwhile, so the sender keeps them, too.
+Rule 6: hints and comparisons bring records of any age. `late_repairs` delivers them to the replicas that refuse old
+writes.
 """
 
 from __future__ import annotations
@@ -34,11 +36,14 @@ TOO_OLD: Final = "a record may be older than a forgotten tombstone"
 NEEDS_WHOLE: Final = "a key has expired here, so all of it is needed"
 IN_SCRIPT: Final = "a long script uses a key"
 HELD_BYTES_MAX: Final = 8 << 20
-"""Beyond this, writes are refused instead of held back. All enter in one turn when the script ends."""
+"""The limit for held-back writes (rule 5), which are all applied in one turn. Further writes are refused."""
 
 
 class _Entering:
-    """Records of a far node, until the replicas have them."""
+    """Tracks the replication of one message from a far node.
+
+    Calls `on_end` once: when all of its write batches have a quorum, or when the first one fails.
+    """
 
     def __init__(self, batches_count: int, on_end: OnStored) -> None:
         self._batches_left = batches_count
@@ -56,7 +61,7 @@ class _Entering:
 
 
 def _ignore(_: object) -> None:
-    """Stands for a callback that nobody has asked for."""
+    """The callback for callers that do not need the result."""
 
 
 def _without(pairs: list[bytes], keys: Collection[bytes]) -> list[bytes]:
@@ -64,7 +69,7 @@ def _without(pairs: list[bytes], keys: Collection[bytes]) -> list[bytes]:
 
 
 class Entrance:
-    """Where this node's partitions get the writes of other regions."""
+    """Handles the writes that other regions relay to this node."""
 
     def __init__(
         self,
@@ -75,7 +80,7 @@ class Entrance:
         on_entering: Callable[[list[bytes]], None],
         on_entered: Callable[[list[bytes]], None],
     ) -> None:
-        """`isolated` always has the keys that long scripts have copied.
+        """`isolated` is a live view of the keys that long scripts have copied.
 
         `on_entering` is called with [key, record, ...] before this node merges them, and `on_entered` with their keys
         afterwards.
@@ -131,7 +136,7 @@ class Entrance:
         self._write(partitions, pairs, partial(self._answer, peer, sequence))
 
     def _hold_back(self, key: bytes, peer: NodeId, sequence: int, pairs: list[bytes], *, is_hinted: bool) -> None:
-        """Let a message enter when a script has released a key. Its other keys enter now as well."""
+        """Hold a message back until a long script releases `key`. Records of keys that are not isolated enter now."""
         if others := _without(pairs, self._isolated):
             self.spread(others)
         body = msgspec.msgpack.encode(pairs)
@@ -170,7 +175,7 @@ class Entrance:
         self._on_entered(pairs[::2])
 
     def _tell_leaders(self, partitions: list[int], pairs: list[bytes]) -> None:
-        """Let records enter at their leaders, too, if the sender has taken this node for the leader."""
+        """Forward records to their leaders if the sender has wrongly treated this node as the leader (rule 4)."""
         turn, table, me = self._turn, self._coordinator.table, self._coordinator.me
         shares: dict[NodeId, list[bytes]] = {}
         for index, partition in enumerate(partitions):
@@ -193,7 +198,7 @@ class Entrance:
         return replica.refusal_to_store(pairs) if replica.writes_disabled else ""
 
     def _outliving(self, pairs: list[bytes], partitions: list[int]) -> set[bytes]:
-        """Return the keys to which rule 3 applies, and count the records that give way to the copies here."""
+        """Return the keys to which rule 3 applies, and count the expired records that the merge will discard."""
         store = self._store
         found: set[bytes] = set()
         for index, partition in enumerate(partitions):
@@ -203,12 +208,15 @@ class Entrance:
                 if outlives(record, held) or (has_dropped_value(held) and floor_of(record) < held[:VERSION_BYTES]):
                     found.add(key)
                 elif outlives(held, record):
-                    # The merge ignores it, but the other region may yet take its expiry back.
+                    # The merge ignores the expired record, but the other region may still cancel its expiry.
                     self._replica.gave_way_count += 1
         return found
 
     def spread(self, pairs: list[bytes], on_end: OnStored = _ignore) -> None:
-        """Take in [key, record, ...] that a far node has sent in another way. This node holds the keys, in memory."""
+        """Merge and replicate [key, record, ...] from a far node, without the checks of `on_write`.
+
+        This node must be a replica of the keys, and have them in memory.
+        """
         partitions = [self._store.layout.partition(key) for key in pairs[::2]]
         holds = self._coordinator.table.holds
         assert all(holds[partition] for partition in partitions), "rule 1: writes enter at a replica"

@@ -1,9 +1,11 @@
-"""Decides to which region a node belongs, and tells the operator if its file says otherwise. Pure.
+"""Decides to which region a node belongs, and warns if its configuration file names another one. Pure.
 
-Rule 1: the ring has the region of each member. The directive `region` only counts when a node joins, and to give the
-default region its name.
-Rule 2: a node without the directive never begins a region beside named ones. It would get a copy of everything.
-Rule 3: a fresh node with the directive asks only members that know regions to add it. Others would put it into theirs.
+Rule 1: the ring has the region of each member. The directive `region` is used only when a node joins, and to name the
+default region.
+Rule 2: a node without the directive never creates a default region beside named ones, because that new region would
+receive a copy of all data.
+Rule 3: a new node with the directive asks to be added only by members whose release supports regions. An older member
+would put the node into the member's own region.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ LOOK_S = 1.0
 
 
 class RegionJoining:
-    """The region of this node, and those of nodes that ask to join."""
+    """Checks the region of this node, and chooses the region of each node that asks to join."""
 
     def __init__(self, cluster: ClusterState, ring_paxos: RingPaxos, upgrades: Upgrades) -> None:
         self._cluster = cluster
@@ -53,15 +55,15 @@ class RegionJoining:
         return region
 
     def needs_support(self) -> bool:
-        """Return whether only a member that knows regions may add this node."""
+        """Return whether only a member whose release supports regions may add this node."""
         return not self._cluster.is_founded and self._cluster.settings.region not in {"", DEFAULT_REGION}
 
     def ask_for_support(self, members: list[NodeId], *, timeout_s: float) -> Generator[Any, Any, dict[NodeId, bool]]:
-        """Return, for the members that answer, whether they know regions."""
+        """Return, for the members that answer, whether their release supports regions."""
         return self._upgrades.ask_who_reads(formats.REGIONS, members, timeout_s=timeout_s)
 
     def _new_name(self, ring: Ring) -> str:
-        """Return the name that this node's file gives to the default region, or nothing."""
+        """Return the name that this node's configuration gives to the default region, or an empty string."""
         wanted = self._cluster.settings.region
         is_unnamed = self._cluster.me in ring.members_in(DEFAULT_REGION)
         return wanted if is_unnamed and wanted not in ring.regions else ""

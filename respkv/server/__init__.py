@@ -1,4 +1,6 @@
-"""The process around a node: sockets, files, signals. This is the only package that waits.
+"""The process around a node: sockets, files, signals. No other package of a node waits.
+
+`copying`, `client` and the command line also wait, but they run outside the node's process.
 
 `main`          runs a node as a process.
 `supervision`   goes into the background, writes the pid file, and reports to systemd.

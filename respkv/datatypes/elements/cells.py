@@ -107,7 +107,7 @@ def anchor_of(total: bytes) -> bytes:
 
 
 def anchors_in(cell: Cell) -> list[bytes]:
-    """Return the versions of the entries, but for a sum that of its anchor. Clients have written all of these."""
+    """Return the version of each entry, or of its anchor if it is a sum. All are versions of clients' writes."""
     values, totals = entries_of(cell)
     return [value[:VERSION_BYTES] for value in values] + [anchor_of(total) for total in totals]
 

@@ -15,9 +15,9 @@ CURSOR_BITS: Final = 53
 """Some clients keep cursors as floating point numbers, which are exact up to this size."""
 REPEATED_MAX: Final = 1_000_000
 REPEATED_BYTES_MAX: Final = 64 << 20
-"""Otherwise a short command could ask for a reply of any length."""
+"""The limit for a reply with repeated names. Without it, a short command could ask for a reply of any length."""
 LISTED_PER_NAME: Final = 20
-"""To choose a name takes longer than to list this many."""
+"""Choosing one random name takes longer than listing this many names."""
 
 
 def sample(cells: Cells, rng: random.Random, count: int) -> list[bytes]:

@@ -81,7 +81,7 @@ class Part:
     def replace_if(self, name: bytes, cell: Cell | None, versions: bytes, at: int) -> bool:
         """Replace a cell only if it is the single entry whose version begins at `at`. Returns whether it was.
 
-        It nearly always is, so this looks only once.
+        That is nearly always the case, so the cell is looked up only once.
         """
         old = self.replace(name, cell)
         if (
@@ -106,7 +106,7 @@ class Part:
         """Build what a large part needs beside its cells before it is changed."""
 
     def build_order_gradually(self) -> Iterator[None]:
-        """Build all that it keeps beside its cells, in steps between which other threads can run."""
+        """Build the part's indexes over its cells, in steps between which other threads can run."""
         yield None
 
     def counted(self, name: bytes, cell: Cell) -> Cell:

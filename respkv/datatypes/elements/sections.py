@@ -53,7 +53,7 @@ class Section:
         self.row = row
         """The number of the row that has these cells in the tables, or 0."""
         self.digest = 0
-        """Sums up the cells, to compare them with those of other replicas. 0 if it is not known."""
+        """A hash of the cells, to compare them with those of other replicas. 0 if it is not known."""
         self.cells = cells
         self.packed = packed
         self.packed_bytes = len(packed) if cells is None else bytes_in(cells)

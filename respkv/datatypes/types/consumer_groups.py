@@ -146,12 +146,15 @@ class Group:
             self._move(last_id, position.read_count)
 
     def _move(self, last_id: bytes, read_count: int) -> None:
-        """Note how far the group has come. No entry that the leader knows now is late."""
+        """Store the group's position with the writes seen so far, so that none of those counts as late afterwards."""
         self.stream.put(GROUP + self.name, _POSITION.pack(last_id, read_count) + self.stream.seen())
         self.stream.note_searched(GROUP + self.name, last_id)
 
     def note_late(self) -> None:
-        """Look for late entries, if anything has been written that the leader did not know at the last delivery."""
+        """Find and mark late entries (rule 1).
+
+        The search is skipped unless this copy has writes that the leader had not seen at the group's last delivery.
+        """
         stream, cell_name = self.stream, GROUP + self.name
         if not self._may_have_missed(stream.context):
             return
@@ -167,7 +170,7 @@ class Group:
     def _may_have_missed(self, known: CausalContext) -> bool:
         seen, cell = self._positions()[-1].seen, self.stream.cells[GROUP + self.name]
         if isinstance(cell, bytes) and seen.floor == known.floor:
-            # What the writer of the position has added since then comes after it.
+            # Ignore the actor that wrote the position: the entries that it has added since have higher IDs.
             writer = cell[ACTOR_AT:VERSION_BYTES]
             return _without(seen, writer) != _without(known, writer)
         return True
@@ -299,7 +302,10 @@ class Group:
         self.stream.put(self._name(PENDING, pending.entry_id), value)
 
     def may_arrive(self, entry_id: bytes) -> bool:
-        """Return whether a missing entry may be on its way. After a fault or from afar, its delivery can come first."""
+        """Return whether a missing entry may still arrive.
+
+        After a fault or between regions, the record of an entry's delivery can arrive before the entry.
+        """
         stream, state = self.stream, self.stream.state()
         if not all(position.seen.is_within(stream.context) for position in self._positions()):
             return True

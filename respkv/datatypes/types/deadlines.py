@@ -168,7 +168,7 @@ class Deadlines(Part):
         self._order: ExpiryOrder | None = None
 
     def link(self, fields: Hash | None) -> None:
-        """Take these fields for those of the key."""
+        """Attach the key's fields, to which these deadlines apply."""
         if fields is not self._hash or (fields is not None and fields.deadlines is not self):
             self._hash, self._order = fields, None
         if fields is not None:
@@ -226,7 +226,7 @@ class Deadlines(Part):
         return b"" if cell is None else in_force(self._field(name), cell)
 
     def early_entries(self, name: bytes, seen: CausalContext) -> list[bytes]:
-        """Return the early deadlines of a field. One of mere increments counts as early if the field is absent."""
+        """Return the early deadlines of a field. A deadline set on increments alone is early if the field is absent."""
         found: list[bytes] = []
         for entry in entries_of(self.cells.get(name))[0]:
             base = entry[BASE_AT:ENTRY_BYTES]

@@ -2,7 +2,7 @@
 
 Rule 1: An expired field is hidden, and stays in the cells. Another leader may have given it a later deadline in time.
 Rule 2: A command removes only the expired fields that it writes. The leader removes the others with `remove_expired`,
-once it has all that was written before their time.
+once it has received all writes made before their expiry.
 Rule 3: Whatever removes or overwrites a field removes its deadlines, except early ones.
 """
 
@@ -153,7 +153,10 @@ class Fields(Part):
     # --- deadlines
 
     def set_expiry(self, name: bytes, at_ms: int, bound: bytes = b"") -> None:
-        """Let a field expire, which exists. With AT_LEAST or AT_MOST, a concurrent deadline beyond this one stays."""
+        """Set the expiry of an existing field.
+
+        With AT_LEAST or AT_MOST, a concurrent deadline beyond this one stays.
+        """
         base, deadlines = self._keep_latest_value(name), changing_deadlines(self._parts)
         # Without a value, all deadlines of the field apply to it, so this one has to replace them.
         early = [] if base == NO_VERSION else deadlines.early_entries(name, self._parts.context)

@@ -107,5 +107,5 @@ def between(before: bytes, after: bytes) -> bytes:
             step = min((high - low) // 2, STEP_MAX)
             return found + (high - step if start // DIGIT_BYTES % 2 else low + step).to_bytes(DIGIT_BYTES, "big")
         found += low.to_bytes(DIGIT_BYTES, "big")
-        # Only a malformed place leaves no gap. Its end must not be looked for without end.
+        # Only a malformed place leaves no gap. The search for one must still terminate.
         has_limit = has_limit and low == high and end < len(after)

@@ -27,7 +27,7 @@ class Receipts(Part):
         return old
 
     def write(self, kind: int, name: bytes, total: bytes, *, may_continue: bool) -> None:
-        """Leave the receipt for a removed total. Unless its actor `may_continue` it, only write an old one again."""
+        """Write the receipt for a removed total. Without `may_continue`, only an existing receipt is renewed."""
         place = name_of(kind, name, total)
         old = latest_in(self.cells.get(place))
         if old and not may_continue:

@@ -7,11 +7,13 @@ old state of each key that it writes. If the script needs a further key, its wri
 and asks the other replicas about it, and the script starts again. If it takes too long, its writes are undone as well,
 and the node of its client runs it in a thread.
 
-Rule 1: All keys of a script are together. So its changes leave in one write, and all replicas get all of them.
-Rule 2: A key that was not declared is treated like the others: what the script has written is undone, and it starts
-again once the replicas were asked about the key. In a transaction it sees what this node holds. In a database that is
-together, the whole transaction starts again then. None of this is needed for the keys in `Keyspace.known`.
-Rule 3: Until it starts again, such a script goes on, to find out which keys it needs. Nobody sees the result.
+Rule 1: All keys of a script have the same leader and replicas. So its changes are replicated in one write, and each
+replica gets all of them.
+Rule 2: An undeclared key needs a version check like a declared one, unless it is in `Keyspace.known`. The script's
+writes are undone, and it starts again once the replicas were asked about the key. Inside a transaction there is no
+check, and the script reads this node's copy. The exception is a database whose keys all have one leader: there the key
+is checked, and the whole transaction starts again.
+Rule 3: Before it starts again, the script runs on to find further keys that it needs. That result is discarded.
 Rule 4: A script is undone, too, and runs in a thread (see `script_thread`) if it takes long, or has started again often
 and still needs keys that are not in memory, or lists keys that the leader cannot list (see `leader.key_names`). If it
 cannot run there, it ends with an error and changes nothing.
