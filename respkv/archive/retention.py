@@ -141,6 +141,9 @@ class Retention:
         """
         chain, before = shipper.chain, shipper.index
         survey = self._survey(chain, before)
+        if is_full and survey.end and survey.oldest_s[-1] == math.inf:
+            # The storage has refused every piece after the newest base. That base is as old as the piece before it.
+            survey.oldest_s[-1] = survey.newest_s
         if (first := self._first_base(before, survey)) and first is not before.bases[0]:
             shipper.shorten_index(partial(_beginning_with, first))
         if is_refused := shipper.index.bases != before.bases:

@@ -10,6 +10,7 @@ from contextlib import suppress
 import pytest
 
 from respkv.archive import bucket
+from respkv.archive.choice import Request
 from respkv.archive.ownership import Ownership
 from respkv.archive.retention import NodeClocks
 from respkv.archive.shipping import give_up_chain
@@ -63,7 +64,7 @@ class Node:
         archived = Archived(self.disk.storage, TERMINAL, CLUSTER)
         assert archived.faults_of(CLUSTER, archived.chains[CLUSTER]) == []
         for at in times_ms:
-            assert keys_in(archived.find(at)) == [key for key in self.keys if key <= at]
+            assert keys_in(archived.demand(Request(at))) == [key for key in self.keys if key <= at]
 
 
 @pytest.mark.parametrize("lie", [*REPLACEMENTS, "short"])
@@ -226,3 +227,19 @@ def test_a_folder_that_was_emptied_gets_a_new_base_in_the_same_chain(disk, tmp_p
     disk.add_base(40)
     disk.ship(50)
     assert (keys_at(tmp_path, None), disk.shipper.was_index_missing) == ([20, 30], False)
+
+
+@pytest.mark.slow
+def test_a_bucket_that_its_newest_base_has_filled_loses_the_older_one_when_that_is_due(s3, disk):
+    node = Node(disk, s3)
+    for _ in range(20):
+        node.write(size=50)
+        node.ship()
+    node.add_base()
+    fill(s3, node, bases_count=0)
+    node.retention.make_room(disk.shipper)
+    assert s3.size_bytes() == s3.quota_bytes
+    node.now_s += RETENTION_S
+    node.retention.make_room(disk.shipper)
+    node.ship()
+    node.check_keys(node.keys[-1])
