@@ -184,6 +184,12 @@ def check_surveys(world: World) -> Iterator[str]:
         yield from [f"database {database}: {violation}" for violation in _check_survey(world, database)]
 
 
+def _evicted(world: World, database: int) -> set[bytes]:
+    """Return the keys of a cache that have no value by now. After a rebuild, its leader may still be evicting."""
+    keys = [key for key in all_keys(world) if database_of(key) == database] if database == world.scenario.cache else []
+    return {shown(key) for key in keys if not is_visible(newest_record(world, key), world.furthest_wall_ms())}
+
+
 def _check_survey(world: World, database: int) -> Iterator[str]:
     records = {shown(key): newest_record(world, key) for key in all_keys(world) if database_of(key) == database}
     slowest_ms = min(process.clock.read(world.schedule.now) for process in world.processes)
@@ -203,6 +209,7 @@ def _check_survey(world: World, database: int) -> Iterator[str]:
         reader = Reader(world, process)
         reader.select(database)
         (size,) = reader.ask([b"DBSIZE"])
+        surely -= _evicted(world, database)
         if not isinstance(size, int) or not len(surely) <= size <= stored:
             yield f"DBSIZE on n{process.index} is {size}, there are {len(surely)} keys"
         scanned: list[bytes] = []
@@ -216,6 +223,7 @@ def _check_survey(world: World, database: int) -> Iterator[str]:
             scanned += reply[1]
             if cursor == b"0":
                 break
+        surely -= _evicted(world, database)
         if not surely <= set(scanned) <= visible or len(scanned) != len(set(scanned)):
             lacking, extra = sorted(surely - set(scanned)), sorted(set(scanned) - visible)
             yield f"SCAN on n{process.index} lacks {lacking}, has {extra} or twice"
