@@ -56,7 +56,7 @@ MIXED_SHOWN_BY = {
     "partition is counted twice": (50, 6, 17),
     "partition is not counted": (162, 225, 15),
     "query does not wait for its index": (652, 707),
-    "refusal denies earlier steps": (22, 65),
+    "refusal denies earlier steps": (15013,),
     "script refused midway": (103, 26, 81),
     "transaction refused midway": (26, 105, 113),
     "trim writes the link": (47, 14),
