@@ -77,6 +77,8 @@ def test_a_policy_of_release_0_6_keeps_evicting(tmp_path, release, founder):
         node, present = cluster[0], cluster[0].entry
         node.entry = [*release(founder), "server"]
         cluster.start()
+        # A single node is ready before it has founded its cluster.
+        wait_until("this release has founded the cluster", lambda: node.ask("SET", "key", 1) == b"OK")
         if founder == FORMAT_6:
             restart(cluster, [*release(FORMAT_7), "server"])
             assert node.ask("CONFIG", "SET", "db1-maxmemory-policy", "allkeys-lru") == b"OK"
