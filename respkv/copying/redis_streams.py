@@ -76,7 +76,7 @@ def _pending_of(ask: Ask, key: bytes, group: dict[bytes, Any]) -> list[Pending]:
     # Pending entries after the group's position come from XGROUP SETID, or were delivered while this function ran.
     while start < position or len(found) < group[b"pel-count"]:
         reply = ask(b"XPENDING", key, group[b"name"], format_id(start), b"+", COUNT_MAX)
-        # For now, `delivered_ms` holds the idle time. It is negative if XNACK has released the entry.
+        # In `piece`, `delivered_ms` holds the idle time. It is negative if XNACK has released the entry.
         piece = [
             Pending(_id_in(entry_id), consumer or b"", idle_ms, count) for entry_id, consumer, idle_ms, count in reply
         ]

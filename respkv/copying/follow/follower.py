@@ -74,7 +74,7 @@ class Follower:
         """The databases that the pass has yet to finish, and whether the cluster has none of their keys."""
         self._scan: Iterator[None] | None = None
         self._resting: dict[bytes, float] = {}
-        """The keys that are not copied for now, each with the end of its rest."""
+        """The keys that rest (see `REST_FACTOR`), each with the time from which it may be copied again."""
         self._copies: Counter[tuple[int, bytes]] = Counter()
         self._unnamed: object = None
         """`unnamed_changes` of the source when all streams were last equal."""
