@@ -256,6 +256,12 @@ def memory_and_index_warnings(status: Status) -> list[Text]:
     if names := ", ".join(node.name for node in running if node.indexes_lacking):
         advice = "Queries fail where no other replica has it. The log says why: usually maxmemory is too low"
         lines.append(warning(f"a search index is missing on {names}. {advice}"))
+    if names := ", ".join(
+        f"{node.name} ({node.survey_percent_left} % left)" for node in running if node.survey_percent_left
+    ):
+        lines.append(
+            Text(f"[INFO] keys are being counted on {names}. Until then, sizes are estimates and no data moves")
+        )
     if names := ", ".join(node.name for node in running if node.indexes_building):
         lines.append(Text(f"[INFO] search indexes are being built on {names}"))
     return lines

@@ -54,6 +54,8 @@ def why_not_ready(fields: Mapping[str, str]) -> str:
     # A rolling upgrade must not stop the next node while this one does not count towards quorums.
     if int(fields["respkv_rebuilding"]):
         return "this node is being rebuilt from the other replicas"
+    if int(fields.get("respkv_surveying_since_start", 0)):
+        return f"this node has just started, and has yet to count {fields['respkv_survey_percent_left']} % of its keys"
     if int(fields.get("respkv_indexes_building_since_start", 0)):
         return "this node has just started, and builds its indexes"
     if "respkv_near_nodes" in fields and fields.get("respkv_n") == "0":

@@ -156,6 +156,8 @@ class Context:
     """Note that a connection has chosen its own W."""
     repair_figures: Callable[[], Mapping[str, Any]]
     """The fields of INFO repair."""
+    survey_figures: Callable[[], Mapping[str, int]]
+    """How far the survey of the tables is, for INFO respkv."""
     linearizable: Linearizable
     indexing: Indexing
 

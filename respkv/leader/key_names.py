@@ -54,8 +54,13 @@ class HeldNames:
         self._is_behind = is_behind
 
     def check(self, db: Keyspace, *, lists_all: bool) -> None:
-        if not self._store.residency.has_all_values:
+        residency = self._store.residency
+        if residency.has_unloaded_values:
             raise NotListedError("the keys of the database cannot be listed while some are not in memory (maxmemory)")
+        if residency.has_unread(self.layout.partitions_behind(db.prefix)):
+            raise NotListedError(
+                "the keys of the database cannot be listed until its leader has counted them", code="LOADING"
+            )
         if db.has_fragments or self._is_behind():
             raise NotListedError("the keys of the database cannot be listed until its leader has caught up")
         if lists_all and sum(self.count(db, each) for each in self.layout.partitions_behind(db.prefix)) > LISTED_MAX:

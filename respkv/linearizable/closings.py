@@ -220,10 +220,11 @@ class Closings:
 
     def _holding(self, database: int, *, is_closed: bool) -> Holding:
         local = self._local
-        live = local.store.key_counts.live
+        live, ranges = local.store.key_counts.live, local.store.layout.ranges_of(database)
+        unread_count = sum(local.store.residency.unread_size(each)[0] for each in ranges)
         return Holding(
             local.table.ring.epoch,
-            keys_count=sum(sum(live[each.start : each.stop]) for each in local.store.layout.ranges_of(database)),
+            keys_count=unread_count + sum(sum(live[each.start : each.stop]) for each in ranges),
             is_closed=is_closed,
             has_commands=self._commands.may_write_to(database),
             has_writes=self._has_writes(database),

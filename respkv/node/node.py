@@ -50,6 +50,7 @@ class Node(Wiring):
         self.machines: tuple[Ticking, ...] = (
             self.topology.survey,
             self.flush,
+            self.table_survey,
             self.rows,
             self.cron,
             self.rebuild,

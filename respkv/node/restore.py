@@ -5,12 +5,18 @@ merge: the last entry in the log about a hint or about a copy that was given awa
 Rule 2: A write that the log does not confirm may be on no other replica, so the node keeps a hint for each of them.
 These hints must be in the log before the node runs, because the next confirmation in the log covers everything before
 it.
+Rule 3: The time of a start does not grow with the tables. It reads the rows that have to be in memory, and the first
+rows of each partition, which tell about how many there are. The survey reads the others while the node serves, unless
+they are few, or the tables do not know their newest stamp (`storage.newest_stamp`).
+Rule 4: Scripts can list the keys of a database that is together only while all are in memory. So if the data fits into
+memory, such databases are read before the node serves.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Final, Protocol
 
 import msgspec
 
@@ -18,7 +24,14 @@ from respkv.datatypes.validity import is_well_formed
 from respkv.errors import DamageError
 from respkv.ids import NodeId, is_node_id
 from respkv.moments.notes import clocks_in, is_note
-from respkv.storage.freeze import HINTS_PARTITION, PARTITIONS_MAX, REAPED_PARTITION, from_tables
+from respkv.storage.freeze import (
+    FURTHER_PARTITION,
+    HINTS_PARTITION,
+    REAPED_PARTITION,
+    SECTIONS_PARTITION,
+    from_tables,
+    in_tables,
+)
 from respkv.storage.hints import HintBook
 from respkv.storage.log_format import (
     LOG_CHECKPOINT,
@@ -29,10 +42,11 @@ from respkv.storage.log_format import (
     LOG_REAPED,
     LOG_WRITES,
 )
+from respkv.storage.newest_stamp import NewestStamp
 from respkv.storage.section_rows import read_sections, refers_to_rows, section_of
 from respkv.storage.store import Store
 from respkv.versions.clock import HybridClock
-from respkv.versions.records import ABSENT, are_well_formed, newest_stamp_of, pack_stamp
+from respkv.versions.records import are_well_formed, newest_stamp_of, pack_stamp
 
 LogRecord = tuple[int, bytes, int]
 """(kind, body, position of its end)"""
@@ -44,6 +58,26 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode_owned = msgspec.msgpack.Decoder(tuple[str, list[bytes]]).decode
 _STAMP_MAX = 2**63 - 1
 """The year 6429. The clock needs room above all stamps that it absorbs."""
+ROWS_BEFORE_SERVING: Final = 300_000
+BYTES_BEFORE_SERVING: Final = 256 << 20
+"""A start reads all rows if they are within these limits, which takes one or two seconds."""
+SAMPLE_ROWS: Final = 32
+"""How many rows of each partition it reads to find that out."""
+ROWS_PER_READ: Final = 4000
+
+
+class TableReader(Protocol):
+    """The tables, as a start reads them. See `storage.tables.Tables`."""
+
+    newest: NewestStamp
+
+    def rows(self, first: int, end: int) -> Iterator[Row]: ...
+
+    def get_many(self, keys: Sequence[tuple[int, bytes]]) -> list[bytes | None]: ...
+
+    def scan(
+        self, partition: int, *, first_hash: int, rows_max: int
+    ) -> tuple[list[tuple[bytes, bytes]], int | None]: ...
 
 
 def _owned(body: bytes) -> tuple[NodeId, list[bytes]]:
@@ -68,9 +102,13 @@ class Restoration:
         """`flush_stamps` has the stamp of the last flush of each database that was flushed."""
         self.store = Store(ring_size=ring_size, flush_stamps=flush_stamps)
         self.store.residency.bound(memory_bytes_max)
+        layout = self.store.layout
+        self.store.begin_survey([partition for partition in range(layout.count) if not layout.is_hidden(partition)])
         self.hints = HintBook(bytes_max=hints_bytes_max)
         self.clock = HybridClock()
         self.log_records_count = self.log_bytes = self.rows_count = 0
+        self.lacks_newest_row = False
+        """Whether the next start would be slow, too, unless a freeze comes before it."""
         self._memory_bytes_max = memory_bytes_max
         self._now = now
         self._tail: deque[tuple[int, list[bytes]]] = deque()
@@ -81,11 +119,18 @@ class Restoration:
         self._forgotten: set[bytes] = set()
         self._sections: dict[tuple[int, bytes], dict[int, bytes]] = {}
         """(partition, key) -> the sections of a large collection by number."""
+        self._divided: dict[tuple[int, bytes], bytes] = {}
+        """(partition, key) -> the record that refers to them."""
+        self._newest = 0
+        """The newest stamp among the rows that were read."""
 
     def leave_dead_keys(self, *, before_ms: int) -> None:
         """Keep no tombstones of the tables in memory, nor collections that expired before some time."""
         self.store.residency.begin_unloading_dead()
-        self.store.key_counts.overdue.before_ms = before_ms
+        overdue = self.store.key_counts.overdue
+        overdue.before_ms = before_ms
+        # `Expiry` releases the partitions that wait for no replica.
+        overdue.waiting.update(self.store.residency.unread)
 
     def replay(self, log: Iterable[LogRecord]) -> None:
         """Read the log, oldest record first. Raises DamageError for a record that no release writes."""
@@ -122,7 +167,7 @@ class Restoration:
             self._raise_reaped(body)
         elif kind == LOG_KEYS_DROPPED:
             for key in _decode_list(body):
-                self.store.forget(self.store.partition(key), key, in_tables=True)
+                self.store.forget(self.store.partition(key), key)
                 self._forgotten.add(key)
         else:
             raise DamageError("unknown kind")
@@ -142,50 +187,118 @@ class Restoration:
         for record in pairs[1::2]:
             self.clock.absorb(newest_stamp_of(record))
 
-    def read_tables(self, rows: Iterable[Row]) -> None:
-        """Read the rows of the tables, and keep records in memory while there is room."""
-        warm, forgotten, memory_bytes_max = self.store.warm, self._forgotten, self._memory_bytes_max
-        newest = ABSENT
-        divided: dict[tuple[int, bytes], bytes] = {}
-        for number, key, record in rows:
+    def read_tables(self, tables: TableReader, *, rows_max: int = ROWS_BEFORE_SERVING) -> None:
+        """Read what a node needs before it serves (rules 3 and 4), and all rows if there are at most `rows_max`."""
+        store, residency, newest = self.store, self.store.residency, tables.newest.stamp
+        self._read_hints(tables)
+        self._read_what_stays(tables)
+        for partition in list(residency.unread):
+            self._survey(tables, partition, rows_max=min(SAMPLE_ROWS, max(rows_max, 1)))
+        size = residency.unread_size(range(store.layout.count))[1]
+        is_small = residency.unread_rows_count() <= rows_max and size <= BYTES_BEFORE_SERVING
+        # The estimate may be too high.
+        may_fit = not self._memory_bytes_max or store.used_bytes + size // 2 <= self._memory_bytes_max
+        for partition in list(residency.unread):
+            while partition in residency.unread and (
+                newest is None
+                or is_small
+                or (may_fit and partition >= store.layout.ring_size and not residency.has_unloaded_values)
+            ):
+                self._survey(tables, partition, rows_max=ROWS_PER_READ)
+        if newest is None:
+            newest = self._newest
+            tables.newest.learn(newest)
+            self.lacks_newest_row = not is_small
+        self.clock.absorb(newest)
+        residency.note_newest_row(pack_stamp(newest))
+        residency.bound(self._memory_bytes_max)
+        for partition in range(store.layout.count):
+            store.forget_absent(partition)
+
+    def _read_hints(self, tables: TableReader) -> None:
+        """Read the hints, and the stamp below which tombstones were deleted."""
+        for number, key, record in tables.rows(REAPED_PARTITION, HINTS_PARTITION + 1):
             self.rows_count += 1
             if number == HINTS_PARTITION:
                 self.hints.read_row(key, self._now)
-                continue
-            if number == REAPED_PARTITION:
-                self._raise_reaped(record)
-                continue
-            partition, is_section = (number, False) if number < PARTITIONS_MAX else from_tables(number)
-            if is_section:
-                section, name = section_of(key)
-                self._sections.setdefault((partition, name), {})[section] = record
-                continue
-            newest = max(newest, pack_stamp(newest_stamp_of(record)))
-            if key in forgotten:
-                continue
-            if refers_to_rows(record):
-                divided[partition, key] = record
             else:
-                warm(partition, key, record, memory_bytes_max=memory_bytes_max)
-        self.clock.absorb(int.from_bytes(newest, "big"))
-        self._read_sections(divided)
-        self.store.publish_changes()
+                self._raise_reaped(record)
 
-    def _read_sections(self, divided: dict[tuple[int, bytes], bytes]) -> None:
-        """Read large collections, given the records that refer to their rows."""
-        for (partition, key), record in divided.items():
+    def _read_what_stays(self, tables: TableReader) -> None:
+        """Read the rows whose keys must be in memory: those in the log, hidden ones, and large collections."""
+        store, layout = self.store, self.store.layout
+        for first in (SECTIONS_PARTITION, FURTHER_PARTITION + SECTIONS_PARTITION):
+            for number, key, record in tables.rows(first, min(first + SECTIONS_PARTITION, REAPED_PARTITION)):
+                self.rows_count += 1
+                section, name = section_of(key)
+                self._sections.setdefault((from_tables(number)[0], name), {})[section] = record
+        large: dict[int, list[bytes]] = {}
+        for partition, key in self._sections:
+            large.setdefault(partition, []).append(key)
+        for partition in range(layout.count):
+            if layout.is_hidden(partition):
+                for _, key, record in tables.rows(in_tables(partition), in_tables(partition) + 1):
+                    self._take_row(partition, key, record)
+            else:
+                self._look_up(
+                    tables, partition, list(dict.fromkeys([*store.records(partition), *large.get(partition, ())]))
+                )
+        self._read_sections()
+
+    def _look_up(self, tables: TableReader, partition: int, keys: list[bytes]) -> None:
+        for start in range(0, len(keys), ROWS_PER_READ):
+            some = keys[start : start + ROWS_PER_READ]
+            for key, record in zip(some, tables.get_many([(partition, key) for key in some]), strict=True):
+                if record is not None:
+                    self._take_row(partition, key, record)
+
+    def _take_row(self, partition: int, key: bytes, record: bytes) -> None:
+        self.rows_count += 1
+        self._newest = max(self._newest, newest_stamp_of(record))
+        if key in self._forgotten:
+            return
+        if refers_to_rows(record):
+            self._divided[partition, key] = record
+        elif key in self.store.records(partition) or self.store.layout.is_hidden(partition):
+            self.store.warm(partition, key, record, memory_bytes_max=0)
+        else:
+            self.store.loaded(partition, key, record)
+
+    def _survey(self, tables: TableReader, partition: int, *, rows_max: int) -> None:
+        """Read the next unread rows of a partition."""
+        store = self.store
+        rows, next_hash = tables.scan(partition, first_hash=store.residency.unread[partition], rows_max=rows_max)
+        held = store.records(partition)
+        self.rows_count += sum([key not in held for key, _ in rows])
+        if tables.newest.stamp is None:
+            for key, record in rows:
+                self._newest = max(self._newest, newest_stamp_of(record))
+                if refers_to_rows(record):
+                    self._give_up(partition, key)
+        store.survey(partition, rows, next_hash, memory_bytes_max=self._memory_bytes_max)
+
+    def _read_sections(self) -> None:
+        """Put the large collections together."""
+        for (partition, key), record in self._divided.items():
             rows = self._sections.get((partition, key), {})
             collection = read_sections(record, rows) if record >= self.store.flush_stamps[partition] else None
             if collection is not None:
                 self.store.warm_divided(partition, key, collection, set(rows))
-            elif key not in self.store.records(partition):
-                # Without all its rows it is lost, like every other key whose row was damaged. Its own row must not be
-                # loaded later.
-                self.store.forget(partition, key, in_tables=True)
+            else:
+                self._give_up(partition, key)
         for (partition, key), rows in self._sections.items():
             if key not in self.store.elements.rows:
                 self.store.delete_rows(partition, key, set(rows))
         self._sections.clear()
+        self._divided.clear()
+
+    def _give_up(self, partition: int, key: bytes) -> None:
+        """Delete the row of a large collection that is not in memory, so that it is not loaded later.
+
+        Without all its sections it is lost, like every other key whose row was damaged.
+        """
+        if key not in self.store.records(partition):
+            self.store.forget(partition, key)
 
     def unconfirmed_keys(self) -> list[bytes]:
         return list(dict.fromkeys(key for _, keys in self._tail for key in keys))

@@ -3,7 +3,8 @@
 1. `Startup(...)` takes the small files. If `set_aside_reason` is not empty, the caller moves log and tables away, and
 deletes
    `obsolete_files`. Then it writes `new_files`, in their order.
-2. `restore` takes the log and the tables. After a DamageError the caller may repair the tables and call it again.
+2. `restore` takes the log, and `read_tables` of its result takes the tables. After a DamageError the caller may repair
+   the tables and do both again.
 3. `build_node` takes the result, and what was found damaged.
 """
 
@@ -31,7 +32,7 @@ from respkv.node.edits import FACTOR, Edits
 from respkv.node.membership.addresses import ADDRESSES_FILE
 from respkv.node.membership.positions import POSITIONS_FILE
 from respkv.node.node import Node
-from respkv.node.restore import LogRecord, Restoration, Row
+from respkv.node.restore import LogRecord, Restoration
 from respkv.node.start_state import StartState
 from respkv.node.upkeep.dead_keys import DEAD_KEYS_FILE, left_in_tables
 from respkv.placement.decoding import decode_ring, format_of_file
@@ -48,7 +49,6 @@ from respkv.storage.small_files import (
     decode_format,
     encode_format,
 )
-from respkv.storage.store import Store
 
 FILES_ABOUT_DATA = (COMPLETE_NAME, COPIED_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE, DEAD_KEYS_FILE)
 """Small files that are wrong without the data beside them."""
@@ -231,18 +231,8 @@ class Startup:
         if problem := replicas_problem(self._settings, members=members):
             raise ConfigurationError(problem)
 
-    def restore(
-        self,
-        log: Iterable[LogRecord],
-        rows: Iterable[Row],
-        *,
-        now: float,
-        listen: Callable[[Store], None] | None = None,
-    ) -> Restoration:
-        """Rebuild the node's memory. Raises DamageError if the log or the tables cannot be understood.
-
-        `listen` gets the store while it is empty, to add listeners that need all its records.
-        """
+    def restore(self, log: Iterable[LogRecord], *, now: float) -> Restoration:
+        """Begin to rebuild the node's memory. Raises DamageError if the log cannot be understood."""
         restoration = Restoration(
             ring_size=self._ring.size,
             flush_stamps=shared_config.flush_stamps_in(self._config),
@@ -252,10 +242,7 @@ class Startup:
         )
         if self._dead_before_ms is not None and not self.set_aside_reason:
             restoration.leave_dead_keys(before_ms=self._dead_before_ms)
-        if listen is not None:
-            listen(restoration.store)
         restoration.replay(log)
-        restoration.read_tables(rows)
         return restoration
 
     def build_node(
@@ -311,6 +298,8 @@ class Startup:
         node.context.last_start = self._last_start
         follow_users(node.context)
         node.persistence.count_replayed(restoration.log_bytes)
+        if restoration.lacks_newest_row:
+            node.freeze_soon()
         node.context.turn.log += owed
         node.context.turn.events += self._events
         node.rebuild.set_aside = self._set_aside_mark

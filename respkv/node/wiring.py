@@ -81,6 +81,7 @@ from respkv.node.upkeep.dead_keys import DeadKeys
 from respkv.node.upkeep.expiry import Expiry
 from respkv.node.upkeep.flush import Flush
 from respkv.node.upkeep.persistence import Persistence, Pressure
+from respkv.node.upkeep.table_survey import TableSurvey
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.subscriptions import Subscriptions
 from respkv.pubsub.tracking import Tracking
@@ -219,7 +220,7 @@ class Wiring:
             rng=rng,
         )
         self.rows = RowReader(turn=self._turn, store=self.store)
-        self.flush = Flush(operations=self.operations, hints=self.hints, rows=self.rows)
+        self.flush = Flush(self.coordinator, hints=self.hints)
         self.local = LocalNode(
             me=self.me,
             turn=self._turn,
@@ -340,7 +341,6 @@ class Wiring:
         self.anti_entropy = AntiEntropy(
             local,
             returns=self.topology.returns,
-            is_flushing=self.flush.is_under_way,
             figures=self._exchange_figures,
             watch_far_hints=far.watch_hints,
             request_far=far.request,
@@ -356,6 +356,7 @@ class Wiring:
             ripe_age_ms=self.reaper.ripe_age_ms,
         )
         self.moving = Moving(local, self.anti_entropy, has_compared_far=far.has_compared)
+        self.table_survey = TableSurvey(local)
         self.cleanup = Cleanup(local, freeze_soon=self.freeze_soon)
         self.ring_changes = RingChanges(local, self.ring_paxos)
 
@@ -399,7 +400,7 @@ class Wiring:
             cluster,
             listed=self.addresses.founders,
             config=start.founding_config,
-            has_keys=self._has_keys,
+            has_keys=self.store.may_have_keys,
             newest_format=self.upgrades.newest,
         )
         self.joining = Joining(
@@ -411,7 +412,7 @@ class Wiring:
             operations=self.operations,
             ring_paxos=self.ring_paxos,
             regions=self.regions.joining,
-            has_keys=self._has_keys,
+            has_keys=self.store.may_have_keys,
             omits_password=self._omits_password,
             relies_on_password=lambda: self.context.users.relies_on_password,
             dismiss_clients=lambda is_on: self.admission.dismiss(is_on=is_on),
@@ -497,6 +498,7 @@ class Wiring:
             linearizable=self.linearizable,
             indexing=self.indexing,
             repair_figures=self._repair_figures,
+            survey_figures=self.table_survey.info,
         )
 
     def _build_service(self) -> None:
@@ -587,6 +589,7 @@ class Wiring:
             statistics=self.statistics,
             waking=self._waking,
             indexing=self.indexing,
+            survey=self.table_survey,
             announce=self.topology.recompute,
         )
 
@@ -681,9 +684,6 @@ class Wiring:
 
     def _omits_password(self) -> bool:
         return not self.settings.requirepass and PASSWORD not in self.context.last_start.directives
-
-    def _has_keys(self) -> bool:
-        return self.store.keys_count() > 0
 
     def _fetch_scripts(self, wanted: list[bytes], route: Route, then: Callable[[], None]) -> None:
         self.operations.start(self._texts.fetch(wanted, everywhere=route.is_linearizable), on_done=lambda _: then())

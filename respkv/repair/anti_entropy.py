@@ -17,9 +17,9 @@ from __future__ import annotations
 import math
 import random
 from collections import deque
-from collections.abc import Callable, Container, Generator, Mapping
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -31,7 +31,7 @@ from respkv.ids import NodeId
 from respkv.placement.ring import BOTH
 from respkv.repair.exchange import Exchange, ExchangeServer, ExchangeStats, OnExchanged
 from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
-from respkv.transport.steps import RpcRequest, Steps
+from respkv.transport.steps import RpcRequest
 
 LOOK_S = 0.2
 RETURN_S = 0.5
@@ -53,9 +53,6 @@ begins."""
 EXCESS_SHARE = 32
 """Each turn takes in this part of the changes above `CHANGES_MAX`, because a turn can bring more than
 `CHANGES_PER_TURN`."""
-ROWS_PER_STEP = 500
-READINGS_MAX = 10
-"""How many times to read leaves that change meanwhile."""
 
 
 class Progress(msgspec.Struct):
@@ -114,7 +111,6 @@ class AntiEntropy:
         local: LocalNode,
         *,
         returns: Mapping[NodeId, int],
-        is_flushing: Callable[[], bool],
         figures: ExchangeStats,
         watch_far_hints: Callable[[], None],
         request_far: Callable[[int | None, NodeId | None, OnExchanged], int],
@@ -122,12 +118,11 @@ class AntiEntropy:
     ) -> None:
         """`returns` counts how many times each node has returned.
 
-        `is_flushing` tells whether FLUSHALL still removes records. `figures` counts what exchanges do.
+        `figures` counts what exchanges do.
         `watch_far_hints` and `request_far` are `watch_hints` and `request` of `regions.comparisons`.
         """
         self._local = local
         self._returns = returns
-        self._is_flushing = is_flushing
         self._watch_far_hints = watch_far_hints
         self._request_far = request_far
         self._rng = rng
@@ -140,8 +135,6 @@ class AntiEntropy:
         self._requests: deque[tuple[NodeId, int | None]] = deque()
         """Exchanges that an operator asked for: with which node, and of which partition."""
         self._progress = Progress()
-        self._is_reading = False
-        """Whether trees are being rebuilt."""
         self._look_at = 0.0
         self._is_sparing = True
         """Whether any node has clients."""
@@ -184,13 +177,8 @@ class AntiEntropy:
         self.follow_at = math.inf if may_lag or not self._local.store.tree_changes.count() else now
         self._look_at_pairs(now)
         self._publish()
-        if self._exchange is not None:
-            return
-        if not self._local.store.trees.spoilt:
+        if self._exchange is None and not self._local.store.trees.spoilt:
             self._start_next(now)
-        elif not self._is_reading and not self._is_flushing():
-            self._is_reading = True
-            self._local.operations.start(self._rebuild_trees(), on_done=self._end_reading)
 
     def next_due(self) -> float:
         return min(self.follow_at, self._look_at)
@@ -382,35 +370,6 @@ class AntiEntropy:
     def compared_in(self, epoch: int) -> set[NodeId]:
         """Return the nodes with which this one was compared completely since the ring of this epoch is in force."""
         return {peer for peer, compared in self._compared.items() if compared == epoch}
-
-    # --- trees that FLUSHALL has left unknown
-
-    def _end_reading(self, _: bytes) -> None:
-        self._is_reading = False
-
-    def _rebuild_trees(self) -> Steps:
-        """Read the partitions whose trees are unknown."""
-        trees = self._local.store.trees
-        spoils = trees.spoils_total
-        for partition in sorted(trees.spoilt):
-            if (yield from self._is_read(partition)) and trees.spoils_total == spoils:
-                trees.trust(partition)
-        return b""
-
-    def _is_read(self, partition: int) -> Generator[Any, Any, bool]:
-        """Read all leaves of a partition. Returns whether all of them are known to be right now."""
-        store = self._local.store
-        count = 1 << store.trees.leaf_bits
-        held = max(store.size(partition), 1)
-        span = min(max(count * ROWS_PER_STEP // held, 1), count)
-        for first in range(0, count, span):
-            for _ in range(READINGS_MAX):
-                _, is_checked = yield from self._local.read(partition, first, min(first + span, count), must_check=True)
-                if is_checked:
-                    break
-            else:
-                return False
-        return True
 
     # --- requests of other replicas and of operators
 

@@ -115,8 +115,9 @@ class EarlyMarks:
         keys, size = (local.membership.application_value(member, name) for name in (published.KEYS, published.BYTES))
         if isinstance(keys, int) and isinstance(size, int):
             return size + keys * ENTRY_OVERHEAD_BYTES
-        overdue = store.key_counts.overdue
-        return store.live_bytes(range(store.layout.count)) - overdue.memory_bytes - overdue.dropped_bytes
+        overdue, partitions = store.key_counts.overdue, range(store.layout.count)
+        unread_bytes = store.residency.unread_size(partitions)[1]
+        return store.live_bytes(partitions) + unread_bytes - overdue.memory_bytes - overdue.dropped_bytes
 
     def prepare(self) -> Generator[Step, Any, bool]:
         """Ask the live members to compare their data. Returns whether the absent ones may be marked in this turn."""

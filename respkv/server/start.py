@@ -192,6 +192,8 @@ def _read_data(
         f"in {time.monotonic() - began:.2f} s; "
         f"sending {len(restoration.unconfirmed_keys())} keys to the other replicas again",
     )
+    if rows_count := restoration.store.residency.unread_rows_count():
+        logfile.write("notice", f"about {rows_count} more rows are read while the node serves")
     return recovery, restoration
 
 
@@ -201,7 +203,10 @@ def _try_to_read(startup: Startup, directory: DataDirectory, settings: Settings)
     options = TablesOptions(block_cache_bytes=settings.table_cache_size, open_files_max=open_files_max)
     recovery = directory.recover(owner=bytes.fromhex(startup.me), options=options)
     try:
-        return recovery, startup.restore(recovery.replay(), recovery.rows(), now=time.monotonic())
+        restoration = startup.restore(recovery.replay(), now=time.monotonic())
+        with recovery.reading_tables() as tables:
+            restoration.read_tables(tables)
+        return recovery, restoration
     except DamageError as error:
         damage = str(error)
     # Not in the `except` clause: the traceback of the error refers to an iterator that keeps the tables open.

@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from xxhash import xxh64_intdigest
@@ -22,7 +22,8 @@ from respkv.simulation.scenario import Scenario
 from respkv.simulation.schedule import Schedule
 from respkv.storage import copies
 from respkv.storage.copies import DirectoryIdentity
-from respkv.storage.freeze import PARTITIONS_MAX, Row
+from respkv.storage.freeze import META_PARTITION, PARTITIONS_MAX, Row
+from respkv.storage.newest_stamp import NEWEST_KEY, NewestStamp
 from respkv.storage.small_files import COPIED_NAME, COPY
 from respkv.versions.records import ABSENT, STAMP_BYTES
 
@@ -87,6 +88,7 @@ class Disk:
         """The rows that were written since the last `_write_out`, in order."""
         self._visible: dict[RowKey, bytes] = {}
         """All rows, written out or not, as reads see them."""
+        self.newest = NewestStamp(row=None, watermark=None)
         self.files: dict[str, bytes] = {}
         self.damages: list[str] = []
         """What the next start will find damaged."""
@@ -110,10 +112,14 @@ class Disk:
         for index, (kind, body) in enumerate(self.log):
             yield kind, body, self.log_start + index + 1
 
-    def rows(self) -> Iterator[tuple[int, bytes, bytes]]:
-        """Yield the rows of the tables as (partition, key, record), in their order there."""
-        for (partition, key), record in sorted(self.tables.items()):
-            yield partition, key, record
+    def read_newest(self) -> None:
+        """Do what `Tables.read_newest` does. The simulated tables have no watermark that could change."""
+        self.newest = NewestStamp(row=self.tables.get((META_PARTITION, NEWEST_KEY)), watermark=b"")
+
+    def rows(self, first: int, end: int) -> Iterator[tuple[int, bytes, bytes]]:
+        """Answer like `Tables.rows`."""
+        for number, key in sorted(place for place in self._visible if first <= place[0] < end):
+            yield number, key, self._visible[number, key]
 
     def crash(self, *, power_lost: bool) -> None:
         """Keep what is left after the death of the process, or after a power cut."""
@@ -255,19 +261,29 @@ class Disk:
             return self._visible.get((partition, key), ABSENT)
         return None
 
-    def _load(self, token: int, keys: list[RowKey]) -> None:
-        self._report((turns.LOADED, token, [self._visible.get(key) for key in keys]))
+    def get_many(self, keys: Sequence[RowKey]) -> list[bytes | None]:
+        return [self._visible.get(key) for key in keys]
 
-    def _scan(self, token: int, partition: int, first_hash: int, limit: int) -> None:
+    def _load(self, token: int, keys: list[RowKey]) -> None:
+        self._report((turns.LOADED, token, self.get_many(keys)))
+
+    def scan(self, partition: int, *, first_hash: int, rows_max: int) -> tuple[list[tuple[bytes, bytes]], int | None]:
+        """Answer like `Tables.scan`."""
         order = sorted((xxh64_intdigest(key), key) for number, key in self._visible if number == partition)
         rows: list[tuple[bytes, bytes]] = []
-        next_hash: int | None = None
         for place, key in order[bisect_left(order, (first_hash, b"")) :]:
-            if len(rows) >= limit and xxh64_intdigest(rows[-1][0]) != place:
-                next_hash = place
-                break
+            if len(rows) >= rows_max and xxh64_intdigest(rows[-1][0]) != place:
+                return rows, place
             rows.append((key, self._visible[partition, key]))
-        self._report((turns.SCANNED, token, rows, next_hash))
+        return rows, None
+
+    def _scan(self, token: int, partition: int, first_hash: int, limit: int) -> None:
+        self._report((turns.SCANNED, token, *self.scan(partition, first_hash=first_hash, rows_max=limit)))
+
+    def _write_rows(self, batch: Sequence[Row]) -> None:
+        # A crash may tear a simulated batch, so the newest stamp goes first.
+        for partition, key, record in (*self.newest.rows_with(batch), *batch):
+            self._write((partition, key), record)
 
     def _write(self, key: RowKey, record: bytes | None) -> None:
         self._unwritten.append((key, record))
@@ -284,10 +300,10 @@ class Disk:
     def _write_batch(self, batches: Iterator[list[Row]], end: int) -> None:
         batch = next(batches, None)
         if batch is None:
+            self._write_rows(self.newest.rows_with_watermark(b""))
             self._later(self.sync_s, self._end_freeze, len(self._unwritten), end)
             return
-        for partition, key, record in batch:
-            self._write((partition, key), record)
+        self._write_rows(batch)
         self._after(BATCH_PAUSE_S * self.slowness, self._write_batch, batches, end)
 
     def _end_freeze(self, count: int, end: int) -> None:

@@ -32,7 +32,7 @@ class FeedCopy:
     """A listener that keeps all records of one process."""
 
     def __init__(self, store: Store, disk: Disk, *, report: Callable[[str], None]) -> None:
-        """`store` must still be empty. `report` is called with each difference."""
+        """`store` is that of a node that starts. `report` is called with each difference."""
         self._store = store
         self._disk = disk
         self._report = report
@@ -42,6 +42,9 @@ class FeedCopy:
         self._open: dict[bytes, tuple[Any, ...]] = {}
         """The store's dictionaries and open collections, as they were when they last equalled the copy."""
         self._checks_count = 0
+        for key in disk.row_keys().union(*store.shards):
+            partition = store.partition(key)
+            self._records[key] = without_flushed(self._stored(partition, key), store.flush_stamps[partition])
         store.feed.add(self)
 
     # --- The listener.

@@ -62,6 +62,7 @@ def draw_mixed(seed: int, *, forced: Collection[Feature] = (), without: Collecti
         look_s=0.25 if is_long else rng.choice((0.1, 0.2, 0.2)),
         sync_s=(0.0005, rng.choice((0.005, 0.005, 0.05))),
         cached_ratio=draw_cached_ratio(seed),
+        rows_before_serving=0,
         echoes=rng.random() < 0.3,
         fault_pause_s=rng.choice((3.0, 6.0) if is_long else (0.5, 1.0, 1.5)),
         fault_length_ratio=rng.choice((0.2, 0.3, 0.6)),

@@ -29,7 +29,6 @@ from respkv.simulation.network import Machine, Network
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.schedule import Schedule, Trace
 from respkv.storage.small_files import COMPLETE_NAME, DAMAGE_KNOWN_NAME
-from respkv.storage.store import Store
 
 EPOCH_MS: Final = 1_700_000_000_000
 MAIL_PER_TURN_MAX: Final = 512
@@ -183,7 +182,10 @@ class Process(Machine):
             self.wipes.append(self._schedule.now)
             disk.set_aside(*startup.obsolete_files)
         disk.files.update(startup.new_files)
-        restoration = startup.restore(disk.records(), disk.rows(), now=now, listen=self._listen)
+        restoration = startup.restore(disk.records(), now=now)
+        disk.read_newest()
+        restoration.read_tables(disk, rows_max=scenario.rows_before_serving)
+        self._feed_copy = FeedCopy(restoration.store, disk, report=self._report)
         damages, disk.damages = disk.damages, []
         if damages:
             disk.files.pop(COMPLETE_NAME, None)
@@ -196,9 +198,6 @@ class Process(Machine):
         if Feature.LONG_SCRIPTS in self._scenario.features:
             node.scripts.clock = ticking_clock()
         return node
-
-    def _listen(self, store: Store) -> None:
-        self._feed_copy = FeedCopy(store, self.disk, report=self._report)
 
     def _report(self, problem: str) -> None:
         self._trace.problems.append(f"n{self.index} at {self._schedule.now:.3f} s: {problem}")

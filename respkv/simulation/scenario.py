@@ -12,6 +12,7 @@ from respkv.config.directives import BY_NAME
 from respkv.config.quorums import Quorums, configured_quorums
 from respkv.config.settings import Settings
 from respkv.databases import prefix_for
+from respkv.node.restore import ROWS_BEFORE_SERVING
 from respkv.simulation.features import Feature
 
 TURN_S = (20e-6, 200e-6)
@@ -80,6 +81,8 @@ class Scenario:
     """The shortest and longest time that a message, a sync and a read from the disk take."""
     cached_ratio: float = 0.0
     """How often the cache of the tables can answer for a key, so that a node need not wait for a read."""
+    rows_before_serving: int = ROWS_BEFORE_SERVING
+    """With more rows than this, a node that starts surveys its tables while it serves."""
     echoes: bool = False
     faults: tuple[str, ...] = ()
     """The kinds of fault that may happen: those of `faults`, and features that harm nodes. An empty tuple means a

@@ -90,7 +90,7 @@ def _with_features(scenario: Scenario, forced: Collection[str]) -> Scenario:
     scenario = _with_factors(scenario, random.Random(f"factors {seed}"))
     if random.Random(f"sections {seed}").random() < 0.5:
         scenario = replace(scenario, section_cells=4)
-    scenario = replace(scenario, cached_ratio=draw_cached_ratio(seed))
+    scenario = replace(scenario, cached_ratio=draw_cached_ratio(seed), rows_before_serving=0)
     scenario = _with_databases(scenario, random.Random(f"databases {seed}"))
     for name, (ratio, change) in RARE.items():
         own = random.Random(f"{name} {seed}")

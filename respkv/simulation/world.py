@@ -186,8 +186,8 @@ class World:
             return f"n{process.index} has requests in flight"
         if node.membership.application_value(process.me, CLEANUP) != f"{node.cluster.ring.epoch}.0":
             return f"n{process.index} may have copies that belong to others"
-        if node.flush.is_under_way():
-            return f"n{process.index} still counts what FLUSHALL left"
+        if node.store.trees.spoilt:
+            return f"n{process.index} still counts its keys, after a start or a flush"
         return ""
 
     def _why_ring_changes(self, node: Node) -> str:

@@ -17,6 +17,7 @@
 `reference_bits`    which records were used, and stay in memory longer. Pure
 `load_queue`        requests that wait for records from the tables. Pure
 `freeze`            rows on their way from memory to the tables. Pure
+`newest_stamp`      the row that tells a start the newest stamp of the tables. Pure
 `log`               the commit log: append, sync and delete
 `log_format`        the bytes of the log. Pure
 `log_recovery`      reads the log when a node starts

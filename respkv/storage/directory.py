@@ -21,6 +21,7 @@ import re
 import shutil
 import struct
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -85,13 +86,15 @@ class Recovery:
         """Yield (kind, body, position of its end) of every record that the tables may lack."""
         return self.log.records()
 
-    def rows(self) -> Iterator[tuple[int, bytes, bytes]]:
-        """Yield (partition, key, record) of all rows of the tables.
+    @contextmanager
+    def reading_tables(self) -> Iterator[Tables]:
+        """Lend the tables to a start.
 
         After a DamageError, close this recovery and call `recover` again, which rebuilds the tables.
         """
         try:
-            yield from self.tables.rows()
+            self.tables.read_newest()
+            yield self.tables
         except DamageError as error:
             self._directory.keep(TABLES_DAMAGED_NAME, str(error).encode())
             raise

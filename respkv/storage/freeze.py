@@ -19,7 +19,7 @@ REAPED_PARTITION: Final = 0xFFFD
 """Its only row is the stamp below which tombstones were deleted."""
 HINTS_PARTITION: Final = 0xFFFE
 META_PARTITION: Final = 0xFFFF
-"""Its only row is the watermark of the tables."""
+"""Its rows are the watermark of the tables, and their newest stamp."""
 
 BATCH_ROWS: Final = 250
 BATCH_BYTES: Final = 128 << 10
@@ -36,6 +36,11 @@ def from_tables(number: int) -> tuple[int, bool]:
     """Return the partition that a number in the tables stands for, and whether the row is a section."""
     block, within = divmod(number, PARTITIONS_MAX)
     return within + PARTITIONS_MAX * (block >> 1), bool(block & 1)
+
+
+def has_records(number: int) -> bool:
+    """Return whether the rows with this number in the tables are records of keys."""
+    return not number & SECTIONS_PARTITION
 
 
 class Freeze:

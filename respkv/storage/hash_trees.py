@@ -9,7 +9,7 @@ If a key was written several times, only its first and its last version count. `
 Rule 2: Nodes with equal records have equal trees. Whether the value of an expired record was removed already makes no
 difference.
 Rule 3: If reading the keys of a leaf shows that it is wrong, it is corrected. A tree that may be wrong as a whole is
-`spoilt` until all of its leaves were read.
+`spoilt` until the store has built it again.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def item_hash(place: int, record: bytes) -> int:
 class HashTrees:
     """The trees of a node."""
 
-    __slots__ = ("_leaves", "corrected_total", "leaf_bits", "roots", "shift", "spoils_total", "spoilt")
+    __slots__ = ("_leaves", "corrected_total", "leaf_bits", "roots", "shift", "spoilt")
 
     def __init__(self, *, ring_size: int) -> None:
         self.leaf_bits = min(max(LEAVES_BITS - (ring_size.bit_length() - 1), LEAF_BITS_MIN), LEAF_BITS_MAX)
@@ -50,8 +50,7 @@ class HashTrees:
         self.roots = array("Q", bytes(8 * count))
         self._leaves: list[array[int] | None] = [None] * count
         self.spoilt: set[int] = set()
-        """Partitions whose trees cannot be relied on until all their leaves were read."""
-        self.spoils_total = 0
+        """Partitions whose trees cannot be relied on until they are built again."""
         self.corrected_total = 0
 
     def replace(self, partition: int, key: bytes, old: bytes, new: bytes) -> None:
@@ -114,11 +113,13 @@ class HashTrees:
         self._leaves = [None] * count
         self.spoilt.clear()
 
+    def clear_one(self, partition: int) -> None:
+        self._leaves[partition], self.roots[partition] = None, 0
+
     def spoil(self, partitions: Iterable[int]) -> None:
         """Note that the trees of these partitions may be wrong."""
         self.spoilt.update(partitions)
-        self.spoils_total += 1
 
     def trust(self, partition: int) -> None:
-        """Note that all leaves of a partition were read."""
+        """Note that the tree of a partition covers all its records."""
         self.spoilt.discard(partition)

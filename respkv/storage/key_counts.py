@@ -220,7 +220,7 @@ class KeyCounts:
             self._count_dropped(partition)
 
     def count_row(self, partition: int, key: bytes, record: bytes) -> None:
-        """Count a record that a starting node leaves in the tables."""
+        """Count a record that stays in the tables."""
         now = traits(record)
         self.live[partition] += bool(now & HOLDS_VALUE)
         self.resize(partition, record, entry_bytes(key, record))
@@ -270,16 +270,12 @@ class KeyCounts:
         self.reapable_dropped = [0] * len(self.live)
         self.unscanned.clear()
 
-    def recount(
-        self, partition: int, shard: Mapping[bytes, bytes], elsewhere: Mapping[bytes, int], *, is_whole: bool
-    ) -> None:
-        """Count a partition anew: what is in memory, and keys with a value in the tables, with their `entry_bytes`.
-
-        `is_whole` if those have no others.
-        """
+    def recount(self, partition: int, shard: Mapping[bytes, bytes]) -> None:
+        """Count a partition anew after a flush, as if it had only the records in memory."""
+        if self.overdue.dropped_count(partition):
+            self.overdue.forget((partition,))
         found = {key: traits(record) for key, record in shard.items()}
         sizes = [entry_bytes(key, record) for key, record in shard.items() if found[key] & HOLDS_VALUE]
-        sizes += [size for key, size in elsewhere.items() if key not in shard]
         self.live[partition], self.live_bytes[partition] = len(sizes), sum(sizes)
         self.conflicted[partition] = sum([bool(now & HOLDS_SIBLINGS) for now in found.values()])
         for key in [key for key in self.volatile[partition] if not found.get(key, 0) & IS_TIMED]:
@@ -293,7 +289,5 @@ class KeyCounts:
             if now & HAS_DEADLINES:
                 self._expect(partition, key, shard[key])
                 self._note_deadlines(partition, key, now)
-        # FLUSHALL has removed most reapable rows. The others are counted when they are unloaded again.
         self.reapable_dropped[partition] = 0
-        if not is_whole:
-            self.unscanned.add(partition)
+        self.unscanned.discard(partition)

@@ -10,15 +10,18 @@ next freeze, so memory needs an empty entry for that key, or the old value would
     a limit, and everything fits        yes      yes       yes
     only dead keys have been unloaded   yes      no        yes
     any record may have been unloaded   yes      no        no
+    some rows are unread                yes      no        no
 
 `unloads_dead` can be set in each state but the first. This class chooses the victims, and the store removes them.
+Rows are *unread* after a start, until the survey has reached them (`node.upkeep.table_survey`).
 
 Rule 1: Only this class assigns its fields. Requests read them directly, because a call would slow down each command.
 Rule 2: An unbounded store makes no entries for deleted keys. So before the first record is unloaded, the store adds
 them to each partition (`take_unchecked`).
 Rule 3: Lifting the limit loads nothing. The store stays bounded as long as any record is only in the tables.
 Rule 4: These stay in memory: records that the tables lack or that a request waits for, large collections, and the
-records of a partition that is hidden or being counted.
+records of hidden partitions.
+Rule 5: Counts and hash trees cover the keys in memory, and the rows that are not unread.
 """
 
 from __future__ import annotations
@@ -27,18 +30,23 @@ from collections import deque
 from collections.abc import Container, Iterable, Iterator
 from typing import Final
 
+from xxhash import xxh64_intdigest
+
 from respkv.placement.layout import Layout
 from respkv.storage.dirty_keys import DirtyKeys
 from respkv.storage.garbage import FREED_PER_TURN
+from respkv.storage.hash_trees import HASH_MAX
 from respkv.storage.key_counts import KeyCounts
 from respkv.storage.open_collections import OpenCollections
 from respkv.storage.reference_bits import ReferenceBits
-from respkv.versions.records import ABSENT, holds_value
+from respkv.versions.records import ABSENT, STAMP_BYTES, holds_value
 
 ABSENT_KEYS_MAX: Final = 1 << 16
 """How many keys are remembered not to exist, in addition to those that the tables may still have."""
 SPARING_SHARE: Final = 8
 """Recently used records are unloaded like others while memory exceeds its limit by more than this part of it."""
+SURVEY_SHARE: Final = 8
+"""Once some records do not fit, the survey leaves this part of the limit free, so that its rows displace no others."""
 
 
 class Residency:
@@ -66,8 +74,15 @@ class Residency:
         """Whether records may leave memory, or have left it. Then each deleted key keeps an empty entry."""
         self.unloads_dead = False
         """Whether dead keys may leave memory even without `maxmemory` (see `node.upkeep.dead_keys`)."""
-        self.counting: int | None = None
-        """The partition whose keys in the tables are being counted."""
+        self.has_unloaded_values = False
+        """Whether the limit has kept or taken some value out of memory. Otherwise the survey may still bring in all."""
+        self._has_unloaded = False
+        self.unread: dict[int, int] = {}
+        """The partitions that the survey has not finished, each with the hash from which on its rows are unread."""
+        self._unread_sizes: dict[int, tuple[int, int, int]] = {}
+        """Estimates of their unread rows: how many there are, how many have a value, and what those take in memory."""
+        self._newest_rows: list[bytes] = [ABSENT] * layout.count
+        """For each partition, a stamp that no record exceeds which is only in the tables."""
         self.reference_bits = ReferenceBits()
         self._checked_count = 0
         """How many partitions have entries for the keys that were deleted before the store was bounded (rule 2)."""
@@ -110,33 +125,96 @@ class Residency:
 
     def note_unloaded(self, *, only_dead: bool = False) -> None:
         """Note that some records are only in the tables."""
-        self.resident = False
-        self.has_all_values = self.has_all_values and only_dead
-        self._check()
+        self._has_unloaded = True
+        self.has_unloaded_values = self.has_unloaded_values or not only_dead
+        self._derive()
+
+    def note_row(self, partition: int, record: bytes) -> None:
+        """Note a record that is only in the tables from now on."""
+        if record > self._newest_rows[partition]:
+            self._newest_rows[partition] = record[:STAMP_BYTES]
+
+    def may_have_rows(self, partition: int, *, flush_stamp: bytes) -> bool:
+        """Return whether a record that is only in the tables may have outlived a flush."""
+        return not self.resident and self._newest_rows[partition] >= flush_stamp
 
     def note_resident(self) -> None:
         """Note that all records are in memory again. The store stays bounded until the next call of `bound`."""
-        self.resident = self.has_all_values = True
-        self._check()
+        assert not self.unread, "a resident store has no unread rows"
+        self._has_unloaded = self.has_unloaded_values = False
+        self._derive()
 
     def note_emptied(self) -> None:
         """Note that a flush has left no record, neither in memory nor in the tables."""
-        self.counting = None
+        self.unread.clear()
+        self._unread_sizes.clear()
         self.note_resident()
 
-    def begin_count(self, partition: int) -> None:
-        """Keep the records of a partition in memory, until `Store.sweep` is given the keys that are only on disk."""
-        self.counting = partition
-
-    def end_count(self, partitions: Container[int]) -> None:
-        """End the count if it concerns one of these partitions."""
-        if self.counting is not None and self.counting in partitions:
-            self.counting = None
+    def _derive(self) -> None:
+        self.resident = not (self._has_unloaded or self.unread)
+        self.has_all_values = not (self.has_unloaded_values or self.unread)
+        self._check()
 
     def _check(self) -> None:
         assert self.has_all_values or not self.resident, "a resident store has all values"
         assert self.bounded or self.resident, "rule 3: only a bounded store has records that are not in memory"
         assert self.bounded or not self.unloads_dead, "a store that unloads dead keys is bounded"
+
+    # --- the survey
+
+    def begin_survey(self, partitions: Iterable[int]) -> None:
+        """Note that all rows of these partitions are unread."""
+        for partition in partitions:
+            self.unread[partition] = 0
+            self._unread_sizes.pop(partition, None)
+        self.bounded = True
+        self._derive()
+
+    def note_newest_row(self, stamp: bytes) -> None:
+        """Note the newest stamp in the tables of a node that starts."""
+        for partition in self.unread:
+            self.note_row(partition, stamp)
+
+    def advance_survey(self, partition: int, next_hash: int, *, rows_count: int, keys_count: int, size: int) -> None:
+        """Note that the survey has read a partition up to a hash. The other arguments describe its last piece."""
+        ratio = (HASH_MAX - next_hash) / max(next_hash - self.unread[partition], 1)
+        self.unread[partition] = next_hash
+        if rows_count:
+            # Keys are spread evenly over the hashes.
+            self._unread_sizes[partition] = int(rows_count * ratio), int(keys_count * ratio), int(size * ratio)
+
+    def end_survey(self, partition: int) -> None:
+        """Note that a partition has no unread rows. The store stays bounded until the next call of `bound`."""
+        self.unread.pop(partition, None)
+        self._unread_sizes.pop(partition, None)
+        self._derive()
+
+    def survey_bytes_max(self, memory_bytes_max: int) -> int:
+        """Return up to which size of the store the survey keeps rows in memory, given `maxmemory`."""
+        return memory_bytes_max - memory_bytes_max // SURVEY_SHARE if self.has_unloaded_values else memory_bytes_max
+
+    def is_unread(self, partition: int, key: bytes) -> bool:
+        cursor = self.unread.get(partition)
+        return cursor is not None and xxh64_intdigest(key) >= cursor
+
+    def has_unread(self, partitions: Iterable[int]) -> bool:
+        return len(self.unread) > 0 and not self.unread.keys().isdisjoint(partitions)
+
+    def unread_rows_count(self) -> int:
+        """Return about how many rows are unread."""
+        return sum([sizes[0] for sizes in self._unread_sizes.values()])
+
+    def unread_size(self, partitions: range) -> tuple[int, int]:
+        """Return about how many keys some partitions have beyond their counts, and how many bytes.
+
+        Each unread partition is said to have a key, so that nobody takes it for empty.
+        """
+        keys_count = size = 0
+        for partition in self.unread:
+            if partition in partitions:
+                sizes = self._unread_sizes.get(partition, (0, 0, 0))
+                keys_count, size = keys_count + max(sizes[1], 1), size + sizes[2]
+        return keys_count, size
 
     # --- the choice of records
 
@@ -190,7 +268,7 @@ class Residency:
         self, partition: int, candidates: Iterable[bytes], *, keep: Container[bytes], count_max: int
     ) -> list[bytes]:
         """Return the first candidates that may leave memory (rule 4). `keep` has the keys that requests wait for."""
-        if self._layout.is_hidden(partition) or partition == self.counting:
+        if self._layout.is_hidden(partition):
             return []
         victims: list[bytes] = []
         for key in candidates:  # Compiled, a generator expression would go through all keys.
@@ -222,7 +300,7 @@ class Residency:
         partition, key = self._absent.popleft()
         if self._shards[partition].get(key) != ABSENT:
             return None
-        if self.is_on_its_way(partition, key) or key in keep or partition == self.counting:
+        if self.is_on_its_way(partition, key) or key in keep:
             self._absent.append((partition, key))
             return None
         return partition, key

@@ -40,6 +40,7 @@ from respkv.storage.hash_trees import HashTrees
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, KeyCounts
 from respkv.storage.open_collections import OpenCollections
 from respkv.storage.residency import Residency
+from respkv.storage.section_rows import refers_to_rows
 from respkv.storage.tree_changes import TreeChanges
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
@@ -55,7 +56,6 @@ from respkv.versions.records import (
     flushed_floor,
     has_dropped_value,
     has_lapsed,
-    holds_value,
     identity,
     is_collection,
     is_identity,
@@ -122,6 +122,8 @@ class Store:
         appended."""
         self.merges_total = 0
         self._partitions_dropped: set[int] = set()
+        self.unswept: dict[int, None] = {}
+        """The partitions that were flushed, and wait for `sweep`."""
 
     def partition(self, key: bytes) -> int:
         return self.layout.partition(key)
@@ -183,6 +185,9 @@ class Store:
     def keys_count(self) -> int:
         live, layout = self.key_counts.live, self.layout
         return sum(live) - (sum(live[layout.ring_size :: layout.width]) if layout.width else 0)
+
+    def may_have_keys(self) -> bool:
+        return self.keys_count() > 0 or len(self.residency.unread) > 0
 
     def live_bytes(self, partitions: Iterable[int]) -> int:
         """What the keys with a value take in some partitions, in memory or in the tables. Tombstones do not count."""
@@ -371,15 +376,11 @@ class Store:
             old, new = ABSENT if old < flush_stamp else old, ABSENT if new < flush_stamp else new
         self.feed.note(partition, key, old=old, new=new)
 
-    def forget(self, partition: int, key: bytes, *, by_all: bool = False, in_tables: bool = False) -> None:
-        """Delete a record because all replicas do (`by_all`), or because this node held it for another one.
-
-        `in_tables` says that the tables may have a key that is not in memory, even if the store is resident. That
-        happens while the log is replayed.
-        """
+    def forget(self, partition: int, key: bytes, *, by_all: bool = False) -> None:
+        """Delete a record because all replicas do (`by_all`), or because this node held it for another one."""
         shard = self.shards[partition]
         old = shard.get(key)
-        if old is None and self.residency.resident and not in_tables:
+        if old is None and self.residency.resident:
             return
         if self.feed.is_on:
             self._tell_feed(partition, key, old=old or ABSENT, new=ABSENT)
@@ -468,8 +469,11 @@ class Store:
             self.residency.note_absent(partition, key)
         elif self.flush_stamps[partition]:
             record = without_flushed(record, self.flush_stamps[partition])
-        self._add_unchanged(partition, key, record)
-        self.key_counts.load(partition, key, record)
+        if record and self.residency.unread and self.residency.is_unread(partition, key):
+            self._count_row(partition, key, record, memory_bytes_max=0, keeps_dead=True)
+        else:
+            self._add_unchanged(partition, key, record)
+            self.key_counts.load(partition, key, record)
 
     def _add_unchanged(self, partition: int, key: bytes, record: bytes) -> None:
         """Add a record to memory that the tables and the trees have already."""
@@ -482,30 +486,58 @@ class Store:
         self.dirty.note_unchanged(record)
 
     def warm(self, partition: int, key: bytes, record: bytes, *, memory_bytes_max: int) -> None:
-        """Count a row of the tables when the node starts, after the log was replayed.
-
-        Keep it in memory if there is room.
-        """
+        """Count a row that is new to the store, or merge it into what memory has. Keep it if there is room."""
         if record < self.flush_stamps[partition]:
             return
         record = without_flushed(record, self.flush_stamps[partition])
-        shard = self.shards[partition]
-        if key in shard:
+        if key in self.shards[partition]:
             self._merge_other(partition, key, record)
             return
         if self.feed.is_on:
             self.feed.tell([(partition, key, record)])
+        self._count_row(partition, key, record, memory_bytes_max=memory_bytes_max, keeps_dead=False)
+
+    def _count_row(self, partition: int, key: bytes, record: bytes, *, memory_bytes_max: int, keeps_dead: bool) -> None:
+        """Add a row whose key is not in memory to the counts and to its tree. Keep it if there is room."""
         self.trees.replace(partition, key, ABSENT, identity(record))
-        is_dead = self.residency.unloads_dead and self.residency.is_dead(key, record)
+        residency = self.residency
+        is_dead = residency.unloads_dead and not keeps_dead and residency.is_dead(key, record)
         if (is_dead or 0 < memory_bytes_max < self.used_bytes) and not self.layout.is_hidden(partition):
-            self.residency.note_unloaded(only_dead=is_dead)
-            if is_dead and holds_value(record):
-                self.key_counts.overdue.waiting.add(partition)
+            residency.note_unloaded(only_dead=is_dead)
+            residency.note_row(partition, record)
             self.newest = max(self.newest, record)
             self.key_counts.count_row(partition, key, record)
-            return
-        self._add_unchanged(partition, key, record)
-        self.key_counts.replace(partition, key, ABSENT, record, flush_stamp=self.flush_stamps[partition])
+        else:
+            self._add_unchanged(partition, key, record)
+            self.key_counts.replace(partition, key, ABSENT, record, flush_stamp=self.flush_stamps[partition])
+
+    def begin_survey(self, partitions: list[int]) -> None:
+        """Note that the counts and trees of these partitions cover only what is in memory."""
+        self.trees.spoil(partitions)
+        self.residency.begin_survey(partitions)
+
+    def survey(
+        self, partition: int, rows: list[tuple[bytes, bytes]], next_hash: int | None, *, memory_bytes_max: int
+    ) -> None:
+        """Count the next unread rows of a partition, which end before `next_hash`. They must be current."""
+        shard, flush_stamp, counts = self.shards[partition], self.flush_stamps[partition], self.key_counts
+        keys_before, bytes_before = counts.live[partition], counts.live_bytes[partition]
+        bytes_max = self.residency.survey_bytes_max(memory_bytes_max)
+        for key, record in rows:
+            # Large collections are always in memory.
+            if key not in shard and record >= flush_stamp and not refers_to_rows(record):
+                left = without_flushed(record, flush_stamp) if flush_stamp else record
+                self._count_row(partition, key, left, memory_bytes_max=bytes_max, keeps_dead=False)
+        if next_hash is None:
+            self._end_survey(partition)
+        else:
+            keys_count, size = counts.live[partition] - keys_before, counts.live_bytes[partition] - bytes_before
+            self.residency.advance_survey(partition, next_hash, rows_count=len(rows), keys_count=keys_count, size=size)
+
+    def _end_survey(self, partition: int) -> None:
+        self.residency.end_survey(partition)
+        if partition not in self.unswept:
+            self.trees.trust(partition)
 
     def warm_divided(self, partition: int, key: bytes, collection: Collection, rows: set[int]) -> None:
         """Count and keep a large collection when the node starts. `rows` are the numbers of its rows."""
@@ -583,14 +615,22 @@ class Store:
         if record:
             assert not self.residency.is_on_its_way(partition, key), "rule 2: the tables have what leaves memory"
             assert not self.elements.must_stay(key), "rule 2 of `open_collections`: a large collection stays"
+        whole = record
         if self.elements.is_open(key) and record >= self.flush_stamps[partition]:
-            self.key_counts.resize(partition, record, len(self.elements.whole(key, record)) - len(record))
+            whole = self.elements.whole(key, record)
+            self.key_counts.resize(partition, record, len(whole) - len(record))
         self.elements.forget(key)
         now = identity(record) if record >= self.flush_stamps[partition] else ABSENT
         self.tree_changes.apply(partition, key, now)
         self._record_bytes -= len(key) + len(record) + ENTRY_OVERHEAD_BYTES
         self.removals[partition] += 1
-        self.key_counts.unload(partition, key, record)
+        self.residency.note_row(partition, record)
+        if now and self.residency.unread and self.residency.is_unread(partition, key):
+            # The survey will count its row (rule 5 of `residency`).
+            self.trees.replace(partition, key, now, ABSENT)
+            self.key_counts.replace(partition, key, whole, ABSENT, flush_stamp=self.flush_stamps[partition])
+        else:
+            self.key_counts.unload(partition, key, record)
 
     # --- writing to the tables, expiry and flushes
 
@@ -664,7 +704,6 @@ class Store:
         if self.feed.is_on:
             self.feed.note_flush(risen)
         flushed = {partition for partitions in risen for partition in partitions}
-        self.residency.end_count(flushed)
         for key in self.elements.rows:
             # The next freeze deletes the rows of large collections that are gone.
             self.dirty.add(self.partition(key), key)
@@ -674,6 +713,7 @@ class Store:
         ):
             self.key_counts.forget_values(flushed)
             self.trees.spoil(flushed)
+            self.unswept |= dict.fromkeys(sorted(flushed))
             return Flushed(risen, is_empty=False)
         self.key_counts.clear()
         self.garbage.add_dictionaries(self.shards)
@@ -683,6 +723,7 @@ class Store:
         self.tree_changes.clear()
         self.trees.clear()
         self.elements.clear()
+        self.unswept.clear()
         self.residency.note_emptied()
         return Flushed(risen, is_empty=True)
 
@@ -690,11 +731,8 @@ class Store:
         """Return whether a partition has no record, neither in memory nor in the tables."""
         return not (self.shards[partition] or self.trees.roots[partition] or partition in self.trees.spoilt)
 
-    def sweep(self, partition: int, elsewhere: Mapping[bytes, int] | None = None) -> None:
-        """Remove what lies below the flush stamp, and count the rest.
-
-        `elsewhere` are keys with a value in the tables, with their `entry_bytes`. They count, too.
-        """
+    def sweep(self, partition: int) -> None:
+        """Remove what lies below the flush stamp, and count the rest. The survey counts what is only in the tables."""
         shard, flush_stamp = self.shards[partition], self.flush_stamps[partition]
         self.dirty.list_new(partition, shard)
         # Keys that are known to be absent stay in memory, because the tables may still have old records of them.
@@ -712,6 +750,13 @@ class Store:
                 self._record_bytes += len(now) - len(record)
         self.garbage.add_dictionaries([shard])
         self.shards[partition] = kept
-        self.trees.spoil((partition,))
-        self.key_counts.recount(partition, kept, elsewhere or {}, is_whole=self.residency.resident)
-        self.residency.end_count((partition,))
+        self.unswept.pop(partition, None)
+        self.key_counts.recount(partition, kept)
+        self.current_root(partition, self.tree_changes.count())
+        self.trees.clear_one(partition)
+        for key, record in kept.items():
+            self.trees.replace(partition, key, ABSENT, identity(record))
+        if self.residency.may_have_rows(partition, flush_stamp=flush_stamp):
+            self.begin_survey([partition])
+        else:
+            self._end_survey(partition)

@@ -37,6 +37,7 @@ import rocksdict
 from respkv.errors import DamageError, StorageError
 from respkv.storage.files import make_directory
 from respkv.storage.freeze import BATCH_BYTES, META_PARTITION, Row, in_tables
+from respkv.storage.newest_stamp import NEWEST_KEY, NewestStamp
 from respkv.storage.row_keys import row_key
 from respkv.versions.records import ABSENT, STAMP_BYTES
 
@@ -44,6 +45,7 @@ _PREFIX = struct.Struct(">HQ")
 _PARTITION = struct.Struct(">H")
 _PREFIX_BYTES: Final = _PREFIX.size
 _WATERMARK_KEY: Final = _PREFIX.pack(META_PARTITION, 0) + b"watermark"
+NEWEST_ROW: Final = row_key(META_PARTITION, NEWEST_KEY)
 
 _BLOOM_BITS_PER_KEY: Final = 10
 # A freeze fills one buffer while two others are being written.
@@ -86,6 +88,11 @@ class Tables:
         self._write_options = _write_options()
         self.cached_reads_total = 0
         """How often `get_cached` has had an answer."""
+        self.newest = NewestStamp(row=None, watermark=None)
+        """A node calls `read_newest` before it writes."""
+
+    def read_newest(self) -> None:
+        self.newest = NewestStamp(row=self.get_raw(NEWEST_ROW), watermark=self.watermark())
 
     def get_many(self, keys: Sequence[tuple[int, bytes]]) -> list[bytes | None]:
         """Read the records of (partition, key) pairs. Call it in a thread, because it waits for the disk."""
@@ -118,7 +125,7 @@ class Tables:
 
         The rows are sorted, because that saves a sixth of the time in RocksDB's memtable.
         """
-        return self.write_raw(sorted((row_key(partition, key), record) for partition, key, record in batch))
+        return self.write_raw(sorted(_raw(batch) + _raw(self.newest.rows_with(batch))))
 
     def write_out(self) -> None:
         """Make everything durable that was written. Call it in a thread."""
@@ -143,12 +150,12 @@ class Tables:
             last_prefix = prefix
         return rows, None
 
-    def rows(self) -> Iterator[tuple[int, bytes, bytes]]:
-        """Yield (partition, key, record) of all rows in order.
+    def rows(self, first: int = 0, end: int = META_PARTITION) -> Iterator[tuple[int, bytes, bytes]]:
+        """Yield (number of the partition in the tables, key, record) of the rows with numbers in a range, in order.
 
         It holds the GIL, so only a starting node may call it.
         """
-        for key, record in self._walk(b"", end=_PARTITION.pack(META_PARTITION)):
+        for key, record in self._walk(_PARTITION.pack(first), end=_PARTITION.pack(end)):
             yield (key[0] << 8) | key[1], key[_PREFIX_BYTES:], record
 
     def purge_below(self, stamp: bytes, partitions: range, *, first: bytes = b"", rows_max: int) -> bytes | None:
@@ -193,7 +200,7 @@ class Tables:
 
     def write_watermark(self, content: bytes) -> bool:
         """Write a row about the tables themselves. Once it is durable, so is everything that was written before it."""
-        return self.write_raw([(_WATERMARK_KEY, content)])
+        return self.write_raw([(_WATERMARK_KEY, content), *_raw(self.newest.rows_with_watermark(content))])
 
     def watermark(self) -> bytes | None:
         """What `write_watermark` wrote last."""
@@ -253,6 +260,10 @@ class Tables:
 
     def _number(self, name: str) -> int:
         return self._rocksdb.property_int_value("rocksdb." + name) or 0
+
+
+def _raw(rows: Sequence[Row]) -> list[tuple[bytes, bytes | None]]:
+    return [(row_key(number, key), record) for number, key, record in rows]
 
 
 @contextmanager

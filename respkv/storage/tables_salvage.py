@@ -11,7 +11,7 @@ from itertools import islice
 
 from respkv.errors import DamageError
 from respkv.storage.freeze import BATCH_ROWS, META_PARTITION
-from respkv.storage.tables import Tables
+from respkv.storage.tables import NEWEST_ROW, Tables
 
 
 @dataclass(slots=True)
@@ -35,7 +35,8 @@ def salvage(source: Tables, target: Tables) -> Salvage:
                 except DamageError:
                     saved.damaged_partitions.add(partition)
 
-    rows = readable_rows()
+    # Without the newest stamp, a start reads all rows, and finds the large collections that have lost sections.
+    rows = (row for row in readable_rows() if row[0] != NEWEST_ROW)
     while batch := list(islice(rows, BATCH_ROWS)):
         while not target.write_raw(batch):
             target.write_out()

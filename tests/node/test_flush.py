@@ -115,13 +115,17 @@ def test_siblings_below_the_floor_are_not_counted() -> None:
     assert node.store.keys_count() == 0
 
 
-def test_records_stay_in_memory_while_their_partition_is_counted() -> None:
+def test_a_flush_reads_no_rows_unless_newer_records_have_left_memory() -> None:
     world, process, node = start()
     client, store = world.connect(), node.store
     client("SET", "k", "v")
+    client("SELECT", 1)
+    client("SET", "kept", "v")
     process.flush_to_tables()
-    client("GET", "k")
-    store.residency.begin_count(store.partition(b"k"))
-    assert store.unload(0, keep={}, partitions_max=store.layout.count) == 0
-    store.residency.end_count([store.partition(b"k")])
-    assert store.unload(0, keep={}, partitions_max=store.layout.count) == 1
+    flush(node, next_floor(world))
+    while store.unswept:
+        node.flush.tick()
+    assert not store.residency.resident
+    assert not store.residency.unread
+    assert not store.trees.spoilt
+    assert store.keys_count() == 1

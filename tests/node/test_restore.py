@@ -22,6 +22,7 @@ from respkv.storage.log_format import (
 from respkv.storage.store import Store
 from respkv.versions.records import string, tombstone
 from tests.support.log_entries import writes
+from tests.support.tables import DictTables
 
 ME, A, B = "a" * 40, "b" * 40, "c" * 40
 ACTOR = b"an actor"
@@ -46,7 +47,7 @@ class Start:
         )
         self.store, self.hints, self.clock = self.restored.store, self.restored.hints, self.restored.clock
         self.restored.replay((kind, body, index + 1) for index, (kind, body) in enumerate(log))
-        self.restored.read_tables(rows or [])
+        self.restored.read_tables(DictTables(rows or []))
         self.logged = self.restored.owe_tail(me=ME, replicas=lambda partition: [ME, A, B])
 
     def owed(self) -> dict[str, set[bytes]]:

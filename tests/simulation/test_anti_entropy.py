@@ -368,7 +368,6 @@ def test_the_trees_are_rebuilt_after_flushall() -> None:
         assert scene.ask(0, f"SET k{number} new{PADDING}") == [b"OK"]
     # Node 2 learns of FLUSHALL together with the later writes.
     mend(scene)
-    assert any(node.store.trees.spoils_total for _, node in scene.world.nodes())
     scene.run(15.0)
     assert [node.anti_entropy.info()["tree_partitions_unread"] for _, node in scene.world.nodes()] == [0, 0, 0]
     assert list(check_trees(scene.world)) == []
@@ -381,26 +380,6 @@ def write_all(node: Node, keys: list[bytes]) -> None:
     for key in keys:
         if record := node.store.get(key):
             node.store.replace(node.store.partition(key), key, record)
-
-
-@pytest.mark.slow
-def test_the_trees_are_rebuilt_under_full_load(monkeypatch: pytest.MonkeyPatch) -> None:
-    scene = Scene(nodes=3, directives={"anti-entropy-interval": "2"})
-    keys = [b"k%d" % number for number in range(1500)]
-    for start in range(0, len(keys), 50):
-        scene.ask(0, *(f"SET {key.decode()} v" for key in keys[start : start + 50]))
-    scene.run(2.0)
-    node = scene.node(1)
-    tick = anti_entropy.AntiEntropy.tick
-
-    def write_all_and_tick(self: anti_entropy.AntiEntropy) -> None:
-        if self is node.anti_entropy:
-            write_all(node, keys)
-        tick(self)
-
-    monkeypatch.setattr(anti_entropy.AntiEntropy, "tick", write_all_and_tick)
-    node.store.trees.spoil(range(16))
-    scene.wait_until(lambda: node.anti_entropy.info()["tree_partitions_unread"] == 0, within_s=10.0, step_s=0.01)
 
 
 @pytest.mark.slow

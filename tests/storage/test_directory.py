@@ -199,12 +199,12 @@ def test_tables_that_a_start_finds_damaged_are_rebuilt_by_a_second_recovery(path
     directory = DataDirectory(path)
     recovery = directory.recover(owner=OWNER)
     assert recovery.damages == []
-    with pytest.raises(DamageError, match="Corruption"):
-        list(recovery.rows())
+    with pytest.raises(DamageError, match="Corruption"), recovery.reading_tables() as tables:
+        list(tables.rows())
     recovery.close()
     recovery = directory.recover(owner=OWNER)
     assert "Corruption" in recovery.damages[0]
-    assert len(list(recovery.rows())) < len(keys)
+    assert len(list(recovery.tables.rows())) < len(keys)
     recovery.close()
     directory.close()
     Node(path).stop()

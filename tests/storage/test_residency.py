@@ -113,16 +113,6 @@ def test_victims_are_in_the_tables_and_no_request_waits_for_them() -> None:
     assert store.residency.victims(partition, KEYS, keep={B}, count_max=1) == [C]
 
 
-def test_a_partition_has_no_victims_until_its_count_ends() -> None:
-    store, partition = filled()
-    residency = store.residency
-    residency.begin_count(partition)
-    residency.end_count([partition + 1])
-    assert residency.victims(partition, KEYS, keep=(), count_max=9) == []
-    residency.end_count([partition])
-    assert residency.victims(partition, KEYS, keep=(), count_max=9) == KEYS
-
-
 @pytest.mark.parametrize(("excess_bytes", "first_round"), [(0, [A, C, D]), (1, KEYS)])
 def test_a_used_record_is_spared_for_one_round_unless_memory_is_far_too_full(
     excess_bytes: int, first_round: list[bytes]
@@ -155,7 +145,7 @@ def test_only_dead_keys_are_unloaded_as_such_and_only_while_that_is_allowed() ->
 def test_the_store_and_its_residency_see_the_same_records_after_a_flush() -> None:
     store, partition = filled()
     store.unload_keys(partition, [A], keep=())
-    store.residency.begin_count(partition)
+    store.begin_survey([partition])
     assert store.raise_flush_stamps({0: records.pack_stamp(8)}, highest=records.pack_stamp(7)).is_empty
     assert state(store.residency) == {"bounded", "resident", "has_all_values"}
     write(store, D, stamp=9)

@@ -14,6 +14,7 @@ from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.store import Store
 from respkv.versions.records import HASH, LIST, SORTED_SET, identity, pack_stamp, string
 from tests.support.log_entries import writes
+from tests.support.tables import DictTables
 
 KEYS = (b"a", b"b")
 Table = dict[tuple[int, bytes], bytes]
@@ -53,7 +54,7 @@ def restored(log: list[list[bytes]], table: Table, *, memory_bytes_max: int = 0)
         ring_size=16, flush_stamps={}, hints_bytes_max=1 << 20, memory_bytes_max=memory_bytes_max, now=0.0
     )
     restoration.replay([(LOG_WRITES, writes(*pairs)[1], number) for number, pairs in enumerate(log)])
-    restoration.read_tables([(partition, key, record) for (partition, key), record in sorted(table.items())])
+    restoration.read_tables(DictTables((*place, record) for place, record in table.items()))
     return restoration.store
 
 

@@ -14,6 +14,7 @@ from respkv.storage import residency
 from respkv.storage import store as storage
 from respkv.storage.freeze import BATCH_ROWS, Row
 from respkv.storage.garbage import FREED_PER_TURN
+from respkv.storage.hash_trees import HashTrees
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, entry_bytes
 from respkv.storage.store import Store
 from respkv.storage.timetables import tick_of
@@ -21,6 +22,7 @@ from respkv.versions import records
 from respkv.versions.records import ABSENT, pack_stamp
 from respkv.versions.vectors import successor
 from tests.support.keyspace_alone import Leader
+from tests.support.tables import DictTables
 
 RING_SIZE = 16
 KEYS = [b"key:%d" % number for number in range(12)]
@@ -49,9 +51,6 @@ class StoreAgainstModel(RuleBasedStateMachine):
         self.stamp = 10
         self.now_ms = 0
         self.batches: Iterator[list[Row]] | None = None
-        self.unswept: set[int] = set()
-        self.uncounted = [0] * RING_SIZE
-        """Values above the floor that are not counted until the sweep after FLUSHALL."""
 
     def load(self, key: bytes) -> None:
         for partition, cold in self.store.cold([key]):
@@ -165,21 +164,29 @@ class StoreAgainstModel(RuleBasedStateMachine):
         if floor > before:
             assert emptied == (highest < floor or was_unused)
             self.model = {key: record for key, record in self.model.items() if record >= floor}
-            self.uncounted = [self.held(partition) for partition in range(RING_SIZE)]
-            self.unswept = {partition for partition in range(RING_SIZE) if self.uncounted[partition]}
         self.stamp = max(self.stamp, int.from_bytes(floor))
 
     @rule(partition=st.integers(0, RING_SIZE - 1))
     def sweep(self, partition: int) -> None:
-        in_tables = [
-            key
-            for key, record in self.tables.items()
-            if record >= self.store.flush_stamps[0] and records.holds_value(record)
-        ]
-        there = {key: entry_bytes(key, self.tables[key]) for key in in_tables if self.store.partition(key) == partition}
-        self.store.sweep(partition, None if self.store.residency.resident else there)
-        self.unswept.discard(partition)
-        self.uncounted[partition] = 0
+        self.store.sweep(partition)
+
+    @precondition(lambda self: self.store.residency.unread)
+    @rule(choice=st.integers(0, 99), rows_max=st.integers(1, 2), limit=st.sampled_from([0, 1, 1500]))
+    def survey(self, choice: int, rows_max: int, limit: int) -> None:
+        unread = self.store.residency.unread
+        partition = list(unread)[choice % len(unread)]
+        tables = DictTables((self.store.partition(key), key, record) for key, record in self.tables.items())
+        rows, next_hash = tables.scan(partition, first_hash=unread[partition], rows_max=rows_max)
+        self.store.survey(partition, rows, next_hash, memory_bytes_max=limit)
+
+    @precondition(lambda self: self.batches is None)
+    @rule()
+    def restart(self) -> None:
+        self.freeze()
+        self.flush()
+        self.store = Store(ring_size=RING_SIZE, flush_stamps={0: self.store.flush_stamps[0]})
+        self.store.begin_survey(sorted({self.store.partition(key) for key in self.tables}))
+        self.store.residency.note_newest_row(pack_stamp(self.stamp))
 
     @rule()
     def purge(self) -> None:
@@ -193,8 +200,22 @@ class StoreAgainstModel(RuleBasedStateMachine):
         record = self.store.shards[self.store.partition(key)].get(key, in_tables)
         return record if record >= self.store.flush_stamps[0] else ABSENT
 
-    def held(self, partition: int) -> int:
-        return sum(records.holds_value(self.stored(key)) for key in KEYS if self.store.partition(key) == partition)
+    def check_counts(self, partition: int) -> None:
+        """Counts and trees cover the keys in memory, and the rows that the survey has read."""
+        store, tree = self.store, HashTrees(ring_size=RING_SIZE)
+        keys = [key for key in KEYS if store.partition(key) == partition]
+        keys = [key for key in keys if key in store.shards[partition] or not store.residency.is_unread(partition, key)]
+        sizes = [entry_bytes(key, self.stored(key)) for key in keys if records.holds_value(self.stored(key))]
+        assert (store.key_counts.live[partition], store.live_bytes([partition])) == (len(sizes), sum(sizes))
+        assert (partition in store.trees.spoilt) == (partition in store.residency.unread)
+        if not store.tree_changes.count():
+            for key in keys:
+                tree.replace(partition, key, ABSENT, records.identity(self.stored(key)))
+            assert store.trees.roots[partition] == tree.roots[partition]
+
+    @rule()
+    def update_trees(self) -> None:
+        self.store.update_trees(100)
 
     @invariant()
     def nothing_is_lost_and_nothing_comes_back(self) -> None:
@@ -217,12 +238,8 @@ class StoreAgainstModel(RuleBasedStateMachine):
             assert self.alive(self.stored(key)) == self.alive(self.model.get(key, ABSENT)), key
         assert store.used_bytes == held_bytes
         for partition in range(RING_SIZE):
-            assert store.key_counts.live[partition] + self.uncounted[partition] == self.held(partition)
-            if partition not in self.unswept:
-                held = [(key, self.stored(key)) for key in KEYS if store.partition(key) == partition]
-                assert store.live_bytes([partition]) == sum(
-                    entry_bytes(key, record) for key, record in held if records.holds_value(record)
-                )
+            if partition not in store.unswept:
+                self.check_counts(partition)
             volatile = store.key_counts.volatile[partition]
             assert volatile.keys() == {
                 key for key, record in store.shards[partition].items() if records.will_expire(record)

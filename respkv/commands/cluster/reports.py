@@ -112,6 +112,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     """Why it stores no writes. Empty if it does."""
     internal_error: str = ""
     """The most frequent internal error that repeats on it. Empty if there is none."""
+    survey_percent_left: int = 0
+    """How much of its rows it has yet to count after a start. `keys` and `bytes` are estimates until then."""
     indexes_building: int = 0
     indexes_lacking: int = 0
     """How many search indexes it has given up."""

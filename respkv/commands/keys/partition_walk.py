@@ -14,7 +14,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from respkv.cluster.published import FORMAT
+from respkv.cluster.published import FORMAT, SURVEY
 from respkv.commands.keys import listings
 from respkv.commands.keys.listings import PIECE_ROWS_MAX, KeysAnswer, ListRequest, Role, ScanRequest
 from respkv.commands.shared.ports import slot_masters
@@ -23,7 +23,7 @@ from respkv.coordinator.rpc import is_error
 from respkv.datatypes.kinds.table import KINDS
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import lead_or_raise
-from respkv.errors import NoQuorumError, QuorumTimeoutError
+from respkv.errors import ClientError, NoQuorumError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.transport.steps import Pause, Rpc, Step
 
@@ -110,7 +110,13 @@ class Walk:
         prompt = context.membership.prompt()
         able = [context.me, *route.read_peers] if route.local_read else list(route.read_peers)
         able.sort(
-            key=lambda node: (node in self._avoided, node not in route.primary_set, node not in prompt, node in behind)
+            key=lambda node: (
+                node in self._avoided,
+                node not in route.primary_set,
+                node not in prompt,
+                node in behind,
+                bool(context.membership.application_value(node, SURVEY)),
+            )
         )
         chosen = [node for node in able if node in route.primary_set][: max(quorum.pr, 1)]
         chosen += [node for node in able if node not in chosen][: max(quorum.r - len(chosen), 0)]
@@ -194,6 +200,8 @@ class Walk:
             if self._failures > FAILURES_MAX:
                 node = min(failed)
                 answer = answers[node]
+                if answer is not None and answer.startswith(b"-LOADING"):
+                    raise ClientError(f"node {node[:8]} is still counting its keys. Try again later", code="LOADING")
                 reason = (
                     "did not answer in time"
                     if answer is None

@@ -339,7 +339,7 @@ def _keyspace(context: Context) -> Fields:
     fields: Fields = {}
     for database in range(DATABASES):
         partitions = context.store.layout.partitions_behind(context.prefix_for(database))
-        if keys := counts.size_of(partitions):
+        if keys := counts.size_of(partitions) + context.store.residency.unread_size(partitions)[0]:
             expires = sum(map(counts.awaiting_expiry_count, partitions))
             ttl_ms = _mean_ttl_ms(context, map(counts.expiring, partitions))
             hashes = sum(map(len, counts.with_deadlines[partitions.start : partitions.stop]))

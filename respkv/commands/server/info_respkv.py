@@ -42,6 +42,7 @@ def _respkv(context: Context) -> Fields:
         "turns": context.turn.number,
         "loop_lag_ms": facts.get("loop_lag_ms", 0),
         "memory_complete": int(store.residency.resident),
+        **context.survey_figures(),
         "records_dropped_from_memory": statistics.unloaded_records_total,
         "keys_with_siblings": sum(store.key_counts.conflicted),
         "siblings_refused": coordinator.local_actor.refused_total,

@@ -37,11 +37,13 @@ from respkv.errors import ClientError, PeerProtocolError
 from respkv.resp.glob import matches
 from respkv.storage.hash_trees import HASH_MAX
 from respkv.transport.rpc_methods import RpcHandler
-from respkv.transport.steps import Pause, RpcRequest, Step, Steps
+from respkv.transport.steps import Pause, RpcRequest, Step, Steps, Until
 from respkv.versions.records import STRING, identity, is_collection, is_visible, kind_of
 
 CHANGES_PER_COUNT = 1000
 """How many changes the hash trees take in for a count that is not thorough. It takes about a millisecond."""
+AWAITED_ROWS_MAX = 20_000
+"""A count waits for the survey if only so many rows are unread. Otherwise another replica is quicker."""
 
 
 def _check_search(wanted: ListRequest | ScanRequest) -> None:
@@ -77,11 +79,15 @@ class Scans:
     def _count_partitions(self, wanted: CountRequest) -> Steps:
         store, turn = self._local.store, self._local.turn
         look, give_up_at = store.tree_changes.rounds, turn.now + self._local.coordinator.request_timeout_s / 2
+        residency = store.residency
+        if residency.has_unread(wanted.partitions) and residency.unread_rows_count() <= AWAITED_ROWS_MAX:
+            yield Until(lambda: not residency.has_unread(wanted.partitions), give_up_at)
         is_current = store.update_trees(CHANGES_PER_COUNT)
         while wanted.is_thorough and not is_current and turn.now < give_up_at:
             yield Pause(turn.now)
             is_current = store.update_trees(CHANGES_PER_CHECK) or store.tree_changes.are_up_to_date(look)
         self._check_role(wanted.role, wanted.partitions)
+        self._check_counted(wanted.partitions)
         size, trees = store.key_counts.size, store.trees
         roots = [
             trees.roots[number] if is_current and number not in trees.spoilt else None for number in wanted.partitions
@@ -125,6 +131,7 @@ class Scans:
     def _count(self, request: RpcRequest, partitions: list[int]) -> None:
         """Return the number of live keys in some partitions."""
         self._check_held(partitions)
+        self._check_counted(partitions)
         request.answer(SUM.encode_answer(sum(map(self._local.store.key_counts.size, partitions))))
 
     def _scan(self, request: RpcRequest, wanted: ScanRequest) -> None:
@@ -142,6 +149,7 @@ class Scans:
     def _random(self, request: RpcRequest, partitions: list[int]) -> None:
         """Return a list with a random key of some partitions. It is empty if none was found."""
         self._check_held(partitions)
+        self._check_counted(partitions)
         self._local.operations.start(self._find_random_key(partitions), on_done=request.answer)
 
     def _find_random_key(self, partitions: Sequence[int]) -> Steps:
@@ -179,6 +187,10 @@ class Scans:
             request.answer(KEY_STATE.encode_answer(KeyState(record, owners, size)))
 
         self._local.load_queue.when_loaded([key], answer)
+
+    def _check_counted(self, partitions: Sequence[int]) -> None:
+        if self._local.store.residency.has_unread(partitions):
+            raise ClientError("this node is still counting its keys. Try again later", code="LOADING")
 
     def _check_role(self, role: Role, partitions: Sequence[int]) -> None:
         if role.epoch < self._local.cluster.ring.epoch:

@@ -19,6 +19,7 @@ from respkv.engine.table import all_entries
 from respkv.indexing.indexing import Indexing
 from respkv.leader.waking import Waking
 from respkv.metrics import NodeStatistics, SlowEvents
+from respkv.node.upkeep.table_survey import TableSurvey
 from respkv.storage.store import Store
 from respkv.versions.records import HEADER_BYTES, holds_value
 
@@ -32,7 +33,9 @@ SAMPLED_KEYS_MAX = 20_000
 
 
 def _keys_count(store: Store) -> int:
-    return max(store.keys_count() - sum(store.key_counts.overdue.counts), 0)
+    """Return the number of keys. It is an estimate while some rows are unread."""
+    unread_count = store.residency.unread_size(range(store.layout.count))[0]
+    return max(store.keys_count() - sum(store.key_counts.overdue.counts), 0) + unread_count
 
 
 class Cron:
@@ -48,6 +51,7 @@ class Cron:
         statistics: NodeStatistics,
         waking: Waking,
         indexing: Indexing,
+        survey: TableSurvey,
         announce: Callable[[], None],
     ) -> None:
         """`announce` applies what was published to the routes, and tells all nodes."""
@@ -66,6 +70,7 @@ class Cron:
         self._background = local.background
         self._waking = waking
         self._indexing = indexing
+        self._survey = survey
         self._announce = announce
         self._coordinator = coordinator
         self._size = SizeEstimate(coordinator.store)
@@ -115,9 +120,11 @@ class Cron:
         store = self._store
         for database, name in enumerate(published.SIZES):
             ranges = store.layout.ranges_of(database)
-            keys = sum(map(store.key_counts.size_of, ranges))
+            unread = [store.residency.unread_size(each) for each in ranges]
+            keys = sum(map(store.key_counts.size_of, ranges)) + sum(count for count, _ in unread)
             if keys or self._membership.application_value(self._me, name) is not None:
-                self._membership.publish(name, f"{keys},{sum(map(store.live_bytes, ranges))}")
+                size = sum(map(store.live_bytes, ranges)) + sum(size for _, size in unread)
+                self._membership.publish(name, f"{keys},{size}")
 
     def _publish_rare_values(self) -> None:
         """Publish those that are missing as long as they have always been empty."""
@@ -126,6 +133,7 @@ class Cron:
         figures = self._indexing.info()
         self._publish_unless_empty(published.INDEXES_BUILDING, figures["indexes_building"])
         self._publish_unless_empty(published.INDEXES_LACKING, figures["indexes_lacking"])
+        self._publish_unless_empty(published.SURVEY, self._survey.percent_left())
         self._publish_unless_empty(published.MEMORY_FULL, 1 if self._store.elements.is_full else 0)
 
     def _publish_unless_empty(self, name: str, value: str | int) -> None:

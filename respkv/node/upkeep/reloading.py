@@ -2,7 +2,8 @@
 
 Rule 1: the scan only finds the keys. They are loaded like those of a request, because a scanned row may be outdated by
 the time it arrives.
-Rule 2: the store is complete only if no record has left memory since the first partition was read.
+Rule 2: the store is complete only if no record has left memory since the first partition was read, and the survey
+has nothing left to count.
 """
 
 from __future__ import annotations
@@ -30,8 +31,10 @@ def reload(local: LocalNode, statistics: NodeStatistics) -> Steps:
                 [key for key, row in rows if key not in records and row >= flush_stamp], _nothing
             )
             yield from local.background.step()
-            if statistics.unloaded_records_total != unloaded_total:
+            if statistics.unloaded_records_total != unloaded_total or store.residency.unread:
                 return b""
+    if store.residency.unread:
+        return b""
     store.residency.note_resident()
     # A scan that is under way still relies on the entries of deleted keys.
     yield from local.rows.await_scans()
