@@ -26,6 +26,7 @@ from respkv.placement.ring import Member, first_ring
 from respkv.storage.small_files import COMPLETE_NAME
 from tests.support.addresses import address_at
 from tests.support.harness import World
+from tests.support.tables import DictTables
 
 ME = address_at(port=7001)
 FORMER = address_at(port=7002)
@@ -84,7 +85,8 @@ USERS = {"default": b"off"}
 
 
 def build(startup: Startup, files: dict[str, bytes], *, listed: list[MemberAddress]) -> Node:
-    restoration = startup.restore([], [], now=0.0)
+    restoration = startup.restore([], now=0.0)
+    restoration.read_tables(DictTables())
     return startup.build_node(
         restoration, files=files, damages=[], listed=listed, rng=random.Random(1), now=0.0, wall_ms=1
     )
