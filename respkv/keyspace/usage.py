@@ -2,21 +2,28 @@
 
 Only keys of databases with an lru or lfu policy are noted. A key without a note was last used when it was written, so
 nothing has to be saved or handed over: a new leader begins with the times of the last writes.
+
+The notes are in a table of a fixed size, however many keys there are. A note has 16 bits of its key's hash instead of
+the key. So about one in 16,000 keys without a note is taken for another key, once the table is full.
 """
 
 from __future__ import annotations
 
 import random
-from itertools import islice
+from array import array
 from typing import Final
+
+from xxhash import xxh64_intdigest
 
 from respkv.config.settings import Settings
 from respkv.storage.store import Store
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import expiry_of, holds_value, newest_stamp_of
 
-NOTES_MAX: Final = 1_000_000
-"""About how many keys have a note. Beyond that, those that were not used for longest lose it."""
+BUCKETS_COUNT: Final = 1 << 18
+NOTES_PER_BUCKET: Final = 4
+"""A note takes ten bytes. In a full bucket, a new one replaces that of the key which was not used for longest."""
+MARK_MASK: Final = 0xFFFF
 COUNTER_BITS: Final = 8
 COUNTER_MAX: Final = 255
 COUNTER_AT_FIRST: Final = 5
@@ -35,8 +42,10 @@ class Usage:
         self._store = store
         self._settings = settings
         self._rng = rng
-        self._notes: dict[int, dict[bytes, int]] = {}
-        """By partition and key: unix ms and the counter in one number. The key that was used last comes last."""
+        self._notes = array("q")
+        """Unix ms and the counter in one number, or 0. Empty until the first use is noted."""
+        self._marks = array("H")
+        """For each note, the bits of the hash that tell its key from the others of the bucket."""
 
     def note(self, partition: int, key: bytes, count: int, *, now_ms: int) -> None:
         """Note that a key was used this many times."""
@@ -44,16 +53,11 @@ class Usage:
         record = store.held(partition, key)
         if not holds_value(record) and (store.residency.resident or key in store.records(partition)):
             return
-        notes = self._notes.setdefault(partition, {})
-        if key not in notes and now_ms - _written_ms(record) < NEW_MS:
+        note = self._note_of(key)
+        if not note and now_ms - _written_ms(record) < NEW_MS:
             count -= 1
-        counter = self._raised(self.frequency(partition, key, record, now_ms=now_ms), count)
-        notes.pop(key, None)
-        notes[key] = now_ms << COUNTER_BITS | counter
-        # The notes of keys that were deleted or have expired go this way, too.
-        kept = min(2 * max(store.key_counts.live[partition], 1), NOTES_MAX // len(self._notes))
-        if len(notes) > kept + kept // 4:
-            self._notes[partition] = dict(islice(notes.items(), len(notes) - kept, None))
+        counter = self._raised(self._decayed(note, record, now_ms=now_ms), count)
+        self._put(key, now_ms << COUNTER_BITS | counter)
 
     def _raised(self, counter: int, count: int) -> int:
         factor = self._settings.lfu_log_factor
@@ -65,40 +69,78 @@ class Usage:
                 counter += 1
         return counter
 
-    def forget(self, partition: int, key: bytes) -> None:
-        if partition in self._notes:
-            self._notes[partition].pop(key, None)
+    def forget(self, key: bytes) -> None:
+        place = self._find(_hash_of(key))
+        if place >= 0:
+            self._notes[place] = 0
 
-    def keep_only(self, partitions: set[int]) -> None:
-        self._notes = {partition: notes for partition, notes in self._notes.items() if partition in partitions}
+    def clear(self) -> None:
+        """Forget all uses, and free the table."""
+        self._notes, self._marks = array("q"), array("H")
 
-    def _note_of(self, partition: int, key: bytes) -> int:
-        notes = self._notes.get(partition)
-        return 0 if notes is None else notes.get(key, 0)
+    def _find(self, hashed: int) -> int:
+        """Return the index of a key's note, or -1."""
+        if len(self._notes):
+            first, mark = _first_place(hashed), hashed & MARK_MASK
+            for place in range(first, first + NOTES_PER_BUCKET):
+                if self._marks[place] == mark and self._notes[place]:
+                    return place
+        return -1
 
-    def used_ms(self, partition: int, key: bytes, record: bytes) -> int:
+    def _note_of(self, key: bytes) -> int:
+        place = self._find(_hash_of(key))
+        return self._notes[place] if place >= 0 else 0
+
+    def _put(self, key: bytes, note: int) -> None:
+        if not len(self._notes):
+            self._notes = array("q", [0]) * (BUCKETS_COUNT * NOTES_PER_BUCKET)
+            self._marks = array("H", [0]) * (BUCKETS_COUNT * NOTES_PER_BUCKET)
+        hashed = _hash_of(key)
+        place = self._find(hashed)
+        if place < 0:
+            # The notes of keys that were deleted or have expired go this way, too.
+            place = first = _first_place(hashed)
+            for other in range(first + 1, first + NOTES_PER_BUCKET):
+                if self._notes[other] < self._notes[place]:
+                    place = other
+        self._notes[place], self._marks[place] = note, hashed & MARK_MASK
+
+    def used_ms(self, key: bytes, record: bytes) -> int:
         """Return when a key was last read or written."""
-        return max(self._note_of(partition, key) >> COUNTER_BITS, _written_ms(record))
+        return max(self._note_of(key) >> COUNTER_BITS, _written_ms(record))
 
-    def frequency(self, partition: int, key: bytes, record: bytes, *, now_ms: int) -> int:
+    def frequency(self, key: bytes, record: bytes, *, now_ms: int) -> int:
         """Return the counter of a key after its decay."""
-        note, decay_ms = self._note_of(partition, key), 60_000 * self._settings.lfu_decay_time
+        return self._decayed(self._note_of(key), record, now_ms=now_ms)
+
+    def _decayed(self, note: int, record: bytes, *, now_ms: int) -> int:
+        decay_ms = 60_000 * self._settings.lfu_decay_time
         counter = note & COUNTER_MAX if note else COUNTER_AT_FIRST
         used_ms = note >> COUNTER_BITS if note else _written_ms(record) or now_ms
         return max(counter - max(now_ms - used_ms, 0) // decay_ms, 0) if decay_ms else counter
 
-    def rank(self, order: str, partition: int, key: bytes, record: bytes, *, now_ms: int) -> int:
+    def rank(self, order: str, key: bytes, record: bytes, *, now_ms: int) -> int:
         """Return a number that is lowest for the key to evict first. `order` is the second half of a policy's name."""
         if order == "lru":
-            return self.used_ms(partition, key, record)
+            return self.used_ms(key, record)
         if order == "lfu":
-            counter = self.frequency(partition, key, record, now_ms=now_ms)
-            return counter << TIME_BITS | self.used_ms(partition, key, record)
+            note = self._note_of(key)
+            used_ms = max(note >> COUNTER_BITS, _written_ms(record))
+            return self._decayed(note, record, now_ms=now_ms) << TIME_BITS | used_ms
         if order == "lrm":
             return newest_stamp_of(record)
         if order == "ttl":
             return expiry_of(record) or 0
         return self._rng.getrandbits(TIME_BITS)
+
+
+def _hash_of(key: bytes) -> int:
+    """Return 48 bits, because compiled code is slow with larger numbers."""
+    return xxh64_intdigest(key) >> 16
+
+
+def _first_place(hashed: int) -> int:
+    return (hashed >> 16) % BUCKETS_COUNT * NOTES_PER_BUCKET
 
 
 def _written_ms(record: bytes) -> int:

@@ -46,7 +46,7 @@ def idletime(db: Keyspace, words: list[bytes]) -> bytes:
         return db.nil
     used_ms = milliseconds(stamp_of(db.version(key)))
     if db.room is not None:
-        used_ms = db.room.usage.used_ms(db.partition(key), key, db.version(key))
+        used_ms = db.room.usage.used_ms(key, db.version(key))
     return integer(max(db.now_ms - used_ms, 0) // 1000)
 
 
@@ -57,7 +57,7 @@ def freq(db: Keyspace, words: list[bytes]) -> bytes:
     if not db.exists(key):
         return db.nil
     if room is not None and room.policy(database_of(key)).endswith("lfu"):
-        return integer(room.usage.frequency(db.partition(key), key, db.version(key), now_ms=db.now_ms))
+        return integer(room.usage.frequency(key, db.version(key), now_ms=db.now_ms))
     raise ClientError(
         "An LFU maxmemory policy is not selected, access frequency not tracked. "
         "Please note that when switching between policies at "

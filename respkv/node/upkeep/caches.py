@@ -192,7 +192,8 @@ class Caches:
         room.use_leaders(table.first_live)
         held = [partition for partition, holds in enumerate(table.holds) if holds]
         self._led = [partition for partition in held if table.first_live[partition] == local.me]
-        room.usage.keep_only({each for each in self._led if room.sample.databases >> layout.database(each) & 1})
+        if not any(room.sample.databases >> layout.database(each) & 1 for each in self._led):
+            room.usage.clear()
         self._asked.clear()
         self._far_leaders = _leaders_of_first_region(table)
         self._pooled, self._pooled_far = {}, {}

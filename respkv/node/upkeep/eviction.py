@@ -204,8 +204,8 @@ class Eviction:
         candidates, quota.candidates = quota.candidates, {}
         order, now_ms = quota.policy.partition("-")[2], self._turn.wall_ms
         ranked = [
-            (self._usage.rank(order, partition, key, version, now_ms=now_ms), key)
-            for key, (partition, version, _) in candidates.items()
+            (self._usage.rank(order, key, version, now_ms=now_ms), key)
+            for key, (_, version, _) in candidates.items()
             if key not in self._chosen
         ]
         ranked.sort()
@@ -236,7 +236,7 @@ class Eviction:
         for key in words[1:]:
             if self._release(key) == db.version(key):
                 db.evict(key)
-                self._usage.forget(db.partition(key), key)
+                self._usage.forget(key)
                 self._statistics.evicted_keys += 1
         return OK
 
