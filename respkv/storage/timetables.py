@@ -10,7 +10,7 @@ bytes.
 
 from __future__ import annotations
 
-from bisect import insort
+from bisect import bisect_right
 from heapq import heappop, heappush
 from typing import Final
 
@@ -28,8 +28,18 @@ SLOT_KEYS_MAX: Final = 4096
 COLD_SHARE: Final = 8
 COLD_BYTES_MIN: Final = 8 << 20
 """`ColdTimetable` may take an eighth of `maxmemory` on top of it, and at least this much."""
-COLD_SLOT_BYTES: Final = 160
+COLD_SLOT_BYTES: Final = 220
 """What a slot of `ColdTimetable` costs besides its keys."""
+COLD_SLOTS_MIN: Final = 8
+WIDE_BYTES_MAX: Final = 16 << 10
+"""A slot of `ColdTimetable` with keys of several ticks is split beyond this size, which takes about a millisecond."""
+SPLIT_PARTS: Final = 4
+BACKLOG_MS: Final = 100
+BACKLOG_SHARE: Final = 4
+TICK_NUMBERS: Final = 1 << 24
+"""A packed key has the number of its tick modulo this. So a slot is narrower than this many ticks, which is 12 days."""
+LONG_KEY: Final = 255
+"""In place of the length of a packed key, this says that four more bytes have it."""
 
 
 def tick_of(at_ms: int) -> int:
@@ -120,59 +130,159 @@ class Timetable:
         return found + self._far.take(now_ms, keys_max - len(found))
 
 
+class _ColdSlot:
+    """Packed keys of the ticks from `first_ms` to `last_ms`, in any order.
+
+    Each key is followed by three bytes for its tick and one for its length. So they are read from the end.
+    """
+
+    __slots__ = ("first_ms", "last_ms", "packed")
+
+    def __init__(self, tick: int) -> None:
+        self.first_ms = tick
+        self.last_ms = tick
+        self.packed = bytearray()
+
+    def size(self) -> int:
+        """Return the memory that it takes. A growing `bytearray` reserves up to an eighth more than it holds."""
+        return COLD_SLOT_BYTES + len(self.packed) + len(self.packed) // 8
+
+    def add(self, key: bytes, tick: int) -> None:
+        if len(key) >= LONG_KEY:
+            key += len(key).to_bytes(4, "big")
+        self.packed.extend(key + (tick // TICK_MS % TICK_NUMBERS << 8 | min(len(key), LONG_KEY)).to_bytes(4, "big"))
+        self.first_ms, self.last_ms = min(self.first_ms, tick), max(self.last_ms, tick)
+
+    def take(self, keys_max: int) -> list[tuple[int, bytes]]:
+        """Remove and return the keys that were added last, each after its tick."""
+        packed, first_number = self.packed, self.first_ms // TICK_MS
+        found: list[tuple[int, bytes]] = []
+        end = len(packed)
+        while end and len(found) < keys_max:
+            end -= 4
+            trailer = int.from_bytes(packed[end : end + 4], "big")
+            length = trailer & 0xFF
+            if length == LONG_KEY:
+                end -= 4
+                length = int.from_bytes(packed[end : end + 4], "big")
+            tick = self.first_ms + ((trailer >> 8) - first_number) % TICK_NUMBERS * TICK_MS
+            found.append((tick, bytes(packed[end - length : end])))
+            end -= length
+        del packed[end:]
+        return found
+
+
 class ColdTimetable:
     """Keys that are only in the tables, packed. A key stays here even if it is loaded, changed or deleted.
 
-    If there are too many, those that expire last are left out. They have to be found by reading the tables.
+    A slot spans as many ticks as it needs to fill up, so sparse times cost no more than dense ones. It is split into
+    single ticks as its time comes, so no key is loaded early.
+
+    If there are too many keys, those that expire last are left out. They have to be found by reading the tables.
     """
 
     __slots__ = ("_slots", "_times", "bytes_max", "complete_before_ms", "used_bytes")
 
     def __init__(self) -> None:
-        self._slots: dict[int, bytearray] = {}
-        """By tick: keys, each followed by its length."""
+        self._slots: list[_ColdSlot] = []
+        """In the order of their times, which do not overlap."""
         self._times: list[int] = []
+        """The `first_ms` of each slot."""
         self.used_bytes = 0
         self.bytes_max = COLD_BYTES_MIN
         self.complete_before_ms = NEVER_MS
-        """The keys of this tick and of later ones are left out."""
+        """Keys of this tick and of later ones may be left out."""
 
     def limit(self, maxmemory: int) -> None:
         self.bytes_max = max(maxmemory // COLD_SHARE, COLD_BYTES_MIN)
+        self._trim()
 
-    def add(self, key: bytes, at_ms: int) -> None:
+    def add(self, key: bytes, at_ms: int) -> bool:
+        """Enter a key, unless keys of its time are left out. Returns whether they are not."""
         tick = tick_of(at_ms)
-        if tick >= self.complete_before_ms:
-            return
-        packed = self._slots.get(tick)
-        if packed is None:
-            packed = self._slots[tick] = bytearray()
-            insort(self._times, tick)
-            self.used_bytes += COLD_SLOT_BYTES
-        packed.extend(key + len(key).to_bytes(4, "big"))
-        self.used_bytes += len(key) + 4
+        if tick < self.complete_before_ms:
+            self._enter(key, tick)
+        return tick < self.complete_before_ms
+
+    def add_expired(self, key: bytes, at_ms: int) -> None:
+        """Enter a key that has expired, even if others of this time are left out. It takes its room only briefly."""
+        self._enter(key, tick_of(at_ms))
+
+    def _enter(self, key: bytes, tick: int) -> None:
+        place = self._place_for(tick)
+        slot = self._slots[place]
+        before_bytes = slot.size()
+        slot.add(key, tick)
+        self._times[place] = slot.first_ms
+        self.used_bytes += slot.size() - before_bytes
+        if slot.first_ms < slot.last_ms and self._is_full(slot):
+            self._split(place)
+        self._trim()
+
+    def _is_full(self, slot: _ColdSlot) -> bool:
+        return len(slot.packed) > min(WIDE_BYTES_MAX, self.bytes_max // COLD_SLOTS_MIN)
+
+    def _place_for(self, tick: int) -> int:
+        """Return the index of the slot that spans a tick, of a neighbour that can be widened, or of a new slot."""
+        slots, after = self._slots, bisect_right(self._times, tick)
+        if after and tick <= slots[after - 1].last_ms:
+            return after - 1
+        for place in range(max(after - 1, 0), min(after + 1, len(slots))):
+            slot = slots[place]
+            width_ms = max(slot.last_ms, tick) - min(slot.first_ms, tick)
+            if width_ms < TICK_NUMBERS * TICK_MS and not self._is_full(slot):
+                return place
+        slots.insert(after, _ColdSlot(tick))
+        self._times.insert(after, tick)
+        self.used_bytes += COLD_SLOT_BYTES
+        return after
+
+    def _split(self, place: int) -> None:
+        """Replace a slot by some narrower ones, with about the same number of ticks each."""
+        slot = self._slots[place]
+        self.used_bytes -= slot.size()
+        entries = slot.take(len(slot.packed))
+        ticks = sorted({entry[0] for entry in entries})
+        firsts = ticks[:: (len(ticks) + SPLIT_PARTS - 1) // SPLIT_PARTS]
+        parts = [_ColdSlot(first_ms) for first_ms in firsts]
+        for tick, key in entries:
+            parts[bisect_right(firsts, tick) - 1].add(key, tick)
+        self._slots[place : place + 1] = parts
+        self._times[place : place + 1] = firsts
+        self.used_bytes += sum([part.size() for part in parts])
+
+    def _trim(self) -> None:
         while self.used_bytes > self.bytes_max:
-            self.complete_before_ms = self._times.pop()
-            self.used_bytes -= len(self._slots.pop(self.complete_before_ms)) + COLD_SLOT_BYTES
+            self.leave_out(self._times.pop())
+            self.used_bytes -= self._slots.pop().size()
 
     def first_ms(self) -> int:
         return self._times[0] if self._times else NEVER_MS
+
+    def is_backed_up(self, now_ms: int) -> bool:
+        """Return whether keys whose time has come have waited for long, or take much of the room."""
+        if self.first_ms() < now_ms - BACKLOG_MS:
+            return True
+        due_count = bisect_right(self._times, tick_of(now_ms))
+        due_bytes = sum([slot.size() for slot in self._slots[:due_count] if slot.last_ms <= tick_of(now_ms)])
+        return due_bytes > self.bytes_max // BACKLOG_SHARE
 
     def take(self, now_ms: int, keys_max: int) -> list[bytes]:
         """Remove and return keys whose time has come."""
         found: list[bytes] = []
         while len(found) < keys_max and self.first_ms() <= now_ms:
-            packed = self._slots[self._times[0]]
-            end = len(packed)
-            while end and len(found) < keys_max:
-                start = end - 4 - int.from_bytes(packed[end - 4 : end], "big")
-                found.append(bytes(packed[start : end - 4]))
-                end = start
-            self.used_bytes -= len(packed) - end
-            del packed[end:]
-            if not end:
-                del self._slots[self._times.pop(0)]
-                self.used_bytes -= COLD_SLOT_BYTES
+            slot = self._slots[0]
+            if slot.last_ms > now_ms:
+                self._split(0)
+                continue
+            self.used_bytes -= slot.size()
+            found += [entry[1] for entry in slot.take(keys_max - len(found))]
+            if slot.packed:
+                self.used_bytes += slot.size()
+            else:
+                del self._slots[0]
+                del self._times[0]
+        self._trim()
         return found
 
     def leave_out(self, at_ms: int) -> None:
@@ -188,5 +298,5 @@ class ColdTimetable:
         return first_ms
 
     def clear(self) -> None:
-        self._slots, self._times, self.used_bytes = {}, [], 0
+        self._slots, self._times, self.used_bytes = [], [], 0
         self.complete_before_ms = NEVER_MS

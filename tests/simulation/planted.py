@@ -48,6 +48,7 @@ from tests.simulation import (
     test_settling,
     test_shortening,
     test_snapshots,
+    test_sweeps,
     test_unions,
 )
 from tests.simulation import test_rare_ring_changes as rare_rings
@@ -55,6 +56,7 @@ from tests.simulation.bug import BUGS, Bug
 from tests.simulation.bugs import (
     ballots,
     caches,
+    cold_keys,
     copies,
     databases,
     decided_copies,
@@ -80,6 +82,7 @@ from tests.simulation.bugs import (
 FILES = (
     ballots,
     caches,
+    cold_keys,
     copies,
     databases,
     decided_copies,
@@ -249,6 +252,12 @@ SCENES: dict[str, Callable[[], None]] = {
     "ballot of an older ring granted": decided.test_a_leader_with_an_older_ring_finds_no_majority,
     "two regions publish expired": far_expiry.test_the_expiry_of_a_key_is_published_once,
     "two regions use the same stream IDs": far_streams.test_two_regions_never_make_the_same_id,
+    # Keys that are only in the tables.
+    "sweep keeps its lowest rate": test_sweeps.test_a_sweep_ends_before_the_timetable_runs_out,
+    "sweep for a full timetable": test_sweeps.test_no_sweep_runs_while_the_timetable_is_full,
+    "sweep at any cost": test_sweeps.test_rows_that_sweeps_read_are_limited_by_the_keys_that_expire,
+    "expired key left out": test_sweeps.test_a_late_sweep_deletes_all_expired_keys_that_it_reads,
+    "sweep outruns the loads": test_sweeps.test_keys_that_expire_together_are_found_by_one_sweep,
     # The relay between regions.
     "far acknowledgement counts": test_regions.test_a_far_acknowledgement_does_not_count_for_w,
     "fallback in another region": test_relay.test_a_region_without_its_quorum_does_not_borrow_one,

@@ -6,6 +6,7 @@
 `table_survey` reads the rows of the tables after a start, while the node serves.
 `reloading`    brings all records back into memory afterwards.
 `caches`       keeps databases within their limits; `eviction` chooses and deletes keys for it.
-`expiry`       drops expired values; `flush` drops what FLUSHALL removed.
+`expiry`       drops expired values; `sweep_pace` paces its search of the tables.
+`flush`        drops what FLUSHALL removed.
 `cron`         publishes figures about the node once a second.
 """

@@ -1,6 +1,7 @@
 """Delete the values of expired records, in the order of the timetables of the store. Pure.
 
-If the timetable of keys that are not in memory has left some out, the tables are read for them before they expire.
+If the timetable of keys that are not in memory has left some out, a sweep reads the tables for them before they expire.
+`sweep_pace` decides when and how fast.
 
 Rule 1: a record that is only in the tables is loaded before it changes, like for any other write. So its value leaves
 the tables, too.
@@ -40,6 +41,7 @@ from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
 from respkv.leader.notifications import EXPIRED, Notifications
 from respkv.metrics import NodeStatistics
+from respkv.node.upkeep.sweep_pace import CYCLE_MS, LEAD_MS, SweepPace
 from respkv.pubsub.tracking import Tracking
 from respkv.regions.arrivals import FarArrivals
 from respkv.resp.writer import ONE, ZERO
@@ -68,19 +70,19 @@ RETRY_MS_MIN: Final = 250
 RETRY_MS_MAX: Final = 60_000
 """A collection that this node cannot delete is checked again after a quarter of the time since its expiry, within these
 limits."""
-ROWS_PER_CYCLE: Final = 250
-CYCLE_S: Final = 0.1
+ROWS_PER_SCAN: Final = 250
 COST_OF_A_SCAN: Final = 10
 """In rows, because partitions may be small or empty."""
-SWEEP_LEAD_MS: Final = 10_000
-"""Keys should be in the timetable so long before they expire."""
 URGENT_SHARE: Final = 10
-"""A sweep does not pause while one in this many rows is later than that. So a backlog ends at this share of the
-tables."""
+"""A sweep does not pause while one in this many rows has expired, or expires within `LEAD_MS`. So a backlog ends at
+this share of the tables."""
 PAUSE_AFTER_SWEEP_S: Final = 1.0
+PAUSE_AFTER_OVERFLOW_S_MAX: Final = 60.0
 START_LOOK_S: Final = 1.0
 """How often a node that has started looks whether it knows the clock of a peer."""
 _FIELDS_DELETED: Final = b"+FIELDS\r\n"
+_OVERFLOWED: Final = b"overflowed"
+"""The result of a sweep that has stopped, because the timetable had to leave out again all that it had added."""
 
 
 class _Deletion(Job):
@@ -146,6 +148,7 @@ class Expiry:
         """Expired collections that are being deleted."""
         self._loading_count = 0
         key_counts = self._key_counts = coordinator.store.key_counts
+        self._pace = SweepPace(key_counts.cold_timetable)
         self._arrears = Arrears(lambda: key_counts.volatile_total, step_min=KEYS_PER_TURN, owed_steps=KEEPING_UP)
         """Clients wait for `expired` events, so already the first step checks as many keys as were written."""
 
@@ -165,7 +168,7 @@ class Expiry:
             self._step()
         else:
             self._arrears.clear()
-        if turn.now >= self._sweep_at and self._next_sweep_ms() <= turn.wall_ms:
+        if turn.now >= self._sweep_at and self._is_time_to_sweep():
             self._sweep_at = math.inf
             self._operations.start(self._sweep(), on_done=self._swept)
 
@@ -199,6 +202,7 @@ class Expiry:
             wall_ms, min(size, UNDER_WAY_MAX - self._loading_count - len(self._deleting))
         )
         if cold:
+            self._pace.note_taken(len(cold))
             self._loading_count += len(cold)
             self._loading_from_ms.append(first_ms)
             self._coordinator.load_queue.when_loaded(cold, partial(self._loaded, cold))
@@ -363,43 +367,51 @@ class Expiry:
 
     # --- keys that the timetable has left out
 
-    def _next_sweep_ms(self) -> int:
-        """Return when a sweep has to begin, so that it ends before the first key expires that was left out."""
-        left_out_ms = self._key_counts.cold_timetable.complete_before_ms
-        if left_out_ms == NEVER_MS:
-            return NEVER_MS
-        rows = (
-            self._store.keys_count()
-            + sum(self._key_counts.reapable_dropped)
-            + COST_OF_A_SCAN * self._store.layout.ring_size
-        )
-        return left_out_ms - SWEEP_LEAD_MS - int(1000 * CYCLE_S * rows / ROWS_PER_CYCLE)
+    def _is_time_to_sweep(self) -> bool:
+        if self._key_counts.cold_timetable.complete_before_ms == NEVER_MS:
+            return False
+        return self._pace.begins_at_ms(self._rows_count()) <= self._turn.wall_ms
+
+    def _rows_count(self) -> int:
+        """Return about how many rows a sweep reads."""
+        store = self._store
+        return store.keys_count() + sum(self._key_counts.reapable_dropped) + COST_OF_A_SCAN * store.layout.ring_size
 
     def _sweep(self) -> Steps:
-        """Read all rows of the tables, `ROWS_PER_CYCLE` in each cycle, or faster if many of them are urgent."""
-        cold = self._key_counts.cold_timetable
-        left_out_ms, budget = cold.begin_refill(), ROWS_PER_CYCLE
-        self._sweep_from_ms = left_out_ms
+        """Read all rows of the tables, as many in each cycle as the pace says, or more if many of them are urgent."""
+        cold, rows_count = self._key_counts.cold_timetable, self._rows_count()
+        left_out_ms = self._sweep_from_ms = cold.begin_refill()
+        self._pace.begin(rows_count)
+        budget = ROWS_PER_SCAN
         for partition in range(self._store.layout.count):
             first_hash = None if self._store.is_unused(partition) else 0
             while first_hash is not None:
                 # Keys that are found faster than they can be loaded would only overflow the timetable.
-                while budget <= 0 or cold.first_ms() < self._wall_ms() - 1000 * CYCLE_S:
-                    yield Pause(self._turn.now + CYCLE_S)
-                    budget = ROWS_PER_CYCLE
-                rows, first_hash = yield from self._rows.fetch_tables(partition, first_hash, ROWS_PER_CYCLE)
-                urgent_count = self._enter_rows(partition, rows, left_out_ms)
-                budget = min(budget - len(rows) - COST_OF_A_SCAN + URGENT_SHARE * urgent_count, ROWS_PER_CYCLE)
+                while budget <= 0 or cold.is_backed_up(self._wall_ms()):
+                    yield Pause(self._turn.now + CYCLE_MS / 1000)
+                    if budget <= 0:
+                        budget += self._pace.take_cycle(rows_count, left_ms=left_out_ms - self._wall_ms())
+                if self._wall_ms() < cold.complete_before_ms <= left_out_ms:
+                    return _OVERFLOWED
+                rows, first_hash = yield from self._rows.fetch_tables(partition, first_hash, ROWS_PER_SCAN)
+                urgent_count, cost = self._enter_rows(partition, rows, left_out_ms), len(rows) + COST_OF_A_SCAN
+                rows_count -= cost
+                budget += min(URGENT_SHARE * urgent_count - cost, 0)
         return b""
 
-    def _swept(self, _: bytes) -> None:
-        self._sweep_at, self._sweep_from_ms = self._turn.now + PAUSE_AFTER_SWEEP_S, NEVER_MS
+    def _swept(self, result: bytes) -> None:
+        pause_s = PAUSE_AFTER_SWEEP_S
+        if result == _OVERFLOWED:
+            # The same would happen at once. Keys that all expire together are found when they have expired.
+            left_ms = self._key_counts.cold_timetable.complete_before_ms - self._wall_ms()
+            pause_s = min(max(left_ms / 2000, pause_s), PAUSE_AFTER_OVERFLOW_S_MAX)
+        self._sweep_at, self._sweep_from_ms = self._turn.now + pause_s, NEVER_MS
 
     def _enter_rows(self, partition: int, rows: Rows, left_out_ms: int) -> int:
         """Add the rows that it may lack to the timetable. Returns how many of them have expired, or expire soon."""
         shard, wall_ms = self._store.records(partition), self._wall_ms()
         can_delete = self._leads(partition) and not self._may_miss_writes(partition)
-        overdue, urgent_count = self._key_counts.overdue, 0
+        overdue, cold, urgent_count = self._key_counts.overdue, self._key_counts.cold_timetable, 0
         for key, record in rows:
             if key in shard or record < self._store.flush_stamps[partition] or not is_timed(record):
                 continue
@@ -407,14 +419,14 @@ class Expiry:
             if self._is_overdue(partition, key, record, wall_ms):
                 overdue.waiting.add(partition)
                 if not overdue.covers(key, record):
-                    self._key_counts.cold_timetable.add(key, at_ms)
+                    cold.add_expired(key, at_ms)
             elif at_ms <= wall_ms and _needs_leader(key, record) and not can_delete:
-                self._key_counts.cold_timetable.add(
-                    key, _until_hidden_ms(record, wall_ms + RETRY_MS_MAX, wall_ms=wall_ms)
-                )
-            elif at_ms <= wall_ms or tick_of(at_ms) >= left_out_ms:
-                self._key_counts.cold_timetable.add(key, max(at_ms, wall_ms))
-                urgent_count += at_ms < wall_ms + SWEEP_LEAD_MS
+                cold.add(key, _until_hidden_ms(record, wall_ms + RETRY_MS_MAX, wall_ms=wall_ms))
+            elif at_ms <= wall_ms:
+                cold.add_expired(key, wall_ms)
+                urgent_count += 1
+            elif tick_of(at_ms) >= left_out_ms and cold.add(key, at_ms):
+                urgent_count += at_ms < wall_ms + LEAD_MS
         return urgent_count
 
 
