@@ -7,6 +7,7 @@
 `redis_directives` says of each directive of Redis whether it works, has no meaning here, or is refused.
 `settings` holds their values on a node, `changes` is CONFIG SET, and `checks` finds impossible combinations.
 `quorums` is the arithmetic of N, R and W. `eviction` names the policies of caches.
+`memory` divides `maxmemory`, and has the formula for the memory of a process.
 `shared_config` is the versioned config that all nodes share. `founders` reads the addresses in `cluster-nodes`.
 `index_definitions` is its part with the search indexes.
 `origins` knows which node has changed a user or a shared directive, and decides between concurrent edits.
