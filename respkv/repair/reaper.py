@@ -4,6 +4,10 @@ A leader reaps only while the cluster is calm: all members are up and have their
 long do not count, because they are rebuilt when they return. `tombstone-grace` and the rest between two steps are
 measured in calm time (see `calm`).
 
+A pass goes through the partitions. It finds reapable records in memory, and by their names if they are only in the
+tables (`storage.cold_reapable`). It scans the tables of a partition only if those names have not fitted. The next pass
+begins when all batches of this one have ended, so no key is in two batches.
+
 All replicas delete only what is still exactly what the leader asked about, and log each deletion.
 
 With several regions, one node reaps a partition for all of them: its first primary in the oldest region. A leader in
@@ -24,6 +28,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+import msgspec
 from xxhash import xxh64_intdigest
 
 from respkv import formats
@@ -41,6 +46,7 @@ from respkv.repair.differences import record_hash
 from respkv.repair.reap_messages import KEYS_PER_BATCH, LOOK_RPC, REAP_RPC, Candidate, Look, Reap
 from respkv.repair.tombstones import KEEP, RAISE_FLOOR, REAP, SETTLE
 from respkv.resp.writer import OK
+from respkv.storage.cold_reapable import stays_as_it_is
 from respkv.storage.key_counts import is_for_reaper
 from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import Pause, Rest, RpcRequest, Step, Steps, Until
@@ -61,8 +67,13 @@ OWED_PER_BATCH: Final = 2000
 """Under `maxmemory` the members have to load the keys, and clients wait behind that. So more batches begin only as the
 arrears grow."""
 UNDER_WAY_BYTES_MAX: Final = 256 << 20
+UNDER_WAY_BYTES_MIN: Final = 8 << 20
+UNDER_WAY_SHARE: Final = 64
+"""Under `maxmemory`, batches may take this part of it, within the limits above. Most of them are resting, and packed.
+The lower limit lets a leader reap 40,000 short keys a second."""
 KEY_OVERHEAD_BYTES: Final = 200
-"""Most batches under way are resting. These limits let a leader reap 200,000 short keys a second."""
+"""What a candidate costs besides its key while it is not packed."""
+BATCH_OVERHEAD_BYTES: Final = 500
 LISTED_PER_KEY: Final = 50
 SCANNED_PER_KEY: Final = 2
 """Listing this many keys in memory, or reading this many rows of the tables, counts as reaping one key."""
@@ -73,6 +84,8 @@ RESTS: Final = b"rests"
 CHANGED: Final = b"+CHANGED\r\n"
 """With several regions, the answer of a member that has left out a collection in the last step."""
 HINTS_ARE_HELD: Final = "hints are held"
+_pack: Final = msgspec.msgpack.Encoder().encode
+_unpack: Final = msgspec.msgpack.Decoder(list[Candidate]).decode
 
 
 @dataclass(slots=True)
@@ -81,9 +94,10 @@ class _Batch:
 
     candidates: list[Candidate]
     """Those on which all members have agreed so far."""
-    keys: list[bytes]
-    """Those with which it began."""
+    keys_count: int
+    """How many it began with."""
     size: int
+    """The memory that it takes."""
     members: list[NodeId]
     epoch: int
     living: list[bytes] | None = None
@@ -91,6 +105,8 @@ class _Batch:
     disturbances: int = 0
     rested_at_s: float = 0.0
     """In calm time."""
+    packed: bytes = b""
+    """The candidates while the batch rests."""
 
 
 class Reaper:
@@ -123,7 +139,8 @@ class Reaper:
         """When the tables may be scanned again, by partition."""
         self._asking_count = 0
         self._resting: deque[_Batch] = deque()
-        self._keys_under_way: set[bytes] = set()
+        self._under_way_count = 0
+        """Keys in batches."""
         self._bytes_under_way = 0
         self._obstacle = self._last_obstacle = ""
         """Why some keys could not be reaped in this pass, and in the last one."""
@@ -145,10 +162,15 @@ class Reaper:
             self._calm.observe(now, is_calm=not self.unrest)
             self._hinted_count += self._are_hints_held()
         while self._rested_at() <= now:
-            self._start(self._reap, self._resting.popleft())
-        if self._pass_began is None and now >= self._pass_at and self.ripe_age_ms() is not None:
+            batch = self._resting.popleft()
+            batch.candidates = _unpack(batch.packed)
+            self._start(self._reap, batch)
+        if self._is_idle() and now >= self._pass_at and self.ripe_age_ms() is not None:
             self._pass_began = now
             self._local.operations.start(self._pass(), on_done=self._pass_ended)
+
+    def _is_idle(self) -> bool:
+        return self._pass_began is None and not self._under_way_count
 
     def next_due(self) -> float:
         return min(self._look_at, self._rested_at()) if self._resting else self._look_at
@@ -166,13 +188,13 @@ class Reaper:
 
     def figures(self) -> dict[str, int | str]:
         key_counts = self._local.store.key_counts
-        in_memory, on_disk = sum(map(len, key_counts.reapable)), sum(key_counts.reapable_dropped)
+        in_memory, on_disk = sum(map(len, key_counts.reapable)), key_counts.cold_reapable.count()
         return {
             "tombstones_reaped": self.reaped_total,
             "siblings_settled": self.settled_total,
             "reaping_unconfirmed": self.unconfirmed_total,
             "reaping_waits": self.unrest or (self._find_delay() if in_memory or on_disk else ""),
-            "reaping_under_way": len(self._keys_under_way),
+            "reaping_under_way": self._under_way_count + len(self._found),
             "remains": in_memory,
             "remains_on_disk": on_disk,
         }
@@ -250,22 +272,40 @@ class Reaper:
         self._sharers_count = max(sum(local.table.holds) // max(len(led), 1), 1)
         self._arrears.clear()
         for partition in led:
-            if not key_counts.reapable[partition] and partition not in key_counts.unscanned:
+            if not key_counts.reapable[partition] and not key_counts.cold_reapable.has_any(partition):
                 continue
             age_ms = yield from self._wait_for_calm()
             if not self._is_current(self._pass_members, self._pass_epoch):
                 break
-            before_ms = milliseconds(local.coordinator.clock.last) - age_ms
-            keys = [key for key, since_ms in key_counts.reapable[partition].items() if since_ms <= before_ms]
-            yield from self._spend(len(key_counts.reapable[partition]) // LISTED_PER_KEY)
-            for start in range(0, len(keys), KEYS_PER_BATCH):
-                some = keys[start : start + KEYS_PER_BATCH]
-                self._select(some)
-                yield from self._spend(len(some))
-            if partition in key_counts.unscanned and local.turn.now >= self._scan_at.get(partition, 0.0):
-                yield from self._scan(partition)
+            yield from self._search(partition, milliseconds(local.coordinator.clock.last) - age_ms)
         yield from self._begin_batches(1)
         return b""
+
+    def _search(self, partition: int, before_ms: int) -> Generator[Step, Any, None]:
+        """Find the ripe records of a partition. They have been reapable since `before_ms` or longer."""
+        local, key_counts = self._local, self._local.store.key_counts
+        # Both lists are made in one turn, so that a record which is loaded or unloaded meanwhile is in only one.
+        in_memory = key_counts.reapable[partition]
+        keys = [key for key, since_ms in in_memory.items() if since_ms <= before_ms]
+        named = [key for key in key_counts.cold_reapable.older_than(partition, before_ms) if key not in in_memory]
+        yield from self._spend(len(in_memory) // LISTED_PER_KEY)
+        for start in range(0, len(keys), KEYS_PER_BATCH):
+            some = keys[start : start + KEYS_PER_BATCH]
+            self._select(some)
+            yield from self._spend(len(some))
+        for start in range(0, len(named), KEYS_PER_BATCH):
+            some = named[start : start + KEYS_PER_BATCH]
+            yield from local.when_loaded(some, partial(self._select_loaded, partition, some))
+            yield from self._spend(len(some))
+        is_due = local.turn.now >= self._scan_at.get(partition, 0.0) and partition not in local.store.residency.unread
+        if is_due and partition in key_counts.cold_reapable.unscanned:
+            yield from self._scan(partition, {*keys, *named})
+
+    def _select_loaded(self, partition: int, keys: list[bytes]) -> None:
+        # A key that was in memory already has kept its outdated name.
+        for key in keys:
+            self._local.store.key_counts.cold_reapable.drop_name(partition, key)
+        self._select(keys)
 
     def _wait_for_calm(self) -> Generator[Step, Any, int]:
         """Return `ripe_age_ms`. A pass that ended at each interruption might never reach the last partitions."""
@@ -302,9 +342,9 @@ class Reaper:
     def _select(self, keys: Iterable[bytes]) -> None:
         """Add the keys that are ripe to those that were found."""
         store, hints, age_ms = self._local.store, self._local.hints, self.ripe_age_ms()
+        if age_ms is None:
+            return
         for key in keys:
-            if key in self._keys_under_way or age_ms is None:
-                continue
             record = store.get(key)
             decided = self._decide(record, age_ms)
             if decided == SETTLE and is_linearizable(key):
@@ -313,7 +353,6 @@ class Reaper:
                 self._obstacle = HINTS_ARE_HELD
             elif decided != KEEP:
                 self._found.append(Candidate(key, self._hash(key, record), decided))
-                self._keys_under_way.add(key)
 
     def _hash(self, key: bytes, record: bytes) -> int:
         """Return what all replicas must have in common: the record, and in a linearizable database the ballot."""
@@ -331,31 +370,32 @@ class Reaper:
             return decided
         return KEEP
 
-    def _scan(self, partition: int) -> Generator[Step, Any, None]:
-        """Find ripe records that are only in the tables."""
+    def _scan(self, partition: int, seen: set[bytes]) -> Generator[Step, Any, None]:
+        """Find ripe records in the tables, and keep the names of the others. This pass is done with the keys `seen`."""
         local, store = self._local, self._local.store
         self._scan_at[partition] = local.turn.now + self._grace_s() / 2
-        store.key_counts.begin_scan(partition)
-        has_left_some = False
+        cold_reapable = store.key_counts.cold_reapable
+        cold_reapable.begin_scan(partition)
         first_hash: int | None = 0
         while first_hash is not None:
             rows, first_hash = yield from local.rows.fetch_tables(partition, first_hash, SCAN_ROWS)
             age_ms = yield from self._wait_for_calm()
             shard = store.records(partition)
-            cold = [
-                (key, record)
-                for key, record in rows
-                if key not in shard and record >= store.flush_stamps[partition] and is_for_reaper(key, traits(record))
-            ]
-            ripe = [key for key, record in cold if self._decide(record, age_ms) != KEEP]
-            has_left_some |= len(ripe) < len(cold)
+            ripe: list[bytes] = []
+            for key, record in rows:
+                if key in shard or record < store.flush_stamps[partition] or not is_for_reaper(key, traits(record)):
+                    continue
+                if key not in seen and self._decide(record, age_ms) != KEEP:
+                    ripe.append(key)
+                elif not stays_as_it_is(record):
+                    cold_reapable.note_scanned(partition, key, record)
             # Load them before they are judged, because the tables may lack later writes.
             yield from local.when_loaded(ripe, partial(self._select, ripe))
             yield from self._spend(len(ripe) + len(rows) // SCANNED_PER_KEY)
             # Most of a large table may be of no use here, so it is read slowly unless there is much to reap.
             if not self._arrears.owed and SCANNED_PER_KEY * len(ripe) <= len(rows):
                 yield Rest(local.turn.now + SCAN_PAUSE_S * max(len(rows), 1) / SCAN_ROWS)
-        store.key_counts.end_scan(partition, has_left_some=has_left_some)
+        cold_reapable.end_scan(partition)
 
     # --- look, rest, reap: see `tombstones`
 
@@ -370,15 +410,21 @@ class Reaper:
                 candidates.append(self._found.popleft())
                 size += len(candidates[-1].key) + KEY_OVERHEAD_BYTES
             self._bytes_under_way += size
-            keys = [each.key for each in candidates]
-            self._start(self._look, _Batch(candidates, keys, size, self._pass_members, self._pass_epoch))
+            self._under_way_count += len(candidates)
+            self._start(self._look, _Batch(candidates, len(candidates), size, self._pass_members, self._pass_epoch))
 
     def _has_room(self) -> bool:
         """Return whether another batch may begin. Those that have rested go first."""
         asking_max = self._asking_max() // 2
         if not self._local.store.residency.resident:
             asking_max = min(asking_max, LOADING_MIN + self._arrears.owed // OWED_PER_BATCH)
-        return self._asking_count < asking_max and self._bytes_under_way < UNDER_WAY_BYTES_MAX and not self.unrest
+        return self._asking_count < asking_max and self._bytes_under_way < self._bytes_max() and not self.unrest
+
+    def _bytes_max(self) -> int:
+        maxmemory = self._local.cluster.settings.maxmemory
+        if not maxmemory:
+            return UNDER_WAY_BYTES_MAX
+        return min(max(maxmemory // UNDER_WAY_SHARE, UNDER_WAY_BYTES_MIN), UNDER_WAY_BYTES_MAX)
 
     def _start(self, step: Callable[[_Batch], Steps], batch: _Batch) -> None:
         self._asking_count += 1
@@ -386,11 +432,14 @@ class Reaper:
 
     def _step_ended(self, batch: _Batch, result: bytes) -> None:
         self._asking_count -= 1
+        self._bytes_under_way -= batch.size
         if result == RESTS:
+            batch.packed, batch.candidates = _pack(batch.candidates), []
+            batch.size = len(batch.packed) + BATCH_OVERHEAD_BYTES
+            self._bytes_under_way += batch.size
             self._resting.append(batch)
         else:
-            self._keys_under_way.difference_update(batch.keys)
-            self._bytes_under_way -= batch.size
+            self._under_way_count -= batch.keys_count
 
     def _look(self, batch: _Batch) -> Steps:
         batch.disturbances = self._disturbances()

@@ -8,6 +8,7 @@
 `key_counts`        counts of the keys in memory and in the tables. Pure
 `timetables`        the keys that expire, in the order of their times. Pure
 `overdue`           counts the collections that have expired and cannot be deleted yet. Pure
+`cold_reapable`     the names of tombstones and the like that are only in the tables. Pure
 `hints`             keys that have to be sent to other nodes. Pure
 `hash_trees`        hashes of all records, with which two replicas find their differences. Pure
 `tree_changes`      which keys the hash trees have yet to take in. Pure

@@ -10,6 +10,7 @@ from itertools import filterfalse
 from typing import Final
 
 from respkv.databases import is_linearizable
+from respkv.storage.cold_reapable import ColdReapable
 from respkv.storage.overdue import Overdue
 from respkv.storage.timetables import TICK_MS, ColdTimetable, Slot, Timetable
 from respkv.versions.clock import milliseconds
@@ -71,6 +72,7 @@ class KeyCounts:
     """Counts and lists of the keys of a store."""
 
     __slots__ = (
+        "cold_reapable",
         "cold_timetable",
         "conflicted",
         "live",
@@ -78,10 +80,8 @@ class KeyCounts:
         "only_deadlines",
         "overdue",
         "reapable",
-        "reapable_dropped",
         "reapable_total",
         "timetable",
-        "unscanned",
         "volatile",
         "volatile_total",
         "with_deadlines",
@@ -105,10 +105,8 @@ class KeyCounts:
         self.reapable: list[dict[bytes, int]] = [{} for _ in range(partitions_count)]
         """Keys in memory that can be deleted or shortened once all replicas have them, and since when at the earliest
         (unix ms)."""
-        self.reapable_dropped: list[int] = [0] * partitions_count
-        """About how many more of them are only in the tables."""
-        self.unscanned: set[int] = set()
-        """Partitions whose tables may have such keys."""
+        self.cold_reapable = ColdReapable(partitions_count=partitions_count)
+        """Those that are only in the tables."""
         self.volatile_total = 0
         self.reapable_total = 0
         """How many records with an expiry were written, and how many became reapable. Background work has to keep up
@@ -207,7 +205,9 @@ class KeyCounts:
                 self.overdue.load(partition, key, entry_bytes(key, record))
         if is_for_reaper(key, now):
             self.reapable[partition][key] = _reapable_since_ms(record)
-            self.reapable_dropped[partition] = max(self.reapable_dropped[partition] - 1, 0)
+            self.cold_reapable.remove(partition, key, record)
+        elif self.cold_reapable.used_bytes:
+            self.cold_reapable.drop_name(partition, key)
 
     def unload(self, partition: int, key: bytes, record: bytes) -> None:
         """Note that only the tables have a record now."""
@@ -216,8 +216,8 @@ class KeyCounts:
             was_overdue = self.overdue.remove(partition, key)
             self._expect_dropped(partition, key, record, not_before_ms=0 if was_overdue else slot.at_ms)
             self._note_deadlines(partition, key, 0)
-        if self.reapable[partition].pop(key, None) is not None:
-            self._count_dropped(partition)
+        if self.reapable[partition].pop(key, None) is not None and record:
+            self.cold_reapable.add(partition, key, record)
 
     def count_row(self, partition: int, key: bytes, record: bytes) -> None:
         """Count a record that stays in the tables."""
@@ -228,7 +228,7 @@ class KeyCounts:
         if now & IS_TIMED:
             self._expect_dropped(partition, key, record, not_before_ms=0)
         if is_for_reaper(key, now):
-            self._count_dropped(partition)
+            self.cold_reapable.add(partition, key, record)
 
     def _expect_dropped(self, partition: int, key: bytes, record: bytes, *, not_before_ms: int) -> None:
         """Let a timed record that is only in the tables come up, unless it waits for a replica."""
@@ -237,20 +237,6 @@ class KeyCounts:
             if partition in self.overdue.waiting:
                 return
         self.cold_timetable.add(key, max(not_before_ms, first_due_ms(record)))
-
-    def _count_dropped(self, partition: int) -> None:
-        self.reapable_dropped[partition] += 1
-        self.unscanned.add(partition)
-
-    def begin_scan(self, partition: int) -> None:
-        """Note that the tables of a partition are being searched for reapable records. `end_scan` has to follow."""
-        self.unscanned.discard(partition)
-
-    def end_scan(self, partition: int, *, has_left_some: bool) -> None:
-        if has_left_some:
-            self.unscanned.add(partition)
-        elif partition not in self.unscanned:
-            self.reapable_dropped[partition] = 0
 
     def forget_values(self, partitions: Collection[int]) -> None:
         """Begin to count the values of some partitions anew after a flush."""
@@ -267,8 +253,8 @@ class KeyCounts:
         self.timetable = Timetable()
         self.cold_timetable.clear()
         self.reapable = [{} for _ in self.live]
-        self.reapable_dropped = [0] * len(self.live)
-        self.unscanned.clear()
+        for partition in range(len(self.live)):
+            self.cold_reapable.forget(partition)
 
     def recount(self, partition: int, shard: Mapping[bytes, bytes]) -> None:
         """Count a partition anew after a flush, as if it had only the records in memory."""
@@ -289,5 +275,4 @@ class KeyCounts:
             if now & HAS_DEADLINES:
                 self._expect(partition, key, shard[key])
                 self._note_deadlines(partition, key, now)
-        self.reapable_dropped[partition] = 0
-        self.unscanned.discard(partition)
+        self.cold_reapable.forget(partition)

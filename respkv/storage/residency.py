@@ -99,6 +99,7 @@ class Residency:
             self._checked_count = 0
         self.bounded = bool(memory_bytes_max) or not self.resident or self.unloads_dead
         self._key_counts.cold_timetable.limit(memory_bytes_max)
+        self._key_counts.cold_reapable.limit(memory_bytes_max)
         self.reference_bits.limit(memory_bytes_max)
         self._check()
 

@@ -56,4 +56,4 @@ def test_young_tombstones_leave_memory_before_values() -> None:
         scene.ask(0, *(f"SET t{hundred}.{number} v PX 1" for number in range(100)))
         scene.run(0.5)
     assert store.cold(key.encode() for key in values) == []
-    assert sum(store.key_counts.reapable_dropped) > 2000
+    assert store.key_counts.cold_reapable.count() > 2000

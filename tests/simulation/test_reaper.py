@@ -25,7 +25,7 @@ REAPED_S = 25.0
 def reapable(scene: Scene) -> int:
     """Return how many reapable records all nodes have."""
     return sum(
-        sum(map(len, node.store.key_counts.reapable)) + sum(node.store.key_counts.reapable_dropped)
+        sum(map(len, node.store.key_counts.reapable)) + node.store.key_counts.cold_reapable.count()
         for _, node in scene.world.nodes()
     )
 
@@ -241,7 +241,7 @@ def test_reapable_records_that_are_only_in_the_tables_are_found() -> None:
     for number in range(100):
         scene.ask(0, f"SET m{number} {'v' * 40}")
     scene.run(2.0)
-    assert all(sum(node.store.key_counts.reapable_dropped) for _, node in scene.world.nodes())
+    assert all(node.store.key_counts.cold_reapable.count() for _, node in scene.world.nodes())
     scene.run(60.0)
     freeze(scene)
     assert all(is_gone(scene, f"k{number}") != bool(number % 2) for number in range(100))

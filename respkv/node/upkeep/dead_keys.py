@@ -146,7 +146,7 @@ class DeadKeys:
 
     def _measure(self) -> None:
         key_counts = self._store.key_counts
-        count, self._dropped_count = sum(map(len, key_counts.reapable)), sum(key_counts.reapable_dropped)
+        count, self._dropped_count = sum(map(len, key_counts.reapable)), key_counts.cold_reapable.count()
         if count:
             self._samples.append(self._take_sample())
             sample = self._sample = _Sample(*map(sum, zip(*self._samples, strict=True)))

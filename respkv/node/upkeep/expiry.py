@@ -368,14 +368,15 @@ class Expiry:
     # --- keys that the timetable has left out
 
     def _is_time_to_sweep(self) -> bool:
-        if self._key_counts.cold_timetable.complete_before_ms == NEVER_MS:
+        # The survey enters the rows that are unread, and the number of rows is unknown until it has ended.
+        if self._key_counts.cold_timetable.complete_before_ms == NEVER_MS or self._store.residency.unread:
             return False
         return self._pace.begins_at_ms(self._rows_count()) <= self._turn.wall_ms
 
     def _rows_count(self) -> int:
         """Return about how many rows a sweep reads."""
         store = self._store
-        return store.keys_count() + sum(self._key_counts.reapable_dropped) + COST_OF_A_SCAN * store.layout.ring_size
+        return store.keys_count() + self._key_counts.cold_reapable.count() + COST_OF_A_SCAN * store.layout.ring_size
 
     def _sweep(self) -> Steps:
         """Read all rows of the tables, as many in each cycle as the pace says, or more if many of them are urgent."""

@@ -6,6 +6,10 @@ from types import SimpleNamespace
 
 from respkv.node.upkeep import sweep_pace
 from respkv.node.upkeep.sweep_pace import SweepPace
+from respkv.repair.reaper import Reaper
+from respkv.storage import cold_reapable
+from respkv.storage.cold_reapable import ColdReapable
+from respkv.storage.key_counts import KeyCounts
 from respkv.storage.timetables import ColdTimetable
 from tests.simulation.bug import Patch, bug
 
@@ -50,3 +54,46 @@ def expired_key_left_out() -> list[Patch]:
 def sweep_outruns_the_loads() -> list[Patch]:
     """A sweep goes on while the expired keys that it has found fill the timetable."""
     return [(ColdTimetable, "is_backed_up", lambda self, now_ms: False)]
+
+
+@bug("tombstones on disk are scanned for")
+def tombstones_scanned_for() -> list[Patch]:
+    """No name is kept, so each tombstone that leaves memory makes the reaper read its partition."""
+    return [(cold_reapable, "NAMES_SHARE", 1 << 60)]
+
+
+@bug("surveyed tombstone not named")
+def surveyed_tombstone_not_named() -> list[Patch]:
+    """After a start, the reaper does not learn of the tombstones that stay in the tables."""
+    count_row = KeyCounts.count_row
+
+    def unnamed(self: KeyCounts, partition: int, key: bytes, record: bytes) -> None:
+        count_row(self, partition, key, record)
+        self.cold_reapable.drop_name(partition, key)
+
+    return [(KeyCounts, "count_row", unnamed)]
+
+
+@bug("names kept without a limit")
+def names_without_a_limit() -> list[Patch]:
+    """The names of all tombstones stay in memory."""
+    limit = ColdReapable.limit
+    return [(ColdReapable, "limit", lambda self, maxmemory: limit(self, 1 << 60))]
+
+
+@bug("overflow of names forgotten")
+def overflow_forgotten() -> list[Patch]:
+    """A name that does not fit leads to no scan."""
+    return [(ColdReapable, "overflow", lambda self, partition: None)]
+
+
+@bug("scan forgets young tombstones")
+def scan_forgets_young_tombstones() -> list[Patch]:
+    """A tombstone that a scan finds before it is ripe is never looked at again."""
+    return [(ColdReapable, "note_scanned", lambda self, partition, key, record: None)]
+
+
+@bug("pass overtakes its batches")
+def pass_overtakes_its_batches() -> list[Patch]:
+    """The reaper begins a pass while batches of the last one are resting."""
+    return [(Reaper, "_is_idle", lambda self: self._pass_began is None)]

@@ -54,9 +54,8 @@ def decided_collection_settled() -> list[Patch]:
         select(self, keys)
         for key in filter(is_linearizable, keys):
             record, age_ms = self._local.store.get(key), self.ripe_age_ms()
-            if key not in self._keys_under_way and age_ms and self._decide(record, age_ms) == reaper.SETTLE:
+            if age_ms and self._decide(record, age_ms) == reaper.SETTLE:
                 self._found.append(reaper.Candidate(key, self._hash(key, record), reaper.SETTLE))
-                self._keys_under_way.add(key)
 
     def with_totals(self: Decided, resets: Resets) -> None:
         build(self, resets)

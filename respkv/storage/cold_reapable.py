@@ -1,0 +1,137 @@
+"""The names of reapable records that are only in the tables, so that the reaper need not scan for them. Pure.
+
+Rule 1: Each such record has its name here, or its partition is in `unscanned`. Otherwise it would never be reaped.
+Rule 2: The names take at most a part of `maxmemory`, and count as used memory. A partition whose next name does not fit
+gives up all of its names. One scan finds them again, and the room lets other partitions do without a scan.
+Rule 3: A name may be outdated. The reaper loads the record before it decides anything.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.versions.clock import milliseconds
+from respkv.versions.records import FORM_AT, SIBLINGS, expiry_of, holds_value, newest_stamp_of
+from respkv.versions.vectors import settled
+
+NAMES_SHARE: Final = 16
+"""The names may take this part of `maxmemory`. Without `maxmemory`, records leave memory only in masses
+(`max-dead-keys-size`), and no name is kept."""
+NAME_OVERHEAD_BYTES: Final = 130
+"""What a name costs besides its own bytes: an object header, its time, and a share of the dictionary."""
+
+
+def stays_as_it_is(record: bytes) -> bool:
+    """Return whether a reapable record has siblings that are settled. Only a client or an expiry changes those."""
+    return record[FORM_AT] == SIBLINGS and holds_value(record) and settled(record) == record
+
+
+def _since_ms(record: bytes) -> int:
+    """Return the time from which `tombstone-grace` counts for a record, or an earlier one."""
+    written_ms = milliseconds(newest_stamp_of(record))
+    if record[FORM_AT] == SIBLINGS or holds_value(record):
+        return written_ms
+    return max(written_ms, expiry_of(record) or 0)
+
+
+class ColdReapable:
+    """All lists have one item for each partition."""
+
+    __slots__ = ("_bytes_max", "_names", "_unnamed_counts", "unscanned", "used_bytes")
+
+    def __init__(self, *, partitions_count: int) -> None:
+        self._names: list[dict[bytes, int]] = [{} for _ in range(partitions_count)]
+        """Keys, and since when they are reapable (unix ms)."""
+        self._unnamed_counts: list[int] = [0] * partitions_count
+        """About how many more records there are."""
+        self.unscanned: set[int] = set()
+        """The partitions whose tables may have records without a name here."""
+        self.used_bytes = 0
+        self._bytes_max = 0
+
+    def limit(self, maxmemory: int) -> None:
+        """Follow a change of `maxmemory`."""
+        self._bytes_max = maxmemory // NAMES_SHARE
+        partition = 0
+        while self.used_bytes > self._bytes_max:
+            if self._names[partition]:
+                self.overflow(partition)
+            partition += 1
+
+    def count(self) -> int:
+        """Return about how many reapable records are only in the tables."""
+        return sum(map(len, self._names)) + sum(self._unnamed_counts)
+
+    def has_any(self, partition: int) -> bool:
+        return len(self._names[partition]) > 0 or partition in self.unscanned
+
+    def older_than(self, partition: int, before_ms: int) -> list[bytes]:
+        """Return the names of the records that have been reapable since this time or longer."""
+        return [key for key, since_ms in self._names[partition].items() if since_ms <= before_ms]
+
+    def add(self, partition: int, key: bytes, record: bytes) -> None:
+        """Note that a reapable record is only in the tables."""
+        if not stays_as_it_is(record) and not self._name(partition, key, record):
+            self._unnamed_counts[partition] += 1
+
+    def remove(self, partition: int, key: bytes, record: bytes) -> None:
+        """Note that a reapable record has come into memory, or has left the tables."""
+        if not self.drop_name(partition, key) and self._unnamed_counts[partition] and not stays_as_it_is(record):
+            self._unnamed_counts[partition] -= 1
+
+    def drop_name(self, partition: int, key: bytes) -> bool:
+        """Note that a key is in memory. Returns whether it had a name here."""
+        names = self._names[partition]
+        if key not in names:
+            return False
+        del names[key]
+        self.used_bytes -= len(key) + NAME_OVERHEAD_BYTES
+        if not names:
+            # A dictionary does not shrink by itself.
+            names.clear()
+        return True
+
+    def _name(self, partition: int, key: bytes, record: bytes) -> bool:
+        """Keep the name of a record. Returns False if a scan has to find it instead."""
+        names = self._names[partition]
+        if key not in names:
+            size = len(key) + NAME_OVERHEAD_BYTES
+            if partition in self.unscanned or self.used_bytes + size > self._bytes_max:
+                self.overflow(partition)
+                return False
+            self.used_bytes += size
+        names[key] = _since_ms(record)
+        return True
+
+    def overflow(self, partition: int) -> None:
+        """Leave all records of a partition to a scan."""
+        self.unscanned.add(partition)
+        self._unnamed_counts[partition] += len(self._names[partition])
+        self._drop_names(partition)
+
+    def _drop_names(self, partition: int) -> None:
+        names = self._names[partition]
+        if names:
+            self.used_bytes -= sum(map(len, names)) + NAME_OVERHEAD_BYTES * len(names)
+            names.clear()
+
+    def forget(self, partition: int) -> None:
+        """Note that a partition was flushed. The caller adds the records that are left in its tables."""
+        self._drop_names(partition)
+        self._unnamed_counts[partition] = 0
+        self.unscanned.discard(partition)
+
+    # --- scans
+
+    def begin_scan(self, partition: int) -> None:
+        """Note that the tables of a partition are being read. Each record that is not loaded goes to `note_scanned`."""
+        self.unscanned.discard(partition)
+
+    def note_scanned(self, partition: int, key: bytes, record: bytes) -> None:
+        """Keep the name of a record that a scan has found too early, so that no further scan is needed for it."""
+        if key not in self._names[partition] and self._name(partition, key, record):
+            self._unnamed_counts[partition] = max(self._unnamed_counts[partition] - 1, 0)
+
+    def end_scan(self, partition: int) -> None:
+        if partition not in self.unscanned:
+            self._unnamed_counts[partition] = 0
