@@ -1,0 +1,6 @@
+"""The parts of `tools/soak.py`.
+
+`mixed` is the default run. `dataset` says what its keys hold, `load` writes and checks them, `rounds` changes the ring
+and restarts nodes, and `watch` takes and prints the samples. `usage` measures processes and folders, and `growth`
+decides whether a figure has grown. `expiry` is the run with short-lived keys alone.
+"""
