@@ -42,7 +42,7 @@ _HOT_BY_PACKAGE: Final = {
     "datatypes": "collection folding packed packed_hashes packed_totals validity",
     "scripting": "machine",
     "storage": "log_format log timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
-    "tree_changes dirty_keys changes cached_rows reference_bits residency store load_queue tables",
+    "tree_changes dirty_keys changes cached_rows reference_bits residency store load_queue direct_rows tables",
     "search": "arguments effort documents query_parser requests selection ranking replies",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
     "regions": "entrance",

@@ -16,10 +16,9 @@ from itertools import chain
 from typing import Any, TypeVar
 
 import msgspec
-from xxhash import xxh64_intdigest
 
 from respkv.background.pace import Background
-from respkv.background.rows import RowReader, Rows
+from respkv.background.rows import RowReader, Rows, rows_below
 from respkv.background.tree_hashes import pack_hashes
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
@@ -33,13 +32,14 @@ from respkv.coordinator.replica import Replica
 from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
 from respkv.resp.writer import OK
+from respkv.storage.direct_rows import DirectRows
 from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.log_format import LOG_KEYS_DROPPED, LOG_WRITES
 from respkv.storage.store import Store
-from respkv.transport.steps import Rest, Result, Step, Steps
+from respkv.transport.steps import Rest, Result, Step, Steps, Until
 from respkv.transport.turn import Turn
-from respkv.versions.records import identity, is_collection, is_identity
+from respkv.versions.records import ABSENT, identity, is_collection, is_identity
 
 CHANGES_PER_STEP = 200
 CHANGES_PER_READ = 500
@@ -54,6 +54,8 @@ _FAR_PACE = 8
 """A request to another region covers this many times the usual work, because the round trip takes longer than the
 work."""
 SIDE_BY_SIDE_MAX = 8
+OVERDRAFT_SHARE = 8
+"""A move waits for the tables while records exceed `maxmemory` by more than this part of it."""
 _encode = msgspec.msgpack.Encoder().encode
 T = TypeVar("T")
 Leaf = tuple[int, int]
@@ -91,6 +93,7 @@ class LocalNode:
     turn: Turn
     store: Store
     load_queue: LoadQueue
+    direct_rows: DirectRows
     hints: HintBook
     coordinator: Coordinator
     replica: Replica
@@ -224,15 +227,16 @@ class LocalNode:
         Without `must_check`, leaves are only checked while few changes are pending for the trees.
         """
         store, trees = self.store, self.store.trees
-        held = store.size(partition)
-        limit = min(max(2 * held * (end - first) >> trees.leaf_bits, ROWS_MIN), ROWS_MAX)
+        expected = store.size(partition) * (end - first) >> trees.leaf_bits
+        # Two standard deviations more than expected. A second read is rarely needed then.
+        limit = min(max(expected + 2 * math.isqrt(expected), ROWS_MIN), ROWS_MAX)
         before = self._up_to_date(partition, first, end, must_check=must_check)
         rows: Rows = []
         first_hash, end_hash = trees.bounds(first, end)
         next_hash: int | None = first_hash
         while next_hash is not None and next_hash < end_hash:
             found, next_hash = yield from self.rows.fetch(partition, next_hash, limit)
-            rows += [row for row in found if xxh64_intdigest(row[0]) < end_hash]
+            rows += rows_below(found, end_hash)
         is_checked = before is not None and self._up_to_date(partition, first, end, must_check=must_check) == before
         if is_checked:
             trees.correct(partition, first, trees.part_of(rows, first, end))
@@ -254,6 +258,41 @@ class LocalNode:
         self.load_queue.when_loaded(keys, lambda: result.set(action()))
         yield result
         return result.value
+
+    def peek(self, keys: Sequence[bytes]) -> Generator[Step, Any, list[bytes]]:
+        """Return the records of some keys without bringing them into memory. An open collection lacks its elements.
+
+        A key may have changed since its record was read. So this only shows what this node need not be sent any more.
+        """
+        store = self.store
+        places = [(store.partition(key), key) for key in keys]
+        cold = [] if store.residency.resident else [each for each in places if each[1] not in store.shards[each[0]]]
+        found: dict[tuple[int, bytes], bytes | None] = {}
+        if cold:
+            read: Result[Sequence[bytes | None]] = Result()
+            self.load_queue.peek(cold, read.set)
+            yield read
+            found = dict(zip(cold, read.value, strict=True))
+        return [store.shards[each[0]].get(each[1], found.get(each) or ABSENT) for each in places]
+
+    def take_new(self, pairs: list[bytes]) -> list[bytes]:
+        """Write those of [key, record, ...] straight to the tables whose keys are new. Returns the pairs to merge."""
+        left = self.direct_rows.take(pairs, self.turn.log)
+        if len(left) < len(pairs):
+            merged = set(left[::2])
+            self.replica.note_repaired([key for key in pairs[::2] if key not in merged])
+        return left
+
+    def wait_for_room(self, *, until: float = math.inf) -> Generator[Step, Any, None]:
+        """Wait while memory is over its limit and a freeze is under way, after which records can be unloaded."""
+        store, settings = self.store, self.cluster.settings
+
+        def has_room() -> bool:
+            limit = settings.maxmemory + settings.maxmemory // OVERDRAFT_SHARE
+            return store.frozen is None or not 0 < limit < store.used_bytes
+
+        if not has_room():
+            yield Until(has_room, until)
 
     def whole(self, rows: Rows) -> Generator[Step, Any, Rows]:
         """Complete rows for sending to another node: an open collection's row in memory lacks its elements.

@@ -9,6 +9,10 @@ After each piece of work, the task pauses long enough to keep to the rate that a
 about one second. One request in a hundred may be slow, as with any 99th percentile. This allowance is what background
 work can spend.
 
+A *move* is work that an operator waits for: a copy, a cleanup, or a comparison with a node that lacks data. Beside a
+single client the common rate falls to its minimum, at which moves would take hours. So they may always use a fifth of
+the event loop, up to `handoff-rate-max`. Their steps are short, because a request can arrive during each of them.
+
 Client writes keep creating work for expiry and reaping, so that work cannot always give way to clients. `Arrears`
 decides when it has to speed up.
 """
@@ -28,7 +32,7 @@ from respkv.coordinator.rpc import ask_one
 from respkv.errors import RpcFailedError
 from respkv.metrics import LatencyHistogram
 from respkv.transport.backoff import Backoff
-from respkv.transport.steps import Rest, Rpc
+from respkv.transport.steps import Pause, Rest, Rpc
 from respkv.transport.turn import Turn
 
 WORK_PIECE_BYTES: Final = 256 * 1024
@@ -36,6 +40,14 @@ WORK_PIECE_BYTES: Final = 256 * 1024
 ROW_COST_BYTES: Final = 400
 """Copying or deleting a row takes as much processor time as sending this many bytes, besides those of the row."""
 PAUSE_RATIO, PAUSE_S_MAX = 4, 0.005
+MOVE_SHARE: Final = 5
+"""Moves may use one part in this many of the event loop, whatever the common rate is."""
+MOVE_ROWS, SPARING_MOVE_ROWS = 500, 100
+"""How many rows a step of a move has without clients, and with them. The latter take less than a millisecond."""
+MOVE_ROWS_MIN, MOVE_STEP_S = 40, 0.02
+"""Under a low `handoff-rate-max`, a step has what that allows in this time, so that pauses stay short."""
+SLOWEST_STEP_RATE: Final = 16 << 20
+"""In bytes per second. If a step of a move seems slower, the rest of its time went to clients or to other processes."""
 PROMPT_S = 0.02
 """A node that takes longer to answer is busy with its clients."""
 PERCENT = 99.0
@@ -172,6 +184,8 @@ class Background:
         self._rates_revision = -1
         """The different rates that live nodes have published, as of this revision of membership."""
         self._rng = rng
+        self._shared_at = self._limited_at = 0.0
+        """When the next step of any move on this node keeps to their share of the loop, and to `handoff-rate-max`."""
         self.foreground = foreground
         self.has_worked = False
         """Whether any background work ran since the last beat."""
@@ -187,6 +201,35 @@ class Background:
     def rest(self, size: int, *, since: float, is_prompt: bool = True, sharers: int = 1) -> Generator[Rest, None, None]:
         """Pause after a piece of work, as `pause_s` says."""
         yield Rest(self._turn.now + self.pause_s(size, since, is_prompt=is_prompt, sharers=sharers))
+
+    def move_rows(self) -> int:
+        """Return how many rows the next step of a move should have."""
+        return self.rows_within(MOVE_STEP_S, SPARING_MOVE_ROWS if self.pace().is_sparing else MOVE_ROWS)
+
+    def rows_within(self, seconds: float, rows_max: int) -> int:
+        """Return how many short rows `handoff-rate-max` allows in some time, from `MOVE_ROWS_MIN` to `rows_max`."""
+        return min(max(int(seconds * self._settings.handoff_rate_max / ROW_COST_BYTES), MOVE_ROWS_MIN), rows_max)
+
+    def rest_in_move(self, size: int, *, since: float, is_limited: bool = True) -> Generator[Pause, None, None]:
+        """Pause after a step of a move that began at `since`. `size` includes `ROW_COST_BYTES` for each row.
+
+        A node that answers passes `is_limited=False`, because the one that asks keeps to `handoff-rate-max`. This does
+        not wait for an idle turn, which a busy node never has.
+        """
+        self.has_worked = True
+        # The time stands still during a turn, so only the next one shows how long the step took.
+        yield Pause(self._turn.now)
+        now = self._turn.now
+        took_s = min(now - since, size / SLOWEST_STEP_RATE)
+        if self.pace().is_sparing:
+            period_s = min(MOVE_SHARE * took_s, size / self.pace().rate) * self._rng.uniform(0.5, 1.5)
+            self._shared_at = max(self._shared_at, since) + period_s
+        until = self._shared_at
+        if is_limited:
+            self._limited_at = max(self._limited_at, since) + size / self._settings.handoff_rate_max
+            until = max(until, self._limited_at)
+        if until > now:
+            yield Pause(until)
 
     def pause_s(self, size: int, since: float, *, is_prompt: bool = True, sharers: int = 1) -> float:
         """Return how long to pause after a piece of `size` bytes that began at `since` (monotonic seconds).

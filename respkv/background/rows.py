@@ -40,6 +40,11 @@ GROWTH_MAX = 8
 """The order is built again, with more buckets, when the partition has grown by this factor."""
 
 
+def rows_below(rows: Rows, end: int | None) -> Rows:
+    """Return those of some sorted rows whose keys have a hash below `end`, or all if that is None."""
+    return rows if end is None else rows[: bisect_left(rows, end, key=lambda row: xxh64_intdigest(row[0]))]
+
+
 class HashOrder:
     """The sorted keys of one partition. Keys that have been unloaded from memory remain in it."""
 
@@ -109,6 +114,8 @@ class RowReader:
         """The scans that this turn asks of the disk (see `Departures.scans`)."""
         self._scans: dict[int, Result[Scanned]] = {}
         """What receives the rows of each scan, by token."""
+        self.scanned: dict[int, int] = {}
+        """How many scans are under way in each partition that has any."""
         self._orders: dict[int, HashOrder] = {}
         """Sorted keys of partitions that are being read, least recently used first. Sorting them for each piece would
         be too slow."""
@@ -130,14 +137,17 @@ class RowReader:
             return rows, next_hash
         found, next_hash_there = yield from self.fetch_tables(partition, first_hash, limit)
         end = min((place for place in (next_hash, next_hash_there) if place is not None), default=None)
-        return self._merged(partition, [*rows, *found], end), end
+        return self._merged(partition, kept=rows, found=found, end=end), end
 
     def fetch_tables(self, partition: int, first_hash: int, limit: int) -> Generator[Step, Any, Scanned]:
         """Return rows of the tables only. As in memory, rows newer than the last flush lose their flushed elements."""
         token = self._turn.next_sequence()
         scanned = self._scans[token] = Result()
         self.requests.append((token, partition, first_hash, limit))
+        self.scanned[partition] = self.scanned.get(partition, 0) + 1
         yield scanned
+        if others_count := self.scanned.pop(partition) - 1:
+            self.scanned[partition] = others_count
         (rows, next_hash), flush_stamp = scanned.value, self._store.flush_stamps[partition]
         if flush_stamp:
             # A node that learns of a flush late has stored newer writes together with flushed ones.
@@ -177,18 +187,17 @@ class RowReader:
         order.used_at = self._turn.now
         return order
 
-    def _merged(self, partition: int, rows: Rows, next_hash: int | None) -> Rows:
-        """Merge the records of each key whose hash is below `next_hash`.
+    def _merged(self, partition: int, *, kept: Rows, found: Rows, end: int | None) -> Rows:
+        """Merge the rows below `end` that were `kept` from memory before a scan with those that it has `found`.
 
-        A record in memory already includes what the tables have.
+        A record in memory already includes what the tables have. Both lists are sorted, and memory seldom adds a key.
         """
         shard, flush_stamp = self._store.records(partition), self._store.flush_stamps[partition]
-        merged: dict[bytes, bytes] = {}
-        places: dict[bytes, int] = {}
-        for key, record in rows:
-            place = places[key] = xxh64_intdigest(key)
-            if next_hash is None or place < next_hash:
-                held = shard.get(key)
-                merged[key] = merge(record, merged.get(key, b"")) if held is None else held
-        order = sorted(merged, key=lambda key: (places[key], key))
-        return [(key, record) for key in order if (record := merged[key]) and record >= flush_stamp]
+        merged = dict(rows_below(found, end))
+        found_count = len(merged)
+        for key, record in rows_below(kept, end):
+            merged[key] = record if key in shard else merge(record, merged.get(key, b""))
+        keys = list(merged)
+        if len(keys) > found_count:
+            keys.sort(key=lambda key: (xxh64_intdigest(key), key))
+        return [(key, record) for key in keys if (record := shard.get(key, merged[key])) and record >= flush_stamp]

@@ -301,7 +301,11 @@ def warnings(status: Status) -> list[Text]:
     down = [node for node in status.nodes if node.state == "down" and not node.has_left]
     is_region_away = any(region.is_away for region in status.regions)
     lines = region_warnings(status, down) + database_warnings(status.databases)
-    rebuilding = [node.name for node in status.nodes if node.rebuilding and node.standing == "member"]
+    rebuilding = [
+        f"{node.name} ({node.rebuild.percent}% copied)" if node.rebuild else node.name
+        for node in status.nodes
+        if node.rebuilding and node.standing == "member"
+    ]
     if rebuilding:
         names = ", ".join(rebuilding)
         lines.append(
@@ -320,6 +324,7 @@ def warnings(status: Status) -> list[Text]:
         lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))
     lines += dead_key_warnings(status, down) + refusal_warnings(status) + internal_error_warnings(status)
     lines += archive_warnings(status) + memory_and_index_warnings(status)
+    lines += cleanup_notes(status)
     if status.cluster.problem:
         lines.append(warning(status.cluster.problem))
     if status.cluster.change is not None:
@@ -337,6 +342,15 @@ def warnings(status: Status) -> list[Text]:
         text = f"no data moves while nodes are down{waiting}. If they do not come back: respkv leave {names}"
         lines.append(warning(text))
     return lines
+
+
+def cleanup_notes(status: Status) -> list[Text]:
+    parts = [
+        f"{node.name} ({node.cleanup.percent}% done, {node.cleanup.keys_left:,} keys left)"
+        for node in status.nodes
+        if node.cleanup
+    ]
+    return [Text(f"[INFO] deleting copies that have moved to other nodes: {', '.join(parts)}")] if parts else []
 
 
 def release_notes(status: Status) -> list[Text]:

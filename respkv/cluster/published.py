@@ -58,6 +58,11 @@ MOVES_SINCE = "moves_since"
 """When it began to copy partitions that move to it, in unix seconds."""
 CLEANUP = "leftovers"
 """EPOCH.COUNT: how many partitions it does not hold any more and still has copies of."""
+MOVED_KEYS = "moved_keys"
+REBUILT_KEYS = "rebuilt_keys"
+CLEANED_KEYS = "cleaned_keys"
+"""DONE,TOTAL: how far it is with copying what moves to it, with its rebuild, and with its cleanup. Each is empty or
+missing if there is no such work, or its size is unknown."""
 TLS_PORT = "tls_port"
 """The port for clients with TLS. 0: there is none, or it is the only one, which `MemberAddress` holds."""
 PORTS = "ports"
@@ -137,6 +142,17 @@ def encode_dead_keys(dead: DeadKeys) -> str:
 def decode_dead_keys(text: object) -> DeadKeys | None:
     numbers = decode_numbers(text, count=3)
     return None if numbers is None else DeadKeys(numbers[0], numbers[1], numbers[2] - 1 if numbers[2] else None)
+
+
+def encode_progress(keys: tuple[int, int] | None) -> str:
+    """Encode how many keys are done, and how many there are."""
+    return "" if keys is None else f"{keys[0]},{keys[1]}"
+
+
+def decode_progress(text: object) -> tuple[int, int] | None:
+    """Return how many keys are done and how many there are, or None if there are none."""
+    done, total = decode_numbers(text, count=2) or (0, 0)
+    return (min(done, total), total) if total else None
 
 
 def decode_numbers(text: object, *, count: int) -> list[int] | None:

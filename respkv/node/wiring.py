@@ -101,6 +101,7 @@ from respkv.repair.reaper import Reaper
 from respkv.repair.rebuild import Rebuild
 from respkv.repair.ring_changes import RingChanges
 from respkv.repair.shortening import Shortening
+from respkv.storage.direct_rows import DirectRows
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.small_files import COMPLETE_NAME
 from respkv.transport.rpc_methods import RpcHandler
@@ -221,7 +222,15 @@ class Wiring:
         )
         self.rows = RowReader(turn=self._turn, store=self.store)
         self.flush = Flush(self.coordinator, hints=self.hints)
+        self.direct_rows = DirectRows(
+            self.store,
+            settings=self.settings,
+            statistics=self.statistics,
+            awaited=self.load_queue.keys,
+            scanned=self.rows.scanned,
+        )
         self.local = LocalNode(
+            direct_rows=self.direct_rows,
             me=self.me,
             turn=self._turn,
             store=self.store,
@@ -355,7 +364,13 @@ class Wiring:
             members=self.reaper.members,
             ripe_age_ms=self.reaper.ripe_age_ms,
         )
-        self.moving = Moving(local, self.anti_entropy, has_compared_far=far.has_compared)
+        self.moving = Moving(
+            local,
+            self.anti_entropy,
+            has_compared_far=far.has_compared,
+            set_aside=lambda: self.rebuild.set_aside,
+            save_file=self._save,
+        )
         self.table_survey = TableSurvey(local)
         self.cleanup = Cleanup(local, freeze_soon=self.freeze_soon)
         self.ring_changes = RingChanges(local, self.ring_paxos)

@@ -24,12 +24,13 @@ from typing import Any, Final
 from respkv.background.local_node import LocalNode, delete_copies
 from respkv.background.pace import ROW_COST_BYTES, PeerBackoffs
 from respkv.background.rows import Rows
-from respkv.cluster.published import CLEANUP
+from respkv.cluster.published import CLEANED_KEYS, CLEANUP, encode_progress
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.differences import Listing, differences, listing_of
+from respkv.repair.differences import Listing, check_listing, differences, listing_of, unequal_part
 from respkv.repair.far_exchange import FarExchange
 from respkv.repair.giving import give_records
+from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, RpcRequest, Step, Steps
 from respkv.versions.records import (
@@ -42,8 +43,11 @@ LOOK_S = 0.5
 ANSWER_S = 5.0
 ROWS_PER_READ = 1000
 """After a deletion, the keys of a partition have to be sorted again."""
-ROWS_PER_RPC = 50
-"""Reading, comparing and deleting them takes about half a millisecond each."""
+FAR_ROWS = 400
+"""How many rows are listed at once for a node in another region."""
+UNFROZEN_SHARE, UNFROZEN_MIN = 8, 10_000
+"""A start needs memory for each deletion in the log. So a freeze, which ends the log, follows when they would take this
+part of `maxmemory`, but not before there are this many."""
 LACKING: Final = RpcMethod("lacking", argument=packed(Listing), answer=packed(list[int]))
 """The answer has the indices of the listed versions that the node should be sent."""
 
@@ -64,6 +68,13 @@ class Cleanup:
         disk."""
         self._blocked: set[int] = set()
         """The partitions of which the present run has kept a record (rule 6)."""
+        self._unclear: list[int] = []
+        """The partitions of the present run."""
+        self._keys_total = 0
+        """The most keys that were left over at one time, since the last cleanup ended."""
+        self._publish_at = 0.0
+        self._frozen_total = 0
+        """How many rows had been deleted straight from the tables at the last request for a freeze."""
 
     def next_due(self) -> float:
         return math.inf if self._is_running or self._clean_epoch == self._local.cluster.ring.epoch else self._look_at
@@ -84,6 +95,8 @@ class Cleanup:
         ]
         if found:
             self._is_running = True
+            self._unclear = found
+            self._publish_keys()
             self._report(found, epoch)
             local.operations.start(self._run(found, epoch), on_done=self._ended)
         else:
@@ -101,12 +114,23 @@ class Cleanup:
         ]
         self._local.membership.publish(CLEANUP, f"{epoch}.{len(awaited)}")
 
+    def _publish_keys(self) -> None:
+        local, live = self._local, self._local.store.key_counts.live
+        left = sum([live[partition] for partition in self._unclear])
+        self._keys_total = max(self._keys_total, left)
+        self._publish_at = local.turn.now + LOOK_S
+        if self._keys_total:
+            local.membership.publish(CLEANED_KEYS, encode_progress((self._keys_total - left, self._keys_total)))
+
     def _holders(self, partition: int) -> Sequence[NodeId]:
         """Return the nodes that can take the copies of a partition, in this region if it has any."""
         return self._local.table.primaries(partition) or self._local.far_replicas(partition)
 
     def _end(self, epoch: int) -> None:
         self._clean_epoch = epoch
+        if self._keys_total:
+            self._keys_total = 0
+            self._local.membership.publish(CLEANED_KEYS, "")
         self._local.membership.publish(CLEANUP, f"{epoch}.0")
         self._local.cluster.note_cleaned_up(epoch)
 
@@ -164,11 +188,13 @@ class Cleanup:
         """Without a `holder`, the copies have been handed over already."""
         local = self._local
         rows: Rows = []
-        count = ROWS_PER_RPC * (1 if holder is None else local.pace_for(holder))
+        is_far = holder is not None and local.is_far(holder)
         for partition in partitions:
-            next_hash: int | None = 0
+            next_hash = None if local.store.is_unused(partition) else 0
             while next_hash is not None:
-                found, next_hash = yield from local.rows.fetch(partition, next_hash, ROWS_PER_READ)
+                count = FAR_ROWS if is_far else local.background.move_rows()
+                limit = ROWS_PER_READ if local.store.residency.resident else max(count - len(rows), 1)
+                found, next_hash = yield from local.rows.fetch(partition, next_hash, limit)
                 rows += found
                 if local.replica.holds[partition]:
                     return False
@@ -181,14 +207,21 @@ class Cleanup:
     def _drop(self, holder: NodeId | None, rows: Rows) -> Generator[Step, Any, bool]:
         """Delete some copies, and let clients have their turn."""
         local = self._local
+        yield from local.wait_for_room()
         began = local.turn.now
         rows = [row for row in rows if not local.hints.is_held(row[0])]
         if rows:
             given = rows if holder is None else (yield from self._hand_over(holder, rows))
             if given is None:
                 return False
-            yield from local.when_loaded([key for key, _ in given], lambda: self._delete(given))
-        yield from local.background.rest(len(rows) * ROW_COST_BYTES, since=began)
+            left = self._delete_in_tables(given)
+            yield from local.when_loaded([key for key, _ in left], lambda: self._delete(left))
+        if local.turn.now >= self._publish_at:
+            self._publish_keys()
+        if holder is not None and local.is_far(holder):
+            yield from local.background.rest(len(rows) * ROW_COST_BYTES, since=began)
+        else:
+            yield from local.background.rest_in_move(len(rows) * ROW_COST_BYTES, since=began)
         return True
 
     def _hand_over(self, holder: NodeId, rows: Rows) -> Generator[Step, Any, Rows | None]:
@@ -203,15 +236,25 @@ class Cleanup:
         self._blocked.update(map(self._local.store.partition, left_out))
         return [row for row in rows if row[0] not in left_out]
 
+    def _may_delete(self, key: bytes) -> bool:
+        local = self._local
+        return not local.hints.is_held(key) and not local.replica.holds[local.store.partition(key)]
+
+    def _delete_in_tables(self, rows: Rows) -> Rows:
+        """Delete the unchanged rows that are not in memory. Returns those that have to be deleted through memory."""
+        local, direct = self._local, self._local.direct_rows
+        left = direct.drop([row for row in rows if self._may_delete(row[0])], local.turn.log)
+        unfrozen_max = max(local.cluster.settings.maxmemory // UNFROZEN_SHARE // ENTRY_OVERHEAD_BYTES, UNFROZEN_MIN)
+        if direct.deleted_total - self._frozen_total >= unfrozen_max:
+            self._frozen_total = direct.deleted_total
+            self._freeze_soon()
+        return left
+
     def _delete(self, rows: Rows) -> None:
         """Delete the rows that have not changed since they were handed over."""
-        store, holds, hints = self._local.store, self._local.replica.holds, self._local.hints
+        store = self._local.store
         dropped = [
-            key
-            for key, record in rows
-            if identity(store.get(key)) == identity(record)
-            and not hints.is_held(key)
-            and not holds[store.partition(key)]
+            key for key, record in rows if identity(store.get(key)) == identity(record) and self._may_delete(key)
         ]
         delete_copies(dropped, store=store, turn=self._local.turn)
 
@@ -221,19 +264,22 @@ class Cleanup:
         return [LACKING.served_by(self._serve_lacking)]
 
     def _serve_lacking(self, request: RpcRequest, listing: Listing) -> None:
-        local = self._local
-        if not all(local.replica.holds[local.store.partition(key)] for key in listing.keys):
-            request.answer(b"-ERR this node does not hold these keys\r\n")
-        else:
-            local.load_queue.when_loaded(
-                listing.keys, lambda: request.answer(LACKING.encode_answer(self._lacking(listing)))
-            )
+        check_listing(listing)
+        self._local.operations.start(self._answer_lacking(listing), on_done=request.answer)
 
-    def _lacking(self, listing: Listing) -> list[int]:
+    def _answer_lacking(self, listing: Listing) -> Steps:
+        """Most versions are equal. Only the other keys are loaded, so that the keys of clients stay in memory."""
+        local = self._local
+        unequal = unequal_part(listing, (yield from local.peek(listing.keys)))
+        lacking = yield from local.when_loaded(unequal.keys, lambda: self._lacking(unequal))
+        if not all(local.replica.holds[local.store.partition(key)] for key in listing.keys):
+            return b"-ERR this node does not hold these keys\r\n"
+        return LACKING.encode_answer([index for index, key in enumerate(listing.keys) if key in lacking])
+
+    def _lacking(self, listing: Listing) -> set[bytes]:
         store = self._local.store
         reaped_below = int.from_bytes(store.reaped_below)
-        places = {key: index for index, key in enumerate(listing.keys)}
-        found = []
+        found = set()
         for each in differences([(key, record) for key in listing.keys if (record := store.get(key))], listing):
             record = store.get(each.key)
             is_replaced = (
@@ -242,5 +288,5 @@ class Cleanup:
                 else each.their_stamp < reaped_below
             )
             if not is_replaced:
-                found.append(places[each.key])
+                found.add(each.key)
         return found

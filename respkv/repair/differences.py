@@ -128,10 +128,22 @@ def listing_of(rows: Iterable[tuple[bytes, bytes]]) -> Listing:
     return Listing([key for key, _ in rows], b"".join(versions))
 
 
-def differences(rows: Iterable[tuple[bytes, bytes]], listing: Listing) -> list[Difference]:
-    """Compare the rows of a leaf at A with B's listing of it. Raises PeerProtocolError."""
+def check_listing(listing: Listing) -> None:
+    """Raise PeerProtocolError unless each key has a version."""
     if len(listing.versions) != _VERSION.size * len(listing.keys):
         raise PeerProtocolError("a listing has more keys than versions, or fewer")
+
+
+def unequal_part(listing: Listing, records: Sequence[bytes]) -> Listing:
+    """Return the part of a listing whose versions are not those of `records`, which has one for each key."""
+    listed = zip(listing.keys, records, _VERSION.iter_unpack(listing.versions), strict=True)
+    unequal = [(key, version) for key, record, version in listed if record_hash(key, record) != version[1]]
+    return Listing([key for key, _ in unequal], b"".join([_VERSION.pack(*version) for _, version in unequal]))
+
+
+def differences(rows: Iterable[tuple[bytes, bytes]], listing: Listing) -> list[Difference]:
+    """Compare the rows of a leaf at A with B's listing of it. Raises PeerProtocolError."""
+    check_listing(listing)
     theirs = dict(zip(listing.keys, _VERSION.iter_unpack(listing.versions), strict=True))
     found = []
     for key, record in rows:

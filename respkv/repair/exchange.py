@@ -1,7 +1,7 @@
 """Compare this node with another replica, and bring both to the same state. Pure. `differences` describes the RPCs.
 
 Rule 1: an RPC covers many partitions, leaves or keys, but is worked off in small steps. After each RPC the exchange
-rests as long as the pace demands.
+rests as long as the pace demands. While partitions move, or one of the two nodes was away, that is the pace of moves.
 Rule 2: a node that lacks data does not take part, and neither does one with another ring. One that stores no writes,
 because its disk is nearly full, only gives.
 Rule 3: records that this side merges are in the log of the same turn. What the other side has answered is in its log.
@@ -16,7 +16,8 @@ from typing import Any
 import msgspec
 
 from respkv.background.local_node import Leaf, LocalNode, is_sendable
-from respkv.background.pace import PeerBackoffs
+from respkv.background.pace import ROW_COST_BYTES, PeerBackoffs
+from respkv.background.rows import Rows
 from respkv.background.tree_hashes import pack_hashes, unpack_hashes
 from respkv.cluster.published import REFUSES
 from respkv.coordinator.comparisons import travels_in_pieces
@@ -45,7 +46,7 @@ from respkv.repair.differences import (
     still_differs,
 )
 from respkv.transport.rpc_methods import Answer, Argument, RpcHandler, RpcMethod
-from respkv.transport.steps import Rest, Rpc, RpcRequest, Steps, Until
+from respkv.transport.steps import Rest, Rpc, RpcRequest, Step, Steps, Until
 from respkv.versions.records import is_plain
 
 BUSY = b"-BUSY it compares itself with another node\r\n"
@@ -60,6 +61,10 @@ REPLY_BYTES_MAX = 128 * 1024
 YOUNG_KEYS_MAX = 20_000
 KEY_COST_BYTES = 32
 """Reading and comparing a key takes as long as sending this many bytes."""
+OFFER_COST_BYTES = 3 * ROW_COST_BYTES
+"""The same for a key that both nodes have to load, and one of them has to merge, during a move."""
+ROOM_S = 1.0
+"""How long offers wait for room in memory. The other node must get its answer in time."""
 SILENCE_S = 2.0
 """An exchange in which the other node asks nothing for so long has ended."""
 FOLLOW_S = 1.0
@@ -97,6 +102,15 @@ OnExchanged = Callable[[NodeId, str, ExchangeStats], None]
 """Gets the other node, why an exchange failed or an empty string, and what it has done."""
 
 
+def _is_move(local: LocalNode, peer: NodeId) -> bool:
+    """Return whether a change of the ring waits for an exchange, or one of the two nodes may lack many writes."""
+    return not local.is_far(peer) and bool(local.table.ring.stage or not local.live.are_in_step((local.me, peer)))
+
+
+def _reading_cost_bytes(leaves: list[Rows]) -> int:
+    return (sum(map(len, leaves)) + len(leaves)) * ROW_COST_BYTES
+
+
 class Exchange:
     """An exchange that this node has started."""
 
@@ -113,6 +127,7 @@ class Exchange:
         """Large collections that differ."""
         self._asked_at = 0.0
         self._answer_bytes = 0
+        self._is_move = _is_move(local, peer)
         self.peer = peer
         self.only = only
         self.epoch = 0
@@ -179,7 +194,9 @@ class Exchange:
         self.figures.exchange_bytes += len(step.argument) + self._answer_bytes
         return answer[0]
 
-    def _rest(self, size: int, *, is_prompt: bool = True) -> Generator[Rest, None, None]:
+    def _rest(self, size: int, *, is_prompt: bool = True) -> Generator[Step, Any, None]:
+        if self._is_move:
+            return self._local.background.rest_in_move(size, since=self._asked_at)
         return self._local.background.rest(size, since=self._asked_at, is_prompt=is_prompt)
 
     def _compare_roots(self, partitions: Sequence[int]) -> Generator[Any, Any, tuple[bytes, bytes]]:
@@ -223,14 +240,21 @@ class Exchange:
         compared, clock = 0, local.coordinator.clock.last
         unread = iter(listings)
         for number, portion in enumerate(local.portions(leaves[: len(listings)])):
-            if number:
+            if number and not self._is_move:
                 yield from local.background.step()
-            for rows in (yield from local.read_portion(portion)):
+            began = local.turn.now
+            read = yield from local.read_portion(portion)
+            for rows in read:
                 listing = next(unread)
                 compared += max(len(rows), len(listing.keys))
                 for found in differences(rows, listing):
                     (self._young if found.is_young(clock) else self._found).append(found)
+            if self._is_move:
+                yield from local.background.rest_in_move(_reading_cost_bytes(read), since=began, is_limited=False)
         self.figures.keys_compared += compared
+        if self._is_move:
+            # Both sides have rested after each of their steps, so only `handoff-rate-max` is left to keep to.
+            self._asked_at = local.turn.now
         yield from self._rest(self._answer_bytes + compared * KEY_COST_BYTES, is_prompt=False)
         if len(self._found) >= self._pace * OFFERS_PER_RPC:
             yield from self._repair()
@@ -249,8 +273,10 @@ class Exchange:
         """Exchange the records of the keys that were found to differ."""
         while self._found:
             found = self._found[:OFFERS_PER_RPC]
+            yield from self._local.wait_for_room(until=self._local.turn.now + ROOM_S)
+            # Keys that this node lacks are not loaded, so that their records can go straight to the tables.
             used, offers = yield from self._local.when_loaded(
-                [each.key for each in found], partial(self._offers, found)
+                [each.key for each in found if each.mine], partial(self._offers, found)
             )
             del self._found[:used]
             while offers:
@@ -286,12 +312,13 @@ class Exchange:
         self.figures.keys_given += reply.taken
         self.figures.keys_repaired += len(reply.pairs) >> 1
         self._large |= dict.fromkeys(reply.large)
-        if reply.pairs:
-            left = yield from self._local.when_loaded(reply.pairs[::2], partial(self._take, reply.pairs))
+        if pairs := self._local.take_new(self._local.replica.held_among(reply.pairs)):
+            left = yield from self._local.when_loaded(pairs[::2], partial(self._take, pairs))
             # A record is given once. A busy key would always differ again.
             given = {offer.key for offer in offers if offer.record}
             self._found += [each for each in left if each.key not in given]
-        yield from self._rest(self._answer_bytes + sum(len(offer.record) for offer in offers[: reply.done]))
+        size = self._answer_bytes + sum(len(offer.record) for offer in offers[: reply.done])
+        yield from self._rest(size + (reply.done * OFFER_COST_BYTES if self._is_move else 0))
         return offers[reply.done :]
 
     def _take(self, pairs: list[bytes]) -> list[Difference]:
@@ -394,21 +421,26 @@ class ExchangeServer:
         if not leaves or not all(0 <= partition < partitions and 0 <= leaf < count for partition, leaf in leaves):
             request.answer(b"-ERR there are no such leaves\r\n")
             return
-        self._local.operations.start(self._listings(leaves[: pace * LEAVES_PER_RPC], pace), on_done=request.answer)
+        listings = self._listings(leaves[: pace * LEAVES_PER_RPC], pace, is_move=_is_move(self._local, request.source))
+        self._local.operations.start(listings, on_done=request.answer)
 
-    def _listings(self, leaves: list[Leaf], pace: int) -> Steps:
+    def _listings(self, leaves: list[Leaf], pace: int, *, is_move: bool) -> Steps:
         local = self._local
         listings: list[Listing] = []
         size = keys_count = 0
         enough_at = local.turn.now + LISTING_S
         for portion in local.portions(leaves):
-            if listings:
+            if listings and not is_move:
                 yield from local.background.step()
-            for rows in (yield from local.read_portion(portion)):
+            began = local.turn.now
+            read = yield from local.read_portion(portion)
+            for rows in read:
                 listing = listing_of(rows)
                 listings.append(listing)
                 keys_count += len(rows)
                 size += len(listing.versions) + sum(map(len, listing.keys))
+            if is_move:
+                yield from local.background.rest_in_move(_reading_cost_bytes(read), since=began, is_limited=False)
             is_full = size >= pace * REPLY_BYTES_MAX or keys_count >= pace * KEYS_PER_LISTING_MAX
             if is_full or local.turn.now >= enough_at:
                 break
@@ -428,12 +460,22 @@ class ExchangeServer:
 
     def _take_offers(self, request: RpcRequest, offers: list[Offer]) -> Steps:
         local = self._local
-        yield from local.background.step()
-        local.load_queue.when_loaded([offer.key for offer in offers], partial(self._merge_offers, request, offers))
+        if not _is_move(local, request.source):
+            yield from local.background.step()
+        yield from local.wait_for_room(until=local.turn.now + ROOM_S)
+        stored = self._take_new(offers)
+        keys = [offer.key for offer in offers if offer.key not in stored]
+        local.load_queue.when_loaded(keys, partial(self._merge_offers, request, offers, stored))
         return b""
 
-    def _merge_offers(self, request: RpcRequest, offers: list[Offer]) -> None:
-        """Merge the records that were offered, and answer with those that the other node lacks."""
+    def _take_new(self, offers: list[Offer]) -> set[bytes]:
+        """Write the offered records of keys that this node lacks straight to the tables. Returns those keys."""
+        new = [word for offer in offers if offer.record and not offer.expected for word in (offer.key, offer.record)]
+        new = self._local.replica.held_among(new)
+        return set(new[::2]).difference(self._local.take_new(new)[::2])
+
+    def _merge_offers(self, request: RpcRequest, offers: list[Offer], stored: set[bytes]) -> None:
+        """Merge the offered records that are not `stored` yet, and answer with those that the other node lacks."""
         local = self._local
         store, holds, figures = local.store, local.replica.holds, self._figures
         lacking: list[bytes] = []
@@ -444,6 +486,8 @@ class ExchangeServer:
             if size >= REPLY_BYTES_MAX:
                 break
             done += 1
+            if offer.key in stored:
+                continue
             key, record, partition = offer.key, offer.record, store.partition(offer.key)
             before = record_hash(key, store.get(key))
             if (before != offer.expected and is_plain(store.get(key))) or not holds[partition]:
@@ -462,9 +506,10 @@ class ExchangeServer:
                 size += len(key) + len(after)
         local.log_writes(taken)
         local.replica.note_repaired(taken[::2])
-        figures.keys_repaired += len(taken) >> 1
+        taken_count = len(stored) + (len(taken) >> 1)
+        figures.keys_repaired += taken_count
         figures.keys_given += len(lacking) >> 1
-        answer = MEET.encode_answer(OfferReply(lacking, done, len(taken) >> 1, large))
+        answer = MEET.encode_answer(OfferReply(lacking, done, taken_count, large))
         local.turn.when_logged(lambda: request.answer(answer))
 
     def _done(self, request: RpcRequest, is_whole: bool) -> None:  # noqa: FBT001

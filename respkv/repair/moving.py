@@ -6,8 +6,8 @@ Rule 1: a newcomer reads each partition once, from one replica. Comparing hash t
 what nodes have written meanwhile that did not know the newcomer yet.
 Rule 2: a comparison counts only if both nodes knew of the stage when it began. From then on they refuse writes of nodes
 that do not.
-Rule 3: progress is published when the copies are on the disk. After a restart it begins again, and hash trees show what
-is missing.
+Rule 3: the end of a stage is published when the copies are on the disk. After a restart, the partitions that were not
+finished are copied again.
 Rule 4: the promise and the proposal of a linearizable database are fetched apart from that. A comparison leaves out
 records that keep changing.
 Rule 5: each region moves its own copies. If a region has none of a partition, or gives up its last ones, the present
@@ -21,14 +21,16 @@ from collections.abc import Callable, Collection
 from functools import partial
 
 from respkv.background.local_node import LocalNode
-from respkv.cluster.published import DONE, MOVES, MOVES_SINCE
+from respkv.cluster.published import DONE, MOVED_KEYS, MOVES, MOVES_SINCE, encode_progress
 from respkv.consensus.rounds import Rounds
 from respkv.placement.moves import Move, regional_moves
 from respkv.placement.ring import BOTH, COPY, Ring
 from respkv.repair.anti_entropy import AntiEntropy
+from respkv.repair.copy_progress import FinishedPartitions
 from respkv.repair.partition_transfer import PartitionTransfer, sources_needed
 from respkv.transport.steps import Steps
 
+MOVED_FILE = "moved-partitions"
 LOOK_S = 0.1
 
 
@@ -36,9 +38,16 @@ class Moving:
     """Works on the present stage."""
 
     def __init__(
-        self, local: LocalNode, anti_entropy: AntiEntropy, *, has_compared_far: Callable[[Collection[str], int], bool]
+        self,
+        local: LocalNode,
+        anti_entropy: AntiEntropy,
+        *,
+        has_compared_far: Callable[[Collection[str], int], bool],
+        set_aside: Callable[[], int],
+        save_file: Callable[[str, bytes], None],
     ) -> None:
-        """`has_compared_far` is `has_compared` of `regions.comparisons`."""
+        """`has_compared_far` is `has_compared` of `regions.comparisons`. `set_aside` returns that of `Rebuild`."""
+        self._set_aside = set_aside
         self._local = local
         self._anti_entropy = anti_entropy
         self._has_compared_far = has_compared_far
@@ -51,7 +60,9 @@ class Moving:
         """The linearizable databases whose hidden records this node has yet to fetch in this stage."""
         self._is_fetching = False
         self._moves: frozenset[Move] = frozenset()
-        self._copied: set[int] = set()
+        self._began_s = 0
+        """When the present transfer began, in unix seconds."""
+        self.finished = FinishedPartitions(MOVED_FILE, turn=local.turn, save_file=save_file)
         """The partitions that it has copied in this change. Nodes that join meanwhile make new rings."""
 
     def next_due(self) -> float:
@@ -69,14 +80,29 @@ class Moving:
             self._is_ending = True
             local.turn.when_durable(partial(self._end, ring.epoch))
         local.membership.publish(MOVES, f"{ring.epoch}.{DONE if self._is_done else self.percent()}")
+        if self._transfer is not None:
+            self.finished.note(self._copy_name(), self._transfer.finished)
+            self._publish_keys(self._transfer)
+
+    def _copy_name(self) -> str:
+        return f"{self._local.me}.{self._set_aside()}"
+
+    def _publish_keys(self, transfer: PartitionTransfer) -> None:
+        publish, now_s = self._local.membership.publish, self._local.turn.wall_ms // 1000
+        keys, resumed = transfer.progress.keys(), transfer.progress.resumed_keys
+        publish(MOVED_KEYS, encode_progress(keys))
+        if keys and resumed and not self._is_done:
+            # The time that is left is estimated from the beginning, so pretend that all was copied at the present pace.
+            publish(MOVES_SINCE, now_s - (now_s - self._began_s) * keys[0] // max(keys[0] - resumed, keys[0] // 100, 1))
 
     def _begin(self, ring: Ring) -> None:
         if self._transfer is not None:
             self._transfer.is_over = True
-            self._copied |= self._transfer.copied()
+            self.finished.note(self._copy_name(), self._transfer.finished, at_once=True)
+            self._local.membership.publish(MOVED_KEYS, "")
             self._transfer = None
         if not ring.stage:
-            self._copied.clear()
+            self.finished.clear()
         self._epoch = ring.epoch
         self._moves = regional_moves(ring) if ring.stage == BOTH else frozenset()
         self._is_done = self._is_ending = False
@@ -84,24 +110,18 @@ class Moving:
         moving = {ring.layout.database(ring.layout.partitions_of_set(number).start) for number in self._joined(ring)}
         self._lacking_ballots = moving.intersection(ring.linearizable) if ring.stage == BOTH else set()
         if ring.stage == COPY:
-            wanted = [each for each in ring.gained_by(self._local.me) if self._is_worth_copying(ring, each)]
-            self._transfer = PartitionTransfer(self._local, wanted, sources_needed=lambda _: 1)
-            self._local.membership.publish(MOVES_SINCE, self._local.turn.wall_ms // 1000)
-
-    def _is_worth_copying(self, ring: Ring, partition: int) -> bool:
-        """If some data is there already, comparing is cheaper than copying everything again, except between regions."""
-        local = self._local
-        sources = ring.members_in(ring.region_of(local.me)).intersection(ring.placements[partition].present)
-        if ring.has_regions and sources <= local.live.lost:
-            return partition not in self._copied
-        return not local.store.size(partition)
+            local, finished = self._local, self.finished.of(self._copy_name())
+            wanted = ring.gained_by(local.me)
+            self._transfer = PartitionTransfer(local, wanted, sources_needed=lambda _: 1, finished=finished)
+            self._began_s = local.turn.wall_ms // 1000
+            local.membership.publish(MOVES_SINCE, self._began_s)
 
     def _end(self, epoch: int) -> None:
         self._is_done = self._is_done or epoch == self._epoch
         self._look_at = self._local.turn.now
 
     def percent(self) -> int:
-        return 99 if self._transfer is None else min(self._transfer.percent(), 99)
+        return 99 if self._transfer is None else min(self._transfer.progress.percent(), 99)
 
     def _has_all(self, ring: Ring) -> bool:
         """Return whether this node has done its part of the stage."""

@@ -7,13 +7,15 @@ Rule 3: a node that may have to set aside its own data sends none of it: it may 
 deleted everywhere, and a copy would bring deleted values back.
 Rule 4: a replica in another region is read only if this region may lack acknowledged writes, and then a single one.
 Comparisons bring what that one lacks.
+Rule 5: a piece is collected and stored in short steps, at the pace of moves. Between regions it keeps to the common
+rate instead, because the wide link also carries the writes of clients.
 """
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -28,6 +30,7 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.repair.collection_sync import sync_collection
+from respkv.repair.copy_progress import CopyProgress
 from respkv.repair.tombstones import check_reaped_stamp, raise_reaped_stamp
 from respkv.resp.writer import OK
 from respkv.storage.hash_trees import HASH_MAX
@@ -35,10 +38,12 @@ from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, Result, RpcRequest, Step, Steps, Until
 from respkv.versions.records import is_identity
 
+NEAR_ROWS, NEAR_PIECE_S = 1000, 0.05
+"""A node asks for so many rows at once inside its region, or for as many as `handoff-rate-max` allows in this time."""
 PIECE_ROWS = 150
-"""How many rows an answer has at most. That takes one to two milliseconds on both sides."""
+"""How many rows an answer has if the request names no number. Releases up to 0.6.0 merge an answer in one turn."""
 SPARING_ROWS = 40
-"""How many it has while there are clients. Their requests wait behind a piece."""
+"""How many it has then while there are clients."""
 FAR_PIECES_MAX = 64
 """An answer to another region has as many pieces as the pace allows in two round trips, up to this number."""
 LONG_PIECES_MAX = 4
@@ -48,6 +53,10 @@ ANSWER_S = 5.0
 RETRY_S = 0.1
 PIECE_S = 2.0
 """An answer is sent after this time even if it is not full."""
+WEIGH_INTERVAL_S = 10.0
+"""How often a source is asked for the sizes of its partitions. One that has just started is still counting."""
+PEEK_SHARE = 4
+"""If more than this part of a step's keys exist here, they are probably equal, and are compared before a merge."""
 
 
 class Wanted(msgspec.Struct, array_like=True):
@@ -58,6 +67,10 @@ class Wanted(msgspec.Struct, array_like=True):
     partitions: list[int]
     first_hash: int
     """Where to go on in the first partition."""
+    rows_max: int = 0
+    """How many rows to send at most, or 0 to let the source choose. Releases up to 0.6.0 ignore this and the rest."""
+    weighed: list[int] = []
+    """The partitions whose numbers of keys are wanted."""
 
 
 class RowsAnswer(msgspec.Struct, array_like=True):
@@ -74,6 +87,8 @@ class RowsAnswer(msgspec.Struct, array_like=True):
     """The source has deleted tombstones below this stamp, so they cannot be copied."""
     large: list[bytes]
     """Large collections, which `collection_sync` copies."""
+    sizes: list[int] = []
+    """The number of keys in each partition of `Wanted.weighed`. Releases up to 0.6.0 send none."""
 
 
 ROWS: Final = RpcMethod("rows", argument=packed(Wanted), answer=packed(RowsAnswer))
@@ -84,6 +99,10 @@ def sources_needed(quorum: Quorums) -> int:
     return max(quorum.n - quorum.w + 1, quorum.r)
 
 
+def _cost_bytes(pairs: list[bytes]) -> int:
+    return sum(map(len, pairs)) + (len(pairs) >> 1) * ROW_COST_BYTES
+
+
 def _rows_per_step(local: LocalNode) -> int:
     return SPARING_ROWS if local.background.pace().is_sparing else PIECE_ROWS
 
@@ -91,13 +110,26 @@ def _rows_per_step(local: LocalNode) -> int:
 class PartitionTransfer:
     """Copies some partitions from the replicas that are read at present."""
 
-    def __init__(self, local: LocalNode, partitions: Iterable[int], *, sources_needed: Callable[[int], int]) -> None:
-        """`sources_needed` says from how many replicas a partition is read. If there are fewer, all are read."""
+    def __init__(
+        self,
+        local: LocalNode,
+        partitions: Iterable[int],
+        *,
+        sources_needed: Callable[[int], int],
+        finished: Mapping[int, int],
+    ) -> None:
+        """`sources_needed` says from how many replicas a partition is read. If there are fewer, all are read.
+
+        `finished` is that of an earlier transfer, whose partitions are not read again.
+        """
+        partitions = list(partitions)
         self._local = local
         self._needed = sources_needed
-        self._left = list(partitions)
+        self._left = [partition for partition in partitions if partition not in finished]
         """The partitions that are not complete yet."""
-        self._total = len(self._left)
+        self.finished = dict(finished)
+        """The complete partitions that were read from a source with all its data, each with its number of keys."""
+        self.progress = CopyProgress(partitions, finished=finished)
         self._read: defaultdict[int, set[NodeId]] = defaultdict(set)
         """For each partition the sources that were read from end to end. Their records are in the log, but perhaps not
         on the disk yet."""
@@ -128,13 +160,6 @@ class PartitionTransfer:
         del self._running[source]
         self._assigned_by = None
 
-    def percent(self) -> int:
-        return 100 * len(self._read) // max(self._total, 1)
-
-    def copied(self) -> set[int]:
-        """Return the partitions that were read from end to end, from a source that had all its data."""
-        return {partition for partition, sources in self._whole.items() if sources}
-
     def _assign(self) -> dict[NodeId, list[int]]:
         """Return what to read from whom now, and forget the partitions that are complete.
 
@@ -152,6 +177,8 @@ class PartitionTransfer:
         for partition in self._left:
             unread, missing = self._sources(partition)
             if not unread or missing <= 0:
+                self.progress.weigh(partition, self.progress.size(partition))
+                self.progress.advance(partition, 1.0)
                 continue
             left.append(partition)
             unread &= usable
@@ -187,7 +214,7 @@ class PartitionTransfer:
         """Read partitions from one source, until it fails."""
         local, turn = self._local, self._local.turn
         backoff = self._backoffs.setdefault(source, PeerBackoffs(turn, ANSWER_S))
-        next_hash, is_whole = 0, True
+        next_hash, is_whole, weigh_at = 0, True, 0.0
         while partitions:
             # Copies are writes, so they have to wait while the disk is nearly full.
             yield Until(lambda: self.is_over or not local.replica.writes_disabled, math.inf)
@@ -195,6 +222,9 @@ class PartitionTransfer:
                 return b""
             ring, asked_at = local.cluster.ring, turn.now
             wanted = Wanted(ring.epoch, ring.cluster, partitions[:PARTITIONS_PER_RPC], next_hash)
+            wanted.rows_max = 0 if local.is_far(source) else local.background.rows_within(NEAR_PIECE_S, NEAR_ROWS)
+            if asked_at >= weigh_at:
+                wanted.weighed, weigh_at = partitions, asked_at + WEIGH_INTERVAL_S
             try:
                 piece = yield from backoff.ask(ROWS.to([source], wanted, check=partial(self._check, wanted)))
             except RpcFailedError:
@@ -206,39 +236,61 @@ class PartitionTransfer:
                 return b""
             backoff.reset()
             raise_reaped_stamp(piece.reaped_below, store=local.store, turn=turn)
+            for partition, size in zip(wanted.weighed, piece.sizes, strict=False):
+                self.progress.weigh(partition, size)
             if not (yield from self._take(source, piece)):
                 return b""
             self.keys_total += len(piece.large)
             is_whole = is_whole and piece.is_whole
             for partition in partitions[: piece.done]:
-                self._read[partition].add(source)
-                if is_whole and not local.live.lacks_data(source):
-                    self._whole[partition].add(source)
+                self._note_read(partition, source, is_whole=is_whole and not local.live.lacks_data(source))
                 is_whole = piece.is_whole
             partitions, next_hash = partitions[piece.done :], piece.next_hash
-            size = sum(map(len, piece.pairs)) + (len(piece.pairs) >> 1) * ROW_COST_BYTES
-            yield from local.background.rest(
-                size, since=asked_at, is_prompt=not local.is_far(source), sharers=len(self._running)
-            )
+            if partitions:
+                self._note_progress(partitions[0], next_hash / HASH_MAX)
+            if local.is_far(source):
+                size = _cost_bytes(piece.pairs)
+                yield from local.background.rest(size, since=asked_at, is_prompt=False, sharers=len(self._running))
         return b""
 
+    def _note_read(self, partition: int, source: NodeId, *, is_whole: bool) -> None:
+        """Note that a source has sent a partition to its end."""
+        self._read[partition].add(source)
+        if is_whole:
+            self._whole[partition].add(source)
+        if self._note_progress(partition, 0.0) and self._whole[partition]:
+            self.finished[partition] = self.progress.size(partition)
+
+    def _note_progress(self, partition: int, share: float) -> bool:
+        """Note which share of a partition the next source has sent. Returns whether the partition is complete."""
+        unread, missing = self._sources(partition)
+        read_count, unread_count = len(self._read.get(partition, ())), min(len(unread), missing)
+        self.progress.advance(
+            partition, (read_count + share) / (read_count + unread_count) if unread_count > 0 else 1.0
+        )
+        return unread_count <= 0
+
     def _take(self, source: NodeId, piece: RowsAnswer) -> Generator[Step, Any, bool]:
-        """Merge the records of a piece, and copy its large collections. Returns whether that was possible."""
-        local = self._local
-        if not local.is_far(source):
-            yield from self._merge(piece.pairs)
-            for key in piece.large:
-                if (yield from self._copy_large(source, key)) != OK:
-                    return False
-            return True
-        count = 2 * _rows_per_step(local)
+        """Store the records of a piece, and copy its large collections. Returns whether that was possible."""
+        local, is_far = self._local, self._local.is_far(source)
+        count = 2 * local.background.move_rows()
         for start in range(0, len(piece.pairs), count):
-            if start:
-                yield from local.background.step()
+            yield from local.wait_for_room()
             if self.is_over:
                 return False
-            yield from self._merge(piece.pairs[start : start + count])
-        return (yield from local.side_by_side(self._copy_large(source, key) for key in piece.large))
+            began, pairs = local.turn.now, piece.pairs[start : start + count]
+            yield from self._store(pairs)
+            if not is_far:
+                yield from local.background.rest_in_move(_cost_bytes(pairs), since=began)
+            elif start + count < len(piece.pairs):
+                yield from local.background.step()
+        if is_far:
+            is_copied = yield from local.side_by_side(self._copy_large(source, key) for key in piece.large)
+            return is_copied and not self.is_over
+        for key in piece.large:
+            if (yield from self._copy_large(source, key)) != OK:
+                return False
+        return not self.is_over
 
     def _copy_large(self, source: NodeId, key: bytes) -> Steps:
         try:
@@ -251,21 +303,30 @@ class PartitionTransfer:
         """Check an answer. Each one has to make progress, or copying would never end."""
         check_pairs(piece.pairs, wall_ms=self._local.turn.wall_ms)
         check_reaped_stamp(piece.reaped_below, clock=self._local.coordinator.clock)
+        if len(piece.sizes) not in {0, len(wanted.weighed)} or min(piece.sizes, default=0) < 0:
+            raise PeerProtocolError("impossible sizes of partitions")
         has_progress = piece.done > 0 or piece.next_hash > wanted.first_hash
         if not has_progress or not 0 <= piece.done <= len(wanted.partitions) or not 0 <= piece.next_hash <= HASH_MAX:
             raise PeerProtocolError("an impossible position to copy from")
 
-    def _merge(self, pairs: list[bytes]) -> Generator[Result[None], Any, None]:
-        """Merge the records, and wait until they are merged.
+    def _store(self, pairs: list[bytes]) -> Generator[Step, Any, None]:
+        """Store records, and wait until they are in the log.
 
         Otherwise a slow disk would have an endless queue in front of it.
         """
-        if pairs:
-            self.keys_total += len(pairs) >> 1
-            self._local.replica.keep(pairs, lambda: None)
-        merged: Result[None] = Result()
-        self._local.load_queue.behind_all(lambda: merged.set(None))
-        yield merged
+        local = self._local
+        self.keys_total += len(pairs) >> 1
+        left = local.take_new(pairs)
+        if PEEK_SHARE * len(left) > len(pairs) and not local.store.residency.resident:
+            rows = zip(left[::2], left[1::2], (yield from local.peek(left[::2])), strict=True)
+            left = [word for key, record, held in rows if record != held for word in (key, record)]
+        # `keep` counts the others.
+        local.coordinator.statistics.copied_bytes_total += sum(map(len, pairs)) - sum(map(len, left))
+        if left and not self.is_over:
+            local.replica.keep(left, lambda: None)
+            merged: Result[None] = Result()
+            local.load_queue.behind_all(lambda: merged.set(None))
+            yield merged
 
 
 class TransferServer:
@@ -284,7 +345,8 @@ class TransferServer:
         local = self._local
         ring, table = local.cluster.ring, local.table
         if (
-            not all(partition in ring.partitions for partition in wanted.partitions)
+            not all(partition in ring.partitions for partition in (*wanted.partitions, *wanted.weighed))
+            or wanted.rows_max < 0
             or not 0 <= wanted.first_hash <= HASH_MAX
         ):
             raise PeerProtocolError("an impossible position to copy from")
@@ -301,13 +363,21 @@ class TransferServer:
         allowed = 2 * round_trip_s * local.background.pace().rate / (step_rows * ROW_COST_BYTES)
         return min(max(int(allowed), 1), FAR_PIECES_MAX)
 
+    def _limits(self, source: NodeId, wanted: Wanted) -> tuple[int, int, int]:
+        """Return how many rows a step has, and how many rows and bytes an answer has."""
+        background = self._local.background
+        if wanted.rows_max:
+            pieces_count = 1 if background.pace().is_sparing else LONG_PIECES_MAX
+            return background.move_rows(), min(wanted.rows_max, NEAR_ROWS), pieces_count * WORK_PIECE_BYTES
+        step_rows = _rows_per_step(self._local)
+        pieces_count = self._pieces_count(source, step_rows)
+        return step_rows, pieces_count * step_rows, min(pieces_count, LONG_PIECES_MAX) * WORK_PIECE_BYTES
+
     def _collect(self, source: NodeId, wanted: Wanted) -> Steps:
         """Collect one answer from as many partitions as fit into it."""
         local = self._local
-        yield from local.background.step()
-        step_rows = _rows_per_step(local)
-        pieces_count = self._pieces_count(source, step_rows)
-        rows_max, bytes_max = pieces_count * step_rows, min(pieces_count, LONG_PIECES_MAX) * WORK_PIECE_BYTES
+        step_rows, rows_max, bytes_max = self._limits(source, wanted)
+        began = local.turn.now
         give_up_at = local.turn.now + PIECE_S
         pairs: list[bytes] = []
         large: list[bytes] = []
@@ -320,11 +390,17 @@ class TransferServer:
             and len(pairs) < 2 * rows_max
             and local.turn.now < give_up_at
         ):
-            if len(pairs) - stepped >= 2 * step_rows:
-                stepped = len(pairs)
-                yield from local.background.step()
+            if local.store.is_unused(wanted.partitions[done]):
+                done, first_hash = done + 1, 0
+                continue
+            # A step ends when it is half full, so that the next read does not double it.
+            if len(pairs) - stepped >= step_rows:
+                yield from local.background.rest_in_move(_cost_bytes(pairs[stepped:]), since=began, is_limited=False)
+                stepped, began = len(pairs), local.turn.now
+            # Rows that do not fit into the answer would be read twice.
+            fitting = (bytes_max - size) * len(pairs) // (2 * size) + 1 if size else step_rows
             rows, next_hash = yield from local.rows.fetch(
-                wanted.partitions[done], first_hash, min(rows_max - len(pairs) // 2, step_rows)
+                wanted.partitions[done], first_hash, min(rows_max - len(pairs) // 2, step_rows, fitting)
             )
             for key, record in (yield from local.whole(rows)):
                 if size >= bytes_max and (place := xxh64_intdigest(key)) != xxh64_intdigest(pairs[-2]):
@@ -341,8 +417,6 @@ class TransferServer:
             first_hash = next_hash or 0
         if self._may_set_aside():
             return b"-ERR this node may have to set aside its data\r\n"
-        return ROWS.encode_answer(
-            RowsAnswer(
-                pairs, done, first_hash, is_whole and not local.replica.rebuilding, local.store.reaped_below, large
-            )
-        )
+        store, is_whole = local.store, is_whole and not local.replica.rebuilding
+        sizes = [store.size(partition) for partition in wanted.weighed]
+        return ROWS.encode_answer(RowsAnswer(pairs, done, first_hash, is_whole, store.reaped_below, large, sizes))

@@ -20,6 +20,8 @@ So one source fewer is enough, and a second node that is away does not keep this
 Rule 9: an outdated directory is a copy that the original has gone beyond (see `node.membership.positions`). It counts
 as damaged. If rule 3 does not let it mark itself, it first gives the other replicas what cannot have been deleted. Only
 if some partition has no complete replica does it keep its records and merge, and then deleted keys can return.
+Rule 10: after a restart, the copy goes on with the partitions that it had not finished, unless the directory is damaged
+or a copy. Hidden records are always read again.
 """
 
 from __future__ import annotations
@@ -33,11 +35,13 @@ from respkv.cluster import published
 from respkv.cluster.members import MemberState
 from respkv.config.shared_config import is_marked_after_comparison, mark_of, marked_nodes
 from respkv.ids import NodeId
+from respkv.repair.copy_progress import FinishedPartitions
 from respkv.repair.lone_writes import LoneWrites
 from respkv.repair.partition_transfer import PartitionTransfer, sources_needed
 from respkv.storage.small_files import COPIED_NAME, COPY, OUTDATED_COPY
 
 SET_ASIDE_FILE = "set-aside"
+REBUILT_FILE = "rebuilt-partitions"
 REPORT_S = 2.0
 LOOK_S = 0.1
 SETTLE_S = 0.5
@@ -75,6 +79,7 @@ class Rebuild:
         self._awaited: set[NodeId] = set()
         """The replicas that rule 9 waits for, as far as the log has named them."""
         self._transfer: PartitionTransfer | None = None
+        self.finished = FinishedPartitions(REBUILT_FILE, turn=local.turn, save_file=save_file)
         self._epoch = 0
         """The epoch of the ring for which it copies."""
         self._is_restarting = self._is_finishing = False
@@ -320,16 +325,32 @@ class Rebuild:
             self._cancel()
             self._epoch = ring.epoch
             held = [partition for partition in ring.partitions if self._local.me in table.primaries(partition)]
-            self._transfer = PartitionTransfer(self._local, held, sources_needed=self._sources_needed)
+            self._transfer = PartitionTransfer(
+                self._local, held, sources_needed=self._sources_needed, finished=self._finished_earlier()
+            )
+        is_copied = self._transfer.tick()
+        if self._may_resume():
+            self.finished.note(self._copy_name(), self._transfer.finished)
+        self._local.membership.publish(
+            published.REBUILT_KEYS, published.encode_progress(self._transfer.progress.keys())
+        )
         # With a single replica there is nothing to copy, but the cluster may have another ring by now.
-        if (
-            self._transfer.tick()
-            and may_finish
-            and not self._is_finishing
-            and self._agrees_with_majority(published.RING_EPOCH)
-        ):
+        if is_copied and may_finish and not self._is_finishing and self._agrees_with_majority(published.RING_EPOCH):
             self._is_finishing = True
             self._local.turn.when_durable(partial(self._finish, self._transfer))
+
+    def _copy_name(self) -> str:
+        return f"{self._local.me}.{self.set_aside}.{self._epoch}"
+
+    def _may_resume(self) -> bool:
+        return not self.is_damaged and not self._is_copy
+
+    def _finished_earlier(self) -> dict[int, int]:
+        """Return the partitions that need not be copied again (rule 10)."""
+        if not self._may_resume():
+            self.finished.clear()
+        is_hidden = self._local.store.layout.is_hidden
+        return {each: size for each, size in self.finished.of(self._copy_name()).items() if not is_hidden(each)}
 
     def _cancel(self) -> None:
         if self._transfer is not None:
@@ -358,6 +379,8 @@ class Rebuild:
             self._save_file(COPIED_NAME, COPY if self._is_copy else b"")
         assert self.needed  # Rule 1: this node has not counted during the copy.
         self.needed = self.is_damaged = False
+        self.finished.clear()
+        self._local.membership.publish(published.REBUILT_KEYS, "")
         self._on_change()
         self._on_complete()
         self._local.turn.events.append(("notice", f"rebuild complete: copied {transfer.keys_total} records"))

@@ -199,6 +199,7 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         migrate(directory, settings, given=start.given, log=logfile.write)
         node, log, tables = build(start, logfile, directory, me)
         node.store.cached_rows.connect(tables.get_cached)
+        node.direct_rows.connect(read=tables.get_cached, write=tables.write)
         facts = node.context.facts
         facts.update(process_facts(), certificates=certificates, clients_max=clients_max)
         facts.update(supervisor=supervision.supervisor, rss_startup_bytes=startup_bytes)

@@ -32,6 +32,8 @@ BATCH_PAUSE_S = 0.002
 """The time between two batches of a freeze."""
 BATCH_ROWS = 16
 """Batches are small, so that commands change a collection while its sections are being written."""
+REFUSAL_RATIO = 0.2
+"""How often the tables refuse rows that a node writes within a turn, as RocksDB does while compactions lag."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +80,7 @@ class Disk:
         self.read_s = scenario.read_s
         self._cached_ratio = scenario.cached_ratio
         self.slowness = 1.0
+        self.refusal_ratio = REFUSAL_RATIO
         self.log: list[tuple[int, bytes]] = []
         self.log_start = 0
         """The position of the first record that is kept. Positions count records."""
@@ -263,6 +266,13 @@ class Disk:
 
     def get_many(self, keys: Sequence[RowKey]) -> list[bytes | None]:
         return [self._visible.get(key) for key in keys]
+
+    def write_rows(self, batch: list[Row]) -> bool:
+        """Write or refuse like `Tables.write`."""
+        if self._rng.random() < self.refusal_ratio:
+            return False
+        self._write_rows(batch)
+        return True
 
     def _load(self, token: int, keys: list[RowKey]) -> None:
         self._report((turns.LOADED, token, self.get_many(keys)))

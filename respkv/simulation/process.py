@@ -20,6 +20,8 @@ from respkv.ids import NodeId
 from respkv.node import turns
 from respkv.node.node import Node
 from respkv.node.startup import Startup
+from respkv.repair.moving import MOVED_FILE
+from respkv.repair.rebuild import REBUILT_FILE
 from respkv.simulation.disk import Disk
 from respkv.simulation.features import Feature
 from respkv.simulation.feed_copy import FeedCopy
@@ -194,6 +196,7 @@ class Process(Machine):
             restoration, files=disk.files, damages=damages, listed=self._listed, rng=self._rng, now=now, wall_ms=wall_ms
         )
         node.store.cached_rows.connect(disk.cached_row)
+        node.direct_rows.connect(read=disk.cached_row, write=disk.write_rows)
         node.founding.newest_format = min(self.newest_format, self._scenario.first_format)
         if Feature.LONG_SCRIPTS in self._scenario.features:
             node.scripts.clock = ticking_clock()
@@ -226,7 +229,7 @@ class Process(Machine):
             self.power_cuts.append(now)
         if wiped or emptied:
             self.wipes.append(now)
-            self.disk.set_aside(COMPLETE_NAME)
+            self.disk.set_aside(COMPLETE_NAME, MOVED_FILE, REBUILT_FILE)
         if wiped:
             self.disk.files.clear()
         if damaged:

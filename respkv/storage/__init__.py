@@ -14,6 +14,7 @@
 `tree_changes`      which keys the hash trees have yet to take in. Pure
 `dirty_keys`        which keys the tables lack. Pure
 `cached_rows`       reads rows within a turn, if that needs no disk. Pure
+`direct_rows`       writes and deletes the rows of moving partitions without bringing them into memory. Pure
 `residency`         whether all records are in memory, and which ones may leave it. Pure
 `reference_bits`    which records were used, and stay in memory longer. Pure
 `load_queue`        requests that wait for records from the tables. Pure

@@ -33,13 +33,24 @@ class _Waiting:
 class LoadQueue:
     """A queue of requests. It stays empty while all keys are in memory."""
 
-    __slots__ = ("_loading", "_queue", "_store", "_token", "bytes_waiting", "keys", "keys_waiting", "requests")
+    __slots__ = (
+        "_loading",
+        "_peeks",
+        "_queue",
+        "_store",
+        "_token",
+        "bytes_waiting",
+        "keys",
+        "keys_waiting",
+        "requests",
+    )
 
     def __init__(self, store: Store) -> None:
         """`keys` counts the waiting requests of each key. `requests` are loads that the caller has to start."""
         self._store = store
         self._queue: deque[_Waiting] = deque()
         self._loading: dict[int, tuple[_Waiting, list[tuple[int, bytes]]]] = {}
+        self._peeks: dict[int, Callable[[Sequence[bytes | None]], object]] = {}
         self._token = 0
         self.keys_waiting = 0
         self.bytes_waiting = 0
@@ -79,6 +90,12 @@ class LoadQueue:
             self.requests.append((self._token, cold))
         return False
 
+    def peek(self, keys: list[tuple[int, bytes]], receive: Callable[[Sequence[bytes | None]], object]) -> None:
+        """Read the rows of (partition, key) pairs without bringing them into memory. No request waits behind this."""
+        self._token += 1
+        self._peeks[self._token] = receive
+        self.requests.append((self._token, keys))
+
     def behind_all(self, action: Callable[[], object]) -> None:
         """Run an action after all requests that wait now. A count of keys must include the writes before it."""
         if self._queue:
@@ -105,6 +122,9 @@ class LoadQueue:
 
     def loaded(self, token: int, found: Sequence[bytes | None]) -> None:
         """Take in records from the tables, and run the requests at the front that have all their keys."""
+        if token in self._peeks:
+            self._peeks.pop(token)(found)
+            return
         waiting, cold = self._loading.pop(token)
         for (partition, key), record in zip(cold, found, strict=True):
             self._store.loaded(partition, key, record)

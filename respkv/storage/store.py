@@ -539,6 +539,13 @@ class Store:
         if partition not in self.unswept:
             self.trees.trust(partition)
 
+    def uncount_row(self, partition: int, key: bytes, record: bytes) -> None:
+        """Take a row out of the counts and trees. It was not in memory, and `direct_rows` has deleted it."""
+        self.trees.replace(partition, key, identity(record), ABSENT)
+        self.key_counts.load(partition, key, record)
+        self.key_counts.replace(partition, key, record, ABSENT, flush_stamp=self.flush_stamps[partition])
+        self._partitions_dropped.add(partition)
+
     def warm_divided(self, partition: int, key: bytes, collection: Collection, rows: set[int]) -> None:
         """Count and keep a large collection when the node starts. `rows` are the numbers of its rows."""
         self.elements.rows[key] = rows

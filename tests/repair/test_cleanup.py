@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 
-from respkv.background.pace import ROW_COST_BYTES
+from respkv.background.pace import ROW_COST_BYTES, SLOWEST_STEP_RATE
 from respkv.cluster.published import CLEANUP, PACE
 from respkv.node import turns
-from respkv.transport.steps import Rest, Rpc
+from respkv.transport.steps import Pause, Rpc
 from tests.support.harness import World
 
 
@@ -26,22 +27,27 @@ def test_everything_is_sent_although_some_keys_vanish_meanwhile() -> None:
     assert msgspec.msgpack.decode(asked.argument)[0] == b"stays"
 
 
-def test_deleting_small_copies_leaves_time_for_clients() -> None:
+@pytest.mark.parametrize(("took_s", "period_s"), [(0.001, 0.005), (1.0, 5 * 100 * ROW_COST_BYTES / SLOWEST_STEP_RATE)])
+def test_deleting_small_copies_leaves_four_fifths_of_the_time_to_clients(took_s: float, period_s: float) -> None:
+    """A step that seems very slow has waited for others, so it is not followed by a very long pause."""
     node = World().nodes[0]
     node.membership.publish(PACE, node.settings.handoff_rate_min)
-    rows = [(b"key:%d" % number, b"") for number in range(100)]
+    rows, turn = [(b"key:%d" % number, b"") for number in range(100)], node.local.turn
 
-    def pause_s() -> float:
+    def measure_period_s() -> float:
+        began = turn.now = turn.now + 10.0
         steps = node.cleanup._drop("b" * 40, rows)
         step = next(steps)
-        while not isinstance(step, Rest):
+        while not isinstance(step, Pause):
             step = steps.send({"b" * 40: []} if isinstance(step, Rpc) else None)
-        return step.until - node.cleanup._local.turn.now
+        turn.now += took_s
+        next(steps, None)
+        return node.background._shared_at - began
 
-    pauses_s = [pause_s() for _ in range(5)]
-    assert min(pauses_s) > len(rows) * ROW_COST_BYTES / node.settings.handoff_rate_min / 2
+    periods_s = [measure_period_s() for _ in range(50)]
+    assert sum(periods_s) / 50 == pytest.approx(period_s, rel=0.15)
     # Otherwise all nodes would work at the same moments.
-    assert len(set(pauses_s)) == len(pauses_s)
+    assert len(set(periods_s)) == len(periods_s)
 
 
 def test_records_that_another_node_hands_over_end_a_wait() -> None:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.background import pace
 from respkv.repair import partition_transfer
-from respkv.repair.partition_transfer import PIECE_ROWS
 from respkv.simulation.process import Process
 from respkv.storage.small_files import COMPLETE_NAME
 from tests.simulation.scene import Scene, both_ways
 
 KEYS = [f"k{number}" for number in range(600)]
+STEP_ROWS = 100
 
 
 def emptied(*, appendfsync: str = "everysec", damaged: bool = False, **scenario: object) -> tuple[Scene, Process]:
@@ -102,12 +103,13 @@ def test_nodes_that_are_rebuilt_at_the_same_time_read_large_collections_from_eac
 
 
 @pytest.mark.slow
-def test_copying_waits_for_a_slow_disk() -> None:
+def test_copying_waits_for_a_slow_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pace, "MOVE_ROWS", STEP_ROWS)
     # Everything that could be copied waited in front of the disk. Once that queue is full, clients are refused.
     scene, process = emptied(read_s=(0.4, 0.4))
     scene.node(1).store.residency.note_unloaded()
-    # Each of the two sources sends less than two pieces at once.
-    assert 0 < run_until_complete(scene, process, step_s=0.01) < 4 * PIECE_ROWS
+    # Each of the two sources has one step in front of the disk at a time.
+    assert 0 < run_until_complete(scene, process, step_s=0.01) < 3 * STEP_ROWS
     process.kill()
     scene.run(1.0)
     process.start()

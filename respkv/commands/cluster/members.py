@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterable
 
 from respkv.cluster.members import MemberState, MemberView
-from respkv.cluster.published import CLEANUP, DONE, HINTS, MOVES, MOVES_SINCE, TLS_PORT
+from respkv.cluster.published import CLEANUP, DONE, HINTS, MOVED_KEYS, MOVES, MOVES_SINCE, TLS_PORT, decode_progress
 from respkv.commands.cluster.reports import Change
 from respkv.commands.shared.ports import offered_ports
 from respkv.config.ports import SHARD
@@ -117,9 +117,11 @@ def change_progress(context: Context) -> Change | None:
     ring, published = context.cluster.ring, context.membership.application_value
     if not ring.stage:
         return None
-    total, done, waits_for = sum(ring.copied_counts.values()), 0, []
-    left_s = 0.0
-    for node, count in ring.copied_counts.items():
+    # Each node counts by its keys. If one does not tell them, all count by their partitions.
+    sizes = {node: keys[1] for node in ring.copied_counts if (keys := decode_progress(published(node, MOVED_KEYS)))}
+    weights = sizes if len(sizes) == len(ring.copied_counts) else ring.copied_counts
+    done, waits_for, left_s = 0, [], 0.0
+    for node, count in weights.items():
         how_far = progress_of(published(node, MOVES), ring.epoch)
         percent = 100 if how_far == DONE else int(how_far or 0)
         done += count * percent
@@ -138,8 +140,8 @@ def change_progress(context: Context) -> Change | None:
     return Change(
         stage=STAGES[ring.stage],
         partitions=len(ring.moves),
-        copies=total,
-        percent=done // max(total, 1),
+        copies=sum(ring.copied_counts.values()),
+        percent=done // max(sum(weights.values()), 1),
         left_s=int(left_s) if ring.stage == COPY and left_s < math.inf else None,
         waits_for=sorted(waits_for),
     )

@@ -90,6 +90,13 @@ class Archive(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
 
 
+class Work(msgspec.Struct, frozen=True, kw_only=True):
+    """How far a node is with work on many keys."""
+
+    percent: int
+    keys_left: int
+
+
 class Node(msgspec.Struct, frozen=True, kw_only=True):
     """A member. Values that only the node itself knows are None while it is down."""
 
@@ -138,6 +145,9 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     region: str = DEFAULT_REGION
     archive: Archive | None = None
     """None without `archive-url`."""
+    rebuild: Work | None = None
+    cleanup: Work | None = None
+    """How far it is with its rebuild, and with deleting the copies that have moved to other nodes."""
 
     @property
     def place(self) -> tuple[str, int]:

@@ -15,6 +15,7 @@ from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.published import (
     ARCHIVE,
     BYTES,
+    CLEANED_KEYS,
     DEAD_KEYS,
     INDEXES_BUILDING,
     INDEXES_LACKING,
@@ -23,6 +24,7 @@ from respkv.cluster.published import (
     LAGS,
     MEMORY_FULL,
     REBUILDING,
+    REBUILT_KEYS,
     REFUSES,
     RING_EPOCH,
     STOPPING,
@@ -30,6 +32,7 @@ from respkv.cluster.published import (
     decode_archive,
     decode_dead_keys,
     decode_lags,
+    decode_progress,
 )
 from respkv.cluster.upgrades import release_of
 from respkv.commands.cluster import legacy_fields
@@ -42,7 +45,7 @@ from respkv.commands.cluster.members import (
     state_name,
     yes_or_no,
 )
-from respkv.commands.cluster.reports import Archive, Cluster, Node, Region, Status
+from respkv.commands.cluster.reports import Archive, Cluster, Node, Region, Status, Work
 from respkv.config.shared_config import mark_of
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
@@ -101,12 +104,19 @@ def respkv_status(request: Request) -> bytes:
                 newest_format=release.newest_format or None,
                 region=ring.region_of(node),
                 archive=_describe_archive(published.get(ARCHIVE), wall_ms=context.turn.wall_ms),
+                rebuild=_describe_work(published.get(REBUILT_KEYS)),
+                cleanup=_describe_work(published.get(CLEANED_KEYS)),
             )
         )
     present = [member for node, member in members.items() if standing[node] != "left"]
     regions = _describe_regions(context, [node for node in nodes if not node.has_left])
     status = Status(_describe_cluster(context, present, down), nodes, databases_in_use(context), regions)
     return bulk(msgspec.json.encode(status))
+
+
+def _describe_work(text: object) -> Work | None:
+    keys = decode_progress(text)
+    return keys and Work(percent=min(100 * keys[0] // keys[1], 99), keys_left=keys[1] - keys[0])
 
 
 def _describe_archive(text: object, *, wall_ms: int) -> Archive | None:

@@ -1,0 +1,192 @@
+"""Writes the rows of moving partitions straight to the tables, and deletes them there. Pure.
+
+The usual way of a record leads through memory: it is loaded, merged, frozen and unloaded. For millions of keys that no
+client asks for, this is most of the cost of a move, and it pushes the clients' keys out of memory. Here a batch of rows
+is written in one call, and only the counts and hash trees of the store follow. Rows that a rule excludes are returned
+to the caller, which gives them to the store as usual.
+
+Rule 1: The key is not in memory. Memory would hide the row, and may have a version that has to be merged.
+Rule 2: The key is not dirty. A freeze deletes the row of a dirty key that is not in memory.
+Rule 3: No request waits for the key. A load that is under way would report what the tables had before.
+Rule 4: The partition is not hidden. Hidden records always stay in memory.
+Rule 5: The partition is not spoilt. Its keys are being counted anew, and the row would be counted twice or not at all.
+Rule 6: No scan of the partition is under way. Its reader takes the rows for current unless memory has their keys.
+Rule 7: Copies and deletions are logged in the same turn. The tables have no log of their own, and the archive reads
+only the commit log.
+Rule 8: The feed is told at once, because it could not look up a key that is not in memory at the end of the turn.
+Rule 9: Nothing here waits for the disk. If a row is not cached, or the tables take no writes now, it takes the usual
+way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from respkv.config.settings import Settings
+from respkv.datatypes.collection import without_flushed
+from respkv.datatypes.elements.sections import BYTES_MAX
+from respkv.errors import StorageError
+from respkv.metrics import NodeStatistics
+from respkv.storage.cached_rows import ReadCached
+from respkv.storage.changes import Change
+from respkv.storage.freeze import Row, in_tables
+from respkv.storage.log_format import LOG_KEYS_DROPPED, LOG_WRITES
+from respkv.storage.store import Store
+from respkv.versions.records import ABSENT
+
+WriteRows = Callable[[list[Row]], bool]
+"""Writes or deletes all rows of a batch and returns True, or changes nothing and returns False."""
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+class DirectRows:
+    """The way around memory. It is closed without `maxmemory`, because all records belong in memory then."""
+
+    def __init__(
+        self,
+        store: Store,
+        *,
+        settings: Settings,
+        statistics: NodeStatistics,
+        awaited: dict[bytes, int],
+        scanned: dict[int, int],
+    ) -> None:
+        """The caller keeps two dictionaries up to date: the `awaited` keys, and the partitions that are `scanned`."""
+        self._store = store
+        self._settings = settings
+        self._statistics = statistics
+        self._awaited = awaited
+        self._scanned = scanned
+        self._read: ReadCached | None = None
+        self._write: WriteRows | None = None
+        self.written_total = 0
+        self.deleted_total = 0
+
+    def connect(self, *, read: ReadCached, write: WriteRows) -> None:
+        self._read = read
+        self._write = write
+
+    def take(self, pairs: list[bytes], log: list[tuple[int, bytes]]) -> list[bytes]:
+        """Store those of [key, record, ...] whose keys are new here, and append them to the `log` of this turn.
+
+        Returns the pairs that the caller has to merge. Records that the tables have already are not among them.
+        """
+        store = self._store
+        if not self._settings.maxmemory or self._write is None or not store.prepare_unloading():
+            return pairs
+        new: list[Change] = []
+        left: list[bytes] = []
+        seen: set[bytes] = set()
+        for place in range(0, len(pairs), 2):
+            key, record = pairs[place], pairs[place + 1]
+            partition = store.partition(key)
+            row = None if key in seen else self._row(partition, key)
+            seen.add(key)
+            if row == ABSENT and self._is_stored_as_it_is(partition, record):
+                new.append((partition, key, record))
+            elif row != record:
+                left.append(key)
+                left.append(record)
+        if new and not self._has_written([(in_tables(each[0]), each[1], each[2]) for each in new]):
+            return pairs
+        if new:
+            self._log_copies(new, log)
+            self._count_copies(new)
+        return left
+
+    def drop(self, rows: list[tuple[bytes, bytes]], log: list[tuple[int, bytes]]) -> list[tuple[bytes, bytes]]:
+        """Delete those of some (key, record) that only the tables have, unchanged, and append that to the `log`.
+
+        Returns the other rows.
+        """
+        store = self._store
+        if not self._settings.maxmemory or store.residency.resident:
+            return rows
+        gone: list[Change] = []
+        left: list[tuple[bytes, bytes]] = []
+        for key, record in rows:
+            partition = store.partition(key)
+            if record and self._row(partition, key) == record and self._is_stored_as_it_is(partition, record):
+                gone.append((partition, key, record))
+            else:
+                left.append((key, record))
+        if not gone or not self._has_written([(in_tables(each[0]), each[1], None) for each in gone]):
+            return rows
+        self._log_deletions(gone, log)
+        for partition, key, record in gone:
+            store.uncount_row(partition, key, record)
+        self._tell_deletions(gone)
+        self.deleted_total += len(gone)
+        return left
+
+    def _row(self, partition: int, key: bytes) -> bytes | None:
+        """Return the row of a key, ABSENT if it has none, or None if a rule forbids changing it."""
+        if self._is_in_memory(partition, key) or self._is_dirty(partition, key) or self._is_awaited(key):
+            return None
+        if self._is_hidden(partition) or self._is_spoilt(partition) or self._is_scanned(partition):
+            return None
+        if self._store.residency.resident:
+            return ABSENT
+        read = self._read
+        return None if read is None else read(partition, key)
+
+    def _is_in_memory(self, partition: int, key: bytes) -> bool:
+        return key in self._store.shards[partition]
+
+    def _is_dirty(self, partition: int, key: bytes) -> bool:
+        return self._store.residency.is_on_its_way(partition, key)
+
+    def _is_awaited(self, key: bytes) -> bool:
+        return key in self._awaited
+
+    def _is_hidden(self, partition: int) -> bool:
+        return self._store.layout.is_hidden(partition)
+
+    def _is_spoilt(self, partition: int) -> bool:
+        return partition in self._store.trees.spoilt
+
+    def _is_scanned(self, partition: int) -> bool:
+        return partition in self._scanned
+
+    def _is_stored_as_it_is(self, partition: int, record: bytes) -> bool:
+        """Return whether no flush removes any of a record, and it is too short to be divided into several rows."""
+        flush_stamp = self._store.flush_stamps[partition]
+        return len(record) <= BYTES_MAX and (not flush_stamp or without_flushed(record, flush_stamp) == record)
+
+    def _has_written(self, batch: list[Row]) -> bool:
+        write = self._write
+        try:
+            return write is not None and write(batch)
+        except StorageError:
+            # The next freeze meets the same error, and ends the process.
+            return False
+
+    def _log_copies(self, copies: list[Change], log: list[tuple[int, bytes]]) -> None:
+        pairs: list[bytes] = []
+        for _, key, record in copies:
+            pairs.append(key)
+            pairs.append(record)
+        log.append((LOG_WRITES, _encode(pairs)))
+
+    def _log_deletions(self, gone: list[Change], log: list[tuple[int, bytes]]) -> None:
+        log.append((LOG_KEYS_DROPPED, _encode([each[1] for each in gone])))
+
+    def _count_copies(self, copies: list[Change]) -> None:
+        """Count new rows and tell the feed. Like those of a survey, they stay in memory while there is room."""
+        store = self._store
+        room_bytes = store.residency.survey_bytes_max(self._settings.maxmemory)
+        for partition, key, record in copies:
+            store.warm(partition, key, record, memory_bytes_max=room_bytes)
+            if key not in store.shards[partition]:
+                # `reloading` learns from this count that memory lacks a record.
+                self._statistics.unloaded_records_total += 1
+        self.written_total += len(copies)
+
+    def _tell_deletions(self, gone: list[Change]) -> None:
+        feed = self._store.feed
+        if feed.is_on:
+            feed.tell([(each[0], each[1], ABSENT) for each in gone])

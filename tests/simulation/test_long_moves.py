@@ -1,0 +1,86 @@
+"""Copies and cleanups that take long: their progress, their pace beside clients, and a crash on the way."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, cast
+
+import msgspec
+import pytest
+
+from respkv.cluster.published import PACE
+from respkv.repair.partition_transfer import ROWS, RowsAnswer, Wanted
+from tests.simulation.scene import Scene
+
+pytestmark = pytest.mark.slow
+COUNT = 2400
+SLOW = {"handoff-rate-max": "64kb", "anti-entropy-interval": "0"}
+"""About 150 keys a second."""
+
+
+def filled(*, tagged: int = 0, directives: dict[str, str] = SLOW, **scenario: Any) -> Scene:
+    """The first `tagged` keys are all in one partition."""
+    scene = Scene(directives=directives, **scenario)
+    for start in range(0, COUNT, 200):
+        words = (f"{'{a}' if number < tagged else ''}k{number} v" for number in range(start, start + 200))
+        assert scene.ask(0, f"MSET {' '.join(words)}") == [b"OK"]
+    scene.wait_for_rest()
+    return scene
+
+
+def status(scene: Scene) -> Any:
+    return json.loads(cast("bytes", scene.ask(0, "RESPKV STATUS")[0]))
+
+
+def copied_count(scene: Scene, index: int) -> int:
+    return scene.node(index).store.keys_count()
+
+
+def test_progress_is_weighed_by_keys() -> None:
+    scene = filled(nodes=2, newcomers=1, tagged=COUNT * 3 // 4)
+    scene.process(1).start()
+    scene.wait_until(lambda: copied_count(scene, 1), step_s=0.1)
+    errors = []
+    while change := status(scene)["cluster"]["change"]:
+        if change["stage"] == "copying":
+            errors.append(abs(change["percent"] - 100 * copied_count(scene, 1) / COUNT))
+        scene.run(0.5)
+    assert len(errors) > 20
+    assert max(errors) <= 10
+
+
+def test_status_shows_how_far_a_cleanup_is() -> None:
+    scene = filled(nodes=2, directives={**SLOW, "replication-factor": "1"})
+    process, total = scene.process(1), copied_count(scene, 1)
+    assert scene.ask(0, f"RESPKV LEAVE {process.me}") == [b"OK"]
+    scene.wait_until(lambda: copied_count(scene, 1) < total // 2, step_s=0.1)
+    shown = next(node["cleanup"] for node in status(scene)["nodes"] if node["id"] == process.me)
+    assert abs(shown["keys_left"] - copied_count(scene, 1)) <= total // 8
+    assert 37 <= shown["percent"] <= 55
+    scene.wait_for_rest()
+    scene.run(2.0)
+    assert [node["cleanup"] for node in status(scene)["nodes"]] == [None, None]
+
+
+def test_a_copy_keeps_moving_beside_a_client_that_allows_the_lowest_rate() -> None:
+    """At that rate it would take a quarter of an hour."""
+    scene = filled(nodes=2, newcomers=1, directives={"handoff-rate-min": "1kb"})
+    scene.process(1).start()
+    for _ in range(100):
+        assert scene.ask(0, "GET k1") == [b"v"]
+        scene.run(0.1)
+    assert 0 < cast("int", scene.node(0).membership.application_value(scene.process(0).me, PACE)) < 4096
+    assert (copied_count(scene, 1), scene.node(1).cluster.ring.stage) == (COUNT, 0)
+
+
+def test_messages_of_a_copy_are_understood_across_releases() -> None:
+    class OldWanted(msgspec.Struct, array_like=True):
+        epoch: int
+        cluster: bytes
+        partitions: list[int]
+        first_hash: int
+
+    sent = ROWS.to(["a" * 40], Wanted(1, b"c", [2], 3, 1000, [2])).argument
+    assert msgspec.msgpack.decode(cast("bytes", sent), type=OldWanted) == OldWanted(1, b"c", [2], 3)
+    old_answer = msgspec.msgpack.encode([[], 1, 0, True, b"", []])
+    assert ROWS.decode_answer(old_answer) == RowsAnswer([], 1, 0, is_whole=True, reaped_below=b"", large=[], sizes=[])
