@@ -34,7 +34,7 @@ def start(node, *directives):
 
 
 def wait_counted(node):
-    wait_until("the survey has ended", lambda: node.info()["respkv_surveying_since_start"] == "0", within_s=120)
+    wait_until("the survey has ended", lambda: node.info("respkv")["respkv_surveying_since_start"] == "0", within_s=120)
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def node(tmp_path):
                     tables.write_out()
             tables.write_out()
         assert not start(node, "--maxmemory", "5mb"), "the first start reads everything"
-        wait_until("a freeze has ended", lambda: node.info()["respkv_disk_flushes_total"] != "0")
+        wait_until("a freeze has ended", lambda: node.info("respkv").get("respkv_disk_flushes_total", "0") != "0")
         stop(node)
         yield node
 
@@ -73,7 +73,7 @@ def test_a_node_serves_before_it_has_counted_its_keys_and_never_seems_empty(node
     wait_counted(node)
     assert node.ask("DBSIZE") == KEYS_COUNT - 1
     assert node.ask("MGET", "k1", "k3", "k4") == [None, b"new", b"v4"]
-    assert node.info()["respkv_memory_complete"] == str(int(maxmemory == "0"))
+    assert node.info("respkv")["respkv_memory_complete"] == str(int(maxmemory == "0"))
 
 
 def test_damage_that_the_survey_finds_is_handled_like_damage_at_a_start(node):

@@ -30,14 +30,14 @@ class TableSurvey:
         self._local = local
         self._residency = local.store.residency
         self.is_under_way = False
-        self._is_first = bool(self._residency.unread)
+        self.is_first = bool(self._residency.unread)
         """Whether the survey after the start has not ended yet."""
         self._began = local.turn.now
         self._rows_count = 0
         """How many rows the present survey has read."""
 
     def next_due(self) -> float:
-        is_due = bool(self._residency.unread) or self._is_first
+        is_due = bool(self._residency.unread) or self.is_first
         return self._local.turn.now if is_due and not self.is_under_way else math.inf
 
     def tick(self) -> None:
@@ -55,7 +55,7 @@ class TableSurvey:
         return max(100 * left_count // max(left_count + self._rows_count, 1), 1)
 
     def info(self) -> dict[str, int]:
-        return {"survey_percent_left": self.percent_left(), "surveying_since_start": int(self._is_first)}
+        return {"survey_percent_left": self.percent_left(), "surveying_since_start": int(self.is_first)}
 
     def _run(self) -> Steps:
         local, unread = self._local, self._residency.unread
@@ -71,8 +71,8 @@ class TableSurvey:
                 self._rows_count += len(rows)
             if rows:
                 yield from local.background.step()
-        if self._is_first:
-            self._is_first = False
+        if self.is_first:
+            self.is_first = False
             text = f"has read the other {self._rows_count} rows of its tables in {local.turn.now - self._began:.1f} s"
             local.turn.events.append(("notice", text))
         yield from self._lift_bound()
