@@ -9,6 +9,8 @@
     python tools/benchmark.py --cjson         the processor time of decoding and encoding JSON in a script
     python tools/benchmark.py --documents     JSON beside hashes; search on 100,000 vectors: queries, turns, a restart
     python tools/benchmark.py --memory        resident memory of a node with a million keys, and with maxmemory 100mb
+    python tools/benchmark.py --size          one node at two sizes, beside Kvrocks: memory, writes, reads, starts
+    python tools/benchmark.py --moves         five million keys and a client: a join, a leave, a lost disk, an absence
     python tools/benchmark.py --restart       how long a node with a million keys takes to serve again
     python tools/benchmark.py --stall         latency at a low fixed rate before, during and after a node is stopped
     python tools/benchmark.py --return        latency while a node catches up without hints, or after losing its disk
@@ -68,6 +70,7 @@ from tools.benchmarks import (  # noqa: E402
 from tools.benchmarks.loads import table as loads  # noqa: E402
 from tools.benchmarks.regions import table as regions  # noqa: E402
 from tools.benchmarks.servers import VALKEY, valkey_servers  # noqa: E402
+from tools.benchmarks.size import table as size  # noqa: E402
 from tools.cluster.harness import running_cluster  # noqa: E402
 
 REQUESTS = {1: 100_000, 16: 600_000}
@@ -210,7 +213,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument(
-        "--scale", type=float, default=1, help="of --loads, --regions, --follow, --backups, --documents and --restore"
+        "--scale",
+        type=float,
+        default=1,
+        help="of --loads, --regions, --follow, --backups, --documents, --restore, --moves",
     )
     parser.add_argument("--nodes", type=int, action="append", help="cluster sizes to measure (default 1 and 3)")
     parser.add_argument("--json", type=Path, help="also write the figures to this file")
@@ -224,6 +230,7 @@ def main() -> None:
         parser.add_argument(f"--{name}", action="append_const", dest="chosen", const=measurement)
     loads.add_options(parser)
     regions.add_options(parser)
+    size.add_options(parser)
     arguments = parser.parse_args()
     if arguments.rounds < 1 or arguments.scale <= 0:
         parser.error("--rounds and --scale must be above 0")
@@ -232,6 +239,8 @@ def main() -> None:
         sys.exit(0 if loads.run(arguments) else 1)
     if arguments.regions:
         sys.exit(0 if regions.run(arguments) else 1)
+    if arguments.size is not None or arguments.moves is not None:
+        sys.exit(0 if size.run(arguments) else 1)
     if arguments.backups is not None:
         sys.exit(0 if backups.run(arguments) else 1)
     if arguments.documents is not None:

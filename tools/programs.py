@@ -2,7 +2,7 @@
 
 `python -m tools.programs` installs `FROM_CONDA_FORGE` into `.programs`, with micromamba, `NPM_PACKAGES` with npm,
 and `ENVIRONMENTS` with uv. With `--debian`, which is for CI, it first installs `PACKAGES` into the system. It exits
-with 1 if one of these programs stays missing. `--etcd` installs only etcd, which one benchmark needs and no test.
+with 1 if one of these programs stays missing. `--etcd` and `--kvrocks` install only that server, for a benchmark.
 `--pin` writes the files of `PINS` again, after a change of `ENVIRONMENTS`.
 """
 
@@ -59,8 +59,8 @@ FOR_THE_CHART = {"helm": ("kubernetes-helm", "4"), "bubblewrap": ("bubblewrap", 
 FROM_CONDA_FORGE = SERVERS | FOR_THE_CHART
 PROGRAM_OF_PACKAGE = {"seaweedfs": "weed", "kubernetes-helm": "helm", "bubblewrap": "bwrap"}
 """The other programs have the names of their packages."""
-ETCD = {"etcd": ("etcd", "3")}
-"""Like `SERVERS`. An etcd on PATH is preferred, so that any release can be measured."""
+FOR_BENCHMARKS = {"etcd": ("etcd", "3"), "kvrocks": ("kvrocks", "2")}
+"""Like `SERVERS`, but no test needs them. A program on PATH is preferred, so that any release can be measured."""
 SERVERS_FOLDER = Path(__file__).resolve().parents[1] / ".programs"
 """It is not on PATH, where Debian's redis-server is. Each server has its own folder, as all have a redis-server."""
 NPM_PACKAGES = {
@@ -122,7 +122,7 @@ def find(program: str) -> str | None:
         # npm writes this file when all packages are complete.
         is_installed = (NODE_MODULES / ".package-lock.json").exists() and (NODE_MODULES / program).exists()
         return str(NODE_MODULES / program) if is_installed else None
-    if program in ETCD:
+    if program in FOR_BENCHMARKS:
         return shutil.which(program) or shutil.which(SERVERS_FOLDER / program / "bin" / program)
     if program in FROM_CONDA_FORGE:
         package = FROM_CONDA_FORGE[program][0]
@@ -143,7 +143,7 @@ def _requirements(environment: str) -> str:
 def advice(programs: list[str]) -> str:
     """Say how to get these missing programs."""
     steps = []
-    own = FROM_CONDA_FORGE | ETCD | NPM_PACKAGES | ENVIRONMENTS | LARGE_CLIENTS
+    own = FROM_CONDA_FORGE | FOR_BENCHMARKS | NPM_PACKAGES | ENVIRONMENTS | LARGE_CLIENTS
     if packages := sorted({PACKAGES.get(program, program) for program in programs if program not in own}):
         steps.append(f"install Debian's {', '.join(packages)}")
     if any(program in FROM_CONDA_FORGE for program in programs):
@@ -154,7 +154,9 @@ def advice(programs: list[str]) -> str:
         steps.append("run `.venv/bin/python -m tools.programs`")
     if any(program in LARGE_CLIENTS for program in programs):
         steps.append("run `.venv/bin/python -m tools.large_clients`")
-    if any(program in ETCD for program in programs):
+    if "kvrocks" in programs:
+        steps.append("run `.venv/bin/python -m tools.programs --kvrocks`")
+    if "etcd" in programs:
         steps.append("install Debian's etcd-server, or run `.venv/bin/python -m tools.programs --etcd`")
     return f"{', '.join(programs)} missing: {' and '.join(steps)}"
 
@@ -214,7 +216,7 @@ def provide_packages() -> None:
 
 
 def provide_servers(servers: dict[str, tuple[str, str]]) -> None:
-    """Install the missing ones of `FROM_CONDA_FORGE` or `ETCD`, or print why that is impossible."""
+    """Install the missing ones of `FROM_CONDA_FORGE` or `FOR_BENCHMARKS`, or print why that is impossible."""
     for name, (package, version) in servers.items():
         if find(name):
             continue
@@ -288,13 +290,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Install the programs that tests need.")
     parser.add_argument("--debian", action="store_true", help="also install Debian packages, which needs root")
     parser.add_argument("--etcd", action="store_true", help="install only etcd, for tools/benchmark.py --linearizable")
+    parser.add_argument("--kvrocks", action="store_true", help="install only Kvrocks, for tools/benchmark.py --size")
     parser.add_argument("--pin", action="store_true", help="write tools/pins again, after a change of the libraries")
     arguments = parser.parse_args()
     if arguments.pin:
         return 0 if pin_environments() else 1
-    if arguments.etcd:
-        provide_servers(ETCD)
-        return 0 if find("etcd") else 1
+    if peers := {name: package for name, package in FOR_BENCHMARKS.items() if getattr(arguments, name)}:
+        provide_servers(peers)
+        return 0 if all(map(find, peers)) else 1
     wanted = [*FROM_CONDA_FORGE, *NPM_PACKAGES, *ENVIRONMENTS]
     if arguments.debian:
         provide_packages()

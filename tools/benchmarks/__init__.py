@@ -11,5 +11,6 @@ commands.
 `documents` measures JSON documents beside hashes, and `search` an index.
 `cache` measures the hit rate of a cache, and whether its memory and its disk level off.
 `follow` measures how long writers stop when a Redis moves in.
+`size/` measures nodes with much more data than memory, and how that data moves.
 `regions/` measures regions behind a slow link.
 """

@@ -15,6 +15,7 @@ import statistics
 import tempfile
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from itertools import chain
@@ -22,9 +23,11 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 from tools.benchmarks.repair import write
-from tools.cluster.harness import Cluster, running_cluster, wait_until
+from tools.cluster.harness import HOST, Cluster, running_cluster, wait_until
 
 ROUNDS = 3
 PRELOAD_KEYS = 200_000
@@ -39,13 +42,27 @@ FEW_HINTS = ("--max-hints-size", "1mb")
 AWAY, EMPTIED = f"away for {MISSED_KEYS:,} writes", "its directory deleted"
 
 
+Request = Callable[[redis.Redis, int], None]
+"""It sends the request with this number, and raises `redis.RedisError` if that fails. It must be picklable."""
+
+
+def _get_or_set(client: redis.Redis, number: int) -> None:
+    key = b"foreground:%d" % (number % 1000)
+    if number % 2:
+        client.get(key)
+    else:
+        client.set(key, b"v" * 64)
+
+
 class Foreground:
     """Clients that together have a fixed rate. Latencies are measured from the time at which a request was due."""
 
-    def __init__(self, port: int, *, database: int = 0) -> None:
+    def __init__(self, port: int, *, database: int = 0, request: Request = _get_or_set) -> None:
         context = multiprocessing.get_context("spawn")
         self._end, theirs = context.Pipe()
-        self._process = context.Process(target=_request_at_a_rate, args=(port, database, theirs), daemon=True)
+        self._process = context.Process(target=_request_at_a_rate, args=(port, database, request, theirs), daemon=True)
+        self.failures: list[str] = []
+        """The error of each request that has failed. `stop` fills it."""
 
     def __enter__(self) -> Foreground:
         self._process.start()
@@ -58,11 +75,11 @@ class Foreground:
     def stop(self) -> tuple[list[tuple[float, float]], int]:
         """Stop the client. Return for each request when it was due and its latency, and how many requests failed."""
         self._end.send(None)
-        latencies, failed = self._end.recv()
-        return latencies, failed
+        latencies, self.failures = self._end.recv()
+        return latencies, len(self.failures)
 
 
-def _request_at_a_rate(port: int, database: int, end: Connection) -> None:
+def _request_at_a_rate(port: int, database: int, request: Request, end: Connection) -> None:
     """Let several clients take turns.
 
     A single one could not keep the rate once requests take longer than the time between two of them.
@@ -71,36 +88,34 @@ def _request_at_a_rate(port: int, database: int, end: Connection) -> None:
     started = time.monotonic()
     with ThreadPoolExecutor(CLIENTS) as pool:
         clients = [
-            pool.submit(_request_in_turn, port, number, started, is_over, database=database)
+            pool.submit(_request_in_turn, port, number, started, is_over, database=database, request=request)
             for number in range(CLIENTS)
         ]
         end.recv()
         is_over.set()
     results = [client.result() for client in clients]
-    end.send((sorted(chain.from_iterable(latencies for latencies, _ in results)), sum(failed for _, failed in results)))
+    latencies = sorted(chain.from_iterable(some for some, _ in results))
+    end.send((latencies, [failure for _, failures in results for failure in failures]))
 
 
 def _request_in_turn(
-    port: int, number: int, started: float, is_over: threading.Event, *, database: int
-) -> tuple[list[tuple[float, float]], int]:
+    port: int, number: int, started: float, is_over: threading.Event, *, database: int, request: Request
+) -> tuple[list[tuple[float, float]], list[str]]:
     """Send each request whose number belongs to this client when it is due."""
-    client = redis.Redis(port=port, db=database, socket_timeout=10)
+    # A retry would hide an error.
+    client = redis.Redis(HOST, port, db=database, socket_timeout=10, retry=Retry(NoBackoff(), 0))
     latencies: list[tuple[float, float]] = []
-    failed = 0
+    failures = []
     while not is_over.is_set():
         due = started + number / RATE
         time.sleep(max(due - time.monotonic(), 0))
-        key = b"foreground:%d" % (number % 1000)
         try:
-            if number % 2:
-                client.get(key)
-            else:
-                client.set(key, b"v" * 64)
-        except redis.RedisError:
-            failed += 1
+            request(client, number)
+        except redis.RedisError as error:
+            failures.append(str(error))
         latencies.append((due, time.monotonic() - due))
         number += CLIENTS
-    return latencies, failed
+    return latencies, failures
 
 
 @dataclass

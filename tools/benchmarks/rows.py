@@ -8,6 +8,7 @@ import tempfile
 import time
 import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -43,6 +44,7 @@ class Table(NamedTuple):
     heads: Sequence[str] = ("figure", "measured")
     """Of the name and of the measured cells."""
     has_goals: bool = True
+    row_s_max: int = ROW_S_MAX
 
 
 class RowTimeoutError(Exception):
@@ -57,15 +59,15 @@ def _show(*cells: str) -> None:
     print(f"| {' | '.join(cells)} |", flush=True)
 
 
-def _give_up(*_: object) -> None:
-    raise RowTimeoutError(f"the row has taken more than {ROW_S_MAX} s")
+def _give_up(limit_s: int, *_: object) -> None:
+    raise RowTimeoutError(f"the row has taken more than {limit_s} s")
 
 
 def _play(name: str, table: Table, folder: Path) -> bool:
     """Print the figures of a row, and return whether it has ended and met all goals."""
     is_good = True
-    before = signal.signal(signal.SIGALRM, _give_up)
-    signal.alarm(ROW_S_MAX)
+    before = signal.signal(signal.SIGALRM, partial(_give_up, table.row_s_max))
+    signal.alarm(table.row_s_max)
     try:
         for figure in table.rows[name](folder):
             measured = (figure.measured,) if isinstance(figure.measured, str) else figure.measured

@@ -275,10 +275,14 @@ class Cluster:
     def __getitem__(self, index: int) -> NodeProcess:
         return self.nodes[index]
 
-    def add(self, *directives: str, host: str = HOST, region: str = "") -> NodeProcess:
-        """Start a node that joins the others, with additional directives for its first start."""
+    def add(self, *directives: str, host: str = HOST, region: str = "", entry: Sequence[str] = ()) -> NodeProcess:
+        """Start a node that joins the others, with additional directives for its first start.
+
+        `entry` starts another program than the usual one.
+        """
         name = f"n{len(self.nodes) + 1}"
         node = NodeProcess(name, folder=self._folder / name, host=host, directives=self._directives)
+        node.entry = entry or node.entry
         if region:
             self._place(node, region)
         node.start(*directives)

@@ -47,7 +47,10 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     group.add_argument("--jitter", type=float, default=10, metavar="MS", help="of a round trip (default 10)")
     group.add_argument("--row", action="extend", nargs="+", choices=ROWS, help="measure only these")
     group.add_argument(
-        "--baseline", type=_checkout, metavar="CHECKOUT", help="another release, for `rates`, --backups, --documents"
+        "--baseline",
+        type=_checkout,
+        metavar="CHECKOUT",
+        help="another release, for `rates`, --backups, --documents and --size",
     )
 
 

@@ -1,0 +1,87 @@
+"""`tools/benchmark.py --size` and `--moves` work at a tiny size, and notice what they are meant to notice."""
+
+from __future__ import annotations
+
+import pytest
+import redis
+
+from tests.support.client_programs import PATIENT
+from tools.benchmarks.size import scenes
+from tools.benchmarks.size.growth import Growth, Quantity
+from tools.benchmarks.size.keys import CheckedRequests, Keys, name_of
+from tools.benchmarks.size.processes import Setup
+from tools.benchmarks.size.scenes import Look, progress_gap
+from tools.benchmarks.size.table import ROWS, size_table
+from tools.cluster.harness import running_cluster
+
+TINY = Setup(keys=10_000, maxmemory_mb=1, directives=PATIENT)
+
+
+def promises_in(figures) -> list[bool]:
+    """Return the verdicts on memory and data. Those on time depend on the machine."""
+    return [figure.is_met for figure in figures if "peak of resident memory" in figure.name or figure.goal == "none"]
+
+
+@pytest.mark.cluster
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "compared"), [("one-node", 12), ("2kb", 4), ("expiry", 3), ("move", 3)])
+def test_row_compares_two_sizes_and_keeps_the_promises(name, compared, tmp_path):
+    table = size_table(TINY, ROWS)
+    figures = list(table.rows[name](tmp_path))
+    assert {1 + len(figure.measured) for figure in figures} == {len(table.heads)}
+    assert sum("than its job" in figure.measured[-1] for figure in figures) == compared
+    assert set(promises_in(figures)) == {True}, figures
+
+
+@pytest.mark.cluster
+@pytest.mark.slow
+@pytest.mark.parametrize("names", [("join", "leave"), ("lost-disk", "absence"), ("killed-join", "read-all")])
+def test_scenes_end_with_all_keys(names, tmp_path):
+    setup = TINY._replace(keys=5000, directives=[*PATIENT, "--max-hints-size", "10kb", "--handoff-rate-min", "64mb"])
+    figures = list(scenes.play_all(setup, names, tmp_path, usual_s=0.5))
+    # There are two for the writing, and two for each scene.
+    assert promises_in(figures) == [True] * 6, figures
+
+
+@pytest.mark.cluster
+@pytest.mark.slow
+def test_clients_notice_missing_keys_and_wrong_values(tmp_path):
+    with running_cluster(tmp_path, count=1) as cluster, cluster[0].client() as client:
+        keys = Keys(cluster[0])
+        keys.grow(2500)
+        client.delete(name_of(7))
+        client.set(name_of(2499), "other")
+        keys.check(keys.numbers)
+        keys.check([7, 8], are_gone=True)
+        assert keys.take_problems() == {"a missing key": 1, "a wrong value": 1, "a deleted key exists": 1}
+        with pytest.raises(redis.DataError, match="a missing key"):
+            CheckedRequests(range(7, 8))(client, 2)
+        request = CheckedRequests(keys.numbers)
+        request(client, 0)
+        request(client, CheckedRequests.OWN_KEYS)
+        client.set(CheckedRequests.own_names()[0], "older")
+        with pytest.raises(redis.DataError, match="a wrong value"):
+            request(client, CheckedRequests.OWN_KEYS)
+
+
+@pytest.mark.parametrize(
+    ("is_linear", "values", "is_met"),
+    [
+        (False, (1, 2), True),
+        (False, (1, 3), False),
+        (True, (1, 20), True),
+        (True, (1, 30), False),
+        (False, (0, 0.2), True),
+    ],
+)
+def test_figure_may_grow_twice_as_much_as_its_job(is_linear, values, is_met):
+    growth, quantity = Growth(TINY), Quantity("time", "s", is_linear=is_linear)
+    assert growth.figure(quantity, 100, values[:1]).is_met is None
+    assert growth.figure(quantity, 1000, values[1:]).is_met is is_met
+
+
+def test_progress_is_compared_with_the_keys_that_have_arrived():
+    seen = [(None, {"new": 100}), (30, {"new": 150}), (99, {}), (99, {"new": 200}), (None, {"new": 300})]
+    looks = [Look(0, percent, held, is_settled=False) for percent, held in seen]
+    assert progress_gap(looks, {"new": 100}) == 49
+    assert progress_gap(looks[-1:], {"new": 100}) is None

@@ -1,0 +1,285 @@
+"""The scenes of `--moves`: nodes join, leave, lose a disk and return, beside a steady client.
+
+The cluster is filled once, and each scene begins where the last one has ended. The first node is never harmed: clients
+use it, and it is asked for the status. No key is deleted, and the steady client only overwrites keys. So a scene is
+over, with its cleanup, when the nodes together hold exactly three copies of each key.
+"""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from tools.benchmarks.returns import Foreground, p99_ms
+from tools.benchmarks.rows import Figure, Figures
+from tools.benchmarks.size.keys import CheckedRequests, Keys, described
+from tools.benchmarks.size.processes import (
+    STEP_S_MAX,
+    Setup,
+    forget_peak,
+    held_keys,
+    is_ready,
+    peak_mb,
+    respkv_cluster,
+)
+from tools.cluster.harness import Cluster, NodeProcess, wait_until
+from tools.cluster.wire import packed
+
+COPIES = 3
+USUAL_S = 30.0
+WARM_UP_S = 2.0
+LOOK_S = 0.5
+SCENE_S_MAX = 1200
+P99_RATIO_MAX = 3
+PROGRESS_GAP_MAX = 10
+KILLED_AT_SHARE, KILLED_BEFORE_SHARE = 0.4, 0.9
+
+
+class Look(NamedTuple):
+    """The cluster at one moment."""
+
+    at_s: float
+    """Since the scene began."""
+    shown_percent: int | None
+    """How much `status` says is copied. None if it shows no change of the ring."""
+    held: dict[str, int]
+    """The keys of each node, by its name. A node is left out while it is down, or has not counted all its keys."""
+    is_settled: bool
+    """Whether `status` shows all nodes as complete members, and nothing to do."""
+
+
+class Stage:
+    """The cluster and its keys, and what is observed during the present scene."""
+
+    def __init__(self, cluster: Cluster, keys: Keys) -> None:
+        self.cluster = cluster
+        self.keys = keys
+        self.looks: list[Look] = []
+        self.peaks_mb: dict[str, float] = {}
+        self.began = 0.0
+        self.notes: list[Figure] = []
+        """Figures that only this scene has."""
+
+    def copies(self) -> int:
+        return COPIES * (len(self.keys.numbers) + CheckedRequests.OWN_KEYS)
+
+    def reset(self) -> None:
+        self.peaks_mb, self.notes = {}, []
+        for node in self.cluster.running:
+            forget_peak(node)
+
+    def begin(self, started: NodeProcess | None = None) -> None:
+        """Start the clock, once a node that was just started listens."""
+        if started:
+            wait_until(f"{started.name} listens", lambda: started.ask("PING"), within_s=STEP_S_MAX, every_s=0.1)
+        self.looks, self.began = [], time.monotonic()
+
+    def note_peak(self, node: NodeProcess) -> None:
+        self.peaks_mb[node.name] = max(self.peaks_mb.get(node.name, 0), peak_mb(node))
+
+    def kill(self, node: NodeProcess) -> None:
+        self.note_peak(node)
+        node.kill()
+
+    def look(self, nodes: Sequence[NodeProcess]) -> Look:
+        """Ask these nodes, which must all be running."""
+        held = {}
+        for node in nodes:
+            assert node.is_running, f"{node.name} has ended\n{node.log_tail()}"
+            try:
+                info = node.info("keyspace", "repair")
+            except OSError:
+                continue
+            if info["respkv_tree_partitions_unread"] == "0":
+                held[node.name] = held_keys(info)
+        status = self.cluster[0].status()
+        change = status["cluster"]["change"]
+        percent = change and (change["percent"] if change["stage"] == "copying" else 100)
+        self.looks.append(Look(round(time.monotonic() - self.began, 1), percent, held, _is_settled(status, len(nodes))))
+        return self.looks[-1]
+
+    def wait_for(self, what: str, condition: Callable[[Look], bool], nodes: Sequence[NodeProcess]) -> None:
+        deadline = time.monotonic() + STEP_S_MAX
+        while not condition(look := self.look(nodes)):
+            assert time.monotonic() < deadline, f"{what}: not within {STEP_S_MAX:g} s; last seen: {look}"
+            time.sleep(LOOK_S)
+
+    def wait_over(self, *, leaving: NodeProcess | None = None) -> None:
+        nodes = [node for node in self.cluster.running if node is not leaving]
+        self.wait_for(
+            f"the nodes hold {self.copies():,} copies",
+            lambda look: look.is_settled and sum(look.held.values()) == self.copies() and all(map(is_ready, nodes)),
+            nodes,
+        )
+
+
+def _is_settled(status: dict[str, Any], count: int) -> bool:
+    nodes = [node for node in status["nodes"] if node["standing"] != "left"]
+    return (
+        not (status["cluster"]["change"] or status["cluster"]["waits"])
+        and len(nodes) == count
+        and all(node["state"] == "up" and node["standing"] == "member" for node in nodes)
+        and not any(node["rebuilding"] or node["behind"] or node["hints_held_for"] for node in nodes)
+    )
+
+
+def _join(stage: Stage) -> dict[str, int]:
+    new = stage.cluster.add()
+    stage.begin(new)
+    stage.wait_over()
+    return {new.name: 0}
+
+
+def _killed_join(stage: Stage) -> dict[str, int]:
+    new = stage.cluster.add()
+    stage.begin(new)
+    nodes = stage.cluster.running
+    share = stage.copies() / len(nodes)
+    stage.wait_for("the copy is under way", lambda look: look.held.get(new.name, 0) >= KILLED_AT_SHARE * share, nodes)
+    stage.kill(new)
+    arrived = stage.looks[-1].held[new.name] / share
+    stage.notes.append(
+        Figure("its share of the keys at the kill", f"{arrived:.0%}", "during the copy", arrived < KILLED_BEFORE_SHARE)
+    )
+    new.start()
+    stage.wait_over()
+    return {new.name: 0}
+
+
+def _leave(stage: Stage) -> dict[str, int]:
+    *staying, leaving = stage.cluster.running
+    before = stage.look(staying).held
+    stage.begin()
+    reply = staying[0].ask("RESPKV", "LEAVE", leaving.id)
+    assert isinstance(reply, bytes), reply
+    stage.wait_over(leaving=leaving)
+    stage.kill(leaving)
+    reply = staying[0].ask("RESPKV", "FORGET", leaving.id)
+    assert isinstance(reply, bytes), reply
+    return before
+
+
+def _lost_disk(stage: Stage) -> dict[str, int]:
+    node = stage.cluster[2]
+    stage.kill(node)
+    shutil.rmtree(node.folder)
+    node.start()
+    stage.begin(node)
+    stage.wait_over()
+    return {node.name: 0}
+
+
+def _absence(stage: Stage) -> dict[str, int]:
+    """Write new keys while a node is down, a tenth of the data at a time, until hints were dropped."""
+
+    def dropped() -> int:
+        return sum(int(each.info("hints")["respkv_hints_dropped"]) for each in stage.cluster.running)
+
+    node, keys = stage.cluster[2], stage.keys
+    stage.kill(node)
+    count, dropped_before = len(keys.numbers), dropped()
+    while dropped() == dropped_before:
+        if len(keys.numbers) >= 2 * count:
+            raise RuntimeError(f"the hints hold all {count:,} missed writes: use more keys, or a lower max-hints-size")
+        keys.grow(len(keys.numbers) + count // 10)
+    missed = f"{len(keys.numbers) - count:,}, of which {dropped() - dropped_before:,} have no hint"
+    stage.notes.append(Figure("writes missed", missed))
+    node.start()
+    stage.begin(node)
+    stage.wait_over()
+    return {}
+
+
+SCENES: dict[str, Callable[[Stage], dict[str, int]]] = {
+    "join": _join,
+    "leave": _leave,
+    "lost-disk": _lost_disk,
+    "absence": _absence,
+    "killed-join": _killed_join,
+}
+"""Each returns the nodes that a change of the ring has given keys, and how many keys these had before."""
+ROWS = (*SCENES, "read-all")
+
+
+def progress_gap(looks: Sequence[Look], before: dict[str, int]) -> float | None:
+    """Return by how many percentage points `status` differed at most from the share of the keys that had arrived.
+
+    Return None if it has shown no progress.
+    """
+
+    def arrived(look: Look) -> int:
+        return sum(look.held[name] - count for name, count in before.items())
+
+    gaps = [
+        abs(look.shown_percent - 100 * arrived(look) / arrived(looks[-1]))
+        for look in looks
+        if before and look.shown_percent is not None and before.keys() <= look.held.keys()
+    ]
+    return max(gaps, default=None)
+
+
+def _promises(name: str, stage: Stage, setup: Setup, problems: Counter[str]) -> Figures:
+    problems += stage.keys.take_problems()
+    yield Figure(f"{name}: errors, missing keys and wrong values", described(problems), "none", not problems)
+    for node in stage.cluster.running:
+        stage.note_peak(node)
+    peaks, bound = stage.peaks_mb, setup.resident_mb_max()
+    shown = ", ".join(f"{node} {peak:.0f} MB" for node, peak in sorted(peaks.items()))
+    yield Figure(f"{name}: peak of resident memory", shown, f"at most {bound:.0f} MB", max(peaks.values()) <= bound)
+
+
+def _play(name: str, stage: Stage, setup: Setup, *, usual_s: float) -> Figures:
+    stage.reset()
+    with Foreground(stage.cluster[0].port, request=CheckedRequests(stage.keys.numbers)) as client:
+        time.sleep(WARM_UP_S)
+        # The nodes are asked as often as during the scene, because that costs time too.
+        usual_from = time.monotonic()
+        stage.wait_for("time passes", lambda _: time.monotonic() > usual_from + usual_s, stage.cluster.running)
+        usual_until = time.monotonic()
+        before = SCENES[name](stage)
+        took_s = time.monotonic() - stage.began
+        latencies, _ = client.stop()
+    title, goal = f"{name}: time, with cleanup", f"at most {SCENE_S_MAX} s"
+    yield Figure(title, f"{took_s:.0f} s", goal, took_s <= SCENE_S_MAX)
+    yield from (note._replace(name=f"{name}: {note.name}") for note in stage.notes)
+    usual_ms = p99_ms([latency for due, latency in latencies if usual_from <= due <= usual_until])
+    during_ms = p99_ms([latency for due, latency in latencies if due >= stage.began])
+    shown = f"{during_ms:.1f} ms / {usual_ms:.1f} ms = {during_ms / usual_ms:.2f}"
+    yield Figure(f"{name}: p99 / p99 before", shown).at_most(P99_RATIO_MAX, during_ms / usual_ms)
+    title = f"{name}: greatest error of the progress in status"
+    if (gap := progress_gap(stage.looks, before)) is None:
+        yield Figure(title, "it has shown no percentage")
+    else:
+        yield Figure(title, f"{gap:.1f} points").at_most(PROGRESS_GAP_MAX, gap)
+    yield Figure(f"{name}: copies afterwards", ", ".join(f"{at} {n:,}" for at, n in stage.looks[-1].held.items()))
+    stage.keys.check(stage.keys.sample())
+    yield from _promises(name, stage, setup, Counter(client.failures))
+
+
+def play_all(setup: Setup, names: Collection[str], folder: Path, *, usual_s: float = USUAL_S) -> Figures:
+    """Fill three nodes, and play these of `ROWS`. An exception ends the run, because scenes build on each other."""
+    with respkv_cluster(folder / "cluster", setup, count=COPIES) as cluster:
+        stage = Stage(cluster, Keys(cluster[0]))
+        stage.begin()
+        stage.keys.send(packed("SET", name, "new") for name in CheckedRequests.own_names())
+        stage.keys.grow(setup.keys)
+        stage.wait_over()
+        yield Figure(f"writing {setup.keys:,} keys: time", f"{time.monotonic() - stage.began:.0f} s")
+        yield from _promises("writing", stage, setup, Counter())
+        for name in SCENES:
+            if name not in names:
+                continue
+            if name == "leave" and len(cluster.running) == COPIES:
+                _join(stage)
+            try:
+                yield from _play(name, stage, setup, usual_s=usual_s)
+            finally:
+                (folder / f"{name}.txt").write_text("".join(f"{look}\n" for look in stage.looks))
+        if "read-all" in names:
+            stage.reset()
+            stage.keys.check(stage.keys.numbers)
+            yield from _promises(f"reading all {len(stage.keys.numbers):,} keys", stage, setup, Counter())

@@ -1,0 +1,67 @@
+"""The options and the tables of `--size` and `--moves`."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Collection
+from functools import partial
+from pathlib import Path
+
+from tools import programs
+from tools.benchmarks.rows import Figures, Row, Table, print_tables
+from tools.benchmarks.size import fresh_nodes, one_node, scenes
+from tools.benchmarks.size.growth import HEADS
+from tools.benchmarks.size.processes import Setup
+
+KEYS, KEYS_MIN = 5_000_000, 10_000
+MAXMEMORY_MB = 100
+ROW_S_MAX = 6 * 3600
+"""One row holds all measurements on the same nodes. Each of its steps has a shorter deadline."""
+SMALLER_ROWS: dict[str, Callable[[Setup, Path], Figures]] = {
+    "2kb": one_node.long_values,
+    "expiry": fresh_nodes.expiry,
+    "move": fresh_nodes.moving,
+}
+"""A key costs much more in these rows, so they have a twentieth of the keys, and a tenth of the memory."""
+ROWS = (*one_node.ROWS, *SMALLER_ROWS)
+
+
+def _at_least(minimum: int, text: str) -> int:
+    if not text.isdecimal() or int(text) < minimum:
+        raise argparse.ArgumentTypeError(f"write a whole number of at least {minimum}")
+    return int(text)
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    group = parser.add_argument_group("size and moves")
+    group.add_argument("--size", nargs="*", choices=ROWS, help="all rows, or these")
+    group.add_argument("--moves", nargs="*", choices=scenes.ROWS, help="all scenes, or these")
+    group.add_argument("--keys", type=partial(_at_least, KEYS_MIN), default=KEYS, help=f"default {KEYS}")
+    group.add_argument(
+        "--maxmemory-mb", type=partial(_at_least, 1), default=MAXMEMORY_MB, help=f"default {MAXMEMORY_MB}"
+    )
+
+
+def size_table(setup: Setup, names: Collection[str]) -> Table:
+    rows: dict[str, Row] = {}
+    if any(name in names for name in one_node.ROWS):
+        rows["one-node"] = partial(one_node.short_values, setup, names)
+    smaller = setup._replace(keys=setup.keys // 20, maxmemory_mb=max(setup.maxmemory_mb // 10, 1))
+    rows |= {name: partial(row, smaller) for name, row in SMALLER_ROWS.items() if name in names}
+    return Table(rows, HEADS, row_s_max=ROW_S_MAX)
+
+
+def run(arguments: argparse.Namespace) -> bool:
+    """Print the tables, and return whether all goals are met."""
+    kvrocks = programs.find("kvrocks")
+    setup = Setup(arguments.keys, arguments.maxmemory_mb, arguments.directives, kvrocks, arguments.baseline)
+    print(f"{setup.keys:,} keys, {' '.join(setup.all_directives())}")
+    tables = []
+    if arguments.size is not None:
+        if kvrocks is None:
+            print(f"The column of Kvrocks stays empty. {programs.advice(['kvrocks'])}")
+        tables.append(size_table(setup, arguments.size or ROWS))
+    if arguments.moves is not None:
+        play = partial(scenes.play_all, setup, arguments.moves or scenes.ROWS, usual_s=scenes.USUAL_S * arguments.scale)
+        tables.append(Table({"moves": play}, row_s_max=ROW_S_MAX))
+    return print_tables(*tables)
