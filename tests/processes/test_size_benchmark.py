@@ -11,7 +11,7 @@ from tools.benchmarks.size.growth import Growth, Quantity
 from tools.benchmarks.size.keys import CheckedRequests, Keys, name_of
 from tools.benchmarks.size.processes import Setup
 from tools.benchmarks.size.scenes import Look, progress_gap
-from tools.benchmarks.size.table import ROWS, size_table
+from tools.benchmarks.size.table import size_table
 from tools.cluster.harness import running_cluster
 
 TINY = Setup(keys=10_000, maxmemory_mb=1, directives=PATIENT)
@@ -24,10 +24,15 @@ def promises_in(figures) -> list[bool]:
 
 @pytest.mark.cluster
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "compared"), [("one-node", 12), ("2kb", 4), ("expiry", 3), ("move", 3)])
-def test_row_compares_two_sizes_and_keeps_the_promises(name, compared, tmp_path):
-    table = size_table(TINY, ROWS)
-    figures = list(table.rows[name](tmp_path))
+@pytest.mark.parametrize(
+    ("names", "compared"), [("read flush", 7), ("delete", 4), ("stop kill", 7), ("2kb", 4), ("expiry", 3), ("move", 3)]
+)
+def test_row_compares_two_sizes_and_keeps_the_promises(names, compared, tmp_path):
+    # A tombstone stays for at least twice `request-timeout`.
+    setup = TINY._replace(directives=["--request-timeout", "4000"]) if names == "delete" else TINY
+    table = size_table(setup, names.split())
+    (row,) = table.rows.values()
+    figures = list(row(tmp_path))
     assert {1 + len(figure.measured) for figure in figures} == {len(table.heads)}
     assert sum("than its job" in figure.measured[-1] for figure in figures) == compared
     assert set(promises_in(figures)) == {True}, figures
@@ -75,7 +80,7 @@ def test_clients_notice_missing_keys_and_wrong_values(tmp_path):
     ],
 )
 def test_figure_may_grow_twice_as_much_as_its_job(is_linear, values, is_met):
-    growth, quantity = Growth(TINY), Quantity("time", "s", is_linear=is_linear)
+    growth, quantity = Growth(), Quantity("time", "s", is_linear=is_linear)
     assert growth.figure(quantity, 100, values[:1]).is_met is None
     assert growth.figure(quantity, 1000, values[1:]).is_met is is_met
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from tools.benchmarks.changes import members_at_rest
 from tools.benchmarks.rows import Figure, Figures
 from tools.benchmarks.size.growth import PEAK, STEP, Growth, Quantity
-from tools.benchmarks.size.processes import STEP_S_MAX, Server, Setup, held_keys, respkv_cluster, wait_idle
+from tools.benchmarks.size.processes import STEP_S_MAX, Server, Setup, allowed_mb, held_keys, respkv_cluster, wait_idle
 from tools.cluster.harness import NodeProcess, wait_until
 
 LOOK_S = 0.5
@@ -24,7 +24,7 @@ MOVING = Quantity("processor time for a key, with its cleanup", "μs")
 
 def expiry(setup: Setup, folder: Path) -> Figures:
     """Let keys expire that have left memory. Kvrocks is left out: it drops them only when it compacts a table."""
-    growth = Growth(setup, prefix=f"expiry on disk, maxmemory {setup.maxmemory_mb}mb: ")
+    growth = Growth(prefix=f"expiry on disk, maxmemory {setup.maxmemory_mb}mb: ")
     for keys in (setup.keys // STEP, setup.keys):
         with respkv_cluster(folder / str(keys), setup) as cluster:
             yield from _expire(growth, keys, Server(cluster[0]))
@@ -57,14 +57,14 @@ def _expire(growth: Growth, keys: int, server: Server) -> Figures:
 def moving(setup: Setup, folder: Path) -> Figures:
     """Let a second node join one with N=1, so that half of the keys are copied once and deleted once."""
     setup = setup._replace(directives=[*SINGLE_COPY, *setup.directives])
-    growth = Growth(setup, prefix=f"a move, maxmemory {setup.maxmemory_mb}mb: ")
+    growth = Growth(prefix=f"a move, maxmemory {setup.maxmemory_mb}mb: ")
     yield from _move(growth, setup.keys // STEP, setup, folder / "smaller")
     own_code = yield from _move(growth, setup.keys, setup, folder / "larger")
     if setup.baseline is None:
         return
     # Compiled code belongs to an environment, so the baseline runs in its own.
     entry = ["env", "-C", str(setup.baseline), ".venv/bin/python", "-m", "respkv", "server"]
-    earlier = Growth(setup, prefix="a move of the baseline: ")
+    earlier = Growth(prefix="a move of the baseline: ")
     yield from (
         figure._replace(goal="", is_met=None)
         for figure in _move(earlier, setup.keys, setup, folder / "baseline", entry=entry, code=own_code)
@@ -94,7 +94,7 @@ def _move(
         first.keys.check(first.keys.sample())
         yield from growth.promises(keys, [first])
         new_peak = PEAK._replace(title=f"{PEAK.title} of the new node")
-        yield growth.figure(new_peak, keys, [new.peak_mb()], bound=setup.resident_mb_max())
+        yield growth.figure(new_peak, keys, [new.peak_mb()], bound=allowed_mb(new.node, keys=keys))
     return found_code
 
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from tools.benchmarks.rows import Figure, Figures
 from tools.benchmarks.size.keys import described
-from tools.benchmarks.size.processes import Server, Setup
+from tools.benchmarks.size.processes import Server, allowed_mb
 
 HEADS = ("figure", "keys", "respkv", "Kvrocks", "growth from a tenth of the keys")
 STEP = 10
@@ -35,8 +35,7 @@ PEAK = Quantity("peak of resident memory", "MB")
 class Growth:
     """Remembers the figures of respkv, to compare them with those of the next size."""
 
-    def __init__(self, setup: Setup, *, prefix: str = "") -> None:
-        self._setup = setup
+    def __init__(self, *, prefix: str = "") -> None:
         self._prefix = prefix
         self.values: dict[tuple[Quantity, int], float] = {}
 
@@ -60,7 +59,8 @@ class Growth:
 
     def promises(self, keys: int, servers: Sequence[Server]) -> Figures:
         """Judge what must hold in every row: the formula for memory, and that no reply was an error or wrong."""
-        yield self.figure(PEAK, keys, [each.peak_mb() for each in servers], bound=self._setup.resident_mb_max())
+        bound = allowed_mb(servers[0].node, keys=keys)
+        yield self.figure(PEAK, keys, [each.peak_mb() for each in servers], bound=bound)
         problems = [each.keys.take_problems() for each in servers]
         line = self.line("errors and wrong answers", keys, *map(described, problems))
         yield line._replace(goal="none", is_met=not problems[0])

@@ -160,7 +160,7 @@ ROWS = ("write", *AT_EACH_SIZE, "flush")
 
 def short_values(setup: Setup, names: Collection[str], folder: Path) -> Figures:
     """Measure these of `ROWS`. All of them need the keys, so writing is always measured."""
-    growth, tenth = Growth(setup), setup.keys // STEP
+    growth, tenth = Growth(), setup.keys // STEP
     with single_servers(folder / "growing", setup) as servers:
         for keys in sorted({tenth, min(REFERENCE_KEYS, setup.keys), setup.keys}):
             yield from _write(growth, keys, servers, resident_mb_max=RESIDENT_MB_MAX.get(setup.maxmemory_mb))
@@ -171,7 +171,7 @@ def short_values(setup: Setup, names: Collection[str], folder: Path) -> Figures:
         if "flush" not in names:
             return
         # The growing servers could not be flushed at the smaller size.
-        flushed = Growth(setup, prefix="FLUSHDB: ")
+        flushed = Growth(prefix="FLUSHDB: ")
         with single_servers(folder / "flushed", setup) as smaller:
             for server in smaller:
                 server.grow(tenth)
@@ -181,7 +181,7 @@ def short_values(setup: Setup, names: Collection[str], folder: Path) -> Figures:
 
 
 def long_values(setup: Setup, folder: Path) -> Figures:
-    growth = Growth(setup, prefix=f"values of 2 KB, maxmemory {setup.maxmemory_mb}mb: ")
+    growth = Growth(prefix=f"values of 2 KB, maxmemory {setup.maxmemory_mb}mb: ")
     with single_servers(folder / "long", setup, value_bytes=LONG_BYTES) as servers:
         for keys in (setup.keys // STEP, setup.keys):
             yield from _write(growth, keys, servers)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from respkv.client.replies import why_not_ready
+from respkv.config.memory import resident_bytes_max
 from tools.benchmarks.servers import processor_s
 from tools.benchmarks.size.keys import SHORT_BYTES, Keys
 from tools.cluster.harness import HOST, Cluster, NodeProcess, running_cluster, wait_until
@@ -35,9 +36,11 @@ class Setup(NamedTuple):
     def all_directives(self) -> list[str]:
         return ["--maxmemory", f"{self.maxmemory_mb}mb", *self.directives]
 
-    def resident_mb_max(self) -> float:
-        """Return what the formula of the manual allows a node."""
-        return 1.3 * self.maxmemory_mb + 170
+
+def allowed_mb(node: NodeProcess, *, keys: int) -> float:
+    """Return the resident memory that the formula of the manual allows a node with its settings and this many keys."""
+    maxmemory, cache = (int(node.ask("CONFIG", "GET", name)[1]) for name in ("maxmemory", "table-cache-size"))
+    return resident_bytes_max(maxmemory=maxmemory, table_cache_size=cache, rows_count=keys) / MB
 
 
 def peak_mb(node: NodeProcess) -> float:

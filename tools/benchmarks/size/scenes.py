@@ -20,6 +20,7 @@ from tools.benchmarks.size.keys import CheckedRequests, Keys, described
 from tools.benchmarks.size.processes import (
     STEP_S_MAX,
     Setup,
+    allowed_mb,
     forget_peak,
     held_keys,
     is_ready,
@@ -222,17 +223,17 @@ def progress_gap(looks: Sequence[Look], before: dict[str, int]) -> float | None:
     return max(gaps, default=None)
 
 
-def _promises(name: str, stage: Stage, setup: Setup, problems: Counter[str]) -> Figures:
+def _promises(name: str, stage: Stage, problems: Counter[str]) -> Figures:
     problems += stage.keys.take_problems()
     yield Figure(f"{name}: errors, missing keys and wrong values", described(problems), "none", not problems)
     for node in stage.cluster.running:
         stage.note_peak(node)
-    peaks, bound = stage.peaks_mb, setup.resident_mb_max()
+    peaks, bound = stage.peaks_mb, allowed_mb(stage.cluster[0], keys=len(stage.keys.numbers))
     shown = ", ".join(f"{node} {peak:.0f} MB" for node, peak in sorted(peaks.items()))
     yield Figure(f"{name}: peak of resident memory", shown, f"at most {bound:.0f} MB", max(peaks.values()) <= bound)
 
 
-def _play(name: str, stage: Stage, setup: Setup, *, usual_s: float) -> Figures:
+def _play(name: str, stage: Stage, *, usual_s: float) -> Figures:
     stage.reset()
     with Foreground(stage.cluster[0].port, request=CheckedRequests(stage.keys.numbers)) as client:
         time.sleep(WARM_UP_S)
@@ -257,7 +258,7 @@ def _play(name: str, stage: Stage, setup: Setup, *, usual_s: float) -> Figures:
         yield Figure(title, f"{gap:.1f} points").at_most(PROGRESS_GAP_MAX, gap)
     yield Figure(f"{name}: copies afterwards", ", ".join(f"{at} {n:,}" for at, n in stage.looks[-1].held.items()))
     stage.keys.check(stage.keys.sample())
-    yield from _promises(name, stage, setup, Counter(client.failures))
+    yield from _promises(name, stage, Counter(client.failures))
 
 
 def play_all(setup: Setup, names: Collection[str], folder: Path, *, usual_s: float = USUAL_S) -> Figures:
@@ -269,17 +270,17 @@ def play_all(setup: Setup, names: Collection[str], folder: Path, *, usual_s: flo
         stage.keys.grow(setup.keys)
         stage.wait_over()
         yield Figure(f"writing {setup.keys:,} keys: time", f"{time.monotonic() - stage.began:.0f} s")
-        yield from _promises("writing", stage, setup, Counter())
+        yield from _promises("writing", stage, Counter())
         for name in SCENES:
             if name not in names:
                 continue
             if name == "leave" and len(cluster.running) == COPIES:
                 _join(stage)
             try:
-                yield from _play(name, stage, setup, usual_s=usual_s)
+                yield from _play(name, stage, usual_s=usual_s)
             finally:
                 (folder / f"{name}.txt").write_text("".join(f"{look}\n" for look in stage.looks))
         if "read-all" in names:
             stage.reset()
             stage.keys.check(stage.keys.numbers)
-            yield from _promises(f"reading all {len(stage.keys.numbers):,} keys", stage, setup, Counter())
+            yield from _promises(f"reading all {len(stage.keys.numbers):,} keys", stage, Counter())
