@@ -19,16 +19,18 @@ built again.
 the iterator.
   (`set_iterate_lower_bound` sets the upper bound.)
 - When a database is opened again, options are ignored unless they are also given for the column family.
+- A step of an iterator passes deleted rows at about a microsecond each. With a limit on them it ends with "Result
+incomplete", and does not tell where it was.
 - Without raw mode rocksdict unpickles the values that it reads, which runs code from a file.
 """
 
 from __future__ import annotations
 
+import resource
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
-from itertools import islice
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, cast
 
@@ -48,6 +50,17 @@ _WATERMARK_KEY: Final = _PREFIX.pack(META_PARTITION, 0) + b"watermark"
 NEWEST_ROW: Final = row_key(META_PARTITION, NEWEST_KEY)
 
 _BLOOM_BITS_PER_KEY: Final = 10
+_BLOCK_BYTES: Final = 16 << 10
+_ZSTD_LEVEL: Final = 1
+_ZSTD_WINDOW_BITS: Final = -14  # RocksDB's default.
+# With RocksDB's defaults (4 files, 256 MB), each 40 MB of new rows rewrote all of the first level. These took a third
+# less processor time, and wrote 40 % less.
+_LEVEL0_FILES: Final = 8
+_FIRST_LEVEL_BYTES: Final = 128 << 20
+_MEMTABLE_FILTER_RATIO: Final = 0.02
+_SKIPPED_ROWS_MAX: Final = 1000
+OPEN_FILES_MIN: Final = 512
+_OPEN_FILES_MAX: Final = 16384
 # A freeze fills one buffer while two others are being written.
 _WRITE_BUFFERS_MAX: Final = 3
 _LOG_FILE_BYTES_MAX: Final = 1 << 20
@@ -57,13 +70,26 @@ _DELETIONS_RATIO: Final = 0.5
 _COMPACTION_BYTES_MAX: Final = 25 * (64 << 20)
 
 
+def open_files_allowed() -> int:
+    """Return how many files of 64 MB the tables may keep open. A read from any other file loads its whole filter.
+
+    Only a high limit on open files gives the tables more than the minimum, because clients need the rest.
+    """
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return min(limit // 4, _OPEN_FILES_MAX) if limit >= _OPEN_FILES_MAX else OPEN_FILES_MIN
+
+
+class _TooManyDeletedError(StorageError):
+    """A step of an iterator has met more deleted rows than it may pass."""
+
+
 @dataclass(frozen=True, slots=True)
 class TablesOptions:
     """Limits of memory and files. Higher limits make the tables faster."""
 
     write_buffer_bytes: int = 16 << 20
     block_cache_bytes: int = 32 << 20
-    open_files_max: int = 512
+    open_files_max: int = field(default_factory=open_files_allowed)
 
 
 class Tables:
@@ -86,6 +112,8 @@ class Tables:
             access = rocksdict.AccessType.read_only() if is_read_only else rocksdict.AccessType.read_write()
             self._rocksdb = rocksdict.Rdict(str(directory), opened, {"default": opened}, access)
         self._write_options = _write_options()
+        self._span = 1 << 8 * _PREFIX_BYTES
+        """The width of the last range of prefixes that had to be narrowed because of its deleted rows."""
         self.cached_reads_total = 0
         """How often `get_cached` has had an answer."""
         self.newest = NewestStamp(row=None, watermark=None)
@@ -136,18 +164,41 @@ class Tables:
         """Read a batch of (key, record) in the order of the keys' hashes.
 
         Also returns the hash to continue with, or None at the end. Rows whose keys have the same hash are never
-        separated.
+        separated. Among many deleted rows, a batch may be short or empty before the end.
         """
-        rows: list[tuple[bytes, bytes]] = []
-        size, last_prefix = 0, b""
         number = in_tables(partition)
-        for key, record in self._walk(_PREFIX.pack(number, first_hash), end=_PARTITION.pack(number + 1)):
-            prefix = key[:_PREFIX_BYTES]
-            if (len(rows) >= rows_max or size >= BATCH_BYTES) and prefix != last_prefix:
-                return rows, _PREFIX.unpack(prefix)[1]
-            rows.append((key[_PREFIX_BYTES:], record))
+        rows, following = self._batch(_PREFIX.pack(number, first_hash), _PREFIX.pack(number + 1, 0), rows_max)
+        found = [(key[_PREFIX_BYTES:], record) for key, record in rows]
+        return found, None if following is None else _PREFIX.unpack(following)[1]
+
+    def _batch(self, first: bytes, end: bytes, rows_max: int) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
+        """Read some rows between two prefixes in a short time. Also returns the prefix to continue with, or None.
+
+        If the range has too many deleted rows, it is narrowed until RocksDB gets through it.
+        """
+        start, bound = int.from_bytes(first, "big"), end
+        while True:
+            span = int.from_bytes(bound, "big") - start
+            try:
+                rows, following = self._read_batch(first, bound, rows_max, _SKIPPED_ROWS_MAX if span > 1 else 0)
+            except _TooManyDeletedError:
+                self._span = min(self._span + self._span // 4 + 1, span // 2)
+                bound = (start + self._span).to_bytes(_PREFIX_BYTES, "big")
+            else:
+                return rows, bound if following is None and bound != end else following
+
+    def _read_batch(
+        self, first: bytes, end: bytes, rows_max: int, skipped_max: int
+    ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
+        rows: list[tuple[bytes, bytes]] = []
+        size = 0
+        for key, record in self._walk(first, end=end, skipped_max=skipped_max):
+            if (len(rows) >= rows_max or size >= BATCH_BYTES) and not (
+                len(rows) > 0 and rows[-1][0].startswith(key[:_PREFIX_BYTES])
+            ):
+                return rows, key[:_PREFIX_BYTES]
+            rows.append((key, record))
             size += len(key) + len(record)
-            last_prefix = prefix
         return rows, None
 
     def rows(self, first: int = 0, end: int = META_PARTITION) -> Iterator[tuple[int, bytes, bytes]]:
@@ -161,15 +212,14 @@ class Tables:
     def purge_below(self, stamp: bytes, partitions: range, *, first: bytes = b"", rows_max: int) -> bytes | None:
         """Check some rows of these partitions, and delete those with stamps below this one.
 
-        Returns the row to continue with, or None at the end. Checking and deleting happen in one step, so that no newer
+        Returns the place to continue at, or None at the end. Checking and deleting happen in one step, so that no newer
         record can come in between. If RocksDB takes no writes now, `first` is returned.
         """
         assert len(stamp) == STAMP_BYTES
-        start, end = _PARTITION.pack(in_tables(partitions[0])), _PARTITION.pack(in_tables(partitions[-1]) + 1)
-        rows = self._walk(first or start, end=end)
-        doomed = [(key, None) for key, record in islice(rows, rows_max) if record[:STAMP_BYTES] < stamp]
-        next_key = next((key for key, _ in rows), None)
-        return next_key if not doomed or self.write_raw(doomed) else first
+        start, end = _PREFIX.pack(in_tables(partitions[0]), 0), _PREFIX.pack(in_tables(partitions[-1]) + 1, 0)
+        rows, following = self._batch(first or start, end, rows_max)
+        doomed: list[tuple[bytes, bytes | None]] = [(key, None) for key, record in rows if record[:STAMP_BYTES] < stamp]
+        return following if not doomed or self.write_raw(doomed) else first
 
     def raw_rows(self, partition: int, *, backwards: bool) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows of a partition from either end, with their keys in RocksDB.
@@ -239,14 +289,17 @@ class Tables:
         with _explained("close the tables"):
             self._rocksdb.close()
 
-    def _walk(self, first: bytes, *, end: bytes, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
+    def _walk(
+        self, first: bytes, *, end: bytes, backwards: bool = False, skipped_max: int = 0
+    ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows from `first` to before `end`, with their keys in RocksDB.
 
-        Raises DamageError at a damaged block.
+        Raises DamageError at a damaged block, and _TooManyDeletedError after `skipped_max` deleted rows in a row.
         """
         with _explained("scan the tables"):
             bounds = rocksdict.ReadOptions()
             bounds.set_iterate_upper_bound(end)
+            bounds.set_max_skippable_internal_keys(skipped_max)
             iterator = self._rocksdb.iter(bounds)
             if backwards:
                 iterator.seek_for_prev(end)
@@ -273,6 +326,8 @@ def _explained(action: str) -> Iterator[None]:
         yield
     except Exception as error:
         text = str(error)
+        if text.startswith("Result incomplete: Too many internal keys"):
+            raise _TooManyDeletedError(text) from error
         is_damage = text.startswith("Corruption") or "No such file or directory" in text
         raise (DamageError if is_damage else StorageError)(f"cannot {action}: {text}") from error
 
@@ -289,16 +344,28 @@ def _write_options() -> rocksdict.WriteOptions:
 
 def _rocksdb_options(options: TablesOptions) -> rocksdict.Options:
     blocks = rocksdict.BlockBasedOptions()
-    # The whole filters stay in memory (1.7 bytes per key). Partitioned filters made cold reads five times as slow.
+    # The whole filters stay in memory (1.3 bytes per row). Partitioned filters made cold reads five times as slow.
     blocks.set_bloom_filter(_BLOOM_BITS_PER_KEY, block_based=False)
+    # Only the top of the index stays in memory. The rest is read through the block cache.
+    blocks.set_index_type(rocksdict.BlockBasedIndexType.two_level_index_search())
+    blocks.set_block_size(_BLOCK_BYTES)
     blocks.set_block_cache(rocksdict.Cache(options.block_cache_bytes))
     blocks.set_format_version(5)
     blocks.set_checksum_type(rocksdict.ChecksumType.xxh3())
     rocksdb = rocksdict.Options(raw_mode=True)
     rocksdb.create_if_missing(create_if_missing=True)
     rocksdb.set_block_based_table_factory(blocks)
-    # Zstd would make compactions take a fifth longer.
+    # The last level has most of the data. The others are rewritten soon, so they get the faster compression.
     rocksdb.set_compression_type(rocksdict.DBCompressionType.lz4())
+    rocksdb.set_bottommost_compression_type(rocksdict.DBCompressionType.zstd())
+    rocksdb.set_bottommost_compression_options(_ZSTD_WINDOW_BITS, _ZSTD_LEVEL, 0, 0, True)
+    rocksdb.set_level_zero_file_num_compaction_trigger(_LEVEL0_FILES)
+    rocksdb.set_level_zero_slowdown_writes_trigger(4 * _LEVEL0_FILES)
+    rocksdb.set_level_zero_stop_writes_trigger(6 * _LEVEL0_FILES)
+    rocksdb.set_max_bytes_for_level_base(_FIRST_LEVEL_BYTES)
+    # Each new key is looked up before it is written. A filter saves the search in the write buffers.
+    rocksdb.set_memtable_whole_key_filtering(whole_key_filter=True)
+    rocksdb.set_memtable_prefix_bloom_ratio(_MEMTABLE_FILTER_RATIO)
     rocksdb.set_write_buffer_size(options.write_buffer_bytes)
     rocksdb.set_max_write_buffer_number(_WRITE_BUFFERS_MAX)
     rocksdb.set_max_background_jobs(2)

@@ -48,6 +48,31 @@ def read_pages(tables: Tables, partition: int, *, limit: int) -> list[Rows]:
     return pages
 
 
+def purge_all(tables: Tables, below: bytes) -> int:
+    """Returns the number of calls that it took."""
+    first: bytes | None = b""
+    calls = 0
+    while first is not None:
+        first = tables.purge_below(below, range(1 << 14), first=first, rows_max=BATCH_ROWS)
+        calls += 1
+    return calls
+
+
+@pytest.mark.slow
+def test_a_call_passes_few_deleted_rows_and_misses_no_other(tables: Tables) -> None:
+    """A single step of an iterator passed all of them, and held the GIL for 80 ms for each 100,000."""
+    keys = [b"key:%d" % number for number in range(30_000)]
+    write_all(tables, [(3, key, stamp(9 if number % 5000 == 0 else 1) + b"v") for number, key in enumerate(keys)])
+    # One compaction would drop the deleted rows.
+    assert tables.statistics()["level0_files_count"] == 0
+    assert purge_all(tables, stamp(5)) == len(keys) // BATCH_ROWS
+    pages = read_pages(tables, 3, limit=BATCH_ROWS)
+    assert [key for page in pages for key, _ in page] == sorted(keys[::5000], key=xxh64_intdigest)
+    assert 30 <= len(pages) < 200
+    assert 30 <= purge_all(tables, stamp(10)) < 300
+    assert not any(read_pages(tables, 3, limit=BATCH_ROWS))
+
+
 def test_other_users_cannot_read_the_files(tables: Tables, tmp_path: Path) -> None:
     assert (tmp_path / "tables").stat().st_mode & 0o777 == 0o700
 
@@ -300,7 +325,7 @@ def test_every_way_of_reading_reports_a_damaged_block(tmp_path: Path) -> None:
     with pytest.raises(DamageError, match="Corruption"):
         sum(len(read_pages(tables, partition, limit=30)) for partition in range(200))
     with pytest.raises(DamageError, match="Corruption"):
-        tables.purge_below(stamp(0), range(1 << 14), rows_max=1 << 30)
+        purge_all(tables, stamp(0))
     tables.close()
 
 
