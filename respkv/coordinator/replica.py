@@ -7,6 +7,7 @@ Rule 3: a node refuses keys that it does not hold, unless the request names the 
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from itertools import chain
@@ -83,9 +84,12 @@ class Replica:
         self._has_missed_reaping = has_missed_reaping
         self._store = store
         self._turn = turn
-        self._hints = hints
+        self.hints = hints
         self._load_queue = load_queue
         self._acks: defaultdict[NodeId, list[int]] = defaultdict(list)
+        self._ack_delay_s = 0.0
+        self.acks_due = math.inf
+        """When the acknowledgements leave that `delay_acks` has kept back."""
         self.holds: list[bool] = []
         """For each partition whether this node is one of its primaries."""
         self.others: frozenset[NodeId] = frozenset()
@@ -205,11 +209,19 @@ class Replica:
         """Acknowledge what is in the log."""
         self._acks[peer].append(sequence)
 
+    def delay_acks(self, delay_s: float) -> None:
+        """Let acknowledgements wait for up to this time, which slows down the writers that need them."""
+        self._ack_delay_s = delay_s
+
     def send_acks(self) -> None:
-        if self._acks:
+        if not self._acks:
+            return
+        self.acks_due = min(self.acks_due, self._turn.now + self._ack_delay_s)
+        if self.acks_due <= self._turn.now:
             for peer, sequences in self._acks.items():
                 self._turn.post(peer, frames.WRITE_ACK, 0, _encode(sequences))
             self._acks.clear()
+            self.acks_due = math.inf
 
     def refuse(self, peer: NodeId, sequence: int, reason: str) -> None:
         self.records_refused_total += 1
@@ -237,7 +249,7 @@ class Replica:
         store, log = self._store, self._turn.log
         late = [] if is_repair else self.late(sent)
         left, pairs = _without(sent, late)
-        kept = [self._hints.add(owner, pairs, self._turn.now) for owner in owners]
+        kept = [self.hints.add(owner, pairs, self._turn.now) for owner in owners]
         log += [(LOG_HINTS, _encode([owner, taken])) for owner, taken in zip(owners, kept, strict=True) if taken]
         fit = bool(owners) and all(len(taken) == len(pairs) for taken in kept)
         if not fit and not all(self.holds[store.partition(key)] for key in pairs[::2]):

@@ -1,4 +1,4 @@
-"""The pause of CLIENT PAUSE and DEBUG SLEEP, during which commands of this node's clients wait."""
+"""When commands of this node's clients wait: after CLIENT PAUSE or DEBUG SLEEP, and while the tables are behind."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ from respkv.engine.spec import Command, Queued
 class ClientPause:
     """Which commands wait, and until when."""
 
-    __slots__ = ("is_for_all", "until")
+    __slots__ = ("holds_writers", "is_for_all", "until")
 
     def __init__(self) -> None:
         self.until: float | None = None
         """In monotonic seconds, or None without a pause."""
         self.is_for_all = False
         """Whether commands that change nothing wait, too."""
+        self.holds_writers = False
+        """Whether writes wait for the tables (see `Pressure`). CLIENT UNPAUSE does not end this."""
 
     def begin(self, until: float, *, is_for_all: bool) -> None:
         """Begin a pause, or make the present one longer and stricter."""
@@ -30,6 +32,9 @@ class ClientPause:
         self.until = None
         self.is_for_all = False
 
+    def hold_writers(self, *, is_on: bool) -> None:
+        self.holds_writers = is_on
+
     def holds(self, command: Command, queued: Queued | None) -> bool:
         """Return whether a command waits. `queued` are the commands that EXEC would run."""
-        return self.until is not None and (self.is_for_all or command.may_write(queued))
+        return (self.until is not None or self.holds_writers) and (self.is_for_all or command.may_write(queued))

@@ -94,6 +94,7 @@ class Node(Wiring):
         self.punctual: tuple[Timed, ...] = (
             *[machine for machine in self.machines if machine not in self.patient],
             self.stopping,
+            self.pressure,
         )
         """The other background work. It gets a turn as soon as it is due."""
         self._machines_due = 0.0
@@ -285,8 +286,9 @@ class Node(Wiring):
         if turn.events:
             out.events, turn.events = turn.events, []
         self.persistence.depart(out)
-        if self.store.residency.bounded or self.pressure.is_stalled:
+        if self.store.residency.bounded or self.pressure.is_behind:
             self.pressure.check_memory()
+            schedule.hold_writers(is_on=self.pressure.holds_writers)
         if self.stopping.code is not None and self.stopping.is_over():
             out.stop = self.stopping.code
             out.log += self.recorder.last_notes()

@@ -51,6 +51,9 @@ FREEZE_REST: Final = 4
 """After each batch, a freeze rests for this many times the processor time that writing it took. Nodes with equal load
 freeze at the same moment. If all of them wrote without a pause, clients on a small machine would wait longer for
 seconds."""
+FREEZE_SLICE_S: Final = 0.005
+"""A freeze that is behind (`Freeze.rows_due`) writes for this long between two turns. One batch has only 250
+rows, while a turn takes in thousands."""
 PRESSURE_INTERVAL_S: Final = 0.2
 PRESSURE_INTERVAL_IDLE_S: Final = 2.0
 """While nothing is written. The first write ends the wait."""
@@ -114,6 +117,7 @@ class Disk:
         directory: Path,
         post: Callable[[Arrival], None],
         post_from_thread: Callable[[Arrival], None] | None = None,
+        load_threads: int = LOAD_THREADS,
         crash_hook: Callable[[str], None] = _no_crash,
     ) -> None:
         """`post` receives the arrivals. With `post_from_thread`, the end of a sync or load does not pass through trio.
@@ -137,7 +141,7 @@ class Disk:
         """The latest stamp below which some partitions are to be purged."""
         self._loads: SimpleQueue[Load | None] = SimpleQueue()
         """None ends their threads."""
-        self._loading = [threading.Lock() for _ in range(LOAD_THREADS)]
+        self._loading = [threading.Lock() for _ in range(load_threads)]
         """Each of these threads holds its lock from the beginning of a read until it has reported the result."""
         self._scans: _Queue[tuple[trio.Event, tuple[int, int, int, int]]] = _Queue()
         self._saves: _Queue[tuple[str, bytes]] = _Queue()
@@ -273,14 +277,19 @@ class Disk:
     async def _write_freeze(self, job: tuple[Freeze, int]) -> None:
         freeze, segment = job
         first_position, written_bytes = self._log.position, 0
+        began = time.thread_time()
         for batch in freeze.batches():
             took_s = await self._write(functools.partial(self._tables.write, batch))
             self._rows_written_total += len(batch)
             self._crash_hook("after_batch")
-            written_bytes += sum(len(key) + len(record or b"") for _, key, record in batch)
+            written_bytes += sum([len(key) + len(record or b"") for _, key, record in batch])
+            is_behind = freeze.rows_count < freeze.rows_due
+            if is_behind and time.thread_time() - began < FREEZE_SLICE_S:
+                continue
             # The next freeze would be larger if clients wrote faster than this one.
-            if self._log.position - first_position < written_bytes:
-                await trio.sleep(FREEZE_REST * took_s)
+            may_rest = not is_behind and self._log.position - first_position < written_bytes
+            await trio.sleep(FREEZE_REST * took_s if may_rest else 0)
+            began = time.thread_time()
         await self._write(functools.partial(self._tables.write_watermark, pack_watermark(self._log, segment)))
         await trio.to_thread.run_sync(self._tables.write_out, limiter=self._threads)
         self._flushes_total += 1
@@ -298,18 +307,13 @@ class Disk:
         self._report((WRITTEN_OUT,))
 
     async def _write(self, write: Callable[[], bool]) -> float:
-        """Write as soon as RocksDB accepts it, then let other tasks run.
-
-        Returns how much processor time writing took.
-        """
+        """Write as soon as RocksDB accepts it. Returns how much processor time writing took."""
         began = time.thread_time()
         while not write():
             self._write_stalls_total += 1
             await trio.sleep(STALL_PAUSE_S)
             began = time.thread_time()
-        took_s = time.thread_time() - began
-        await trio.lowlevel.checkpoint()
-        return took_s
+        return time.thread_time() - began
 
     async def _purge(self, flush_stamps: dict[range, bytes]) -> None:
         """Delete the rows of some partitions below a stamp, unless a later purge takes over."""

@@ -46,7 +46,7 @@ def has_records(number: int) -> bool:
 class Freeze:
     """The keys that were written since the last freeze, on their way to the tables."""
 
-    __slots__ = ("_extra", "_get", "_get_sections", "_keys", "_lists_deleted", "deleted")
+    __slots__ = ("_extra", "_get", "_get_sections", "_keys", "_lists_deleted", "deleted", "rows_count", "rows_due")
 
     def __init__(
         self,
@@ -69,6 +69,10 @@ class Freeze:
         self._lists_deleted = lists_deleted
         self.deleted: list[tuple[int, bytes]] = []
         """(partition, key) of the rows that `batches` has deleted."""
+        self.rows_count = 0
+        """How many rows `batches` has yielded."""
+        self.rows_due = 0
+        """Until `rows_count` has reached this, the freeze takes no rest. The node raises it when memory is short."""
 
     def batches(self, rows_max: int = BATCH_ROWS) -> Iterator[list[Row]]:
         """Yield the rows in batches.
@@ -82,9 +86,11 @@ class Freeze:
             batch.append(row)
             size += len(row[1]) + len(row[2] or b"")
             if len(batch) == rows_max or size >= BATCH_BYTES:
+                self.rows_count += len(batch)
                 yield batch
                 batch, size = [], 0
         if batch:
+            self.rows_count += len(batch)
             yield batch
 
     def _rows(self) -> Iterator[Row]:

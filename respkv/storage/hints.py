@@ -21,8 +21,10 @@ _HELD = b"\xff"
 alone."""
 ROW_OVERHEAD_BYTES = 64
 """What `max-hints-size` counts for a hint, in addition to its key and record."""
+MEMORY_OVERHEAD_BYTES = 170
+"""The memory of a hint in addition to its key: the header of the key, a number, and a share of a dictionary."""
 FAR_RATIO = 0.75
-"""Hints for other regions stop at this part of the limit. A sloppy quorum needs room, however long a region is away."""
+"""Hints for other regions stop at this part of a limit. A sloppy quorum needs room, however long a region is away."""
 
 
 @dataclass(slots=True)
@@ -44,6 +46,9 @@ class HintBook:
         """For each owner its keys, and the bytes that were counted for each."""
         self.bytes = 0
         self._bytes_max = bytes_max
+        self.memory_bytes = 0
+        """What the hints take in memory. Their records are not included, because those can be unloaded."""
+        self._memory_bytes_max = 0
         self.closed: AbstractSet[NodeId] = frozenset()
         """Owners that have been away for longer than `max-hint-window`. They get no more hints."""
         self._refused: set[NodeId] = set()
@@ -58,9 +63,9 @@ class HintBook:
         self._first_deliveries: dict[tuple[NodeId, bytes], int] = {}
         """For each hint, the first delivery that began after the last write that its owner missed."""
 
-    def limit(self, bytes_max: int) -> None:
-        """Follow a change of `max-hints-size`. Hints that exist stay."""
-        self._bytes_max = bytes_max
+    def limit(self, bytes_max: int, *, memory_bytes_max: int = 0) -> None:
+        """Follow a change of `max-hints-size` or `maxmemory`. 0 means no limit. Hints that exist stay."""
+        self._bytes_max, self._memory_bytes_max = bytes_max, memory_bytes_max
 
     def close(self, owners: AbstractSet[NodeId]) -> None:
         """Take no more hints for these owners, and take them again for all others."""
@@ -78,13 +83,15 @@ class HintBook:
             self._refuse(owner, len(pairs) >> 1)
             return []
         taken: list[bytes] = []
-        bytes_max = self._bytes_max * (FAR_RATIO if is_far else 1)
+        ratio = FAR_RATIO if is_far else 1
+        bytes_max, memory_bytes_max = self._bytes_max * ratio, self._memory_bytes_max * ratio
         items = iter(pairs)
         for key, record in zip(items, items, strict=True):
             cost = len(key) + len(record) + ROW_OVERHEAD_BYTES
             # An existing hint is never refused, because the owner lacks the key in any case.
             if key not in self.rows.get(owner, ()):
-                if 0 < bytes_max < self.bytes + cost and not replaces:
+                memory_bytes = self.memory_bytes + len(key) + MEMORY_OVERHEAD_BYTES
+                if (0 < bytes_max < self.bytes + cost or 0 < memory_bytes_max < memory_bytes) and not replaces:
                     self.statistics.dropped["space"] += 1
                     self._refuse(owner, 1)
                     continue
@@ -122,6 +129,8 @@ class HintBook:
         if owner not in self.rows:
             self.rows[owner], self._oldest[owner] = {}, now
         rows = self.rows[owner]
+        if key not in rows:
+            self.memory_bytes += len(key) + MEMORY_OVERHEAD_BYTES
         self.bytes += cost - rows.get(key, 0)
         rows[key] = cost
         self._first_deliveries.pop((owner, key), None)
@@ -131,6 +140,7 @@ class HintBook:
         if key not in rows:
             return False
         self.bytes -= rows.pop(key)
+        self.memory_bytes -= len(key) + MEMORY_OVERHEAD_BYTES
         self._changed[owner, key] = False
         self._first_deliveries.pop((owner, key), None)
         if not rows:
@@ -162,7 +172,7 @@ class HintBook:
         """
         self.statistics.dropped["forgotten"] += self.count()
         self.rows, self._oldest, self._first_deliveries = {}, {}, {}
-        self.bytes = 0
+        self.bytes = self.memory_bytes = 0
 
     def oldest_s(self, owner: NodeId, now: float) -> float:
         """How long there have been hints for an owner."""

@@ -9,10 +9,11 @@ import msgspec
 import pytest
 
 from respkv.node import turns
+from respkv.node.upkeep.persistence import STALL_S
 from respkv.storage import load_queue
 from respkv.transport import frames
 from respkv.versions import records
-from tests.support.harness import Process, World
+from tests.support.harness import Connection, Process, World
 
 VALUE = b"x" * 100_000
 
@@ -36,29 +37,67 @@ def hanging_disk(process: Process) -> Iterator[list[turns.Arrival]]:
     process._disk = disk
 
 
+def write_until_held(client: Connection) -> int:
+    """Send one SET after the other until one has to wait. Returns how many were answered."""
+    for number in range(1000):
+        client.begin("SET", f"k{number}", VALUE)
+        client.process.world.run(0.01)
+        if client.process.node.clients[client.client_id].backlog:
+            return number
+        assert client.receive() == b"OK"
+    raise AssertionError("no writer had to wait")
+
+
 @pytest.mark.slow
-def test_writes_are_refused_when_memory_is_far_beyond_its_limit() -> None:
+@pytest.mark.parametrize(("maxmemory", "margin"), [(1 << 20, 4 << 20), (48 << 20, 6 << 20)])
+def test_writers_wait_for_the_tables_and_readers_do_not(maxmemory: int, margin: int) -> None:
+    world = World(1, maxmemory=str(maxmemory), memtable_size="1mb")
+    process, writer, reader = world.processes[0], world.connect(), world.connect()
+    with hanging_disk(process) as held:
+        write_until_held(writer)
+        assert maxmemory + margin < process.node.store.used_bytes < maxmemory + margin + 3 * len(VALUE)
+        assert reader("CLIENT", "UNPAUSE") == b"OK"
+        world.run(STALL_S / 2)
+        assert process.node.clients[writer.client_id].backlog
+        assert reader("GET", "k1") == VALUE
+    process.arrivals += held
+    assert writer.receive() == b"OK"
+    assert not [text for _, text in process.events if "refuses writes" in text]
+
+
+@pytest.mark.slow
+def test_writes_are_refused_when_the_disk_makes_no_progress() -> None:
     world = World(1, maxmemory="16mb", memtable_size="1mb")
     process, client = world.processes[0], world.connect()
     with hanging_disk(process) as held:
-        replies = [client("SET", f"k{number}", VALUE) for number in range(1000)]
-        assert process.node.store.used_bytes < (16 + 64 + 1) << 20
-        assert replies[:800] == [b"OK"] * 800
-        assert all(str(reply).startswith("BUSY the disk is stalled") for reply in replies[-100:])
+        write_until_held(client)
+        world.run(STALL_S + 0.1)
+        assert str(client.receive()).startswith("BUSY the disk is stalled")
+        assert str(client("SET", "k", "v")).startswith("BUSY the disk is stalled")
         assert "the disk is stalled" in client("INFO", "respkv").decode()
         assert client("GET", "k1") == VALUE
-        for _ in range(2):
-            process.arrivals.append(held.pop(0))
-            world.run(0.1)
+    process.arrivals += held
+    world.run(0.1)
     assert client("SET", "k", "v") == b"OK"
     assert [text for level, text in process.events if level == "warning"][-1] == "this node takes writes again"
 
 
-def test_small_maxmemory_is_no_reason_to_refuse_writes() -> None:
-    world = World(1, maxmemory="1mb", memtable_size="1mb")
-    client = world.connect()
+@pytest.mark.slow
+def test_a_replica_that_is_behind_acknowledges_late_and_then_refuses() -> None:
+    world = World(3, maxmemory="1mb", memtable_size="1mb", write_quorum="all")
+    slow, client = world.processes[0].node, world.connect(1)
+    seconds: dict[bool, list[float]] = {False: [], True: []}
     with hanging_disk(world.processes[0]):
-        assert [client("SET", f"k{number}", VALUE) for number in range(600)] == [b"OK"] * 600
+        for number in range(400):
+            began, is_behind = world.now, slow.pressure.is_behind
+            reply = client("SET", f"k{number}", VALUE)
+            if reply != b"OK":
+                break
+            seconds[is_behind].append(world.now - began)
+    assert slow.pressure.is_stalled
+    assert 33 << 20 < slow.store.used_bytes < 34 << 20
+    assert max(seconds[False]) < 0.02 < min(seconds[True]) <= max(seconds[True]) < 0.05
+    assert slow.me not in world.processes[1].node.coordinator.table.suspects
 
 
 def test_a_large_collection_does_not_grow_beyond_the_memory() -> None:

@@ -45,6 +45,8 @@ class Freeze:
         self._memory = memory
         self._keys = keys
 
+    rows_count = rows_due = 0
+
     def batches(self) -> Iterator[list[tuple[int, bytes, bytes | None]]]:
         keys = sorted(self._keys)
         for start in range(0, len(keys), 20):

@@ -53,11 +53,12 @@ class Freeze:
 
     def __init__(self, batches: Sequence[Sequence[Row]]) -> None:
         self._batches = batches
-        self.taken = 0
+        self.taken = self.rows_count = self.rows_due = 0
 
     def batches(self) -> Iterator[Sequence[Row]]:
         for batch in self._batches:
             self.taken += 1
+            self.rows_count += len(batch)
             yield batch
 
 
@@ -189,6 +190,20 @@ async def test_other_tasks_run_during_a_freeze(tmp_path: Path) -> None:
         assert run.disk.statistics().rows_written_total == 10_000
 
 
+async def test_a_freeze_that_is_behind_writes_several_batches_between_turns(tmp_path: Path) -> None:
+    async with running(tmp_path) as run:
+        freeze = Freeze([[(1, b"%d" % number, bytes(50))] for number in range(100)])
+        freeze.rows_due = 90
+        run.obey(freeze=freeze)
+        seen = set()
+        with trio.fail_after(PATIENCE_S):
+            while not run.inbox.of(WRITTEN_OUT):
+                seen.add(freeze.taken)
+                await trio.lowlevel.checkpoint()
+        assert len(seen & set(range(90))) < 30
+        assert set(range(92, 101)) <= seen
+
+
 async def test_a_freeze_leaves_memory_after_it_was_written(tmp_path: Path) -> None:
     # The waiting task kept the last freeze: the names of up to three million keys, and records of 64 MB. Nothing looked
     # at memory.
@@ -209,6 +224,8 @@ async def test_reads_see_what_was_written_before(tmp_path: Path) -> None:
     async with running(tmp_path) as run:
 
         class Asking(Freeze):
+            rows_count = rows_due = 0
+
             def batches(self) -> Iterator[Sequence[Row]]:
                 yield [(1, b"k", b"new")]
                 run.obey(loads=[(5, [(1, b"k")])], scans=[(6, 1, 0, 10)])
@@ -422,7 +439,7 @@ async def test_damaged_tables_end_the_disk_and_are_rebuilt_by_the_next_start(tmp
     recovery = directory.recover(owner=b"o" * 20)
     assert any("partitions lost some" in sentence for sentence in recovery.damages)
     records = recovery.tables.get_many(keys)
-    assert 0 < records.count(None) < 200
+    assert 0 < records.count(None) < 300, "one block of 16 KB is lost"
     recovery.tables.close()
     directory.close()
 

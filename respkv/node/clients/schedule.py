@@ -106,10 +106,20 @@ class ClientSchedule:
         self._reply_bytes, self.is_full = 0, False
         if self._pause.until is not None and self._pause.until <= self._coordinator.turn.now:
             self._pause.end()
-            self.resumable |= dict.fromkeys(session for session in self._clients.values() if session.backlog)
+            self._resume_all()
         if self.later:
             self.resumable |= self.later
             self.later = {}
+
+    def hold_writers(self, *, is_on: bool) -> None:
+        """Let commands that may write wait, or go on. The server reads little more from a client that waits."""
+        if is_on != self._pause.holds_writers:
+            self._pause.hold_writers(is_on=is_on)
+            if not is_on:
+                self._resume_all()
+
+    def _resume_all(self) -> None:
+        self.resumable |= dict.fromkeys(session for session in self._clients.values() if session.backlog)
 
     def touch(self, session: ScheduledClient) -> None:
         """Send the replies of a session at the end of this turn."""

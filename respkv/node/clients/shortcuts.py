@@ -91,7 +91,7 @@ class Shortcuts:
         self._is_cut_off = None
         self.room = context.executor.keyspace.room
         self.closed = context.linearizable.closings.closed
-        self._is_paused = context.pause.until is not None
+        self._is_paused = context.pause.until is not None or context.pause.holds_writers
         self._are_open = not (
             is_overloaded or context.monitors or context.logs_all() or (self._is_paused and context.pause.is_for_all)
         )

@@ -9,13 +9,14 @@ import math
 from collections.abc import Callable
 from typing import Final
 
+from respkv.config.memory import hold_margin_bytes, refusal_margin_bytes
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
 from respkv.metrics import NodeStatistics
 from respkv.moments.recorder import Recorder
 from respkv.node.turns import Departures
-from respkv.node.upkeep.unloading import Unloading
+from respkv.node.upkeep.unloading import Unloading, records_bytes_max
 from respkv.repair.checkpoints import Checkpoints
 from respkv.storage.hints import HintBook
 
@@ -25,8 +26,14 @@ FREEZE_NOW: Final = 1 << 60
 MEMTABLES_IN_MEMORY: Final = 8
 """With `maxmemory`, each freeze writes this fraction of it to the tables, but at least `MEMTABLE_BYTES_MIN`."""
 MEMTABLE_BYTES_MIN: Final = 1 << 20
-STALL_BYTES_MIN: Final = 64 << 20
-"""About what a node can write in a second."""
+STALL_S: Final = 10.0
+"""Writers are refused once they have waited for this long while the freeze has not written a row."""
+PACE_INTERVAL_S: Final = 0.002
+PACE_RATIO: Final = 2
+"""While memory is nearly full, a freeze writes this many rows for each key that clients change meanwhile."""
+NEARLY_FULL_SHARE: Final = 8
+"""Memory is nearly full when less than this part of `maxmemory` is free."""
+ALL_ROWS: Final = 1 << 60
 PACK_INTERVAL_S: Final = 5.0
 """Collections that were not used for so long are packed."""
 CELLS_PACKED_PER_TURN: Final = 2000
@@ -64,7 +71,7 @@ class Persistence:
         self._hints = hints
         self._load_queue = coordinator.load_queue
         self._writes = coordinator.writes
-        self._unloading = Unloading(coordinator, settings=settings, statistics=statistics)
+        self._unloading = Unloading(coordinator, hints=hints, settings=settings, statistics=statistics)
         self._checkpoints = Checkpoints(coordinator.turn.now)
         self._log_bytes = 0
         """Bytes that were logged since the last freeze."""
@@ -150,7 +157,8 @@ class Persistence:
             return False
         self._count_at = self._turn.now + COUNT_INTERVAL_S
         store, settings = self._store, self._settings
-        limit = max(settings.maxmemory, store.elements.pinned_bytes()) + memtable_bytes(settings)
+        limit = records_bytes_max(store, self._hints, settings.maxmemory)
+        limit = max(limit, store.elements.pinned_bytes()) + memtable_bytes(settings)
         return settings.maxmemory > 0 and store.used_bytes > limit and store.dirty.count() > 0
 
     def _unload(self) -> None:
@@ -173,11 +181,18 @@ def _size(entries: list[tuple[int, bytes]]) -> int:
 
 
 class Pressure:
-    """Refuses writes while the disk is full or too slow, and fallbacks take them. A full disk still takes deletions.
+    """Slows writers down while the tables are behind, and refuses writes while the disk is full or stalled.
 
-    Records that are not in the tables yet cannot leave memory. So memory grows with every write while a freeze does not
-    end. `maxmemory` limits memory as long as the disk keeps up. If it does not, records may use twice as much, and at
-    least `STALL_BYTES_MIN` more: a disk that takes a second to sync is not stalled, however little memory the node has.
+    Records that are not in the tables yet cannot leave memory. So memory grows with every write until a freeze ends.
+    The steps against that, by how much memory the records take (see `config.memory` for the margins):
+
+        nearly their limit          the freeze writes rows faster than clients change keys
+        beyond the hold margin      the freeze takes no rest, the writes of this node's clients wait, and the
+                                    acknowledgements to other nodes are delayed. Reads and gossip go on
+        beyond the refusal margin   writes are refused, and fallbacks take them
+
+    Other nodes do not wait for a replica that their quorum does not need, so only their writes reach the last step.
+    Writes are also refused if the freeze makes no progress for `STALL_S`. A full disk still takes deletions.
     """
 
     def __init__(
@@ -186,12 +201,27 @@ class Pressure:
         self._turn = coordinator.turn
         self._settings = settings
         self._store = coordinator.store
+        self._hints = replica.hints
         self._replica = replica
         self._writes = coordinator.writes
         self._freeze_soon = freeze_soon
         self._is_full = False
+        self._pace_at = 0.0
+        self._rows_count = 0
+        """How many rows the freeze had written when `_stalls_at` was set."""
+        self._stalls_at = math.inf
+        self.is_behind = False
+        """Whether memory has grown beyond the hold margin during a freeze."""
         self.is_stalled = False
-        """Whether memory has grown far beyond its limit during a freeze."""
+        """Whether it has grown beyond the refusal margin, or the freeze makes no progress."""
+
+    @property
+    def holds_writers(self) -> bool:
+        """Whether the writes of this node's clients have to wait."""
+        return self.is_behind and not self.is_stalled
+
+    def next_due(self) -> float:
+        return min(self._replica.acks_due, self._stalls_at if self.holds_writers else math.inf)
 
     def on_free_disk(self, free_bytes: int) -> None:
         """The shell has measured how much space is left."""
@@ -204,12 +234,33 @@ class Pressure:
 
     def check_memory(self) -> None:
         """Once a turn while memory is limited: find out whether the disk keeps up."""
-        store, maxmemory = self._store, self._settings.maxmemory
-        limit = max(maxmemory, store.elements.index_bytes) + max(maxmemory, STALL_BYTES_MIN)
-        is_stalled = store.frozen is not None and maxmemory > 0 and store.used_bytes > limit
-        if is_stalled != self.is_stalled:
-            self.is_stalled = is_stalled
-            self._decide()
+        store, maxmemory, now = self._store, self._settings.maxmemory, self._turn.now
+        freeze = store.frozen
+        if freeze is None or not maxmemory:
+            if self.is_behind:
+                self._set_state(is_behind=False, is_stalled=False)
+            return
+        limit = max(records_bytes_max(store, self._hints, maxmemory), store.elements.pinned_bytes())
+        excess = store.used_bytes - limit
+        is_behind = excess > hold_margin_bytes(maxmemory)
+        if is_behind:
+            freeze.rows_due = ALL_ROWS
+            if not self.is_behind or freeze.rows_count != self._rows_count:
+                self._rows_count, self._stalls_at = freeze.rows_count, now + STALL_S
+        elif now >= self._pace_at and excess > -(maxmemory // NEARLY_FULL_SHARE):
+            self._pace_at = now + PACE_INTERVAL_S
+            freeze.rows_due = PACE_RATIO * store.dirty.count()
+        is_stalled = is_behind and (excess > refusal_margin_bytes(maxmemory) or now >= self._stalls_at)
+        if is_behind != self.is_behind or is_stalled != self.is_stalled:
+            self._set_state(is_behind=is_behind, is_stalled=is_stalled)
+
+    def _set_state(self, *, is_behind: bool, is_stalled: bool) -> None:
+        self.is_behind, self.is_stalled = is_behind, is_stalled
+        # After `speculative-retry` a coordinator would suspect this node, and give its writes to a fallback.
+        timeout_ms = self._settings.request_timeout
+        patience_ms = min(self._settings.speculative_retry or timeout_ms, timeout_ms // 4)
+        self._replica.delay_acks(patience_ms / 2000 if is_behind else 0.0)
+        self._decide()
 
     def _decide(self) -> None:
         reason = FULL if self._is_full else STALLED if self.is_stalled else ""

@@ -13,6 +13,8 @@ from typing import Final
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.metrics import NodeStatistics
+from respkv.storage.hints import HintBook
+from respkv.storage.store import Store
 from respkv.versions.records import holds_value
 
 STEP_SHARE: Final = 64
@@ -22,19 +24,33 @@ TOMBSTONES_SHARE: Final = 16
 TOMBSTONES_INTERVAL_S: Final = 0.02
 PARTITIONS_PER_STEP: Final = 16
 TOMBSTONES_PER_PARTITION: Final = 1000
+ROUNDS_PER_TURN_MAX: Final = 16
+"""A round looks at a few partitions. Those of a small memory hold fewer records than a turn can take in."""
+UNLOADED_PER_TURN_MAX: Final = 8192
 PAUSE_S: Final = 0.005
 PATIENCE_S: Final = 0.1
 """An idle node whose memory is full goes on as long as it has unloaded or spared a record within this time."""
 
 
+def records_bytes_max(store: Store, hints: HintBook, maxmemory: int) -> int:
+    """Return what is left of `maxmemory` for records and indexes: at least half of it.
+
+    The rest holds what the node knows about keys that are only in the tables.
+    """
+    return max(maxmemory - hints.memory_bytes - store.key_counts.cold_timetable.used_bytes, maxmemory // 2)
+
+
 class Unloading:
     """Keeps the records in memory within their limit."""
 
-    def __init__(self, coordinator: Coordinator, *, settings: Settings, statistics: NodeStatistics) -> None:
+    def __init__(
+        self, coordinator: Coordinator, *, hints: HintBook, settings: Settings, statistics: NodeStatistics
+    ) -> None:
         self._turn = coordinator.turn
         self._store = coordinator.store
         self._load_queue = coordinator.load_queue
         self._reads = coordinator.reads
+        self._hints = hints
         self._settings = settings
         self._statistics = statistics
         self._partition = 0
@@ -42,13 +58,13 @@ class Unloading:
         self._unloaded_at = -math.inf
 
     def next_due(self) -> float:
-        if self._turn.now - self._unloaded_at < PATIENCE_S and 0 < self._settings.maxmemory < self._store.used_bytes:
+        if self._turn.now - self._unloaded_at < PATIENCE_S and 0 < self._bytes_max() < self._store.used_bytes:
             return self._turn.now + PAUSE_S
         return math.inf
 
     def unload(self) -> None:
         """Unload what is necessary. Call it in each turn while there is a limit."""
-        store, now, maxmemory = self._store, self._turn.now, self._settings.maxmemory
+        store, now, maxmemory = self._store, self._turn.now, self._bytes_max()
         count, spared_total = 0, store.residency.reference_bits.cleared_total
         if (
             now >= self._tombstones_at
@@ -58,10 +74,23 @@ class Unloading:
             self._tombstones_at = now + TOMBSTONES_INTERVAL_S
             count += self._unload_tombstones()
         if store.used_bytes > maxmemory:
-            count += store.unload(maxmemory - maxmemory // STEP_SHARE, keep=self._needed_keys())
+            count += self._unload_unused(maxmemory)
         if count or spared_total != store.residency.reference_bits.cleared_total:
             self._statistics.unloaded_records_total += count
             self._unloaded_at = now
+
+    def _bytes_max(self) -> int:
+        maxmemory = self._settings.maxmemory
+        return records_bytes_max(self._store, self._hints, maxmemory) if maxmemory else 0
+
+    def _unload_unused(self, bytes_max: int) -> int:
+        store, keep, total = self._store, self._needed_keys(), 0
+        for _ in range(ROUNDS_PER_TURN_MAX):
+            count = store.unload(bytes_max - bytes_max // STEP_SHARE, keep=keep)
+            total += count
+            if not count or total >= UNLOADED_PER_TURN_MAX or store.used_bytes <= bytes_max + bytes_max // STEP_SHARE:
+                break
+        return total
 
     def _needed_keys(self) -> set[bytes]:
         return self._load_queue.keys.keys() | self._reads.compared_keys()
