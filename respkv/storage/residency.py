@@ -43,6 +43,8 @@ from respkv.versions.records import ABSENT, STAMP_BYTES, holds_value
 
 ABSENT_KEYS_MAX: Final = 1 << 16
 """How many keys are remembered not to exist, in addition to those that the tables may still have."""
+ABSENT_BYTES_MAX: Final = 2 << 20
+"""Long keys are remembered up to this total length."""
 SPARING_SHARE: Final = 8
 """Recently used records are unloaded like others while memory exceeds its limit by more than this part of it."""
 SURVEY_SHARE: Final = 8
@@ -90,6 +92,7 @@ class Residency:
         """The partition in which `candidates` looked last."""
         self._absent: deque[tuple[int, bytes]] = deque()
         """Keys that the tables did not have when they were loaded, or do not have any more, oldest first."""
+        self._absent_bytes = 0
 
     # --- transitions
 
@@ -285,13 +288,18 @@ class Residency:
     def note_absent(self, partition: int, key: bytes) -> None:
         """Note that a load has found no row of a key."""
         self._absent.append((partition, key))
+        self._absent_bytes += len(key)
 
     def note_deleted(self, keys: list[tuple[int, bytes]]) -> None:
         """Note that a freeze has deleted the rows of these keys, each given with its partition."""
         self._absent += keys
+        self._absent_bytes += sum([len(entry[1]) for entry in keys])
 
     def surplus_absent_count(self) -> int:
-        return max(len(self._absent) - ABSENT_KEYS_MAX, 0)
+        count, kept_count = len(self._absent), ABSENT_KEYS_MAX
+        if self._absent_bytes > ABSENT_BYTES_MAX:
+            kept_count = min(kept_count, count * ABSENT_BYTES_MAX // self._absent_bytes)
+        return max(count - kept_count, 0)
 
     def take_oldest_absent(self, *, keep: Container[bytes]) -> tuple[int, bytes] | None:
         """Return the partition and key of the oldest entry, for the store to remove.
@@ -299,9 +307,10 @@ class Residency:
         Returns None if the key exists by now, or if its entry is still needed. Such an entry becomes the newest.
         """
         partition, key = self._absent.popleft()
+        self._absent_bytes -= len(key)
         if self._shards[partition].get(key) != ABSENT:
             return None
         if self.is_on_its_way(partition, key) or key in keep:
-            self._absent.append((partition, key))
+            self.note_absent(partition, key)
             return None
         return partition, key

@@ -163,3 +163,13 @@ def test_the_oldest_entries_of_absent_keys_go_first_unless_they_are_needed(monke
     assert residency.surplus_absent_count() == 3
     assert [residency.take_oldest_absent(keep={B}) for _ in range(3)] == [None, None, (partition, C)]
     assert [residency.take_oldest_absent(keep=()) for _ in range(2)] == [(partition, D), (partition, B)]
+
+
+def test_long_keys_that_do_not_exist_are_remembered_up_to_a_total_length() -> None:
+    store, key_bytes = Store(ring_size=8), residency_module.ABSENT_BYTES_MAX // 10
+    store.residency.bound(1 << 30)
+    for number in range(30):
+        key = (b"%d" % number).ljust(key_bytes)
+        store.loaded(store.partition(key), key, None)
+    store.drop_absent(keep=())
+    assert (sum(map(len, store.shards)), store.residency.surplus_absent_count()) == (10, 0)
