@@ -42,7 +42,8 @@ _HOT_BY_PACKAGE: Final = {
     "datatypes": "collection folding packed packed_hashes packed_totals validity",
     "scripting": "machine",
     "storage": "log_format log timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
-    "tree_changes dirty_keys changes cached_rows reference_bits residency store load_queue direct_rows tables",
+    "tree_changes dirty_keys changes cached_rows reference_bits residency store load_queue direct_rows tables "
+    "cold_reapable",
     "search": "arguments effort documents query_parser requests selection ranking replies",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
     "regions": "entrance",

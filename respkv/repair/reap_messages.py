@@ -22,6 +22,8 @@ class Candidate(msgspec.Struct, array_like=True, gc=False):
 
 
 Batch = Annotated[list[Candidate], msgspec.Meta(max_length=KEYS_PER_BATCH)]
+pack_batch: Final = msgspec.msgpack.Encoder().encode
+unpack_batch: Final = msgspec.msgpack.Decoder(list[Candidate]).decode
 
 
 class Look(msgspec.Struct, array_like=True):

@@ -28,7 +28,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-import msgspec
 from xxhash import xxh64_intdigest
 
 from respkv import formats
@@ -43,7 +42,16 @@ from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair import tombstones
 from respkv.repair.calm import LOOK_S, Calm
 from respkv.repair.differences import record_hash
-from respkv.repair.reap_messages import KEYS_PER_BATCH, LOOK_RPC, REAP_RPC, Candidate, Look, Reap
+from respkv.repair.reap_messages import (
+    KEYS_PER_BATCH,
+    LOOK_RPC,
+    REAP_RPC,
+    Candidate,
+    Look,
+    Reap,
+    pack_batch,
+    unpack_batch,
+)
 from respkv.repair.tombstones import KEEP, RAISE_FLOOR, REAP, SETTLE
 from respkv.resp.writer import OK
 from respkv.storage.cold_reapable import stays_as_it_is
@@ -84,8 +92,6 @@ RESTS: Final = b"rests"
 CHANGED: Final = b"+CHANGED\r\n"
 """With several regions, the answer of a member that has left out a collection in the last step."""
 HINTS_ARE_HELD: Final = "hints are held"
-_pack: Final = msgspec.msgpack.Encoder().encode
-_unpack: Final = msgspec.msgpack.Decoder(list[Candidate]).decode
 
 
 @dataclass(slots=True)
@@ -163,7 +169,7 @@ class Reaper:
             self._hinted_count += self._are_hints_held()
         while self._rested_at() <= now:
             batch = self._resting.popleft()
-            batch.candidates = _unpack(batch.packed)
+            batch.candidates = unpack_batch(batch.packed)
             self._start(self._reap, batch)
         if self._is_idle() and now >= self._pass_at and self.ripe_age_ms() is not None:
             self._pass_began = now
@@ -434,7 +440,7 @@ class Reaper:
         self._asking_count -= 1
         self._bytes_under_way -= batch.size
         if result == RESTS:
-            batch.packed, batch.candidates = _pack(batch.candidates), []
+            batch.packed, batch.candidates = pack_batch(batch.candidates), []
             batch.size = len(batch.packed) + BATCH_OVERHEAD_BYTES
             self._bytes_under_way += batch.size
             self._resting.append(batch)

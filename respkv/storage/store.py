@@ -174,8 +174,9 @@ class Store:
 
     @property
     def used_bytes(self) -> int:
-        """About how much memory the records and their indexes take."""
-        return self._record_bytes + self.elements.bytes + self.elements.index_bytes
+        """About how much memory the records, their indexes and the reaper's names take."""
+        names_bytes = self.key_counts.cold_reapable.used_bytes
+        return self._record_bytes + self.elements.bytes + self.elements.index_bytes + names_bytes
 
     def measure_peak(self) -> int:
         """Return the highest `used_bytes` that any call of this method has found."""

@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from respkv.storage.cold_reapable import NAMES_SHARE, ColdReapable
+from respkv.storage.store import Store
 from respkv.versions import records, vectors
 from respkv.versions.records import ABSENT
 
@@ -47,3 +48,10 @@ def test_settled_siblings_are_left_alone() -> None:
     cold.add(0, b"unsettled", both)
     cold.add(0, b"settled", vectors.settled(both))
     assert cold.older_than(0, NOW_MS) == [b"unsettled"]
+
+
+def test_names_count_as_used_memory() -> None:
+    store = Store(ring_size=8)
+    store.residency.bound(1 << 20)
+    store.key_counts.count_row(store.partition(b"k"), b"k", TOMBSTONE)
+    assert store.used_bytes == store.key_counts.cold_reapable.used_bytes > 0
