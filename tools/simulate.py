@@ -32,7 +32,7 @@ if "--planted" not in sys.argv:
     # Planted bugs replace functions, which compiled files do not notice.
     load_compiled()
 
-from respkv.simulation.features import PAIRS, Feature, Pair
+from respkv.simulation.features import PAIRS, Encounter, Feature, Pair
 from respkv.simulation.linearizable_scenario import draw_linearizable
 from respkv.simulation.mixed_scenario import draw_mixed
 from respkv.simulation.region_scenario import draw_regions
@@ -99,10 +99,12 @@ def run_seeds(options: argparse.Namespace) -> int:
     started = time.perf_counter()
     failed = reaped = reaping_seeds = cuts = 0
     pairs: Counter[Pair] = Counter()
+    encounters: Counter[Encounter] = Counter()
     with ProcessPoolExecutor(options.processes) as pool:
         for verdict, seconds in pool.map(partial(play_seed, options=options), options.seeds, chunksize=2):
             failed += not verdict.passed
             pairs.update(verdict.pairs)
+            encounters.update(verdict.encounters)
             reaped += verdict.reaped
             cuts += verdict.cuts
             reaping_seeds += verdict.reaped > 0
@@ -110,6 +112,8 @@ def run_seeds(options: argparse.Namespace) -> int:
                 show(verdict, seconds)
     if options.mixed:
         show_pairs(pairs)
+    for encounter in Encounter if options.mixed else sorted(encounters):
+        print(f"{encounters[encounter]:6d} seeds had {encounter}")
     print(f"{reaped} copies of tombstones were reaped, in {reaping_seeds} seeds")
     print(f"{cuts} backups and restores were checked")
     print(f"{len(options.seeds)} seeds in {time.perf_counter() - started:.0f} s, {failed} failed")
@@ -140,8 +144,8 @@ def run_planted(options: argparse.Namespace) -> int:
     missed, total_s = 0, 0.0
     print(f"{'planted bug':<34}{'found by':<15}{'after':<9}first violation")
     with ProcessPoolExecutor(options.processes) as pool:
-        hunter, bugs = (hunt_in_regions, REGION_BUGS) if options.regions else (hunt, list(BUGS))
-        bugs = options.planted or (MIXED_BUGS if options.mixed else bugs)
+        hunter = hunt_in_regions if options.regions else hunt_in_mixed if options.mixed else hunt
+        bugs = options.planted or (REGION_BUGS if options.regions else MIXED_BUGS if options.mixed else list(BUGS))
         names = {pool.submit(hunter, name): name for name in bugs}
         for hunted in as_completed(names):
             finder, seconds, violation = hunted.result()
@@ -168,6 +172,12 @@ def hunt_in_regions(name: str) -> tuple[str, float, str]:
     """Play seeds with regions until one finds a planted bug. If none does, play its scene."""
     found = hunt_with_seeds(name, map(draw_regions, itertools.count(1)))
     return found if found[0] else hunt(name)
+
+
+def hunt_in_mixed(name: str) -> tuple[str, float, str]:
+    """Play mixed seeds until one finds a planted bug. If none does, play its scene, if it has one."""
+    found = hunt_with_seeds(name, mixed_seeds_for(name))
+    return hunt(name) if name in SCENES and not found[0] else found
 
 
 def hunt_with_seeds(name: str, scenarios: Iterable[Scenario]) -> tuple[str, float, str]:

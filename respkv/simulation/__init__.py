@@ -34,6 +34,8 @@ Mixed seeds:
 
 `features`        the features that they draw, and which pairs of them have met in a run
 `mixed_scenario`  what a seed means with `--mixed`
+`stock`           keys that exceed memory, and the checks that a node which surveys does not overlook them
+`encounters`      counts what meets a survey, and crashes nodes that survey, copy or clean up
 `programs`        clients and operators that do one thing after the other
 `ledgers`         scripts and transactions with several writes, and the check that none runs halfway
 `unique_keys`     commands of several steps and changes of kind, and the check that "nothing was done" is true
@@ -45,8 +47,8 @@ Mixed seeds:
 `search_story`    what they did, and which states of a document a query may see
 `search_promises` the checks of what queries returned
 `search_at_rest`  the checks of definitions, answers and indexes at rest
-`search_sizes`    lets a few documents take many turns, segments and rounds
-`orderly_changes` an operator who changes the ring or restarts nodes in order, while clients search
+`small_steps`     lets a few documents take many turns, segments and rounds, and a few rows many pieces of a move
+`orderly_changes` an operator who changes the ring or restarts nodes in order
 `long_scripts`    sends commands inside short and long scripts
 `subscribers`     clients that get keyspace events
 `absences`        a node or a region is away for long, while keys die

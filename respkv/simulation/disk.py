@@ -79,6 +79,9 @@ class Disk:
         self.sync_s = scenario.sync_s
         self.read_s = scenario.read_s
         self._cached_ratio = scenario.cached_ratio
+        self._survey_rows, self._survey_read_s = scenario.survey_rows, (0.0, scenario.survey_read_s)
+        self.is_survey: Callable[[int, int, int], bool] = lambda partition, first_hash, limit: False
+        """Returns whether a scan is one of the survey."""
         self.slowness = 1.0
         self.refusal_ratio = REFUSAL_RATIO
         self.log: list[tuple[int, bytes]] = []
@@ -214,7 +217,10 @@ class Disk:
         for token, keys in departures.loads:
             self._later(self.read_s, self._load, token, keys)
         for token, partition, first_hash, limit in departures.scans:
-            self._later(self.read_s, self._scan, token, partition, first_hash, limit)
+            if self._survey_rows and self.is_survey(partition, first_hash, limit):
+                self._later(self._survey_read_s, self._scan, token, partition, first_hash, self._survey_rows)
+            else:
+                self._later(self.read_s, self._scan, token, partition, first_hash, limit)
         for save in departures.saves:
             self._saves.append(save)
             self._later(self.sync_s, self._save)

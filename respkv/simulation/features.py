@@ -37,6 +37,21 @@ class Feature(enum.StrEnum):
     BACKUPS = "backups"  # A backup that succeeds begins, or a moment passes that is restored later.
 
 
+class Encounter(enum.StrEnum):
+    """A situation that needs more data than memory. Mixed seeds have to reach each (see `encounters`)."""
+
+    UNLOADING = "a record leaves memory"
+    SURVEY_CLIENT = "a reply during a survey"
+    SURVEY_FLUSH = "a flush during a survey"
+    SURVEY_EXPIRY = "an expiry during a survey"
+    SURVEY_COMPARISON = "a comparison during a survey"
+    SURVEY_RING = "a new ring during a survey"
+    SURVEY_CRASH = "a crash during a survey"
+    SOURCE_CRASH = "a crash of the source of a copy"
+    RECEIVER_CRASH = "a crash of the receiver of a copy"
+    CLEANUP_CRASH = "a crash during a cleanup"
+
+
 Pair = tuple[Feature, Feature]
 PAIRS: Final[tuple[Pair, ...]] = tuple(itertools.combinations(Feature, 2))
 
@@ -46,6 +61,7 @@ class Effects:
 
     def __init__(self) -> None:
         self._times: defaultdict[Feature, set[float]] = defaultdict(set)
+        self.encounters: set[Encounter] = set()
 
     def note(self, feature: Feature, now: float) -> None:
         self._times[feature].add(round(now, 1))

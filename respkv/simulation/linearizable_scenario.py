@@ -6,7 +6,14 @@ import random
 from dataclasses import replace
 
 from respkv.simulation.scenario import BUSY_TURN_S, TURN_S, Scenario
-from respkv.simulation.seeds import FAULTS, HALF_AN_HOUR_MS, draw, draw_cached_ratio, sometimes_with_backups
+from respkv.simulation.seeds import (
+    FAULTS,
+    HALF_AN_HOUR_MS,
+    draw,
+    draw_cached_ratio,
+    sometimes_with_backups,
+    with_surveys,
+)
 
 ORDINARY_RATIO = 0.01
 """The share of seeds that are ordinary ones, with all their workloads beside the linearizable database."""
@@ -45,7 +52,7 @@ def draw_linearizable(seed: int, *, nodes: int | None = None) -> Scenario:
         section_cells=rng.choice((2, 4, 256)),
         memtable_bytes=rng.choice((1 << 26, 1 << 15, 1 << 13)),
     )
-    scenario, kind = sometimes_with_backups(scenario), rng.random()
+    scenario, kind = with_surveys(sometimes_with_backups(scenario)), rng.random()
     if kind < 0.2:
         return _with_ring_changes(scenario, rng)
     if kind < 0.23:

@@ -11,7 +11,7 @@ from respkv import formats
 from respkv.simulation.features import Feature
 from respkv.simulation.region_scenario import KINDS, NAMES, WIDE
 from respkv.simulation.scenario import BUSY_TURN_S, TURN_S, Scenario
-from respkv.simulation.seeds import QUORUMS, draw_cached_ratio, with_backups
+from respkv.simulation.seeds import QUORUMS, draw_cached_ratio, with_backups, with_surveys
 
 RATIOS: Final = {
     **dict.fromkeys(Feature, 0.35),
@@ -33,10 +33,13 @@ NETWORK_FAULTS: Final = ("cut", "isolate", "reset", "slow-link")
 MIXED_KINDS: Final = (*(kind for kind in KINDS if kind != "collected"), "scores", "scores", "groups", "groups")
 """The kind `collected` is left out, because scripts would round its large numbers."""
 TOGETHER, CACHE, LINEARIZABLE, EMPTIED, FLUSHED = 1, 2, 3, 4, 5
-SEARCHED: Final = 6
+SEARCHED, STOCKED = 6, 7
 """The numbers of the databases."""
 HARMFUL: Final = frozenset((Feature.ABSENCE, Feature.COPIES, Feature.EDITS))
 """The features that count as faults."""
+ROOMY_BYTES: Final = 40_000
+"""The `maxmemory` of seeds without that feature. The stock exceeds it, but what has to stay in memory fits, so no write
+is refused. Indexes need three times as much."""
 PACKETS: Final = 40
 """About this many packets of the usual workload are sent, unless faults hold the clients up."""
 
@@ -47,7 +50,12 @@ def draw_features(seed: int, *, forced: Collection[Feature] = ()) -> frozenset[F
     return frozenset(drawn if Feature.SPREAD in drawn else drawn | {Feature.TOGETHER})
 
 
-def draw_mixed(seed: int, *, forced: Collection[Feature] = (), without: Collection[Feature] = ()) -> Scenario:
+def draw_mixed(seed: int, *, forced: Collection[Feature] = ()) -> Scenario:
+    return _beyond_memory(draw_without_stock(seed, forced=forced), random.Random(f"mixed memory {seed}"))
+
+
+def draw_without_stock(seed: int, *, forced: Collection[Feature] = (), without: Collection[Feature] = ()) -> Scenario:
+    """Draw the features of a mixed seed, but not what `_beyond_memory` adds. Such a scenario is cheaper to play."""
     rng, features = random.Random(f"mixed scenario {seed}"), draw_features(seed, forced=forced).difference(without)
     is_long = Feature.ABSENCE in features
     scenario = Scenario(
@@ -62,7 +70,6 @@ def draw_mixed(seed: int, *, forced: Collection[Feature] = (), without: Collecti
         look_s=0.25 if is_long else rng.choice((0.1, 0.2, 0.2)),
         sync_s=(0.0005, rng.choice((0.005, 0.005, 0.05))),
         cached_ratio=draw_cached_ratio(seed),
-        rows_before_serving=0,
         echoes=rng.random() < 0.3,
         fault_pause_s=rng.choice((3.0, 6.0) if is_long else (0.5, 1.0, 1.5)),
         fault_length_ratio=rng.choice((0.2, 0.3, 0.6)),
@@ -163,6 +170,24 @@ def _with_indexes(scenario: Scenario, rng: random.Random) -> Scenario:
             return replace(scenario, faults=(str(Feature.INDEXES),), load_s=max(scenario.load_s, 3.0))
     if features.isdisjoint((Feature.ABSENCE, Feature.COPIES)) and rng.random() < (0.12 if scenario.faults else 0.6):
         return _with_ring_change(replace(scenario, spared=""), rng)
+    return scenario
+
+
+def _beyond_memory(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Give the nodes more data than memory. Let some of it move, and nodes crash while they survey or move it."""
+    features = scenario.features
+    scenario = replace(with_surveys(scenario), stocked=STOCKED, memtable_bytes=min(scenario.memtable_bytes, 1 << 14))
+    if Feature.MAXMEMORY not in features:
+        scenario = scenario.configured({"maxmemory": str(ROOMY_BYTES * (3 if Feature.INDEXES in features else 1))})
+    if features.isdisjoint((Feature.ABSENCE, Feature.COPIES, Feature.INDEXES)):
+        kind = rng.random()
+        if kind < 0.5:
+            scenario = _with_ring_change(replace(scenario, spared=""), rng)
+        elif kind < 0.75 and scenario.random_faults and not scenario.regions and scenario.quorums.n >= 3:
+            scenario = replace(scenario, faults=(*scenario.faults, "wipe"))
+    has_copies = scenario.moves or bool(scenario.factors) or "wipe" in scenario.faults
+    if scenario.random_faults and rng.random() < (0.9 if has_copies else 0.6):
+        return replace(scenario, faults=tuple(sorted({*scenario.faults, "kill"})), aims_crashes=True)
     return scenario
 
 

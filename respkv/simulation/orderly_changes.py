@@ -1,4 +1,4 @@
-"""An operator who lets a node leave, changes N, or restarts one node after the other, while clients search."""
+"""An operator who lets a node leave, changes N, or restarts one node after the other, during a mixed load."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ LOOK_S: Final = 0.1
 
 
 class OrderlyChanges(Programs):
-    """Makes the orderly changes that a scenario with indexes has planned. `World` starts any new nodes."""
+    """Makes the orderly changes that a mixed scenario has planned. `World` starts any new nodes."""
 
     def programs(self) -> list[Program]:
         scenario = self.world.scenario

@@ -20,6 +20,7 @@ from respkv.ids import NodeId
 from respkv.node import turns
 from respkv.node.node import Node
 from respkv.node.startup import Startup
+from respkv.node.upkeep.table_survey import ROWS_PER_STEP, SPARING_ROWS_PER_STEP
 from respkv.repair.moving import MOVED_FILE
 from respkv.repair.rebuild import REBUILT_FILE
 from respkv.simulation.disk import Disk
@@ -197,6 +198,9 @@ class Process(Machine):
         )
         node.store.cached_rows.connect(disk.cached_row)
         node.direct_rows.connect(read=disk.cached_row, write=disk.write_rows)
+        disk.is_survey = lambda partition, first_hash, limit: (
+            node.store.residency.unread.get(partition) == first_hash and limit in {ROWS_PER_STEP, SPARING_ROWS_PER_STEP}
+        )
         node.founding.newest_format = min(self.newest_format, self._scenario.first_format)
         if Feature.LONG_SCRIPTS in self._scenario.features:
             node.scripts.clock = ticking_clock()

@@ -9,7 +9,7 @@ import random
 from dataclasses import replace
 
 from respkv.simulation.scenario import BUSY_TURN_S, SIBLINGS_PREFIXES, TURN_S, Scenario
-from respkv.simulation.seeds import HALF_AN_HOUR_MS, QUORUMS, draw_cached_ratio, sometimes_with_backups
+from respkv.simulation.seeds import HALF_AN_HOUR_MS, QUORUMS, draw_cached_ratio, sometimes_with_backups, with_surveys
 from respkv.simulation.workload import COLLECTION_KINDS, REMOVABLE, STRINGS_OF_ELEMENTS
 
 NAMES = ("eu", "us", "asia")
@@ -83,7 +83,7 @@ def draw_regions(seed: int) -> Scenario:
         scenario = scenario.configured({"anti-entropy-interval": "3"})
     if scenario.reaps and set(scenario.kinds).isdisjoint(REMOVABLE):
         scenario = replace(scenario, kinds=(*scenario.kinds[1:], rng.choice(list(REMOVABLE))))
-    return replace(sometimes_with_backups(scenario), think_s=scenario.load_s * scenario.clients / PACKETS)
+    return replace(with_surveys(sometimes_with_backups(scenario)), think_s=scenario.load_s * scenario.clients / PACKETS)
 
 
 def _directives(rng: random.Random, *, is_deadly: bool) -> dict[str, str]:

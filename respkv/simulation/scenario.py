@@ -63,6 +63,8 @@ class Scenario:
     """A database that only the clients of JSON documents use, and sometimes flush."""
     searched: int | None = None
     """A database that only the clients of indexes use, and sometimes flush."""
+    stocked: int | None = None
+    """A database that is filled before the load, and only read then. Database 0 gets the same keys (see `stock`)."""
     cuts_link: bool = False
     """Whether one link between replicas of that database is cut at the end, to check that it goes on."""
     directives: dict[str, str] = field(default_factory=dict)
@@ -83,6 +85,11 @@ class Scenario:
     """How often the cache of the tables can answer for a key, so that a node need not wait for a read."""
     rows_before_serving: int = ROWS_BEFORE_SERVING
     """With more rows than this, a node that starts surveys its tables while it serves."""
+    survey_rows: int = 0
+    survey_read_s: float = 0.02
+    """If `survey_rows` is not 0, a read of the survey returns only so many rows, and takes up to this time."""
+    aims_crashes: bool = False
+    """Whether nodes also crash just while they survey, copy or clean up (see `encounters`)."""
     echoes: bool = False
     faults: tuple[str, ...] = ()
     """The kinds of fault that may happen: those of `faults`, and features that harm nodes. An empty tuple means a
@@ -226,9 +233,14 @@ class Scenario:
         return not self.faults and not self.operates and not self.moves and not self.regions
 
     @property
+    def may_lack_memory(self) -> bool:
+        """Whether `maxmemory` is so low that large collections or indexes fill it, and writes are refused."""
+        return Feature.MAXMEMORY in self.features if self.features else "maxmemory" in self.directives
+
+    @property
     def expects_no_errors(self) -> bool:
         """Whether every command on the linearizable database has to succeed, even while the ring changes."""
-        is_patient = self.directives.get("request-timeout", "1000") == "1000" and "maxmemory" not in self.directives
+        is_patient = self.directives.get("request-timeout", "1000") == "1000" and not self.may_lack_memory
         # A long script holds the whole database.
         is_patient = is_patient and Feature.LONG_SCRIPTS not in self.features
         return not self.faults and not self.operates and is_patient and self.skew_ms <= 100 and self.sync_s[1] < 0.1
@@ -337,6 +349,7 @@ class Scenario:
         features = [
             name
             for name in (
+                "aims_crashes",
                 "bursts",
                 "cuts_link",
                 "echoes",

@@ -59,7 +59,7 @@ def check_index(world: World, story: Story, rng: random.Random) -> Iterator[str]
         yield from _check_answers(story, readers, rng)
         for process, _ in world.nodes():
             yield from [f"n{process.index} at rest: {text}" for text in _check_rows(world, story, process, rng)]
-    elif not (str(created).startswith("OOM") and "maxmemory" in world.scenario.directives):
+    elif not (str(created).startswith("OOM") and world.scenario.may_lack_memory):
         yield f"the index {story.name!r} cannot be created at rest: {created!r}"
     for reader in readers:
         reader.close()

@@ -76,7 +76,7 @@ class Searches(Programs):
         story.old = {self._new_key(story): self._draw(story, OLD) for _ in range(OLD_DOCUMENTS)}
         packet = [story.schema.write(key, document) for key, document in story.old.items()]
         if self.rng.random() < 0.75:
-            is_first = self.rng.random() < 0.3 and "maxmemory" not in self.world.scenario.directives
+            is_first = self.rng.random() < 0.3 and not self.world.scenario.may_lack_memory
             packet.insert(0 if is_first else len(packet), story.creation())
         requests = yield from self.call(story.database, packet)
         written = {each.words[1] for each in requests if each.outcome is Outcome.DONE}

@@ -18,6 +18,7 @@ from respkv.simulation.canaries import Canaries
 from respkv.simulation.clients import GIVE_UP_S, Client, Connection, Reader, unanswered
 from respkv.simulation.documents import Documents
 from respkv.simulation.edits import Edits
+from respkv.simulation.encounters import Encounters
 from respkv.simulation.faults import Faults
 from respkv.simulation.features import Feature
 from respkv.simulation.filters import Filters
@@ -31,6 +32,7 @@ from respkv.simulation.process import Process
 from respkv.simulation.programs import Programs
 from respkv.simulation.region_promises import LOCAL_KINDS, Comparisons, check_local_service, note_spreading
 from respkv.simulation.searches import Searches
+from respkv.simulation.stock import Stock
 from respkv.simulation.subscribers import Subscribers
 from respkv.simulation.unique_keys import SPARE_DATABASE, UniqueKeys
 from respkv.simulation.workload import Workload
@@ -56,8 +58,12 @@ HEALED_S_MAX = 2.0
 class ShortRun:
     """Plays a scenario with regions, or with mixed features. The methods that check yield violations."""
 
-    def __init__(self, world: World, linearizable: LinearizableLoad | None, backups: Backups) -> None:
+    def __init__(
+        self, world: World, linearizable: LinearizableLoad | None, backups: Backups, encounters: Encounters
+    ) -> None:
         self._world = world
+        self._encounters = encounters
+        self._stock = Stock(world, encounters)
         self._linearizable = linearizable
         self._rng = random.Random(f"region run {world.scenario.seed}")
         self._workload = Workload(self._fork(), world.scenario)
@@ -66,8 +72,9 @@ class ShortRun:
         """What runs beside the workload."""
         self._searches = Searches(world)
         if Feature.INDEXES in world.scenario.features:
-            self._beside += [self._searches, OrderlyChanges(world, random.Random(f"orderly {world.scenario.seed}"))]
+            self._beside.append(self._searches)
         if world.scenario.features:
+            self._beside += [self._stock, OrderlyChanges(world, random.Random(f"orderly {world.scenario.seed}"))]
             subscribers = Subscribers(world, self._fork())
             self._beside += [kind(world, self._fork()) for kind in (Ledgers, Absence, Operator, Edits, Observer)]
             self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]
@@ -103,8 +110,9 @@ class ShortRun:
             return f"{START_S} s after the start, {obstacle}"
         if scenario.newcomers and not scenario.flushes and not scenario.loses_power and scenario.cache != 0:
             self._canaries.precede_newcomers()
-        if obstacle := self._searches.prepare():
+        if obstacle := self._stock.prepare() or self._searches.prepare():
             return f"before the first fault, {obstacle}"
+        self._encounters.aims = scenario.aims_crashes
         world.grow()
         if scenario.leaving or scenario.lost:
             world.schedule.after(self._rng.uniform(0.2, 0.8) * scenario.load_s, self._remove_region)
@@ -214,6 +222,7 @@ class ShortRun:
             return late
         if unrest := world.wait(self._unrest, REST_S):
             return f"not at rest {REST_S} s after everything was healed: {unrest}"
+        self._encounters.aims = False
         # The keys of a long script whose client has lost its leader stay reserved for a while.
         world.wait(
             lambda: "reserved" * any(node.executor.reservations.reserved for _, node in world.nodes()), RESERVED_S

@@ -17,13 +17,14 @@ from respkv.placement.layout import Layout
 from respkv.simulation import caches, copies, cut_promises, elements, field_deadlines, groups, promises
 from respkv.simulation.backups import Backups
 from respkv.simulation.clients import Client, Reader, unanswered
+from respkv.simulation.encounters import Encounters
 from respkv.simulation.faults import Faults
-from respkv.simulation.features import Pair
+from respkv.simulation.features import Encounter, Pair
 from respkv.simulation.forgetting import Forgetting
 from respkv.simulation.linearizable_load import LinearizableLoad
 from respkv.simulation.scenario import Scenario
-from respkv.simulation.search_sizes import drawn_sizes
 from respkv.simulation.short_run import ShortRun
+from respkv.simulation.small_steps import drawn_sizes
 from respkv.simulation.workload import Workload
 from respkv.simulation.world import STEP_S, World
 
@@ -78,6 +79,7 @@ class Verdict:
     """Backups and restores that were checked."""
     pairs: frozenset[Pair]
     """The features that have met."""
+    encounters: frozenset[Encounter]
     digest: int
     trace: list[str]
 
@@ -91,16 +93,17 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
     sections.CELLS_MAX = scenario.section_cells
     world = World(scenario, keep_trace=keep_trace)
     load = None if scenario.linearizable is None else LinearizableLoad(world, scenario.linearizable)
-    backups = Backups(world)
+    backups, encounters = Backups(world), Encounters(world)
     try:
         if scenario.regions or scenario.features:
             with drawn_sizes(scenario):
-                found = _play_short(world, load, backups)
+                found = _play_short(world, load, backups, encounters)
         elif scenario.clients or load is None:
             found = _play(world, load, backups)
         else:
             found = list(_play_alone(world, load, backups))
         found += load.check_history(backups.snapshots) if load else ()
+        found += encounters.check_loading([*world.history.requests, *(load.history.requests if load else ())])
     except Exception:
         found = [traceback.format_exc()]
     finally:
@@ -116,6 +119,7 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
         reaped=sum(process.reaped_count for process in world.processes),
         cuts=len(backups.snapshots),
         pairs=world.effects.pairs(),
+        encounters=frozenset(world.effects.encounters),
         digest=world.trace.digest,
         trace=[f"{when:10.4f}  {text}" for when, text in world.trace.lines],
     )
@@ -129,8 +133,8 @@ def _with_database_names(text: str, scenario: Scenario) -> str:
     return text
 
 
-def _play_short(world: World, load: LinearizableLoad | None, backups: Backups) -> list[str]:
-    run = ShortRun(world, load, backups)
+def _play_short(world: World, load: LinearizableLoad | None, backups: Backups, encounters: Encounters) -> list[str]:
+    run = ShortRun(world, load, backups, encounters)
     if obstacle := run.play():
         return [obstacle]
     return [*_check_at_rest(world, backups), *run.check()]

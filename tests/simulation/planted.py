@@ -14,15 +14,21 @@ from dataclasses import replace
 from functools import partial
 from inspect import getattr_static, getmodule
 
+import pytest
+
 from respkv.config.database_directives import OF_DATABASES
+from respkv.leader import internal_names
 from respkv.placement.decoding import decode_ring
 from respkv.simulation.features import Feature
-from respkv.simulation.mixed_scenario import draw_mixed
+from respkv.simulation.mixed_scenario import draw_mixed, draw_without_stock
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE
 from respkv.simulation.verdict import Verdict, play
 from tests.cluster import test_ring_paxos
-from tests.datatypes import test_packed_hashes
+from tests.datatypes import test_documents, test_packed_hashes
+from tests.indexing import test_commands as queries
+from tests.indexing import test_faults as query_faults
+from tests.indexing import test_returns as query_returns
 from tests.linearizable import test_linearizable_copies as decided
 from tests.linearizable import test_linearizable_leaders as leaders
 from tests.node import test_joining, test_rings, test_shortcuts, test_unloaded_keys
@@ -35,14 +41,17 @@ from tests.simulation import (
     test_anti_entropy,
     test_caches,
     test_cold_reaping,
+    test_copied_directories,
     test_field_expiry,
     test_forgotten_nodes,
     test_handover,
     test_listings,
+    test_long_scripts,
     test_lost_disks,
     test_moments,
     test_rare_orders,
     test_reaper,
+    test_refusals,
     test_resets,
     test_returns,
     test_ring_changes,
@@ -53,6 +62,7 @@ from tests.simulation import (
     test_unions,
 )
 from tests.simulation import test_rare_ring_changes as rare_rings
+from tests.simulation import test_table_survey as survey
 from tests.simulation.bug import BUGS, Bug
 from tests.simulation.bugs import (
     ballots,
@@ -76,6 +86,7 @@ from tests.simulation.bugs import (
     shortcuts,
     siblings,
     storage,
+    surveys,
     two_leaders,
     types,
 )
@@ -102,6 +113,7 @@ FILES = (
     shortcuts,
     siblings,
     storage,
+    surveys,
     two_leaders,
     types,
 )
@@ -109,6 +121,12 @@ FILES = (
 REGION_FILES = (far_repair, relays, two_leaders)
 REGION_BUGS = [name for name, bug in BUGS.items() if getmodule(bug.patches) in REGION_FILES]
 MIXED_BUGS = [name for name, bug in BUGS.items() if bug.features]
+
+
+def _with_monkeypatch(test: Callable[..., None], *arguments: object) -> None:
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        test(*arguments, monkeypatch=monkeypatch)
+
 
 SCENES: dict[str, Callable[[], None]] = {
     "absent newcomer counts": rare_rings.test_writes_stop_counting_on_a_newcomer_that_is_away,
@@ -286,6 +304,39 @@ SCENES: dict[str, Callable[[], None]] = {
     "marked node in a cut": test_moments.test_a_node_that_was_away_for_too_long_brings_no_deleted_key_into_a_restore,
     "cut of one region": test_moments.test_a_restore_has_the_writes_of_both_sides_of_a_cut,
     "start ignores notes": test_moments.test_a_write_after_a_restart_with_a_slow_clock_is_in_no_earlier_moment,
+    # The survey of the tables.
+    "unread partition counted as empty": partial(survey.test_a_count_fails_until_the_survey_has_ended, "DBSIZE", 1),
+    "unread partition has no size": survey.test_info_and_gossip_show_the_keys_of_unread_partitions,
+    "unread node taken for empty": partial(
+        survey.test_what_needs_an_empty_database_is_refused_during_the_survey, "CLUSTER RESET", "holds data"
+    ),
+    "loaded key not counted": survey.test_keys_that_pass_through_memory_during_the_survey_are_counted_once,
+    "loaded key counted twice": survey.test_keys_that_pass_through_memory_during_the_survey_are_counted_once,
+    "unloaded key counted twice": survey.test_keys_that_pass_through_memory_during_the_survey_are_counted_once,
+    "newest stamp not read": survey.test_a_write_replaces_an_unread_row_after_a_power_cut_and_with_a_slow_clock,
+    # Bugs that need two features, and that few mixed seeds show.
+    "copies never vote": partial(
+        test_copied_directories.test_the_ring_changes_again_however_many_directories_are_copies, "", 1, 1
+    ),
+    "deleted document takes early cells": (
+        test_documents.test_deleting_a_document_spares_the_changes_of_one_that_has_not_arrived
+    ),
+    "early cells of a document collected": (
+        test_documents.test_cells_that_have_overtaken_their_container_are_not_collected
+    ),
+    "lagging replica is asked": partial(
+        query_returns.test_a_node_does_not_answer_before_it_has_met_the_node_that_holds_its_hints, 2
+    ),
+    "long script expects no merge": partial(
+        test_long_scripts.test_a_claim_keeps_an_entry_that_is_on_its_way_from_another_region, "XAUTOCLAIM @ g other 0 0"
+    ),
+    "page is not checked": query_faults.test_stale_hits_are_dropped_or_moved_and_later_ones_take_their_places,
+    "query does not wait for its index": partial(queries.test_a_query_sees_each_acknowledged_write, 1, 0),
+    "refusal denies earlier steps": partial(
+        _with_monkeypatch,
+        partial(test_refusals.test_a_move_between_leaders, is_last=True),
+        *("SET {a} v", "RENAME {a} {b}", internal_names.PUT, internal_names.REMOVE),
+    ),
 }
 """Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the
 others."""
@@ -293,9 +344,10 @@ others."""
 
 def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     """Return a scenario in which a bug can show."""
-    # Indexes change the faults and the ring of a seed. Like backups they take time, and few bugs need them.
-    if Feature.INDEXES in scenario.features - bug.features:
-        scenario = draw_mixed(scenario.seed, without=[Feature.INDEXES])
+    # Indexes and the stock change the faults and the ring of a seed. Like backups they take time, and few bugs
+    # need them.
+    if scenario.features:
+        scenario = draw_without_stock(scenario.seed, without={Feature.INDEXES} - bug.features)
     scenario = scenario.without_backups()
     if scenario.regions or scenario.features:
         return scenario

@@ -2,7 +2,7 @@
 
 import pytest
 
-from respkv.simulation.features import PAIRS, Effects, Feature
+from respkv.simulation.features import PAIRS, Effects, Encounter, Feature
 from respkv.simulation.mixed_scenario import draw_features, draw_mixed
 from respkv.simulation.verdict import play
 
@@ -30,6 +30,20 @@ def test_features_meet_only_if_their_effects_are_close():
     for feature, now in ((Feature.REGIONS, 1.0), (Feature.EVICTION, 1.5), (Feature.EDITS, 4.0)):
         effects.note(feature, now)
     assert effects.pairs() == {(Feature.REGIONS, Feature.EVICTION)}
+
+
+def test_each_seed_has_more_data_than_memory():
+    assert all(scenario.stocked and scenario.settings().maxmemory for scenario in map(draw_mixed, range(200)))
+
+
+@pytest.mark.slow
+def test_surveys_meet_everything_and_nodes_crash_in_each_kind_of_work():
+    """Only the seeds are played that can show something which is still missing."""
+    missing, crashes = set(Encounter), {Encounter.SOURCE_CRASH, Encounter.RECEIVER_CRASH, Encounter.CLEANUP_CRASH}
+    for scenario in map(draw_mixed, range(1, 1000)):
+        if missing and scenario.aims_crashes and (scenario.moves or not missing <= crashes):
+            missing -= played(scenario.seed).encounters
+    assert missing == set()
 
 
 @pytest.mark.slow

@@ -41,28 +41,20 @@ SEEDS_MAX = 12
 MIXED_SHOWN_BY = {
     "blank is not masked": (60, 21),
     "change of kind waits for no write": (58, 28, 148, 347),
-    "copies never vote": (555, 925, 1992),
     "copy passes for the original": (2, 28, 65),
-    "deleted document takes early cells": (207, 374),
-    "early cells of a document collected": (207, 374),
     "filter has the layers of one side": (113, 64, 85),
-    "lagging replica is asked": (398, 3088),
     "later piece of a filter wins": (72, 113, 156),
     "later score beats a better one": (13, 107, 147),
-    "long script expects no merge": (846, 2049),
     "losing value of a document collected": (47, 16),
     "old hints enter as late writes": (498, 1074, 1214),
-    "page is not checked": (261, 1038),
     "partition is counted twice": (50, 6, 17),
     "partition is not counted": (162, 225, 15),
-    "query does not wait for its index": (652, 707),
-    "refusal denies earlier steps": (15013,),
     "script refused midway": (103, 26, 81),
     "transaction refused midway": (26, 105, 113),
     "trim writes the link": (47, 14),
 }
 """Mixed seeds that are tried first. If none shows its bug any more, the test searches, which can take minutes.
-`-rP` then prints the seed to put here."""
+`tools/simulate.py --planted --mixed` prints seeds to put here."""
 MIXED_SEEDS_MAX = 1000
 """The rarest bugs show in less than one of a hundred seeds that have their features."""
 
@@ -85,7 +77,7 @@ def test_planted_bug_is_found(name: str, seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", MIXED_BUGS)
+@pytest.mark.parametrize("name", [name for name in MIXED_BUGS if name not in SCENES])
 def test_mixed_seeds_find_the_bug(name: str, restart_timeout: Callable[[], None]) -> None:
     known = map(draw_mixed, MIXED_SHOWN_BY.get(name, ()))
     for scenario in chain(known, islice(mixed_seeds_for(name), MIXED_SEEDS_MAX)):
@@ -103,7 +95,7 @@ def test_planted_bug_fails_its_scene(name: str) -> None:
 
 
 def test_planted_bugs_fit_the_code_that_they_patch() -> None:
-    assert set(MIXED_SHOWN_BY) <= set(MIXED_BUGS)
+    assert set(MIXED_SHOWN_BY) <= set(MIXED_BUGS) - set(SCENES)
     for name, bug in BUGS.items():
         assert all(hasattr(owner, patched) for owner, patched, _ in bug.patches()), name
         adapt(draw(1), bug).settings()
