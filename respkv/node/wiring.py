@@ -691,7 +691,7 @@ class Wiring:
 
     def _repair_figures(self) -> dict[str, int | str]:
         figures = self.anti_entropy.info() | self.background.info() | self.reaper.figures() | self.expiry.figures()
-        return figures | self.dead_keys.figures()
+        return figures | self.dead_keys.figures() | self.direct_rows.figures()
 
     def _chosen_w(self) -> list[int]:
         chosen = [client.chosen_quorums for client in self.clients.values()]

@@ -40,6 +40,8 @@ from respkv.versions.records import is_identity
 
 NEAR_ROWS, NEAR_PIECE_S = 1000, 0.05
 """A node asks for so many rows at once inside its region, or for as many as `handoff-rate-max` allows in this time."""
+STEP_BYTES_PER_ROW = 600
+"""A step has fewer rows if they are longer than this."""
 PIECE_ROWS = 150
 """How many rows an answer has if the request names no number. Releases up to 0.6.0 merge an answer in one turn."""
 SPARING_ROWS = 40
@@ -101,6 +103,11 @@ def sources_needed(quorum: Quorums) -> int:
 
 def _cost_bytes(pairs: list[bytes]) -> int:
     return sum(map(len, pairs)) + (len(pairs) >> 1) * ROW_COST_BYTES
+
+
+def _rows_like(rows_count: int, size: int, *, bytes_max: int) -> int:
+    """Return how many rows fill `bytes_max`, if they are as long as some that have `size` bytes together."""
+    return bytes_max * rows_count // size + 1 if size else bytes_max
 
 
 def _rows_per_step(local: LocalNode) -> int:
@@ -273,7 +280,8 @@ class PartitionTransfer:
     def _take(self, source: NodeId, piece: RowsAnswer) -> Generator[Step, Any, bool]:
         """Store the records of a piece, and copy its large collections. Returns whether that was possible."""
         local, is_far = self._local, self._local.is_far(source)
-        count = 2 * local.background.move_rows()
+        step_rows, size = local.background.move_rows(), sum(map(len, piece.pairs))
+        count = 2 * min(step_rows, _rows_like(len(piece.pairs) >> 1, size, bytes_max=step_rows * STEP_BYTES_PER_ROW))
         for start in range(0, len(piece.pairs), count):
             yield from local.wait_for_room()
             if self.is_over:
@@ -377,11 +385,11 @@ class TransferServer:
         """Collect one answer from as many partitions as fit into it."""
         local = self._local
         step_rows, rows_max, bytes_max = self._limits(source, wanted)
-        began = local.turn.now
+        step_bytes, began = step_rows * STEP_BYTES_PER_ROW, local.turn.now
         give_up_at = local.turn.now + PIECE_S
         pairs: list[bytes] = []
         large: list[bytes] = []
-        size = done = stepped = 0
+        size = done = stepped = stepped_bytes = 0
         first_hash = wanted.first_hash
         is_whole = True
         while (
@@ -394,11 +402,11 @@ class TransferServer:
                 done, first_hash = done + 1, 0
                 continue
             # A step ends when it is half full, so that the next read does not double it.
-            if len(pairs) - stepped >= step_rows:
+            if len(pairs) - stepped >= step_rows or 2 * (size - stepped_bytes) >= step_bytes:
                 yield from local.background.rest_in_move(_cost_bytes(pairs[stepped:]), since=began, is_limited=False)
-                stepped, began = len(pairs), local.turn.now
+                stepped, stepped_bytes, began = len(pairs), size, local.turn.now
             # Rows that do not fit into the answer would be read twice.
-            fitting = (bytes_max - size) * len(pairs) // (2 * size) + 1 if size else step_rows
+            fitting = _rows_like(len(pairs) >> 1, size, bytes_max=min(bytes_max - size, step_bytes))
             rows, next_hash = yield from local.rows.fetch(
                 wanted.partitions[done], first_hash, min(rows_max - len(pairs) // 2, step_rows, fitting)
             )

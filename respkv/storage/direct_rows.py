@@ -70,6 +70,10 @@ class DirectRows:
         self._read = read
         self._write = write
 
+    def figures(self) -> dict[str, int]:
+        """Return the fields for INFO."""
+        return {"direct_rows_written_total": self.written_total, "direct_rows_deleted_total": self.deleted_total}
+
     def take(self, pairs: list[bytes], log: list[tuple[int, bytes]]) -> list[bytes]:
         """Store those of [key, record, ...] whose keys are new here, and append them to the `log` of this turn.
 

@@ -61,6 +61,7 @@ from tests.simulation import (
     test_sweeps,
     test_unions,
 )
+from tests.simulation import test_direct_rows as direct
 from tests.simulation import test_rare_ring_changes as rare_rings
 from tests.simulation import test_table_survey as survey
 from tests.simulation.bug import BUGS, Bug
@@ -71,6 +72,7 @@ from tests.simulation.bugs import (
     copies,
     databases,
     decided_copies,
+    direct_rows,
     documents,
     far_repair,
     field_expiry,
@@ -98,6 +100,7 @@ FILES = (
     copies,
     databases,
     decided_copies,
+    direct_rows,
     documents,
     far_repair,
     field_expiry,
@@ -142,6 +145,16 @@ SCENES: dict[str, Callable[[], None]] = {
     "snapshot passes for the original": test_snapshots.test_a_snapshot_loses_no_linearizable_write,
     "outdated records taken": partial(test_snapshots.test_a_snapshot_brings_no_deleted_key_back, {}, {}, [1, 2]),
     "returning node answers alone": test_snapshots.test_a_snapshot_answers_no_read_alone,
+    "direct row of a key in memory": direct.test_an_old_copy_does_not_replace_the_row_of_a_key_in_memory,
+    "direct row of a dirty key": direct.test_a_freeze_does_not_delete_the_copy_of_a_key_that_was_dirty,
+    "direct row of an awaited key": direct.test_a_load_under_way_does_not_hide_a_copy,
+    "direct row in a hidden partition": direct.test_a_hidden_record_is_copied_into_memory,
+    "direct row in a spoilt partition": direct.test_a_copy_into_a_partition_that_is_being_counted_counts_once,
+    "direct row under a scan": direct.test_a_scan_under_way_returns_no_row_that_is_gone,
+    "direct copies not logged": direct.test_copies_survive_a_crash_before_the_tables_are_written_out,
+    "direct deletions not logged": direct.test_deleted_rows_do_not_return_after_a_crash,
+    "feed misses direct copies": direct.test_the_feed_hears_of_copies_and_deletions,
+    "feed misses direct deletions": direct.test_the_feed_hears_of_copies_and_deletions,
     "empty node counts": test_rare_orders.test_a_node_that_has_lost_its_data_does_not_say_that_a_key_is_missing,
     "unloaded key confirms a version": test_unloaded_keys.test_only_a_key_in_memory_has_a_version_to_forward,
     "evicted key returns": partial(test_caches.test_an_evicted_key_does_not_return_with_a_replica_that_was_away, "cut"),

@@ -236,3 +236,25 @@ def test_a_join_moves_all_types_around_memory(cached_ratio: float) -> None:
     assert sum(node.direct_rows.deleted_total for _, node in scene.world.nodes()) > 50
     assert faults(scene) + scene.differences() + scene.strays() == []
     assert scene.ask(3, "DBSIZE", "HGET h7 f", "INCR n7", "LLEN l7") == [500, b"v", 2, 2]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("starter", [0, 1])
+def test_a_comparison_brings_missed_keys_straight_to_the_tables(starter: int) -> None:
+    """The node that lacks them may be the one that starts the comparison, or the one that answers."""
+    directives = {"maxmemory": "20kb", "max-hints-size": "1", "anti-entropy-interval": "0", "sloppy-quorum": "no"}
+    scene = Scene(nodes=3, cached_ratio=1.0, directives=directives)
+    away = sorted(scene.world.processes, key=lambda process: process.me)[-starter]
+    gateway = (away.index + 1) % 3
+    assert scene.ask(gateway, *(f"SET k{number} old" for number in range(50))) == [b"OK"] * 50
+    scene.run(3.0)
+    away.kill()
+    scene.run(5.0)
+    assert scene.ask(gateway, *(f"SET k{number} new" for number in range(500))) == [b"OK"] * 500
+    away.start()
+    away.disk.refusal_ratio = 0.0
+    scene.run(5.0)
+    scene.ask(gateway, "RESPKV REPAIR")
+    scene.wait_until(lambda: not scene.differences())
+    assert scene.node(away.index).direct_rows.written_total > 350
+    assert faults(scene) == []
