@@ -28,6 +28,7 @@ from respkv.engine.table import find, find_forwarded, find_with_subcommand
 from respkv.errors import (
     ClientError,
     NotReadyError,
+    OutOfMemoryError,
     RefusalError,
     TransactionAbortedError,
     WrongTypeError,
@@ -366,6 +367,9 @@ def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max:
                         undo.keep(db.partition(key), key)
             # A long script writes its keys back with internal commands, which are not in the table.
             reply = _run(db, line) if command is None else _call(db, command, line, named)
+            if scripts.node.elements.is_full and command is not None and "denyoom" in command.flags:
+                db.end()
+                scripts.node.elements.check_none_large(named)
         except ClientError as error:
             # One that starts again goes on, to find all keys that it needs.
             if writes and _ends_transaction(error) and not _starts_again(db, asked_count):
@@ -458,12 +462,21 @@ def patch_keys(db: Keyspace, words: list[bytes]) -> bytes:
         raise ClientError("malformed patch")
     if _has_any_changed(db, watched):
         return NULL_2
-    if elements.is_full and any(
-        patch.adds_elements() and not patch.allows_oom and elements.pins(patch.key) for patch in patches
-    ):
+    growing = [patch.key for patch in patches if elements.is_full and patch.adds_elements() and not patch.allows_oom]
+    if any(map(elements.pins, growing)):
         raise elements.why_full()
+    undo = db.new_undo()
+    for patch in patches if growing else ():
+        undo.keep(db.partition(patch.key), patch.key)
     for patch in patches:
         apply(db, patch)
+    if growing:
+        db.end()
+        try:
+            elements.check_none_large(growing)
+        except OutOfMemoryError:
+            undo.run()
+            raise
     return OK
 
 

@@ -43,6 +43,7 @@ from respkv.errors import (
     NoQuorumError,
     NoScriptError,
     NotReadyError,
+    OutOfMemoryError,
     OverloadedError,
     QuorumTimeoutError,
 )
@@ -308,9 +309,10 @@ class Executor:
             if route is not self._route:
                 self._route, self._routes_count = route, self._routes_count + 1
         keyspace.begin(None, resp=resp)
-        if self._store.elements.is_full:
-            self.check_room(run, [key])
         try:
+            if self._store.elements.is_full:
+                self.check_room(run, [key])
+                return self._call_while_full(run, words, [key])
             return run(keyspace, words) if keyspace.observer is None else keyspace.call(run, words, [key])
         except NotReadyError:
             return None
@@ -669,7 +671,10 @@ class Executor:
                 self._delete_expired(job)
             elif not job.restarts_left:
                 self.host.scripts.has_restarted = True
-            job.reply = keyspace.call(job.run, job.words, job.keys)
+            if self._store.elements.is_full:
+                job.reply = self._call_while_full(job.run, job.words, job.keys)
+            else:
+                job.reply = keyspace.call(job.run, job.words, job.keys)
         except ClientError as error:
             job.reply = error.reply()
         except NotReadyError as needed:
@@ -719,6 +724,23 @@ class Executor:
         elements = self._store.elements
         if elements.is_full and run in self.growing and any(map(elements.pins, keys)):
             raise elements.why_full()
+
+    def _call_while_full(self, run: Run, words: list[bytes], keys: list[bytes]) -> bytes:
+        """Run a command that has passed `check_room`. Undo and refuse it if it makes another large collection."""
+        keyspace = self.keyspace
+        if run not in self.growing:
+            return keyspace.call(run, words, keys)
+        undo = keyspace.new_undo()
+        for key in keys:
+            undo.keep(keyspace.partition(key), key)
+        reply = keyspace.call(run, words, keys)
+        keyspace.end()
+        try:
+            self._store.elements.check_none_large(keys)
+        except OutOfMemoryError:
+            undo.run()
+            raise
+        return reply
 
     def fail(self, batch: CommandBatch, error: ClientError) -> None:
         """Reply to the commands of a batch with an error. Blind ones run nevertheless, because they do not read."""

@@ -177,6 +177,14 @@ class OpenCollections:
         cause = f" {INDEXES_TAKE} {self.index_bytes} bytes of it, and cannot move to the disk."
         return OutOfMemoryError(OutOfMemoryError.text + (cause if self.index_bytes > self.large_bytes else ""))
 
+    def check_none_large(self, keys: list[bytes]) -> None:
+        """Raise `why_full` if a command has made one of its keys large while memory is full. The caller undoes it.
+
+        Only running a command such as SUNIONSTORE or JSON.SET tells how large its result is.
+        """
+        if self.is_full and any(map(self.is_divided, keys)):
+            raise self.why_full()
+
     def pins(self, key: bytes) -> bool:
         """Return whether adding to a key adds to `pinned_bytes`."""
         return self.is_divided(key) or (self._is_indexed is not None and self._is_indexed(key))

@@ -56,6 +56,7 @@ def run_across(request: Request, command: Command) -> Steps:
         yield from _fetch(request, records, fetching)
         while True:
             reply, scratch = yield from _run_on_copies(request, command, records)
+            _check_room(request, command, scratch)
             created = yield from _write_back(scratch, records)
             if created is None:
                 request.context.notifications.publish(scratch.db.events)
@@ -112,6 +113,17 @@ def _fetch(
     replies = yield from lead_or_raise(list(commands.values()), budget=budget)
     for key, reply in zip(commands, replies, strict=True):
         (records[key],) = blobs_in(reply)
+
+
+def _check_room(request: Request, command: Command, scratch: Scratch) -> None:
+    """Refuse a command that has made a large collection while those fill the memory of this node.
+
+    The leader cannot decide that, because it does not know whether a record is added or only renamed.
+    """
+    elements = request.context.store.elements
+    changed = scratch.db.collections.values()
+    if elements.is_full and "denyoom" in command.flags and any(collection.is_divided() for collection in changed):
+        raise elements.why_full()
 
 
 def _write_back(scratch: Scratch, records: dict[bytes, bytes]) -> Generator[Step, Any, bytes | None]:

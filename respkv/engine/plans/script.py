@@ -344,6 +344,8 @@ class ScriptRun(Caller):
             db.end()
         if allowed.is_write and self._undo is not None:
             self._is_midway = True
+            if allowed.may_add and not self._scripts.allows_oom:
+                self._scripts.node.elements.check_none_large(named)
             # A short command such as COPY or SETRANGE can write much more than its own length.
             _check_written(self._undo.written_bytes(used))
             if self._scripts.transaction is not None:
