@@ -17,7 +17,8 @@ nodes: 3
 # An upgrade that removes pods is refused. Let their nodes leave, and then set this to the former number of nodes.
 scaleDownFrom: 0
 
-# Of each node. A node uses one core. Unless config has maxmemory, that is half of this memory.
+# Of each node. A node uses one core. Unless config has maxmemory, that follows from this memory: half of 2Gi or
+# more, and a smaller part of less (docs/sizing.md).
 resources:
   requests: { cpu: "1" }
   limits: { memory: 2Gi }

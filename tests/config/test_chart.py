@@ -9,6 +9,7 @@ import pytest
 
 from respkv import __version__
 from respkv.config.conf_file import configure
+from respkv.config.memory import resident_bytes_max
 from tools.chart import ALL_OFF, ALL_ON, ALTERNATIVES, CHART, MANIFEST, ChartError, manifest, objects_in, render
 from tools.generate_conf import NAMES, names
 
@@ -94,9 +95,15 @@ def test_directives_survive_the_types_of_yaml():
 
 @pytest.mark.slow_cases
 @needs_helm
-@pytest.mark.parametrize(("memory", "megabytes"), [("1.5Gi", 768), ("512Mi", 256), ("1G", 476), (1 << 32, 2048)])
-def test_maxmemory_is_half_of_the_limit(memory, megabytes):
-    assert f" maxmemory {megabytes}mb\n" in render({"resources": {"limits": {"memory": memory}}})
+@pytest.mark.parametrize(
+    ("memory", "limit_mb", "cache_mb", "megabytes"),
+    [("1.5Gi", 1536, 32, 768), ("512Mi", 512, 32, 185), ("1G", 953, 256, 300), (1 << 32, 4096, 32, 2048)],
+)
+def test_maxmemory_follows_from_the_limit(memory, limit_mb, cache_mb, megabytes):
+    config = {} if cache_mb == 32 else {"table-cache-size": f"{cache_mb}mb"}
+    assert f" maxmemory {megabytes}mb\n" in render({"resources": {"limits": {"memory": memory}}, "config": config})
+    needed = resident_bytes_max(maxmemory=megabytes << 20, table_cache_size=cache_mb << 20, rows_count=0)
+    assert 0.8 < needed / (limit_mb << 20) <= 0.9
 
 
 @pytest.mark.slow

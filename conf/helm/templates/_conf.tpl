@@ -22,6 +22,16 @@
 {{- include "respkv.bytes" (($resources.limits).memory | default ($resources.requests).memory | default 0) -}}
 {{- end }}
 
+{{/*
+In MB. A process takes up to 1.5 times maxmemory, plus table-cache-size, 150 MB and 2 bytes for each key (docs/sizing.md).
+A tenth of the limit is left for these keys and for the buffers of clients. Half of the limit is the most.
+*/}}
+{{- define "respkv.maxmemory" -}}
+{{- $limit := div (include "respkv.memory" .) 1048576 }}
+{{- $cache := div (include "respkv.bytes" (get .Values.config "table-cache-size" | default "32mb")) 1048576 }}
+{{- max 16 (min (div $limit 2) (div (mul 2 (sub (div (mul $limit 9) 10) (add $cache 150))) 3)) -}}
+{{- end }}
+
 {{- define "respkv.conf" -}}
 {{- $name := include "respkv.name" . }}
 {{- $onlyTls := include "respkv.onlyTls" . }}
@@ -32,7 +42,7 @@ cluster-port 16379
 cluster-nodes{{ range until 3 }} {{ $name }}-{{ . }}.{{ include "respkv.domain" $ }}:{{ $port }}{{ end }}
 dir /data/respkv
 {{- if kindIs "invalid" .Values.config.maxmemory }}
-maxmemory {{ div (include "respkv.memory" .) 2097152 }}mb
+maxmemory {{ include "respkv.maxmemory" . }}mb
 {{- end }}
 {{- range include "respkv.clientPorts" . | fromYamlArray }}
 {{- if ne .service "clients" }}
