@@ -253,6 +253,9 @@ def memory_and_index_warnings(status: Status) -> list[Text]:
     if names := ", ".join(node.name for node in running if node.memory_full):
         advice = "writes that add to them get -OOM. Raise it, delete such keys, or drop an index"
         lines.append(warning(f"search indexes and large collections fill maxmemory on {names}: {advice}"))
+    if names := ", ".join(node.name for node in running if node.memory_exceeded):
+        advice = "INFO memory has used_memory_rss, its limit used_memory_rss_max, and the buffers of clients and peers"
+        lines.append(warning(f"the process takes more memory than maxmemory accounts for on {names}. {advice}"))
     if names := ", ".join(node.name for node in running if node.indexes_lacking):
         advice = "Queries fail where no other replica has it. The log says why: usually maxmemory is too low"
         lines.append(warning(f"a search index is missing on {names}. {advice}"))

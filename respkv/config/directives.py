@@ -418,8 +418,10 @@ class HintedHandoff:
     for min-downtime. If they also exceed that node's data, and it has no acknowledged writes of its own, it is rebuilt
     when it returns, and the dead keys are dropped. Otherwise they move to the disk. Raise it to avoid both."""
     max_hints_size = Memory("1gb")
-    """How many bytes of hints this node keeps for all other nodes together. What does not fit is counted, and left to
-    anti-entropy. Other regions get at most three quarters. Raise it for larger disks or more writes."""
+    """How many bytes of hints this node keeps for all other nodes together, with their records. What does not fit is
+    counted, and left to anti-entropy. Each hint also takes its key and 170 bytes of memory, and all of them at most a
+    quarter of maxmemory (at least 8mb). Other regions get at most three quarters of both limits. Raise it for larger
+    disks or more writes."""
     handoff_rate_min = Memory("1mb", minimum=1024, unit="bytes per second")
     """The lowest rate at which a node sends hints and other data in the background, however busy the nodes are. Raise
     it if hints are not delivered under load. Moving partitions may always use a fifth of a node's time, even if that
@@ -482,9 +484,9 @@ class MemoryUse:
     """How much memory indexes and records may take: new records that are not in tables yet, and a cache of others.
     Records that are not in memory are read from disk; whether keys are evicted as well depends on maxmemory-policy.
     Only indexes, and collections above 256 elements or 64 MB, stay; once they take all of it, commands that add to them
-    return -OOM. If the disk stalls until memory holds twice this much (or 64mb more), writes are refused until it
-    recovers. The names of keys on disk that expire take up to an eighth more (at least 8mb). 0 is no limit. Raise it to
-    answer more reads from memory."""
+    or make another one return -OOM. Hints, the filters of the tables, and the names of keys on disk that expire share
+    it with the records. If writers are faster than the disk, they wait. The process takes up to 1.5 times this much,
+    plus table-cache-size, 150mb, and 2 bytes for each key. 0 is no limit. Raise it to answer more reads from memory."""
     maxmemory_policy = Choice(NO_EVICTION, choices=EVICTION_POLICIES)
     """The policy of the databases that have none of their own. With noeviction, none of their keys is deleted for lack
     of room. Otherwise maxmemory also limits this node's copies of them, in memory and on disk together. Above it keys
@@ -504,8 +506,10 @@ class MemoryUse:
     """New records are written to tables whenever the log has grown by this much. Raise it to write tables less often;
     lower it to start faster after a crash. If maxmemory is set, at most an eighth of it is used."""
     table_cache_size = Memory("32mb", minimum=1024**2, at_start=True)
-    """The cache for blocks, bloom filters and indexes of tables, on top of maxmemory. Raise it if most reads go to
-    disk."""
+    """The cache for blocks of the tables and their indexes, on top of maxmemory. Raise it if most reads go to disk."""
+    load_threads = Integer("2", minimum=1, maximum=64, unit="threads", at_start=True)
+    """How many reads of the tables can wait for the disk at the same time. Raise it if the tables exceed the machine's
+    page cache and each read is slow, as on a network volume."""
 
 
 class Persistence:

@@ -6,12 +6,16 @@ limits of this file, so change them together.
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
+
+from respkv.config.settings import Settings
 
 RESIDENT_FACTOR: Final = 1.5
 """Records may exceed `maxmemory` by a quarter. The allocators and the lists of changed keys add a fifth to that."""
 ROW_BYTES: Final = 2
-"""The Bloom filter and the index of the tables, for each row. Every write of a new key needs the filters."""
+"""The Bloom filter and the index of the tables, for each row. Every write of a new key needs the filters. They
+displace records, but only from half of `maxmemory`."""
 FIXED_BYTES: Final = 150 << 20
 """The interpreter and the code, RocksDB's write buffers and compactions, and the minimums of the limits below."""
 
@@ -32,6 +36,16 @@ def resident_bytes_max(*, maxmemory: int, table_cache_size: int, rows_count: int
     if not maxmemory:
         return 0
     return int(RESIDENT_FACTOR * maxmemory) + table_cache_size + ROW_BYTES * rows_count + FIXED_BYTES
+
+
+def resident_bytes_max_of(settings: Settings, facts: Mapping[str, Any]) -> int:
+    """Return `resident_bytes_max` for a running node, given the facts that its server has collected."""
+    disk = facts.get("disk")
+    return resident_bytes_max(
+        maxmemory=settings.maxmemory,
+        table_cache_size=settings.table_cache_size,
+        rows_count=disk.tables["rows_estimate"] if disk else 0,
+    )
 
 
 def hold_margin_bytes(maxmemory: int) -> int:

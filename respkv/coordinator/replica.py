@@ -84,7 +84,7 @@ class Replica:
         self._has_missed_reaping = has_missed_reaping
         self._store = store
         self._turn = turn
-        self.hints = hints
+        self._hints = hints
         self._load_queue = load_queue
         self._acks: defaultdict[NodeId, list[int]] = defaultdict(list)
         self._ack_delay_s = 0.0
@@ -249,7 +249,7 @@ class Replica:
         store, log = self._store, self._turn.log
         late = [] if is_repair else self.late(sent)
         left, pairs = _without(sent, late)
-        kept = [self.hints.add(owner, pairs, self._turn.now) for owner in owners]
+        kept = [self._hints.add(owner, pairs, self._turn.now) for owner in owners]
         log += [(LOG_HINTS, _encode([owner, taken])) for owner, taken in zip(owners, kept, strict=True) if taken]
         fit = bool(owners) and all(len(taken) == len(pairs) for taken in kept)
         if not fit and not all(self.holds[store.partition(key)] for key in pairs[::2]):

@@ -34,6 +34,7 @@ OTHER_CLUSTER: Final = 19  # (kind, address): the node there belongs to another 
 INTERNAL_OPENED: Final = 20  # (kind, connection_id): a connection of the process that writes a snapshot
 SNAPSHOT_ENDED: Final = 21  # (kind, is_saved, text): that process has ended
 CLIENT_LOST: Final = 22  # (kind, connection_id): it has closed its connection, but its commands still run
+TABLES_MEMORY: Final = 23  # (kind, bytes): what the filters and indexes of the tables take in memory
 
 Arrival = tuple[Any, ...]
 

@@ -23,6 +23,7 @@ from respkv.commands.legacy.fields import publish_ring_hash
 from respkv.commands.server.basic import SYNC, SYNCED
 from respkv.commands.shared.ports import hears_of
 from respkv.config.last_start import PASSWORD
+from respkv.config.memory import hints_memory_bytes_max
 from respkv.config.ports import SHARD, encode_ports
 from respkv.config.shared_config import flush_stamps_in, libraries_in
 from respkv.consensus.acceptor import Acceptor
@@ -575,7 +576,11 @@ class Wiring:
         """Build the background work that only concerns this node."""
         self.clock_watch = ClockWatch(coordinator=self.coordinator, membership=self.membership, settings=self.settings)
         self.pressure = Pressure(
-            coordinator=self.coordinator, replica=self.replica, settings=self.settings, freeze_soon=self.freeze_soon
+            coordinator=self.coordinator,
+            replica=self.replica,
+            limit=self.persistence.limit,
+            settings=self.settings,
+            freeze_soon=self.freeze_soon,
         )
         self.expiry = Expiry(
             executor=self.executor,
@@ -743,7 +748,7 @@ class Wiring:
         self.admission.apply_limits()
         self.notifications.apply_settings(settings)
         self.executor.keyspace.set_observer(self.notifications if self.notifications.is_on else None)
-        self.hints.limit(settings.max_hints_size)
+        self.hints.limit(settings.max_hints_size, memory_bytes_max=hints_memory_bytes_max(settings.maxmemory))
         self.store.residency.bound(settings.maxmemory)
         self.caches.follow_settings()
         membership.apply_settings(settings, self._turn.now)

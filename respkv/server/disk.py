@@ -30,7 +30,17 @@ from typing import Final, Generic, TypeVar
 import trio
 
 from respkv.errors import DamageError
-from respkv.node.turns import LOADED, LOG_DURABLE, PRESSURE, SAVED, SCANNED, WRITTEN_OUT, Arrival, Departures
+from respkv.node.turns import (
+    LOADED,
+    LOG_DURABLE,
+    PRESSURE,
+    SAVED,
+    SCANNED,
+    TABLES_MEMORY,
+    WRITTEN_OUT,
+    Arrival,
+    Departures,
+)
 from respkv.storage.directory import pack_watermark, state_path
 from respkv.storage.files import free_disk_bytes, write_atomic
 from respkv.storage.freeze import BATCH_ROWS, Freeze
@@ -411,10 +421,13 @@ class Disk:
         self._post((SAVED, name))
 
     async def _watch_pressure(self) -> None:
-        position = -1
+        position, told_bytes = -1, 0
         while True:
             self._free_bytes = await trio.to_thread.run_sync(free_disk_bytes, self._directory, limiter=self._threads)
             self._post((PRESSURE, self.room_bytes()))
+            if (memory_bytes := self._tables.memory_bytes()) != told_bytes:
+                told_bytes = memory_bytes
+                self._post((TABLES_MEMORY, memory_bytes))
             position, last_position = self._log.position, position
             if position == last_position and self.is_quiet:
                 self._next_write = written = trio.Event()

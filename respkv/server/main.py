@@ -48,6 +48,7 @@ from respkv.server.tls_port import CLIENTS_PER_HANDSHAKE, TlsPort
 from respkv.server.unix_socket import unix_listeners
 from respkv.storage.directory import DataDirectory
 from respkv.storage.files import make_directory
+from respkv.storage.tables import open_files_allowed
 
 EXIT_STOPPED = 0
 EXIT_REFUSED = turns.REFUSED
@@ -59,8 +60,8 @@ NO_SECRET = b"respkv on loopback without a secret"
 """Without a secret, the port for other nodes is only on the loopback interface."""
 
 DISK_ERRORS = frozenset((errno.EIO, errno.ENOSPC, errno.EDQUOT))
-DESCRIPTORS_RESERVED = 1024
-"""Open files that are reserved for peers, the log and the tables. If the limit is low, half of it is reserved."""
+DESCRIPTORS_RESERVED = 512
+"""Open files for peers and the log. With those of the tables, at most half of the limit is reserved."""
 
 
 def run_server(arguments: list[str]) -> int:
@@ -154,7 +155,7 @@ def _clients_max(settings: Settings) -> int:
     with contextlib.suppress(ValueError, OSError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    free = soft - min(DESCRIPTORS_RESERVED, soft // 2)
+    free = soft - min(DESCRIPTORS_RESERVED + open_files_allowed(), soft // 2)
     # The TLS ports for clients together have up to a handshake for this many clients.
     return max(free * CLIENTS_PER_HANDSHAKE // (CLIENTS_PER_HANDSHAKE + 1) if settings.tls_ports() else free, 1)
 
@@ -210,6 +211,7 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
             directory=directory.path,
             post=sockets.post,
             post_from_thread=sockets.post_from_thread,
+            load_threads=settings.load_threads,
         )
         peers = Peers(sockets, secret=secret, certificates=certificates)
         reactor = Reactor(sockets, Clients(sockets), peers, disk, on_stopping=supervision.report_stopping)

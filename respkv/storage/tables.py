@@ -58,6 +58,7 @@ _ZSTD_WINDOW_BITS: Final = -14  # RocksDB's default.
 _LEVEL0_FILES: Final = 8
 _FIRST_LEVEL_BYTES: Final = 128 << 20
 _MEMTABLE_FILTER_RATIO: Final = 0.02
+_READAHEAD_BYTES: Final = 512 << 10
 _SKIPPED_ROWS_MAX: Final = 1000
 OPEN_FILES_MIN: Final = 512
 _OPEN_FILES_MAX: Final = 16384
@@ -264,6 +265,10 @@ class Tables:
         """The size of the tables on disk."""
         return self._number("total-sst-files-size")
 
+    def memory_bytes(self) -> int:
+        """What the filters and indexes of the open files take in memory, outside the block cache."""
+        return self._number("estimate-table-readers-mem")
+
     def compaction_bytes_max(self, coming_bytes: int) -> int:
         """How much space a compaction may need, after `coming_bytes` more were written.
 
@@ -278,7 +283,7 @@ class Tables:
             "bytes_on_disk": self.size_bytes(),
             "write_buffer_bytes": self._number("cur-size-all-mem-tables"),
             "block_cache_bytes": self._number("block-cache-usage"),
-            "index_bytes": self._number("estimate-table-readers-mem"),
+            "index_bytes": self.memory_bytes(),
             "level0_files_count": int(self._rocksdb.property_value("rocksdb.num-files-at-level0") or 0),
             "pending_compaction_bytes": self._number("estimate-pending-compaction-bytes"),
             "is_stalled": self.stalled(),
@@ -372,6 +377,8 @@ def _rocksdb_options(options: TablesOptions) -> rocksdict.Options:
     rocksdb.set_max_open_files(options.open_files_max)
     rocksdb.add_compact_on_deletion_collector_factory(0, 0, _DELETIONS_RATIO)
     rocksdb.set_max_compaction_bytes(_COMPACTION_BYTES_MAX)
+    # Each input file of a compaction has such a buffer. The default is 2 MB.
+    rocksdb.set_compaction_readahead_size(_READAHEAD_BYTES)
     rocksdb.set_bytes_per_sync(1 << 20)
     rocksdb.set_max_log_file_size(_LOG_FILE_BYTES_MAX)
     rocksdb.set_keep_log_file_num(4)

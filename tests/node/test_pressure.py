@@ -8,9 +8,10 @@ from contextlib import contextmanager
 import msgspec
 import pytest
 
+from respkv.config import memory
 from respkv.node import turns
 from respkv.node.upkeep.persistence import STALL_S
-from respkv.storage import load_queue
+from respkv.storage import hints, load_queue
 from respkv.transport import frames
 from respkv.versions import records
 from tests.support.harness import Connection, Process, World
@@ -116,6 +117,71 @@ def test_a_large_collection_does_not_grow_beyond_the_memory() -> None:
     assert client("DEL", "queue") == 1
     assert client("RPUSH", "queue", *elements, *elements) == 800
     assert client("RPUSH", "queue", *elements) == 1200
+
+
+MEMBERS = [b"member:%d" % number for number in range(300)]
+ADD_ALL = "redis.call('SET', KEYS[2], 1) return redis.call('SADD', KEYS[1], unpack(ARGV))"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("nodes_count", [1, 3])
+@pytest.mark.parametrize(
+    "commands",
+    [
+        [("SADD", "{a}new", *MEMBERS)],
+        [("SADD", "{a}low", *MEMBERS)],
+        [("HSET", "{a}new", *MEMBERS, *[b"other:" + member for member in MEMBERS])],
+        [("SUNIONSTORE", "{a}new", "{a}low", "{a}high")],
+        [("SUNIONSTORE", "{b}new", "{a}low", "{a}high")],
+        [("EVAL", ADD_ALL, 2, "{a}new", "{a}other", *MEMBERS)],
+        [("EVAL", "for i = 1, 3e7 do end " + ADD_ALL, 2, "{a}new", "{a}other", *MEMBERS)],
+        [("MULTI",), ("SET", "{a}other", 1), ("SADD", "{a}new", *MEMBERS), ("EXEC",)],
+    ],
+    ids=["new", "small", "hash", "stored", "stored apart", "script", "long script", "transaction"],
+)
+def test_no_further_collection_becomes_large_while_memory_is_full(commands: list[tuple], nodes_count: int) -> None:
+    """Each was let through, because it was not large before its command."""
+    world = World(nodes_count, maxmemory="1mb", memtable_size="1mb")
+    client = world.connect()
+    assert [client("SADD", "{a}low", *MEMBERS[:150]), client("SADD", "{a}high", *MEMBERS[150:])] == [150, 150]
+    assert client("RPUSH", "queue", *[b"x" * 4000] * 400) == 400
+    assert world.run_until(lambda: all(node.store.elements.is_full for node in world.nodes))
+    assert str([client(*words) for words in commands][-1]).startswith("OOM")
+    assert client("EXISTS", "{a}new", "{b}new", "{a}other") == 0
+    assert sorted(client("SMEMBERS", "{a}low")) == sorted(MEMBERS[:150])
+    assert client("SADD", "{a}low", "one more") == 1
+    assert client("DEL", "queue") == 1
+    assert not isinstance([client(*words) for words in commands][-1], Exception)
+
+
+@pytest.mark.slow
+def test_hints_take_a_part_of_maxmemory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(memory, "HINTS_BYTES_MIN", 0)
+    world = World(2, maxmemory="2mb", write_quorum="1", read_quorum="1")
+    client, node = world.connect(), world.nodes[0]
+    world.crash(1)
+    world.run(5.0)
+    for first in range(0, 10_000, 500):
+        assert client("MSET", *[b"key:%06d" % (first + place // 2) for place in range(1000)]) == b"OK"
+    world.run(2.0)
+    assert node.hints.count() == (512 << 10) // (10 + hints.MEMORY_OVERHEAD_BYTES)
+    assert node.hints.statistics.dropped["space"] == 10_000 - node.hints.count()
+    assert f"used_memory_hints:{node.hints.memory_bytes}\r\n" in client("INFO", "memory").decode()
+    client.process.arrivals.append((turns.TABLES_MEMORY, 256 << 10))
+    node.freeze_soon()
+    world.run(2.0)
+    assert 1100 << 10 < node.store.used_bytes < 1300 << 10, "hints and filters displace records"
+
+
+def test_all_nodes_show_which_process_exceeds_its_memory() -> None:
+    world = World(2, maxmemory="100mb")
+    client, limit = world.connect(1), (150 + 32 + 150) << 20
+    assert f"used_memory_rss_max:{limit}\r\n" in client("INFO", "memory").decode()
+    for rss_bytes, expected in ((limit + 1, [False, True]), (limit, [False, False])):
+        world.nodes[0].context.facts["rss_bytes"] = rss_bytes
+        world.run(3.0)
+        nodes = msgspec.json.decode(client("RESPKV", "STATUS"))["nodes"]
+        assert sorted(node["memory_exceeded"] for node in nodes) == expected
 
 
 def test_a_long_write_that_is_not_confirmed_causes_few_freezes() -> None:

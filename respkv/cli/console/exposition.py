@@ -79,6 +79,12 @@ GAUGES: Final = (
     Field("respkv_dead_keys", "Tombstones, and expired collections that have to stay.", ("respkv_dead_keys",)),
     Field("respkv_keys_with_siblings", "Keys with several concurrent values.", ("respkv_keys_with_siblings",)),
     Field("respkv_memory_bytes", "Memory of the process.", ("used_memory_rss",)),
+    Field(
+        "respkv_memory_max_bytes", "What the process should stay below. 0 without maxmemory.", ("used_memory_rss_max",)
+    ),
+    Field(
+        "respkv_memory_overhead_bytes", "Memory of the process beyond records and indexes.", ("used_memory_overhead",)
+    ),
     Field("respkv_index_bytes", "Memory of the search indexes.", ("respkv_index_bytes",)),
     Field("respkv_indexes_building", "Search indexes that this node is building.", ("respkv_indexes_building",)),
     Field("respkv_indexes_lacking", "Search indexes that this node has given up.", ("respkv_indexes_lacking",)),

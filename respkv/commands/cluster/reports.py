@@ -126,6 +126,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     """How many search indexes it has given up."""
     memory_full: bool = False
     """Whether indexes and large collections fill its `maxmemory`."""
+    memory_exceeded: bool = False
+    """Whether its process takes more memory than follows from `maxmemory`."""
     dead_keys: int = 0
     """How many tombstones and expired collections it keeps while it cannot reap."""
     disk_left_s: int | None = None

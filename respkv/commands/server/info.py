@@ -17,6 +17,7 @@ from respkv.commands.server.info_respkv import OWN_SECTIONS, flatten
 from respkv.commands.server.latency import histograms
 from respkv.commands.shared.modules import module_fields
 from respkv.commands.shared.version import EARLIER_IN_INFO, redis_version
+from respkv.config.memory import resident_bytes_max_of
 from respkv.config.quoting import printable
 from respkv.databases import DATABASES, database_of
 from respkv.engine.context import Context, Request
@@ -183,6 +184,8 @@ def memory_fields(context: Context, database: int = 0) -> Fields:
         "used_memory_rss": rss,
         "used_memory_rss_human": human(rss),
         "used_memory_rss_peak": max(facts.get("rss_peak_bytes", 0), rss),
+        "used_memory_rss_max": resident_bytes_max_of(context.settings, facts),
+        "used_memory_hints": context.hints.memory_bytes,
         "used_memory_peak": peak,
         "used_memory_peak_human": human(peak),
         "used_memory_peak_perc": f"{used / peak * 100 if peak else 100:.2f}%",

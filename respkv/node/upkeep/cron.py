@@ -13,6 +13,7 @@ from respkv import formats
 from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
+from respkv.config.memory import resident_bytes_max_of
 from respkv.config.settings import Settings
 from respkv.engine.latencies import estimate_untimed
 from respkv.engine.table import all_entries
@@ -135,6 +136,8 @@ class Cron:
         self._publish_unless_empty(published.INDEXES_LACKING, figures["indexes_lacking"])
         self._publish_unless_empty(published.SURVEY, self._survey.percent_left())
         self._publish_unless_empty(published.MEMORY_FULL, 1 if self._store.elements.is_full else 0)
+        is_exceeded = 0 < resident_bytes_max_of(self._settings, self._facts) < self._facts.get("rss_bytes", 0)
+        self._publish_unless_empty(published.MEMORY_EXCEEDED, 1 if is_exceeded else 0)
 
     def _publish_unless_empty(self, name: str, value: str | int) -> None:
         if value or self._membership.application_value(self._me, name):

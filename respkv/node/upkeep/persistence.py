@@ -16,7 +16,7 @@ from respkv.coordinator.replica import Replica
 from respkv.metrics import NodeStatistics
 from respkv.moments.recorder import Recorder
 from respkv.node.turns import Departures
-from respkv.node.upkeep.unloading import Unloading, records_bytes_max
+from respkv.node.upkeep.unloading import RecordsLimit, Unloading
 from respkv.repair.checkpoints import Checkpoints
 from respkv.storage.hints import HintBook
 
@@ -71,7 +71,8 @@ class Persistence:
         self._hints = hints
         self._load_queue = coordinator.load_queue
         self._writes = coordinator.writes
-        self._unloading = Unloading(coordinator, hints=hints, settings=settings, statistics=statistics)
+        self.limit = RecordsLimit(coordinator.store, hints=hints, settings=settings)
+        self._unloading = Unloading(coordinator, limit=self.limit, settings=settings, statistics=statistics)
         self._checkpoints = Checkpoints(coordinator.turn.now)
         self._log_bytes = 0
         """Bytes that were logged since the last freeze."""
@@ -157,8 +158,7 @@ class Persistence:
             return False
         self._count_at = self._turn.now + COUNT_INTERVAL_S
         store, settings = self._store, self._settings
-        limit = records_bytes_max(store, self._hints, settings.maxmemory)
-        limit = max(limit, store.elements.pinned_bytes()) + memtable_bytes(settings)
+        limit = max(self.limit.bytes_max(), store.elements.pinned_bytes()) + memtable_bytes(settings)
         return settings.maxmemory > 0 and store.used_bytes > limit and store.dirty.count() > 0
 
     def _unload(self) -> None:
@@ -196,12 +196,18 @@ class Pressure:
     """
 
     def __init__(
-        self, *, coordinator: Coordinator, replica: Replica, settings: Settings, freeze_soon: Callable[[], None]
+        self,
+        *,
+        coordinator: Coordinator,
+        replica: Replica,
+        limit: RecordsLimit,
+        settings: Settings,
+        freeze_soon: Callable[[], None],
     ) -> None:
         self._turn = coordinator.turn
         self._settings = settings
         self._store = coordinator.store
-        self._hints = replica.hints
+        self._limit = limit
         self._replica = replica
         self._writes = coordinator.writes
         self._freeze_soon = freeze_soon
@@ -240,7 +246,7 @@ class Pressure:
             if self.is_behind:
                 self._set_state(is_behind=False, is_stalled=False)
             return
-        limit = max(records_bytes_max(store, self._hints, maxmemory), store.elements.pinned_bytes())
+        limit = max(self._limit.bytes_max(), store.elements.pinned_bytes())
         excess = store.used_bytes - limit
         is_behind = excess > hold_margin_bytes(maxmemory)
         if is_behind:

@@ -32,25 +32,41 @@ PATIENCE_S: Final = 0.1
 """An idle node whose memory is full goes on as long as it has unloaded or spared a record within this time."""
 
 
-def records_bytes_max(store: Store, hints: HintBook, maxmemory: int) -> int:
-    """Return what is left of `maxmemory` for records and indexes: at least half of it.
+class RecordsLimit:
+    """What is left of `maxmemory` for records and indexes.
 
-    The rest holds what the node knows about keys that are only in the tables.
+    The rest holds what a node knows about keys that are not in memory: hints, the names of keys that expire or wait to
+    be reaped, and the filters of the tables.
     """
-    return max(maxmemory - hints.memory_bytes - store.key_counts.cold_timetable.used_bytes, maxmemory // 2)
+
+    def __init__(self, store: Store, *, hints: HintBook, settings: Settings) -> None:
+        self._store = store
+        self._hints = hints
+        self._settings = settings
+        self._tables_bytes = 0
+
+    def note_tables_memory(self, size: int) -> None:
+        """The server has measured the filters and indexes of the tables."""
+        self._tables_bytes = size
+
+    def bytes_max(self) -> int:
+        """Return the limit, which is at least half of `maxmemory`. 0 is no limit."""
+        maxmemory, counts = self._settings.maxmemory, self._store.key_counts
+        names_bytes = counts.cold_timetable.used_bytes + counts.cold_reapable.used_bytes
+        return max(maxmemory - self._hints.memory_bytes - names_bytes - self._tables_bytes, (maxmemory + 1) // 2)
 
 
 class Unloading:
     """Keeps the records in memory within their limit."""
 
     def __init__(
-        self, coordinator: Coordinator, *, hints: HintBook, settings: Settings, statistics: NodeStatistics
+        self, coordinator: Coordinator, *, limit: RecordsLimit, settings: Settings, statistics: NodeStatistics
     ) -> None:
         self._turn = coordinator.turn
         self._store = coordinator.store
         self._load_queue = coordinator.load_queue
         self._reads = coordinator.reads
-        self._hints = hints
+        self._limit = limit
         self._settings = settings
         self._statistics = statistics
         self._partition = 0
@@ -58,30 +74,26 @@ class Unloading:
         self._unloaded_at = -math.inf
 
     def next_due(self) -> float:
-        if self._turn.now - self._unloaded_at < PATIENCE_S and 0 < self._bytes_max() < self._store.used_bytes:
+        if self._turn.now - self._unloaded_at < PATIENCE_S and 0 < self._limit.bytes_max() < self._store.used_bytes:
             return self._turn.now + PAUSE_S
         return math.inf
 
     def unload(self) -> None:
         """Unload what is necessary. Call it in each turn while there is a limit."""
-        store, now, maxmemory = self._store, self._turn.now, self._bytes_max()
+        store, now, bytes_max = self._store, self._turn.now, self._limit.bytes_max()
         count, spared_total = 0, store.residency.reference_bits.cleared_total
         if (
             now >= self._tombstones_at
             and not store.residency.resident
-            and store.used_bytes > maxmemory - maxmemory // TOMBSTONES_SHARE
+            and store.used_bytes > bytes_max - bytes_max // TOMBSTONES_SHARE
         ):
             self._tombstones_at = now + TOMBSTONES_INTERVAL_S
             count += self._unload_tombstones()
-        if store.used_bytes > maxmemory:
-            count += self._unload_unused(maxmemory)
+        if store.used_bytes > bytes_max:
+            count += self._unload_unused(bytes_max)
         if count or spared_total != store.residency.reference_bits.cleared_total:
             self._statistics.unloaded_records_total += count
             self._unloaded_at = now
-
-    def _bytes_max(self) -> int:
-        maxmemory = self._settings.maxmemory
-        return records_bytes_max(self._store, self._hints, maxmemory) if maxmemory else 0
 
     def _unload_unused(self, bytes_max: int) -> int:
         store, keep, total = self._store, self._needed_keys(), 0
