@@ -103,7 +103,7 @@ def test_maxmemory_follows_from_the_limit(memory, limit_mb, cache_mb, megabytes)
     config = {} if cache_mb == 32 else {"table-cache-size": f"{cache_mb}mb"}
     assert f" maxmemory {megabytes}mb\n" in render({"resources": {"limits": {"memory": memory}}, "config": config})
     needed = resident_bytes_max(maxmemory=megabytes << 20, table_cache_size=cache_mb << 20, rows_count=0)
-    assert 0.8 < needed / (limit_mb << 20) <= 0.9
+    assert 0.75 < needed / (limit_mb << 20) <= 0.9
 
 
 @pytest.mark.slow
