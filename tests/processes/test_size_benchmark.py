@@ -87,6 +87,6 @@ def test_figure_may_grow_twice_as_much_as_its_job(is_linear, values, is_met):
 
 def test_progress_is_compared_with_the_keys_that_have_arrived():
     seen = [(None, {"new": 100}), (30, {"new": 150}), (99, {}), (99, {"new": 200}), (None, {"new": 300})]
-    looks = [Look(0, percent, held, is_settled=False) for percent, held in seen]
+    looks = [Look(percent, held, is_settled=False) for percent, held in seen]
     assert progress_gap(looks, {"new": 100}) == 49
     assert progress_gap(looks[-1:], {"new": 100}) is None

@@ -43,8 +43,6 @@ KILLED_AT_SHARE, KILLED_BEFORE_SHARE = 0.4, 0.9
 class Look(NamedTuple):
     """The cluster at one moment."""
 
-    at_s: float
-    """Since the scene began."""
     shown_percent: int | None
     """How much `status` says is copied. None if it shows no change of the ring."""
     held: dict[str, int]
@@ -56,7 +54,9 @@ class Look(NamedTuple):
 class Stage:
     """The cluster and its keys, and what is observed during the present scene."""
 
-    def __init__(self, cluster: Cluster, keys: Keys) -> None:
+    def __init__(self, cluster: Cluster, keys: Keys, *, trace: Path) -> None:
+        """Each look is appended to the file `trace`, to follow a long scene or to explain one that fails."""
+        self._trace = trace
         self.cluster = cluster
         self.keys = keys
         self.looks: list[Look] = []
@@ -100,7 +100,9 @@ class Stage:
         status = self.cluster[0].status()
         change = status["cluster"]["change"]
         percent = change and (change["percent"] if change["stage"] == "copying" else 100)
-        self.looks.append(Look(round(time.monotonic() - self.began, 1), percent, held, _is_settled(status, len(nodes))))
+        self.looks.append(Look(percent, held, _is_settled(status, len(nodes))))
+        with self._trace.open("a") as trace:
+            print(time.strftime("%X"), self.looks[-1], file=trace)
         return self.looks[-1]
 
     def wait_for(self, what: str, condition: Callable[[Look], bool], nodes: Sequence[NodeProcess]) -> None:
@@ -264,7 +266,7 @@ def _play(name: str, stage: Stage, *, usual_s: float) -> Figures:
 def play_all(setup: Setup, names: Collection[str], folder: Path, *, usual_s: float = USUAL_S) -> Figures:
     """Fill three nodes, and play these of `ROWS`. An exception ends the run, because scenes build on each other."""
     with respkv_cluster(folder / "cluster", setup, count=COPIES) as cluster:
-        stage = Stage(cluster, Keys(cluster[0]))
+        stage = Stage(cluster, Keys(cluster[0]), trace=folder / "progress.txt")
         stage.begin()
         stage.keys.send(packed("SET", name, "new") for name in CheckedRequests.own_names())
         stage.keys.grow(setup.keys)
@@ -276,10 +278,7 @@ def play_all(setup: Setup, names: Collection[str], folder: Path, *, usual_s: flo
                 continue
             if name == "leave" and len(cluster.running) == COPIES:
                 _join(stage)
-            try:
-                yield from _play(name, stage, usual_s=usual_s)
-            finally:
-                (folder / f"{name}.txt").write_text("".join(f"{look}\n" for look in stage.looks))
+            yield from _play(name, stage, usual_s=usual_s)
         if "read-all" in names:
             stage.reset()
             stage.keys.check(stage.keys.numbers)
