@@ -78,6 +78,7 @@ NOT_DIRECTIVES = {
     "allow-oom",
     "built-in",
     *("archive-claims", "entries-added", "entries-read"),
+    *("killed-join", "lost-disk", "read-all"),
     "sanitize-payload",
     "skip-sanitize-payload",
     *("apt-get", "import-linter", "lint-imports", "py-spy"),

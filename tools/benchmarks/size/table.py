@@ -22,7 +22,7 @@ SMALLER_ROWS: dict[str, Callable[[Setup, Path], Figures]] = {
     "expiry": fresh_nodes.expiry,
     "move": fresh_nodes.moving,
 }
-"""A key costs much more in these rows, so they have a twentieth of the keys, and a tenth of the memory."""
+"""A key costs much more in these rows, so they have a twentieth of the keys and of the memory."""
 ROWS = (*one_node.ROWS, *SMALLER_ROWS)
 
 
@@ -46,7 +46,7 @@ def size_table(setup: Setup, names: Collection[str]) -> Table:
     rows: dict[str, Row] = {}
     if any(name in names for name in one_node.ROWS):
         rows["one-node"] = partial(one_node.short_values, setup, names)
-    smaller = setup._replace(keys=setup.keys // 20, maxmemory_mb=max(setup.maxmemory_mb // 10, 1))
+    smaller = setup._replace(keys=setup.keys // 20, maxmemory_mb=max(setup.maxmemory_mb // 20, 1))
     rows |= {name: partial(row, smaller) for name, row in SMALLER_ROWS.items() if name in names}
     return Table(rows, HEADS, row_s_max=ROW_S_MAX)
 
