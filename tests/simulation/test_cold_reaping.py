@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from respkv.storage.cold_reapable import NAMES_SHARE
+from tests.simulation.reaping import freeze, is_gone
 from tests.simulation.scanned_rows import ScannedRows
 from tests.simulation.scene import Scene
-from tests.simulation.test_reaper import freeze, is_gone
 
 pytestmark = pytest.mark.slow
 

@@ -15,6 +15,7 @@ from respkv.storage.log_format import LOG_KEYS_DROPPED
 from respkv.transport import frames
 from respkv.versions import records, vectors
 from respkv.versions.records import ABSENT
+from tests.simulation.reaping import freeze, is_gone
 from tests.simulation.scene import Scene
 
 GRACE = {"tombstone-grace": "5"}
@@ -28,18 +29,6 @@ def reapable(scene: Scene) -> int:
         sum(map(len, node.store.key_counts.reapable)) + node.store.key_counts.cold_reapable.count()
         for _, node in scene.world.nodes()
     )
-
-
-def is_gone(scene: Scene, key: str) -> bool:
-    """Return whether no node has any record of a key, in memory or in its tables."""
-    rows = [process.disk.row(node.store.partition(key.encode()), key.encode()) for process, node in scene.world.nodes()]
-    return not any(rows) and not any(held_record(process, key.encode()) for process in scene.world.processes)
-
-
-def freeze(scene: Scene) -> None:
-    for _, node in scene.world.nodes():
-        node.freeze_soon()
-    scene.run(5.0)
 
 
 def test_deleted_and_expired_keys_leave_memory_and_tables() -> None:
