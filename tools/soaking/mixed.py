@@ -13,6 +13,7 @@ import shlex
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from functools import partial
@@ -31,6 +32,8 @@ REPLICAS = 3
 DATA_TIMES_MAXMEMORY = 4
 """The size of the values on each of the first nodes. With the node that joins, each has a quarter less."""
 ROUND_S = 300.0
+REAPING_LAG_S = 30.0
+REAPING_S_MAX = 120.0
 SAMPLE_S_MAX = 5.0
 SAMPLES_IN_QUARTER_MIN = 20
 
@@ -134,11 +137,20 @@ class MixedRun:
                 print(f"# quarter {quarter + 1} of {QUARTERS}", flush=True)
                 for _ in range(rounds_in_quarter):
                     self._rounds.play(round_s)
+                    self._wait_reaped(DEATHS * options.rate * (round_s / 4 + REAPING_LAG_S))
                     _finish(future for future in futures if future.done())
             self._watch.begin_quarter(QUARTERS)
         finally:
             ended.set()
         _finish(futures)
+
+    def _wait_reaped(self, tombstones_max: float) -> None:
+        """Give a slow machine more time to reap what the faults have held back. The verdict shows if it never does."""
+        deadline = time.monotonic() + REAPING_S_MAX
+        self._rounds.wait(
+            "reaping has caught up",
+            lambda: time.monotonic() > deadline or max(map(count_tombstones, self._rounds.lasting)) <= tombstones_max,
+        )
 
     def judge(self, *, rounds_in_quarter: int) -> list[str]:
         """Run the final checks, stop the nodes, and return what has failed."""

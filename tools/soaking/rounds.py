@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 
 from tools.cluster.harness import Cluster, NodeProcess, wait_until
+from tools.cluster.wire import is_error
 
 STEP_S_MAX = 1200.0
 """A step that takes longer is stuck, even on a slow machine."""
@@ -78,18 +79,19 @@ class Rounds:
 
         self.wait(f"the nodes are {', '.join(standings)}", lambda: all(map(is_steady, self.serving)))
 
-    def _order(self, *words: str) -> None:
-        """Send a command that changes the ring. It is refused while a slow node counts as down, so repeat it."""
-        replies: list[object] = [None]
+    def _order(self, verb: str, node: NodeProcess) -> None:
+        """Send LEAVE or FORGET until it is accepted. On a slow machine it can be refused, or take effect unanswered."""
+        first, reply = self._cluster[0], None
 
         def is_accepted() -> bool:
-            replies[0] = self._cluster[0].ask(*words)
-            return not isinstance(replies[0], Exception)
+            nonlocal reply
+            reply = first.ask("RESPKV", verb, node.id)
+            return not is_error(reply) or all(each["id"] != node.id for each in first.status()["nodes"])
 
         try:
-            self.wait(" ".join(words), is_accepted)
+            self.wait(f"RESPKV {verb} of {node.name} is accepted", is_accepted)
         except AssertionError as error:
-            raise AssertionError(f"{error}; last reply: {replies[0]}") from None
+            raise AssertionError(f"{error}; last reply: {reply}") from None
 
     def _join(self) -> str:
         node = self._cluster.add()
@@ -108,10 +110,10 @@ class Rounds:
 
     def _leave(self) -> str:
         node = self._cluster[-1]
-        self._order("RESPKV", "LEAVE", node.id)
+        self._order("LEAVE", node)
         self._wait_steady(left_count=1)
         self.stop(node)
-        self._order("RESPKV", "FORGET", node.id)
+        self._order("FORGET", node)
         self._wait_steady()
         shutil.rmtree(node.folder)
         return f"{node.name} has left"
