@@ -192,7 +192,7 @@ class Client:
         key.version += 1
         if not did_exist:
             return self._create(key)
-        commands = key.kind.change(key.name, key.version) if key.exists else [("DEL", key.name)]
+        commands: list[Command] = key.kind.change(key.name, key.version) if key.exists else [("DEL", key.name)]
         return Operation(commands, after_error=partial(self._replace, key))
 
     def _replace(self, key: Key) -> None:

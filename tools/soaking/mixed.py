@@ -60,7 +60,8 @@ def _start(jobs: Iterable[Callable[[], None]]) -> list[Future[None]]:
 
     def work(job: Callable[[], None], future: Future[None]) -> None:
         try:
-            future.set_result(job())
+            job()
+            future.set_result(None)
         except Exception as error:
             future.set_exception(error)
 
