@@ -56,7 +56,7 @@ class CopyProgress:
         return (round(self._keys_done), self._keys_total) if len(self._sizes) == len(self._shares) else None
 
     def percent(self) -> int:
-        """Partitions count alike while a size is unknown. Releases up to 0.6.0 tell none."""
+        """Return how much is copied. Partitions count alike until each source has answered."""
         done, total = self.keys() or (0, 0)
         return 100 * done // total if total else int(100 * self._shares_total / max(len(self._shares), 1))
 

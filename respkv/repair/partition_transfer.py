@@ -14,7 +14,7 @@ rate instead, because the wide link also carries the writes of clients.
 from __future__ import annotations
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Generator, Iterable, Mapping
 from functools import partial
 from typing import Any, Final
@@ -24,6 +24,7 @@ from xxhash import xxh64_intdigest
 
 from respkv.background.local_node import LocalNode, is_sendable
 from respkv.background.pace import ROW_COST_BYTES, WORK_PIECE_BYTES, PeerBackoffs
+from respkv.cluster.published import SIZES, decode_size
 from respkv.config.quorums import Quorums
 from respkv.coordinator.replica import check_pairs
 from respkv.coordinator.route_table import RouteTable
@@ -243,8 +244,9 @@ class PartitionTransfer:
                 return b""
             backoff.reset()
             raise_reaped_stamp(piece.reaped_below, store=local.store, turn=turn)
-            for partition, size in zip(wanted.weighed, piece.sizes, strict=False):
-                self.progress.weigh(partition, size)
+            if wanted.weighed:
+                for partition, size in zip(partitions, piece.sizes or self._estimates(source, partitions), strict=True):
+                    self.progress.weigh(partition, size)
             if not (yield from self._take(source, piece)):
                 return b""
             self.keys_total += len(piece.large)
@@ -259,6 +261,16 @@ class PartitionTransfer:
                 size = _cost_bytes(piece.pairs)
                 yield from local.background.rest(size, since=asked_at, is_prompt=False, sharers=len(self._running))
         return b""
+
+    def _estimates(self, source: NodeId, partitions: list[int]) -> list[int]:
+        """Return the average sizes of partitions on a source, from the sizes of databases that it has published."""
+        ring, published_by = self._local.table.whole, self._local.membership.application_value
+        database = ring.layout.database
+        held = Counter(
+            database(each) for placement, some in ring.groups if source in placement.present for each in some
+        )
+        means = {number: decode_size(published_by(source, SIZES[number]))[0] / count for number, count in held.items()}
+        return [math.ceil(means.get(database(partition), 0)) for partition in partitions]
 
     def _note_read(self, partition: int, source: NodeId, *, is_whole: bool) -> None:
         """Note that a source has sent a partition to its end."""

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from respkv.cluster.published import PACE
+from respkv.repair import partition_transfer
 from respkv.repair.partition_transfer import ROWS, RowsAnswer, Wanted
 from tests.simulation.scene import Scene
 
@@ -36,8 +37,12 @@ def copied_count(scene: Scene, index: int) -> int:
     return scene.node(index).store.keys_count()
 
 
-def test_progress_is_weighed_by_keys() -> None:
-    scene = filled(nodes=2, newcomers=1, tagged=COUNT * 3 // 4)
+@pytest.mark.parametrize("source", ["new", "old"])
+def test_progress_is_weighed_by_keys(source: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Releases up to 0.6.0 tell only the sizes of databases, so their keys have to be spread evenly."""
+    scene = filled(nodes=2, newcomers=1, tagged=COUNT * 3 // 4 if source == "new" else 0)
+    if source == "old":
+        monkeypatch.setattr(partition_transfer, "RowsAnswer", lambda *fields: RowsAnswer(*fields[:-1]))
     scene.process(1).start()
     scene.wait_until(lambda: copied_count(scene, 1), step_s=0.1)
     errors = []
