@@ -372,7 +372,7 @@ class Wiring:
             set_aside=lambda: self.rebuild.set_aside,
             save_file=self._save,
         )
-        self.table_survey = TableSurvey(local)
+        self.table_survey = TableSurvey(local, limit=self.persistence.limit)
         self.cleanup = Cleanup(local, freeze_soon=self.freeze_soon)
         self.ring_changes = RingChanges(local, self.ring_paxos)
 

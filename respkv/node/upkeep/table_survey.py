@@ -16,6 +16,7 @@ from collections.abc import Generator
 from typing import Any, Final
 
 from respkv.background.local_node import LocalNode
+from respkv.node.upkeep.unloading import RecordsLimit
 from respkv.transport.steps import Result, Step, Steps
 
 ROWS_PER_STEP: Final = 2000
@@ -26,8 +27,9 @@ SPARING_ROWS_PER_STEP: Final = 250
 class TableSurvey:
     """Surveys the unread partitions of the store."""
 
-    def __init__(self, local: LocalNode) -> None:
+    def __init__(self, local: LocalNode, *, limit: RecordsLimit) -> None:
         self._local = local
+        self._limit = limit
         self._residency = local.store.residency
         self.is_under_way = False
         self.is_first = bool(self._residency.unread)
@@ -67,7 +69,7 @@ class TableSurvey:
             rows, next_hash = yield from local.rows.fetch_tables(partition, cursor, rows_max)
             # A flush may have ended the survey of this partition, or begun it again.
             if unread.get(partition) == cursor:
-                local.store.survey(partition, rows, next_hash, memory_bytes_max=local.cluster.settings.maxmemory)
+                local.store.survey(partition, rows, next_hash, memory_bytes_max=self._limit.bytes_max())
                 self._rows_count += len(rows)
             if rows:
                 yield from local.background.step()
