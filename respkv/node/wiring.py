@@ -670,6 +670,11 @@ class Wiring:
             SYNC.served_by(lambda request, _: self._turn.when_durable(lambda: request.answer(SYNCED))),
         ]
 
+    def resume_copies(self, files: dict[str, bytes]) -> None:
+        """Before the first turn: learn from the small files which partitions an interrupted copy had finished."""
+        for finished in (self.moving.finished, self.rebuild.finished):
+            finished.restore(files.get(finished.name, b""))
+
     # --- What parts ask of the node.
 
     def _save(self, name: str, data: bytes) -> None:

@@ -9,8 +9,11 @@ import msgspec
 import pytest
 
 from respkv.cluster.published import PACE
+from respkv.placement.ring import COPY
 from respkv.repair import partition_transfer
+from respkv.repair.moving import MOVED_FILE
 from respkv.repair.partition_transfer import ROWS, RowsAnswer, Wanted
+from respkv.repair.rebuild import REBUILT_FILE
 from tests.simulation.scene import Scene
 
 pytestmark = pytest.mark.slow
@@ -35,6 +38,42 @@ def status(scene: Scene) -> Any:
 
 def copied_count(scene: Scene, index: int) -> int:
     return scene.node(index).store.keys_count()
+
+
+@pytest.mark.parametrize("power_lost", [False, True])
+def test_a_newcomer_goes_on_with_its_copy_after_a_crash(*, power_lost: bool) -> None:
+    """It took each partition for copied into which a client had written, and left the rest to the comparison."""
+    scene = filled(nodes=2, newcomers=1)
+    process = scene.process(1)
+    process.start()
+    scene.wait_until(lambda: copied_count(scene, 1) > COUNT // 2)
+    assert scene.ask(0, f"MSET {' '.join(f'k{number} w' for number in range(100))}") == [b"OK"]
+    scene.run(1.5)
+    process.kill(power_lost=power_lost)
+    process.start()
+    scene.wait_until(lambda: scene.node(1).cluster.ring.stage != COPY, step_s=0.01)
+    transfer_bytes = scene.node(1).coordinator.statistics.copied_bytes_total
+    assert copied_count(scene, 1) == COUNT
+    assert 0 < transfer_bytes < 0.7 * COUNT * len(b"k1000" + scene.node(1).store.get(b"k1000"))
+    scene.wait_for_rest()
+    assert scene.differences() == []
+    assert process.disk.files[MOVED_FILE] == b""
+
+
+@pytest.mark.parametrize("harm", ["none", "damaged", "emptied"])
+def test_a_rebuild_goes_on_after_a_crash_unless_its_copies_are_lost(harm: str) -> None:
+    scene = filled(nodes=3, directives={**SLOW, "handoff-rate-max": "128kb"})
+    process = scene.process(1)
+    assert scene.ask(0, f"RESPKV REBUILD {process.me}") == [b"OK"]
+    scene.wait_until(lambda: process.disk.files.get(REBUILT_FILE) and copied_count(scene, 1) > 0.7 * COUNT)
+    shown = next(node["rebuild"] for node in status(scene)["nodes"] if node["id"] == process.me)
+    assert abs(shown["percent"] - 100 * copied_count(scene, 1) / COUNT) <= 10
+    process.kill(power_lost=True, damaged=harm == "damaged", emptied=harm == "emptied")
+    process.start()
+    scene.wait_until(lambda: process.node is not None and not process.node.rebuild.lacks_data, within_s=120.0)
+    assert copied_count(scene, 1) == COUNT
+    counts = scene.node(1).coordinator.statistics.copied_bytes_total / len(b"k1000" + scene.node(1).store.get(b"k1000"))
+    assert (counts < 1.2 * COUNT) == (harm == "none")
 
 
 @pytest.mark.parametrize("source", ["new", "old"])
