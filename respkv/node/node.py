@@ -288,7 +288,7 @@ class Node(Wiring):
         if turn.events:
             out.events, turn.events = turn.events, []
         self.persistence.depart(out)
-        if self.store.residency.bounded or self.pressure.is_behind:
+        if self.store.residency.bounded or self.pressure.is_active:
             self.pressure.check_memory()
             schedule.hold_writers(is_on=self.pressure.holds_writers)
         if self.stopping.code is not None and self.stopping.is_over():

@@ -300,13 +300,15 @@ class Clients:
         if not self.read and not self.paused:
             return
         sessions = self.sockets.node.clients
+        # The commands of a bulk load are long, and would all begin at once when the tables have caught up.
+        backlog_max = 0 if self.sockets.node.context.pause.holds_writers else IN_FLIGHT_MAX
         for client in self.read:
             session = sessions.get(client.client_id)
             # A client that was just closed because of its unread replies still has a session.
             if (
                 session is not None
                 and not client.is_held
-                and len(session.backlog) > IN_FLIGHT_MAX
+                and len(session.backlog) > backlog_max
                 and client.client_id in self.by_id
             ):
                 client.pause()
@@ -314,7 +316,7 @@ class Clients:
         self.read.clear()
         for client in list(self.paused):
             session = sessions.get(client.client_id)
-            if session is None or (len(session.backlog) <= IN_FLIGHT_MAX // 2 and client.unpause()):
+            if session is None or (len(session.backlog) <= backlog_max // 2 and client.unpause()):
                 self.paused.discard(client)
 
     def note_hang_ups(self) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from respkv.config import memory
 from respkv.node import turns
-from respkv.node.upkeep.persistence import STALL_S
+from respkv.node.upkeep.persistence import LOADS_KEYS_MAX, LOADS_PATIENCE_S, STALL_S
 from respkv.storage import hints, load_queue
 from respkv.transport import frames
 from respkv.versions import records
@@ -90,7 +90,7 @@ def test_a_replica_that_is_behind_acknowledges_late_and_then_refuses() -> None:
     seconds: dict[bool, list[float]] = {False: [], True: []}
     with hanging_disk(world.processes[0]):
         for number in range(400):
-            began, is_behind = world.now, slow.pressure.is_behind
+            began, is_behind = world.now, slow.pressure.holds_writers
             reply = client("SET", f"k{number}", VALUE)
             if reply != b"OK":
                 break
@@ -99,6 +99,23 @@ def test_a_replica_that_is_behind_acknowledges_late_and_then_refuses() -> None:
     assert 33 << 20 < slow.store.used_bytes < 34 << 20
     assert max(seconds[False]) < 0.02 < min(seconds[True]) <= max(seconds[True]) < 0.05
     assert slow.me not in world.processes[1].node.coordinator.table.suspects
+
+
+@pytest.mark.slow
+def test_writers_wait_while_many_keys_are_loaded_but_not_for_ever() -> None:
+    world = World(1, maxmemory="100mb")
+    process, writer = world.processes[0], world.connect()
+    queue = process.node.load_queue
+    process.node.store.residency.note_unloaded()
+    with hanging_disk(process) as held:
+        for first in range(0, 14_000, 1000):
+            writer.begin("MSET", *[b"%d" % (first + place // 2) for place in range(2000)])
+            world.run(0.001)
+        assert LOADS_KEYS_MAX < queue.keys_waiting <= LOADS_KEYS_MAX + 1000
+        world.run(LOADS_PATIENCE_S)
+        assert queue.keys_waiting == 14_000
+    process.arrivals += held
+    assert [writer.receive() for _ in range(14)] == [b"OK"] * 14
 
 
 def test_a_large_collection_does_not_grow_beyond_the_memory() -> None:

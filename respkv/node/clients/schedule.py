@@ -4,8 +4,8 @@ Rule 1: No client takes a whole turn: the rest of a long pipeline waits for the 
 Rule 2: While many bytes of long values are under way, clients take turns in asking for more.
 Rule 3: While clients are paused, their commands wait, and begin in the order in which they came.
 Rule 4: While the node starts, commands wait up to `request-timeout` for a quorum.
-Rule 5: Once a turn has made many bytes of replies, further commands wait for the next one. By then, clients that do not
-read are held.
+Rule 5: Once a turn has made many bytes of replies or run many long commands, further commands wait for the next one. By
+then, clients that do not read are held, and so are writers if memory is full.
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ LONG_BYTES_MAX: Final = 8 << 20
 """Clients ask for no more long values while `RequestStats.long_bytes` is greater. Replicas send them all at once, and
 others wait."""
 TURN_REPLY_BYTES_MAX: Final = 32 << 20
+WORD_BYTES: Final = 2048
+"""What a word of a long command counts towards that. So a turn takes in about 8,000 keys of MSETs."""
 SOCKET_BYTES: Final = 8 << 20
 """More than a socket takes at once. What it takes does not count for `client-output-buffer-limit`."""
 REPLIES_HELD_S: Final = 0.01
@@ -167,6 +169,10 @@ class ClientSchedule:
         """Count a reply or a message of this turn. Plain GETs are counted as long values instead."""
         self._reply_bytes += size
         self.is_full = self._reply_bytes > TURN_REPLY_BYTES_MAX
+
+    def count_words(self, count: int) -> None:
+        """Count a long command of this turn (rule 5)."""
+        self.count_reply(count * WORD_BYTES)
 
     def must_wait_for_turn(self, session: ScheduledClient) -> bool:
         """Let a session wait for the next turn if this one has made enough replies."""

@@ -45,6 +45,7 @@ MGET: Final = COMMANDS["MGET"]
 SETEX: Final = COMMANDS["SETEX"]
 PSETEX: Final = COMMANDS["PSETEX"]
 RESUMED_AT_ONCE: Final = 64
+LONG_COMMAND_WORDS: Final = 16
 WINDOW_START: Final = 16
 IN_FLIGHT_MAX: Final = 256
 """How many commands of one connection may wait for their quorum. No more is read from the connection meanwhile."""
@@ -506,6 +507,8 @@ class Session(ScheduledClient):
         if command.subscribes:
             self.silent = False
         context.statistics.commands_total += 1
+        if len(words) > LONG_COMMAND_WORDS:
+            schedule.count_words(len(words))
         self._run_general(command, named, keys)
         if context.monitors and "skip_monitor" not in command.flags:
             show(context, self.subject, command, words)

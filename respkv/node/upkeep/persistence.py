@@ -28,6 +28,11 @@ MEMTABLES_IN_MEMORY: Final = 8
 MEMTABLE_BYTES_MIN: Final = 1 << 20
 STALL_S: Final = 10.0
 """Writers are refused once they have waited for this long while the freeze has not written a row."""
+LOADS_KEYS_MAX: Final = 8192
+LOADS_BYTES_MAX: Final = 4 << 20
+"""Writers wait while the load queue has more keys or bytes. A bulk load would fill it, and then be refused."""
+LOADS_PATIENCE_S: Final = 1.0
+"""They go on if the queue has not become shorter for this long, because the disk hangs or readers keep it busy."""
 PACE_INTERVAL_S: Final = 0.002
 PACE_RATIO: Final = 2
 """While memory is nearly full, a freeze writes this many rows for each key that clients change meanwhile."""
@@ -191,6 +196,7 @@ class Pressure:
                                     acknowledgements to other nodes are delayed. Reads and gossip go on
         beyond the refusal margin   writes are refused, and fallbacks take them
 
+    Writers are slowed down in the same way while many keys wait to be read from the tables.
     Other nodes do not wait for a replica that their quorum does not need, so only their writes reach the last step.
     Writes are also refused if the freeze makes no progress for `STALL_S`. A full disk still takes deletions.
     """
@@ -208,6 +214,11 @@ class Pressure:
         self._settings = settings
         self._store = coordinator.store
         self._limit = limit
+        self._load_queue = coordinator.load_queue
+        self._loads_least = 0
+        """The fewest keys that the load queue has had since it became long. 0 while it is short."""
+        self._loads_until = math.inf
+        self._awaits_loads = False
         self._replica = replica
         self._writes = coordinator.writes
         self._freeze_soon = freeze_soon
@@ -216,7 +227,7 @@ class Pressure:
         self._rows_count = 0
         """How many rows the freeze had written when `_stalls_at` was set."""
         self._stalls_at = math.inf
-        self.is_behind = False
+        self._is_behind = False
         """Whether memory has grown beyond the hold margin during a freeze."""
         self.is_stalled = False
         """Whether it has grown beyond the refusal margin, or the freeze makes no progress."""
@@ -224,10 +235,18 @@ class Pressure:
     @property
     def holds_writers(self) -> bool:
         """Whether the writes of this node's clients have to wait."""
-        return self.is_behind and not self.is_stalled
+        return (self._is_behind or self._awaits_loads) and not self.is_stalled
+
+    @property
+    def is_active(self) -> bool:
+        """Whether `check_memory` has something to end, even if memory is not limited any more."""
+        return self._is_behind or self._loads_least > 0
 
     def next_due(self) -> float:
-        return min(self._replica.acks_due, self._stalls_at if self.holds_writers else math.inf)
+        due = self._replica.acks_due
+        if self._is_behind and not self.is_stalled:
+            due = min(due, self._stalls_at)
+        return min(due, self._loads_until) if self._awaits_loads else due
 
     def on_free_disk(self, free_bytes: int) -> None:
         """The shell has measured how much space is left."""
@@ -240,33 +259,43 @@ class Pressure:
 
     def check_memory(self) -> None:
         """Once a turn while memory is limited: find out whether the disk keeps up."""
+        was_slowed, was_stalled = self._is_behind or self._awaits_loads, self.is_stalled
+        self._check_freeze()
+        self._check_loads()
+        if was_slowed != (self._is_behind or self._awaits_loads):
+            # After `speculative-retry` a coordinator would suspect this node, and give its writes to a fallback.
+            timeout_ms = self._settings.request_timeout
+            patience_ms = min(self._settings.speculative_retry or timeout_ms, timeout_ms // 4)
+            self._replica.delay_acks(0.0 if was_slowed else patience_ms / 2000)
+        if was_stalled != self.is_stalled:
+            self._decide()
+
+    def _check_freeze(self) -> None:
         store, maxmemory, now = self._store, self._settings.maxmemory, self._turn.now
         freeze = store.frozen
         if freeze is None or not maxmemory:
-            if self.is_behind:
-                self._set_state(is_behind=False, is_stalled=False)
+            self._is_behind = self.is_stalled = False
             return
         limit = max(self._limit.bytes_max(), store.elements.pinned_bytes())
         excess = store.used_bytes - limit
         is_behind = excess > hold_margin_bytes(maxmemory)
         if is_behind:
             freeze.rows_due = ALL_ROWS
-            if not self.is_behind or freeze.rows_count != self._rows_count:
+            if not self._is_behind or freeze.rows_count != self._rows_count:
                 self._rows_count, self._stalls_at = freeze.rows_count, now + STALL_S
         elif now >= self._pace_at and excess > -(maxmemory // NEARLY_FULL_SHARE):
             self._pace_at = now + PACE_INTERVAL_S
             freeze.rows_due = PACE_RATIO * store.dirty.count()
-        is_stalled = is_behind and (excess > refusal_margin_bytes(maxmemory) or now >= self._stalls_at)
-        if is_behind != self.is_behind or is_stalled != self.is_stalled:
-            self._set_state(is_behind=is_behind, is_stalled=is_stalled)
+        self._is_behind = is_behind
+        self.is_stalled = is_behind and (excess > refusal_margin_bytes(maxmemory) or now >= self._stalls_at)
 
-    def _set_state(self, *, is_behind: bool, is_stalled: bool) -> None:
-        self.is_behind, self.is_stalled = is_behind, is_stalled
-        # After `speculative-retry` a coordinator would suspect this node, and give its writes to a fallback.
-        timeout_ms = self._settings.request_timeout
-        patience_ms = min(self._settings.speculative_retry or timeout_ms, timeout_ms // 4)
-        self._replica.delay_acks(patience_ms / 2000 if is_behind else 0.0)
-        self._decide()
+    def _check_loads(self) -> None:
+        queue, now = self._load_queue, self._turn.now
+        if queue.keys_waiting <= LOADS_KEYS_MAX and queue.bytes_waiting <= LOADS_BYTES_MAX:
+            self._loads_least = 0
+        elif not self._loads_least or queue.keys_waiting < self._loads_least:
+            self._loads_least, self._loads_until = queue.keys_waiting, now + LOADS_PATIENCE_S
+        self._awaits_loads = self._loads_least > 0 and now < self._loads_until
 
     def _decide(self) -> None:
         reason = FULL if self._is_full else STALLED if self.is_stalled else ""

@@ -17,6 +17,9 @@ from respkv.storage.hints import HintBook
 from respkv.storage.store import Store
 from respkv.versions.records import holds_value
 
+TIMED_KEY_BYTES: Final = 120
+"""What a key in memory takes beyond its record while it waits to expire or to be reaped."""
+COUNT_INTERVAL_S: Final = 0.1
 STEP_SHARE: Final = 64
 """Unloading frees this part of `maxmemory` at once, so that it need not run in every turn."""
 TOMBSTONES_SHARE: Final = 16
@@ -35,8 +38,7 @@ PATIENCE_S: Final = 0.1
 class RecordsLimit:
     """What is left of `maxmemory` for records and indexes.
 
-    The rest holds what a node knows about keys that are not in memory: hints, the names of keys that expire or wait to
-    be reaped, and the filters of the tables.
+    The rest holds hints, the timetables of keys that expire or wait to be reaped, and the filters of the tables.
     """
 
     def __init__(self, store: Store, *, hints: HintBook, settings: Settings) -> None:
@@ -44,6 +46,15 @@ class RecordsLimit:
         self._hints = hints
         self._settings = settings
         self._tables_bytes = 0
+        self._timed_count = 0
+        self._count_at = 0.0
+
+    def count_timed_keys(self, now: float) -> None:
+        """Count the keys in memory that are in timetables. That visits all partitions, so few calls do it."""
+        if now >= self._count_at:
+            counts = self._store.key_counts
+            self._timed_count = sum(map(len, counts.volatile)) + sum(map(len, counts.reapable))
+            self._count_at = now + COUNT_INTERVAL_S
 
     def note_tables_memory(self, size: int) -> None:
         """The server has measured the filters and indexes of the tables."""
@@ -53,6 +64,7 @@ class RecordsLimit:
         """Return the limit, which is at least half of `maxmemory`. 0 is no limit."""
         maxmemory, counts = self._settings.maxmemory, self._store.key_counts
         names_bytes = counts.cold_timetable.used_bytes + counts.cold_reapable.used_bytes
+        names_bytes += self._timed_count * TIMED_KEY_BYTES
         return max(maxmemory - self._hints.memory_bytes - names_bytes - self._tables_bytes, (maxmemory + 1) // 2)
 
 
@@ -80,6 +92,7 @@ class Unloading:
 
     def unload(self) -> None:
         """Unload what is necessary. Call it in each turn while there is a limit."""
+        self._limit.count_timed_keys(self._turn.now)
         store, now, bytes_max = self._store, self._turn.now, self._limit.bytes_max()
         count, spared_total = 0, store.residency.reference_bits.cleared_total
         if (

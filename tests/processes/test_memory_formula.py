@@ -1,0 +1,73 @@
+"""Real processes stay below the formula of `config.memory`, and slow their writers down instead of refusing them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from respkv.config.memory import hints_memory_bytes_max, hold_margin_bytes, resident_bytes_max
+from respkv.node.upkeep.persistence import LOADS_BYTES_MAX
+from tools.cluster.harness import NodeProcess, running_cluster, wait_until
+from tools.cluster.wire import Word, errors_in
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+MAXMEMORY = 8 << 20
+DIRECTIVES = ["--maxmemory", str(MAXMEMORY), "--table-cache-size", "1mb", "--request-timeout", "20000"]
+BEGUN_BYTES = LOADS_BYTES_MAX + (3 << 20)
+"""The writes that have begun when writers are held: those in the load queue, and those of one turn."""
+
+
+def mset(numbers: range, *, size: int = 64) -> list[Word]:
+    return ["MSET", *(word for number in numbers for word in (b"user:%011d" % number, b"%*d" % (size, number)))]
+
+
+def run(node: NodeProcess, command: Callable[[range], Sequence[Word]], numbers: range, *, each: int) -> None:
+    """Send a command for each few numbers, in long pipelines of four connections."""
+    commands = [command(numbers[start : start + each]) for start in range(0, len(numbers), each)]
+
+    def send(share: int) -> list[str]:
+        with node.connect(timeout_s=120) as wire:
+            return errors_in(wire.ask_all(commands[share::4]))
+
+    with ThreadPoolExecutor(4) as pool:
+        assert list(pool.map(send, range(4))) == [[]] * 4
+
+
+def check_memory(node: NodeProcess, *, rows_count: int) -> None:
+    told = node.info("memory")
+    limit = resident_bytes_max(maxmemory=MAXMEMORY, table_cache_size=1 << 20, rows_count=rows_count)
+    assert max(int(told["used_memory_rss_peak"]), node.rss_bytes()) < limit
+    assert int(told["used_memory_peak"]) < MAXMEMORY + hold_margin_bytes(MAXMEMORY) + BEGUN_BYTES
+    assert "refuses writes" not in node.log()
+
+
+def test_a_bulk_load_misses_expiry_and_a_flush(tmp_path: Path) -> None:
+    with running_cluster(tmp_path, count=1, directives=DIRECTIVES) as cluster:
+        node = cluster[0]
+        run(node, mset, range(150_000), each=250)
+        assert node.ask("DBSIZE") == 150_000
+        check_memory(node, rows_count=150_000)
+        run(node, lambda numbers: ["MGET", *(b"miss:%d" % number for number in numbers)], range(80_000), each=250)
+        run(node, lambda numbers: ["SET", b"brief:%d" % numbers[0], "v", "PX", 2000], range(20_000), each=1)
+        # Ten times `maxmemory`, in objects of another allocator.
+        run(node, lambda numbers: mset(numbers, size=4000), range(20_000), each=10)
+        check_memory(node, rows_count=170_000)
+        assert node.ask("FLUSHALL") == b"OK"
+        run(node, mset, range(20_000), each=250)
+        wait_until("the keys are counted", lambda: node.ask("DBSIZE") == 20_000)
+        check_memory(node, rows_count=170_000)
+
+
+def test_a_node_that_is_away(tmp_path: Path) -> None:
+    directives = [*DIRECTIVES, "--write-quorum", "1", "--read-quorum", "1"]
+    with running_cluster(tmp_path, count=2, directives=directives) as cluster:
+        node = cluster[0]
+        cluster[1].kill()
+        cluster.wait_seen_down(cluster[1])
+        run(node, mset, range(80_000), each=250)
+        assert 0.99 < int(node.info("memory")["used_memory_hints"]) / hints_memory_bytes_max(MAXMEMORY) <= 1
+        check_memory(node, rows_count=130_000)
