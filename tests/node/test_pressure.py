@@ -84,6 +84,20 @@ def test_writes_are_refused_when_the_disk_makes_no_progress() -> None:
 
 
 @pytest.mark.slow
+def test_lowering_maxmemory_is_no_reason_to_refuse_writes() -> None:
+    world = World(1)
+    process, client = world.processes[0], world.connect()
+    assert [client("SET", f"k{number}", VALUE) for number in range(800)] == [b"OK"] * 800
+    with hanging_disk(process) as held:
+        assert client("CONFIG", "SET", "maxmemory", "1mb") == b"OK"
+        client.begin("SET", "k", "v")
+        world.run(1.0)
+        assert process.node.pressure.holds_writers
+    process.arrivals += held
+    assert client.receive() == b"OK"
+
+
+@pytest.mark.slow
 def test_a_replica_that_is_behind_acknowledges_late_and_then_refuses() -> None:
     world = World(3, maxmemory="1mb", memtable_size="1mb", write_quorum="all")
     slow, client = world.processes[0].node, world.connect(1)

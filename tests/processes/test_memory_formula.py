@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -71,3 +72,23 @@ def test_a_node_that_is_away(tmp_path: Path) -> None:
         run(node, mset, range(80_000), each=250)
         assert 0.99 < int(node.info("memory")["used_memory_hints"]) / hints_memory_bytes_max(MAXMEMORY) <= 1
         check_memory(node, rows_count=130_000)
+
+
+def test_a_join_and_a_rebuild(tmp_path: Path) -> None:
+    with running_cluster(tmp_path, count=1, directives=DIRECTIVES) as cluster:
+        run(cluster[0], lambda numbers: mset(numbers, size=4000), range(20_000), each=10)
+        new = cluster.add()
+
+        def has_all_keys() -> bool:
+            return f"keys={20_000}," in new.info("keyspace").get("db0", "")
+
+        for is_rebuilt in (False, True):
+            if is_rebuilt:
+                new.kill()
+                shutil.rmtree(new.folder)
+                new.start()
+            cluster.wait_ready()
+            wait_until("the second node has all keys", has_all_keys, within_s=240)
+            cluster.wait_settled()
+            for node in cluster.nodes:
+                check_memory(node, rows_count=20_000)

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from respkv.config.settings import Settings
+from respkv.engine.pause import ClientPause
 from respkv.node import turns
 from respkv.node.clients.session import IN_FLIGHT_MAX
 from respkv.server.clients import CLIENT_READ_BYTES, UNREAD_BYTES_MAX, ClientChannel, Clients
@@ -21,7 +22,7 @@ def connected(*, authenticated: bool, pair=socket.socketpair) -> Iterator[tuple[
     """A client's channel, all clients, and the client's end of the connection."""
     node: Any = SimpleNamespace(
         clients={1: SimpleNamespace(authenticated=authenticated, out_bytes=0, unfinished_bytes=0, topics={})},
-        context=SimpleNamespace(users=SimpleNamespace(is_open=authenticated)),
+        context=SimpleNamespace(users=SimpleNamespace(is_open=authenticated), pause=ClientPause()),
         statistics=SimpleNamespace(net_output_bytes=0, output_limit_closes_total=0),
     )
     sockets = Sockets(node=node, settings=Settings(), on_event=lambda _level, _text: None)

@@ -227,6 +227,9 @@ class Pressure:
         self._rows_count = 0
         """How many rows the freeze had written when `_stalls_at` was set."""
         self._stalls_at = math.inf
+        self._least_beyond = 0
+        """The least that memory was beyond the hold margin since writers wait. Only growth from there counts for the
+        refusal margin, so that lowering `maxmemory` makes nobody refuse writes."""
         self._is_behind = False
         """Whether memory has grown beyond the hold margin during a freeze."""
         self.is_stalled = False
@@ -278,8 +281,10 @@ class Pressure:
             return
         limit = max(self._limit.bytes_max(), store.elements.pinned_bytes())
         excess = store.used_bytes - limit
-        is_behind = excess > hold_margin_bytes(maxmemory)
+        beyond = excess - hold_margin_bytes(maxmemory)
+        is_behind = beyond > 0
         if is_behind:
+            self._least_beyond = min(self._least_beyond, beyond) if self._is_behind else beyond
             freeze.rows_due = ALL_ROWS
             if not self._is_behind or freeze.rows_count != self._rows_count:
                 self._rows_count, self._stalls_at = freeze.rows_count, now + STALL_S
@@ -287,7 +292,9 @@ class Pressure:
             self._pace_at = now + PACE_INTERVAL_S
             freeze.rows_due = PACE_RATIO * store.dirty.count()
         self._is_behind = is_behind
-        self.is_stalled = is_behind and (excess > refusal_margin_bytes(maxmemory) or now >= self._stalls_at)
+        self.is_stalled = is_behind and (
+            excess - self._least_beyond > refusal_margin_bytes(maxmemory) or now >= self._stalls_at
+        )
 
     def _check_loads(self) -> None:
         queue, now = self._load_queue, self._turn.now
