@@ -44,9 +44,6 @@ from respkv.versions.records import ABSENT, identity, is_collection, is_identity
 CHANGES_PER_STEP = 200
 CHANGES_PER_READ = 500
 """How many pending changes may be applied to the trees to check a leaf that is read anyway: about 0.5 ms of work."""
-CHANGES_PER_CHECK = 5000
-"""The same limit for a leaf that is read in order to be checked. It must exceed the changes of one turn under full
-load, or the tree never catches up."""
 ROWS_MIN = 16
 ROWS_MAX = 500
 COST_PER_STEP = 100
@@ -215,40 +212,36 @@ class LocalNode:
     def read_portion(self, portion: Sequence[Leaves]) -> Generator[Step, Any, list[Rows]]:
         found: list[Rows] = []
         for partition, first, end in portion:
-            rows, _ = yield from self.read(partition, first, end)
+            rows = yield from self.read(partition, first, end)
             found += self.store.trees.parted(rows, first, end)
         return found
 
-    def read(
-        self, partition: int, first: int, end: int, *, must_check: bool = False
-    ) -> Generator[Step, Any, tuple[Rows, bool]]:
-        """Return the rows of some leaves, and whether the leaves' hashes were checked against these rows (rule 2).
-
-        Without `must_check`, leaves are only checked while few changes are pending for the trees.
-        """
+    def read(self, partition: int, first: int, end: int) -> Generator[Step, Any, Rows]:
+        """Return the rows of some leaves. While few changes are pending for the trees, check the leaves (rule 2)."""
         store, trees = self.store, self.store.trees
         expected = store.size(partition) * (end - first) >> trees.leaf_bits
         # Two standard deviations more than expected. A second read is rarely needed then.
         limit = min(max(expected + 2 * math.isqrt(expected), ROWS_MIN), ROWS_MAX)
-        before = self._up_to_date(partition, first, end, must_check=must_check)
+        before = self._up_to_date(partition, first, end)
         rows: Rows = []
         first_hash, end_hash = trees.bounds(first, end)
         next_hash: int | None = first_hash
         while next_hash is not None and next_hash < end_hash:
             found, next_hash = yield from self.rows.fetch(partition, next_hash, limit)
             rows += rows_below(found, end_hash)
-        is_checked = before is not None and self._up_to_date(partition, first, end, must_check=must_check) == before
-        if is_checked:
+        if before is not None and self._up_to_date(partition, first, end) == before:
             trees.correct(partition, first, trees.part_of(rows, first, end))
-        return rows, is_checked
+        return rows
 
-    def _up_to_date(self, partition: int, first: int, end: int, *, must_check: bool) -> list[int] | None:
-        """Apply pending changes, and return the hashes of a range of leaves, or None if too many are pending."""
+    def _up_to_date(self, partition: int, first: int, end: int) -> list[int] | None:
+        """Apply pending changes, and return the hashes of a range of leaves, or None if too many are pending.
+
+        A spoilt tree has none: the survey would add the unread rows to a corrected leaf a second time.
+        """
         store = self.store
-        if not must_check and store.tree_changes.count() > CHANGES_PER_READ:
+        if partition in store.trees.spoilt or store.tree_changes.count() > CHANGES_PER_READ:
             return None
-        is_current = store.update_trees(CHANGES_PER_CHECK if must_check else CHANGES_PER_READ)
-        return store.trees.part(partition, first, end) if is_current else None
+        return store.trees.part(partition, first, end) if store.update_trees(CHANGES_PER_READ) else None
 
     # --- records
 

@@ -39,7 +39,8 @@ from respkv.placement.decoding import decode_ring, format_of_file
 from respkv.placement.ring import Member, Ring, unfounded_ring
 from respkv.repair.downtime import SEEN_FILE
 from respkv.repair.lowest_quorums import LOWEST_QUORUMS_FILE, unheard_since_in
-from respkv.repair.rebuild import SET_ASIDE_FILE
+from respkv.repair.moving import MOVED_FILE
+from respkv.repair.rebuild import REBUILT_FILE, SET_ASIDE_FILE
 from respkv.storage.small_files import (
     COMPLETE_NAME,
     COPIED_NAME,
@@ -50,7 +51,7 @@ from respkv.storage.small_files import (
     encode_format,
 )
 
-FILES_ABOUT_DATA = (COMPLETE_NAME, COPIED_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE, DEAD_KEYS_FILE)
+FILES_ABOUT_DATA = (COMPLETE_NAME, COPIED_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE, DEAD_KEYS_FILE, MOVED_FILE, REBUILT_FILE)
 """Small files that are wrong without the data beside them."""
 FILES_ABOUT_CLUSTER = (
     SHARED_CONFIG_FILE,
@@ -316,6 +317,8 @@ class Startup:
         node.linearizable.closings.restore(files.get(SEALS_FILE, b""))
         node.positions.restore(files.get(POSITIONS_FILE, b""))
         node.downtime.restore(files.get(SEEN_FILE, b""))
+        for finished in (node.moving.finished, node.rebuild.finished):
+            finished.restore(files.get(finished.name, b""))
         node.scripts.texts.restore(files.get(SCRIPTS_FILE, b""))
 
     def _recipients(self) -> Callable[[int], Sequence[NodeId]]:

@@ -225,7 +225,7 @@ class Wiring:
         self.flush = Flush(self.coordinator, hints=self.hints)
         self.direct_rows = DirectRows(
             self.store,
-            settings=self.settings,
+            memory_bytes_max=self.persistence.limit.bytes_max,
             statistics=self.statistics,
             awaited=self.load_queue.keys,
             scanned=self.rows.scanned,
@@ -669,11 +669,6 @@ class Wiring:
             *self.scripts.texts.rpc_handlers(),
             SYNC.served_by(lambda request, _: self._turn.when_durable(lambda: request.answer(SYNCED))),
         ]
-
-    def resume_copies(self, files: dict[str, bytes]) -> None:
-        """Before the first turn: learn from the small files which partitions an interrupted copy had finished."""
-        for finished in (self.moving.finished, self.rebuild.finished):
-            finished.restore(files.get(finished.name, b""))
 
     # --- What parts ask of the node.
 

@@ -201,7 +201,6 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         node, log, tables = build(start, logfile, directory, me)
         node.store.cached_rows.connect(tables.get_cached)
         node.direct_rows.connect(read=tables.get_cached, write=tables.write)
-        node.resume_copies(directory.small_files)
         facts = node.context.facts
         facts.update(process_facts(), certificates=certificates, clients_max=clients_max)
         facts.update(supervisor=supervision.supervisor, rss_startup_bytes=startup_bytes)

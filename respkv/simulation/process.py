@@ -198,7 +198,6 @@ class Process(Machine):
         )
         node.store.cached_rows.connect(disk.cached_row)
         node.direct_rows.connect(read=disk.cached_row, write=disk.write_rows)
-        node.resume_copies(disk.files)
         disk.is_survey = lambda partition, first_hash, limit: (
             node.store.residency.unread.get(partition) == first_hash and limit in {ROWS_PER_STEP, SPARING_ROWS_PER_STEP}
         )

@@ -25,7 +25,6 @@ from typing import Final
 
 import msgspec
 
-from respkv.config.settings import Settings
 from respkv.datatypes.collection import without_flushed
 from respkv.datatypes.elements.sections import BYTES_MAX
 from respkv.errors import StorageError
@@ -50,14 +49,17 @@ class DirectRows:
         self,
         store: Store,
         *,
-        settings: Settings,
+        memory_bytes_max: Callable[[], int],
         statistics: NodeStatistics,
         awaited: dict[bytes, int],
         scanned: dict[int, int],
     ) -> None:
-        """The caller keeps two dictionaries up to date: the `awaited` keys, and the partitions that are `scanned`."""
+        """`memory_bytes_max` returns what `maxmemory` leaves for records.
+
+        The caller keeps two dictionaries up to date: the `awaited` keys, and the partitions that are `scanned`.
+        """
         self._store = store
-        self._settings = settings
+        self._memory_bytes_max = memory_bytes_max
         self._statistics = statistics
         self._awaited = awaited
         self._scanned = scanned
@@ -80,7 +82,7 @@ class DirectRows:
         Returns the pairs that the caller has to merge. Records that the tables have already are not among them.
         """
         store = self._store
-        if not self._settings.maxmemory or self._write is None or not store.prepare_unloading():
+        if not self._memory_bytes_max() or self._write is None or not store.prepare_unloading():
             return pairs
         new: list[Change] = []
         left: list[bytes] = []
@@ -108,7 +110,7 @@ class DirectRows:
         Returns the other rows.
         """
         store = self._store
-        if not self._settings.maxmemory or store.residency.resident:
+        if not self._memory_bytes_max() or store.residency.resident:
             return rows
         gone: list[Change] = []
         left: list[tuple[bytes, bytes]] = []
@@ -182,7 +184,7 @@ class DirectRows:
     def _count_copies(self, copies: list[Change]) -> None:
         """Count new rows and tell the feed. Like those of a survey, they stay in memory while there is room."""
         store = self._store
-        room_bytes = store.residency.survey_bytes_max(self._settings.maxmemory)
+        room_bytes = store.residency.survey_bytes_max(self._memory_bytes_max())
         for partition, key, record in copies:
             store.warm(partition, key, record, memory_bytes_max=room_bytes)
             if key not in store.shards[partition]:

@@ -105,7 +105,7 @@ class HashTrees:
         for number, (before, after) in enumerate(zip(held, found, strict=True), first):
             leaves[number] = after
             self.roots[partition] ^= before ^ after
-            self.corrected_total += before != after and partition not in self.spoilt
+            self.corrected_total += before != after
 
     def clear(self) -> None:
         count = len(self._leaves)
