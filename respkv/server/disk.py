@@ -298,7 +298,7 @@ class Disk:
                 continue
             # The next freeze would be larger if clients wrote faster than this one.
             may_rest = not is_behind and self._log.position - first_position < written_bytes
-            await trio.sleep(FREEZE_REST * took_s if may_rest else 0)
+            await trio.sleep(FREEZE_REST * took_s if may_rest else 0.0)
             began = time.thread_time()
         await self._write(functools.partial(self._tables.write_watermark, pack_watermark(self._log, segment)))
         await trio.to_thread.run_sync(self._tables.write_out, limiter=self._threads)

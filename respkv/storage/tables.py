@@ -80,7 +80,7 @@ def open_files_allowed() -> int:
     return min(limit // 4, _OPEN_FILES_MAX) if limit >= _OPEN_FILES_MAX else OPEN_FILES_MIN
 
 
-class _TooManyDeletedError(StorageError):
+class _TooManyDeletedError(Exception):
     """A step of an iterator has met more deleted rows than it may pass."""
 
 
