@@ -32,7 +32,7 @@ from tests.indexing import test_returns as query_returns
 from tests.linearizable import test_linearizable_copies as decided
 from tests.linearizable import test_linearizable_leaders as leaders
 from tests.node import test_joining, test_rings, test_shortcuts, test_unloaded_keys
-from tests.regions import test_far_comparisons, test_far_reaping, test_regions, test_relay
+from tests.regions import test_far_comparisons, test_far_reaping, test_old_hints, test_regions, test_relay
 from tests.regions import test_regional_expiry as far_expiry
 from tests.regions import test_regional_streams as far_streams
 from tests.repair import test_ring_changes as moves
@@ -342,6 +342,9 @@ SCENES: dict[str, Callable[[], None]] = {
     ),
     "long script expects no merge": partial(
         test_long_scripts.test_a_claim_keeps_an_entry_that_is_on_its_way_from_another_region, "XAUTOCLAIM @ g other 0 0"
+    ),
+    "old hints enter as late writes": partial(
+        test_old_hints.test_old_hints_enter_at_the_first_attempt, "eu us us us", (), {}
     ),
     "page is not checked": query_faults.test_stale_hits_are_dropped_or_moved_and_later_ones_take_their_places,
     "query does not wait for its index": partial(queries.test_a_query_sees_each_acknowledged_write, 1, 0),

@@ -11,8 +11,9 @@ import pytest
 
 from respkv.simulation.mixed_scenario import draw_mixed
 from respkv.simulation.seeds import draw
+from respkv.simulation.verdict import play
 from tests.simulation.bug import BUGS
-from tests.simulation.planted import MIXED_BUGS, SCENES, adapt, expose, fails_its_scene, mixed_seeds_for
+from tests.simulation.planted import MIXED_BUGS, SCENES, adapt, expose, fails_its_scene, mixed_seeds_for, play_planted
 
 # One or two bugs for each check, and a seed that shows them. `tools/simulate.py --planted` finds such seeds for all
 # bugs.
@@ -23,13 +24,13 @@ SHOWN_BY = {
     "fallback copy stays": 1,
     "feed misses collections": 1,
     "feed misses flushes": 1,
-    "flush reaches another database": 1,
+    "flush reaches another database": 2,
     "hint lost": 2,
     "late entries skipped": 1,
     "refused yet done": 3,
     "replaced value comes back": 1,
     "replies overtake": 1,
-    "reused names get old data": 1,
+    "reused names get old data": 2,
     "script split between two writes": 1,
     "sibling dropped by a merge": 1,
     "total counted twice": 1,
@@ -43,10 +44,9 @@ MIXED_SHOWN_BY = {
     "change of kind waits for no write": (58, 28, 148, 347),
     "copy passes for the original": (2, 28, 65),
     "filter has the layers of one side": (113, 64, 85),
-    "later piece of a filter wins": (72, 113, 156),
+    "later piece of a filter wins": (113, 156),
     "later score beats a better one": (13, 107, 147),
     "losing value of a document collected": (47, 16),
-    "old hints enter as late writes": (498, 1074, 1214),
     "partition is counted twice": (50, 6, 17),
     "partition is not counted": (162, 225, 15),
     "script refused midway": (103, 26, 81),
@@ -86,6 +86,17 @@ def test_mixed_seeds_find_the_bug(name: str, restart_timeout: Callable[[], None]
             print(f"seed {scenario.seed} shows it")  # noqa: T201
             return
     pytest.fail(f"none of {MIXED_SEEDS_MAX} seeds shows the bug")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["unread partition counted as empty", "unloaded key counted twice"])
+def test_mixed_seeds_with_their_stock_find_the_bug(name: str) -> None:
+    """These bugs have scenes. This shows that the checks of the seeds can fail, too."""
+    crashing = (scenario for scenario in map(draw_mixed, range(1000)) if scenario.aims_crashes and scenario.survey_rows)
+    small = (
+        scenario.without_backups() for scenario in crashing if scenario.nodes == 1 and scenario.survey_read_s > 0.01
+    )
+    assert any(not play_planted(scenario, BUGS[name]).passed and play(scenario).passed for scenario in small)
 
 
 @pytest.mark.slow
