@@ -5,7 +5,7 @@ A node that is told to stop goes through these steps, all within `shutdown-timeo
 1. It hands over what it leads (see `handover`). It still serves its clients, and shows them the new leaders.
 2. It closes its clients, each between two commands.
 3. It sends its scripts and hints to the nodes that stay, and waits until its writes are acknowledged by all replicas or
-have hints.
+have hints. If its log is long, it writes its memory to the tables, so that the next start is quick.
 4. It answers the last commands that other nodes have sent. If these stop as well, it stays until they have answered
 their clients.
 """
@@ -23,6 +23,7 @@ from respkv.engine.forwarding import PASSED_ON_TIMEOUTS, Forwarding
 from respkv.leader.executor import Executor
 from respkv.node.clients.admission import Admission
 from respkv.node.membership.handover import Handover
+from respkv.node.upkeep.persistence import Persistence
 from respkv.repair.handoff import Handoff
 from respkv.transport.steps import Pause, Step, Steps
 
@@ -32,6 +33,8 @@ HANDOVER_RATIO: Final = 0.5
 DISMISSAL_S: Final = 0.25
 """How long a client may go on with a pipeline or a transaction. Waits of blocked clients are ended again at this
 interval."""
+FREEZE_S: Final = 4.0
+"""The longest wait for the tables in step 3. The log keeps what they lack."""
 LAST_COMMANDS_S: Final = 2.0
 """The limit of step 4. Commands keep coming for partitions that no other replica can lead."""
 
@@ -48,6 +51,7 @@ class Stopping:
         admission: Admission,
         forwarding: Forwarding,
         handoff: Handoff,
+        persistence: Persistence,
     ) -> None:
         self._executor = executor
         self._local = local
@@ -57,6 +61,7 @@ class Stopping:
         self._forwarding = forwarding
         self._handoff = handoff
         self._handover = handover
+        self._persistence = persistence
         self.code: int | None = None
         """The exit code, once the node is stopping."""
         self._deadline = math.inf
@@ -127,8 +132,16 @@ class Stopping:
         if has_peers:
             yield from self._executor.host.scripts.texts.hand_on()
             yield from self._await(lambda: not self._has_undelivered(), until=self._deadline - LAST_COMMANDS_S)
+        yield from self._shorten_log()
+        if has_peers:
             yield from self._answer_peers()
         return b""
+
+    def _shorten_log(self) -> Generator[Step, Any, None]:
+        persistence, until = self._persistence, min(self._turn.now + FREEZE_S, self._deadline - LAST_COMMANDS_S)
+        if persistence.has_long_log():
+            persistence.freeze_soon()
+        yield from self._await(lambda: not persistence.hurry(), until=until)
 
     def _close_clients(self) -> Generator[Step, Any, None]:
         admission = self._admission

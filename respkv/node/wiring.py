@@ -554,6 +554,7 @@ class Wiring:
             admission=self.admission,
             forwarding=self.forwarding,
             handoff=self.handoff,
+            persistence=self.persistence,
         )
         self.rpc_server = RpcServer(
             self.operations, self.command_stats, statistics=self.statistics, handlers=self._rpc_handlers()

@@ -144,6 +144,7 @@ class Disk:
         """The numbers of turns that have to become durable. None ends their thread."""
         self._drops: _Queue[int] = _Queue()
         """The segment below which the log is deleted."""
+        self._drops_below = 0
         self._freezes: _Queue[tuple[Freeze, int]] = _Queue()
         """(freeze, the first segment of the log that it does not cover)."""
         self._purges: _Queue[dict[range, bytes]] = _Queue()
@@ -223,6 +224,9 @@ class Disk:
         """Sync and close everything, after `run` has ended. Raises StorageError if the disk has failed."""
         try:
             self._log.sync()
+            # A node that stops does not wait for the task that deletes the log behind its last freeze.
+            if self._drops_below:
+                self._log.drop_below(self._drops_below)
         finally:
             self._log.close()
             self._tables.close()
@@ -307,6 +311,7 @@ class Disk:
         for read in list(self._reads):  # Rule 3.
             if not read.is_set():
                 await read.wait()
+        self._drops_below = segment
         await trio.to_thread.run_sync(self._report_written_out, limiter=self._threads)
         self._begin(self._drops, segment)
 

@@ -1,5 +1,6 @@
 """Nodes with more rows than a start reads before it serves."""
 
+import re
 import signal
 from contextlib import closing
 
@@ -74,6 +75,18 @@ def test_a_node_serves_before_it_has_counted_its_keys_and_never_seems_empty(node
     assert node.ask("DBSIZE") == KEYS_COUNT - 1
     assert node.ask("MGET", "k1", "k3", "k4") == [None, b"new", b"v4"]
     assert node.info("respkv")["respkv_memory_complete"] == str(int(maxmemory == "0"))
+
+
+def test_a_clean_stop_leaves_a_short_log(tmp_path):
+    with running_cluster(tmp_path, count=1) as cluster:
+        node = cluster[0]
+        with node.connect() as wire:
+            assert set(wire.ask_all([("SET", f"k{number}", f"v{number}" * 2000) for number in range(500)])) == {b"OK"}
+        assert int(node.info("respkv").get("respkv_disk_flushes_total", 0)) == 0
+        stop(node)
+        cluster.start()
+        assert re.findall(r"restored (\d+) rows of the tables and \d records", node.log()) == ["0", "500"]
+        assert node.ask("GET", "k7") == b"v7" * 2000
 
 
 def test_damage_that_the_survey_finds_is_handled_like_damage_at_a_start(node):

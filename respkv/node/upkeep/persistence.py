@@ -26,6 +26,8 @@ FREEZE_NOW: Final = 1 << 60
 MEMTABLES_IN_MEMORY: Final = 8
 """With `maxmemory`, each freeze writes this fraction of it to the tables, but at least `MEMTABLE_BYTES_MIN`."""
 MEMTABLE_BYTES_MIN: Final = 1 << 20
+SHORT_LOG_BYTES: Final = 1 << 20
+"""A start replays this much log in a fraction of a second."""
 STALL_S: Final = 10.0
 """Writers are refused once they have waited for this long while the freeze has not written a row."""
 LOADS_KEYS_MAX: Final = 8192
@@ -95,6 +97,17 @@ class Persistence:
     def freeze_soon(self) -> None:
         """Write what memory holds to the tables as soon as possible, so that older log segments can be deleted."""
         self._log_bytes = FREEZE_NOW
+
+    def has_long_log(self) -> bool:
+        """Return whether a freeze would make the next start much quicker."""
+        return self._log_bytes > min(memtable_bytes(self._settings) // 2, SHORT_LOG_BYTES)
+
+    def hurry(self) -> bool:
+        """Let the present freeze go on without rests. Returns whether there is one, or one is about to begin."""
+        freeze = self._store.frozen
+        if freeze is not None:
+            freeze.rows_due = ALL_ROWS
+        return freeze is not None or self._log_bytes > memtable_bytes(self._settings)
 
     def count_replayed(self, log_bytes: int) -> None:
         """Count the log that the node has started with.
