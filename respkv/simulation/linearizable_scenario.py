@@ -53,6 +53,9 @@ def draw_linearizable(seed: int, *, nodes: int | None = None) -> Scenario:
         memtable_bytes=rng.choice((1 << 26, 1 << 15, 1 << 13)),
     )
     scenario, kind = with_surveys(sometimes_with_backups(scenario)), rng.random()
+    if "maxmemory" in scenario.directives and scenario.survey_rows:
+        # A start reads the whole database if it seems to fit into memory, and then no survey follows.
+        scenario = replace(scenario.configured({"maxmemory": "500"}), memtable_bytes=1 << 9)
     if kind < 0.2:
         return _with_ring_changes(scenario, rng)
     if kind < 0.23:

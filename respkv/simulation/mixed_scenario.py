@@ -10,7 +10,7 @@ from typing import Final
 from respkv import formats
 from respkv.simulation.features import Feature
 from respkv.simulation.region_scenario import KINDS, NAMES, WIDE
-from respkv.simulation.scenario import BUSY_TURN_S, TURN_S, Scenario
+from respkv.simulation.scenario import BUSY_TURN_S, STOCKED, TURN_S, Scenario
 from respkv.simulation.seeds import QUORUMS, draw_cached_ratio, with_backups, with_surveys
 
 RATIOS: Final = {
@@ -33,7 +33,7 @@ NETWORK_FAULTS: Final = ("cut", "isolate", "reset", "slow-link")
 MIXED_KINDS: Final = (*(kind for kind in KINDS if kind != "collected"), "scores", "scores", "groups", "groups")
 """The kind `collected` is left out, because scripts would round its large numbers."""
 TOGETHER, CACHE, LINEARIZABLE, EMPTIED, FLUSHED = 1, 2, 3, 4, 5
-SEARCHED, STOCKED = 6, 7
+SEARCHED: Final = 6
 """The numbers of the databases."""
 HARMFUL: Final = frozenset((Feature.ABSENCE, Feature.COPIES, Feature.EDITS))
 """The features that count as faults."""

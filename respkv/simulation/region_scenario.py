@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
-from respkv.simulation.scenario import BUSY_TURN_S, SIBLINGS_PREFIXES, TURN_S, Scenario
+from respkv.simulation.scenario import BUSY_TURN_S, SIBLINGS_PREFIXES, STOCKED, TURN_S, Scenario
 from respkv.simulation.seeds import HALF_AN_HOUR_MS, QUORUMS, draw_cached_ratio, sometimes_with_backups, with_surveys
 from respkv.simulation.workload import COLLECTION_KINDS, REMOVABLE, STRINGS_OF_ELEMENTS
 
@@ -83,7 +83,8 @@ def draw_regions(seed: int) -> Scenario:
         scenario = scenario.configured({"anti-entropy-interval": "3"})
     if scenario.reaps and set(scenario.kinds).isdisjoint(REMOVABLE):
         scenario = replace(scenario, kinds=(*scenario.kinds[1:], rng.choice(list(REMOVABLE))))
-    return replace(with_surveys(sometimes_with_backups(scenario)), think_s=scenario.load_s * scenario.clients / PACKETS)
+    scenario = _with_stock(with_surveys(sometimes_with_backups(scenario)), random.Random(f"region stock {seed}"))
+    return replace(scenario, think_s=scenario.load_s * scenario.clients / PACKETS)
 
 
 def _directives(rng: random.Random, *, is_deadly: bool) -> dict[str, str]:
@@ -122,6 +123,15 @@ def _with_features(scenario: Scenario, rng: random.Random) -> Scenario:
         skewed = scenario.configured({"max-clock-skew": str(4 * HALF_AN_HOUR_MS)})
         scenario = replace(skewed, skew_ms=HALF_AN_HOUR_MS, reaps=False)
     return scenario
+
+
+def _with_stock(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Give some scenarios with restarts enough rows for a survey. The few keys of the clients are read at the start."""
+    keeps_keys = not (scenario.flushes or scenario.moves or scenario.factors or {"wipe", "empty"} & {*scenario.faults})
+    keeps_keys = keeps_keys and scenario.directives["appendfsync"] != "no"
+    if rng.random() >= 0.3 or not keeps_keys or DEADLY.isdisjoint(scenario.faults) or STOCKED in scenario.databases:
+        return scenario
+    return replace(scenario, stocked=STOCKED, memtable_bytes=1 << 9)
 
 
 def _with_linearizable(scenario: Scenario, rng: random.Random) -> Scenario:

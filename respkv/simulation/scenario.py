@@ -23,6 +23,8 @@ CACHE_BYTES = 4000
 """Room for about a dozen keys."""
 CACHE_POLICIES = ("allkeys-lru", "allkeys-lfu", "allkeys-random")
 HINT_LIMITS = frozenset(("max-hints-size", "max-hint-window", "max-downtime", "min-downtime"))
+STOCKED = 7
+"""The number of the database with the stock, in scenarios that have one."""
 SIBLINGS_PREFIXES = "s siblings u siblings o siblings"
 """The families of keys that keep siblings, in scenarios that have any."""
 

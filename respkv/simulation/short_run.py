@@ -73,8 +73,9 @@ class ShortRun:
         self._searches = Searches(world)
         if Feature.INDEXES in world.scenario.features:
             self._beside.append(self._searches)
+        self._beside.append(self._stock)
         if world.scenario.features:
-            self._beside += [self._stock, OrderlyChanges(world, random.Random(f"orderly {world.scenario.seed}"))]
+            self._beside.append(OrderlyChanges(world, random.Random(f"orderly {world.scenario.seed}")))
             subscribers = Subscribers(world, self._fork())
             self._beside += [kind(world, self._fork()) for kind in (Ledgers, Absence, Operator, Edits, Observer)]
             self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]

@@ -1,4 +1,4 @@
-"""The *stock*: keys that are written before the first fault, never change, and take twice the memory of a node.
+"""The *stock*: keys that are written before the first fault, never change, and take twice `maxmemory`, if set.
 
 So records leave memory, and surveys, copies and cleanups have rows to work on. Clients read and count these keys, most
 often through a node that surveys.
