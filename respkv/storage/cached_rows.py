@@ -16,6 +16,8 @@ ReadCached = Callable[[int, bytes], bytes | None]
 BYTES_PER_TURN: Final = 4 << 20
 READ_BYTES: Final = 2048
 """Each read is charged this many extra bytes. So all reads of a turn take about ten milliseconds at most."""
+ABSENT_BYTES: Final = 400
+"""The charge if there is no such row. The filters usually tell that, in a fifth of the time."""
 
 
 class CachedRows:
@@ -41,7 +43,7 @@ class CachedRows:
         if read is None or self._left_bytes <= 0 or key in self._awaited:
             return None
         record = read(partition, key)
-        self._left_bytes -= READ_BYTES + (0 if record is None else len(record))
+        self._left_bytes -= READ_BYTES if record is None else READ_BYTES + len(record) if record else ABSENT_BYTES
         return record
 
     def end_turn(self) -> None:

@@ -90,6 +90,7 @@ class Residency:
         """How many partitions have entries for the keys that were deleted before the store was bounded (rule 2)."""
         self._hand = layout.count - 1
         """The partition in which `candidates` looked last."""
+        self._newly_absent: list[tuple[int, bytes]] = []
         self._absent: deque[tuple[int, bytes]] = deque()
         """Keys that the tables did not have when they were loaded, or do not have any more, oldest first."""
         self._absent_bytes = 0
@@ -287,11 +288,23 @@ class Residency:
 
     def note_absent(self, partition: int, key: bytes) -> None:
         """Note that a load has found no row of a key."""
-        self._absent.append((partition, key))
-        self._absent_bytes += len(key)
+        self._newly_absent.append((partition, key))
+
+    def queue_absent(self) -> int:
+        """Queue the keys of `note_absent` that still do not exist, and return their number.
+
+        Most were loaded in order to be written. Finding that out is much cheaper now than at the front of the queue,
+        when the processor's cache no longer has them.
+        """
+        if not self._newly_absent:
+            return 0
+        absent = [entry for entry in self._newly_absent if self._shards[entry[0]].get(entry[1]) == ABSENT]
+        self._newly_absent.clear()
+        self.note_deleted(absent)
+        return len(absent)
 
     def note_deleted(self, keys: list[tuple[int, bytes]]) -> None:
-        """Note that a freeze has deleted the rows of these keys, each given with its partition."""
+        """Note that the tables have no rows of these keys, each given with its partition."""
         self._absent += keys
         self._absent_bytes += sum([len(entry[1]) for entry in keys])
 
@@ -311,6 +324,6 @@ class Residency:
         if self._shards[partition].get(key) != ABSENT:
             return None
         if self.is_on_its_way(partition, key) or key in keep:
-            self.note_absent(partition, key)
+            self.note_deleted([(partition, key)])
             return None
         return partition, key

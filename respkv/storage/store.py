@@ -605,7 +605,8 @@ class Store:
 
     def drop_absent(self, *, keep: Container[bytes]) -> None:
         """Remove the oldest entries of keys that do not exist, if there are too many."""
-        for _ in range(min(self.residency.surplus_absent_count(), FREED_PER_TURN)):
+        count_max = FREED_PER_TURN + self.residency.queue_absent()
+        for _ in range(min(self.residency.surplus_absent_count(), count_max)):
             entry = self.residency.take_oldest_absent(keep=keep)
             if entry is not None:
                 self._remove(entry[0], entry[1])

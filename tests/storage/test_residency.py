@@ -159,6 +159,9 @@ def test_the_oldest_entries_of_absent_keys_go_first_unless_they_are_needed(monke
     residency, partition = store.residency, store.partition(A)
     for key in KEYS:
         store.loaded(partition, key, None)
+    store.loaded(partition, b"{%b}written" % A, None)
+    write(store, b"{%b}written" % A)
+    assert residency.queue_absent() == 4
     write(store, A)
     assert residency.surplus_absent_count() == 3
     assert [residency.take_oldest_absent(keep={B}) for _ in range(3)] == [None, None, (partition, C)]
