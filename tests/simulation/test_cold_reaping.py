@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.storage.cold_reapable import NAMES_SHARE
+from respkv.versions.records import tombstone
 from tests.simulation.reaping import freeze, is_gone
 from tests.simulation.scanned_rows import ScannedRows
 from tests.simulation.scene import Scene
@@ -92,3 +93,12 @@ def test_no_key_is_in_two_batches() -> None:
         scene.run(0.25)
         assert reaper.figures()["reaping_under_way"] in {0, 1}
     assert reaper.reaped_total == 1
+
+
+def test_the_names_count_only_once_towards_maxmemory() -> None:
+    scene = Scene(nodes=1, directives={"maxmemory": "1mb"})
+    node = scene.node(0)
+    room_bytes = node.persistence.limit.bytes_max() - node.store.used_bytes
+    cold = node.store.key_counts.cold_reapable
+    cold.add(0, b"k", tombstone(stamp=1 << 16, actor=bytes(8)))
+    assert node.persistence.limit.bytes_max() - node.store.used_bytes == room_bytes - cold.used_bytes < room_bytes

@@ -36,7 +36,7 @@ PATIENCE_S: Final = 0.1
 
 
 class RecordsLimit:
-    """What is left of `maxmemory` for records and indexes.
+    """What is left of `maxmemory` for `Store.used_bytes`, which is mostly records and indexes.
 
     The rest holds hints, the timetables of keys that expire or wait to be reaped, and the filters of the tables.
     """
@@ -62,9 +62,9 @@ class RecordsLimit:
 
     def bytes_max(self) -> int:
         """Return the limit, which is at least half of `maxmemory`. 0 is no limit."""
-        maxmemory, counts = self._settings.maxmemory, self._store.key_counts
-        names_bytes = counts.cold_timetable.used_bytes + counts.cold_reapable.used_bytes
-        names_bytes += self._timed_count * TIMED_KEY_BYTES
+        maxmemory = self._settings.maxmemory
+        # The reaper's names of records on disk are not subtracted, because `Store.used_bytes` includes them.
+        names_bytes = self._store.key_counts.cold_timetable.used_bytes + self._timed_count * TIMED_KEY_BYTES
         return max(maxmemory - self._hints.memory_bytes - names_bytes - self._tables_bytes, (maxmemory + 1) // 2)
 
 
