@@ -11,7 +11,6 @@ import ctypes
 import errno
 import gc
 import os
-import resource
 import signal
 import socket
 import sys
@@ -38,17 +37,17 @@ from respkv.server.disk import Disk
 from respkv.server.housekeeping import keep_house, process_facts
 from respkv.server.links import Origin, keep_links
 from respkv.server.logfile import LogFile
+from respkv.server.open_files import clients_allowed, raise_limit
 from respkv.server.peers import Peers
 from respkv.server.reactor import Reactor
 from respkv.server.sockets import Sockets
 from respkv.server.start import build, user_problem
 from respkv.server.supervision import Supervision, daemonize, find_supervisor, pid_file
 from respkv.server.tls import Certificates, reload_certificates
-from respkv.server.tls_port import CLIENTS_PER_HANDSHAKE, TlsPort
+from respkv.server.tls_port import TlsPort
 from respkv.server.unix_socket import unix_listeners
 from respkv.storage.directory import DataDirectory
 from respkv.storage.files import make_directory
-from respkv.storage.tables import open_files_allowed
 
 EXIT_STOPPED = 0
 EXIT_REFUSED = turns.REFUSED
@@ -60,8 +59,6 @@ NO_SECRET = b"respkv on loopback without a secret"
 """Without a secret, the port for other nodes is only on the loopback interface."""
 
 DISK_ERRORS = frozenset((errno.EIO, errno.ENOSPC, errno.EDQUOT))
-DESCRIPTORS_RESERVED = 512
-"""Open files for peers and the log. With those of the tables, at most half of the limit is reserved."""
 
 
 def run_server(arguments: list[str]) -> int:
@@ -149,17 +146,6 @@ def _usable(path: Path) -> Path:
     return path
 
 
-def _clients_max(settings: Settings) -> int:
-    """Raise the limit on open files as far as possible, and return how many clients it allows."""
-    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    with contextlib.suppress(ValueError, OSError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    free = soft - min(DESCRIPTORS_RESERVED + open_files_allowed(), soft // 2)
-    # The TLS ports for clients together have up to a handshake for this many clients.
-    return max(free * CLIENTS_PER_HANDSHAKE // (CLIENTS_PER_HANDSHAKE + 1) if settings.tls_ports() else free, 1)
-
-
 def _share_one_heap() -> None:
     """Let all threads use the same heap, so that memory which one thread frees can be used by another.
 
@@ -174,7 +160,8 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
     settings = start.settings
     secret = settings.cluster_secret.encode("utf-8", "surrogateescape") or NO_SECRET
     _share_one_heap()
-    clients_max = _clients_max(settings)
+    raise_limit()
+    clients_max = clients_allowed(settings)
     if settings.maxclients > clients_max:
         settings.maxclients = clients_max
         logfile.write("warning", f"the limit on open files is low: maxclients is now {clients_max}")

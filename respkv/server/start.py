@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import random
-import resource
 import shlex
 import shutil
 import sys
@@ -32,6 +31,7 @@ from respkv.node.startup import Startup
 from respkv.placement.decoding import decode_ring
 from respkv.server.config_file import ConfigFile, located
 from respkv.server.logfile import LogFile
+from respkv.server.open_files import table_files_max
 from respkv.server.snapshots import SNAPSHOT_FILE, fingerprint_of
 from respkv.storage.directory import DataDirectory, Recovery
 from respkv.storage.holds import ARCHIVE_HOLD, hold_path
@@ -198,9 +198,7 @@ def _read_data(
 
 
 def _try_to_read(startup: Startup, directory: DataDirectory, settings: Settings) -> tuple[Recovery, Restoration]:
-    # The tables may use a quarter of the open files. Half of them are left for clients.
-    open_files_max = min(TablesOptions().open_files_max, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
-    options = TablesOptions(block_cache_bytes=settings.table_cache_size, open_files_max=open_files_max)
+    options = TablesOptions(block_cache_bytes=settings.table_cache_size, open_files_max=table_files_max(settings))
     recovery = directory.recover(owner=bytes.fromhex(startup.me), options=options)
     try:
         restoration = startup.restore(recovery.replay(), now=time.monotonic())

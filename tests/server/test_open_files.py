@@ -1,0 +1,29 @@
+"""The tables get more open files under a high limit, but none that `maxclients` needs."""
+
+from __future__ import annotations
+
+import resource
+
+import pytest
+
+from respkv.config.settings import Settings
+from respkv.server.open_files import clients_allowed, table_files_max
+
+
+@pytest.mark.parametrize(
+    ("limit", "maxclients", "table_files", "clients"),
+    [
+        (1024, 10_000, 256, 512),
+        (10_240, 10_000, 512, 9216),
+        (65_536, 10_000, 16_384, 48_640),
+        (65_536, 60_000, 5024, 60_000),
+        (65_536, 100_000, 512, 64_512),
+    ],
+)
+def test_clients_come_before_the_tables(
+    monkeypatch: pytest.MonkeyPatch, limit: int, maxclients: int, table_files: int, clients: int
+) -> None:
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (limit, limit))
+    settings = Settings()
+    settings.maxclients = maxclients
+    assert (table_files_max(settings), clients_allowed(settings)) == (table_files, clients)
