@@ -72,6 +72,8 @@ class Holding(msgspec.Struct, array_like=True):
     """Whether commands of the member's clients may still write."""
     has_writes: bool = False
     """Whether the member knows of writes that may not have reached the stores of all replicas yet."""
+    is_counting: bool = False
+    """Whether `keys_count` only stands for rows that the survey has not read yet. They may all be tombstones."""
 
     def is_empty_at(self, epoch: int) -> bool:
         return self.epoch == epoch and not (self.keys_count or self.has_commands or self.has_writes)
@@ -222,12 +224,14 @@ class Closings:
         local = self._local
         live, ranges = local.store.key_counts.live, local.store.layout.ranges_of(database)
         unread_count = sum(local.store.residency.unread_size(each)[0] for each in ranges)
+        counted = sum(sum(live[each.start : each.stop]) for each in ranges)
         return Holding(
             local.table.ring.epoch,
-            keys_count=unread_count + sum(sum(live[each.start : each.stop]) for each in ranges),
+            keys_count=counted + unread_count,
             is_closed=is_closed,
             has_commands=self._commands.may_write_to(database),
             has_writes=self._has_writes(database),
+            is_counting=unread_count > 0 and not counted,
         )
 
     def _has_writes(self, database: int) -> bool:

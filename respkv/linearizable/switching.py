@@ -146,11 +146,13 @@ class Change:
             raise self._refusal(held)
 
     def _refusal(self, held: Mapping[NodeId, Holding]) -> ClientError:
-        if holders := [node for node, each in held.items() if each.keys_count]:
+        if holders := [node for node, each in held.items() if each.keys_count and not each.is_counting]:
             return ClientError(
                 f"database {self._database} has keys on {_names(holders)}, and its consistency can only change "
                 "while it is empty. Copy it to another database with `respkv import --into`, or use FLUSHDB"
             )
+        if counting := [node for node, each in held.items() if each.is_counting]:
+            return _unchanged(f"node {counting[0][:8]} is still counting its keys, so try again later")
         busy = [node for node, each in held.items() if not each.is_empty_at(self._epoch)]
         return _unchanged(
             f"writes to database {self._database} are still under way on {_names(busy)}, perhaps of a long script"

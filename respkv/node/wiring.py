@@ -429,6 +429,7 @@ class Wiring:
             ring_paxos=self.ring_paxos,
             regions=self.regions.joining,
             has_keys=self.store.may_have_keys,
+            counted_keys=self.store.keys_count,
             omits_password=self._omits_password,
             relies_on_password=lambda: self.context.users.relies_on_password,
             dismiss_clients=lambda is_on: self.admission.dismiss(is_on=is_on),

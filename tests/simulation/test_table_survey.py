@@ -92,8 +92,12 @@ def test_info_and_gossip_show_the_keys_of_unread_partitions() -> None:
 )
 def test_what_needs_an_empty_database_is_refused_during_the_survey(command: str, refusal: str) -> None:
     scene = with_keys_behind_tombstones(database=1)
-    assert refusal in str(scene.ask(0, command))
+    reply = str(scene.ask(0, command))
+    assert "is still counting its keys" in reply
+    assert "try again later" in reply.lower()
     assert scene.node(0).store.keys_count() == 0
+    scene.wait_for_rest()
+    assert refusal in str(scene.ask(0, command))
 
 
 @pytest.mark.slow

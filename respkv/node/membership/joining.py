@@ -80,6 +80,7 @@ class Joining:
         ring_paxos: RingPaxos,
         regions: RegionJoining,
         has_keys: Callable[[], bool],
+        counted_keys: Callable[[], int],
         dismiss_clients: Callable[[bool], None],
         omits_password: Callable[[], bool],
         relies_on_password: Callable[[], bool],
@@ -88,6 +89,7 @@ class Joining:
         """`omits_password` tells whether this node's configuration lacks `requirepass`.
 
         `relies_on_password` tells whether only that directive keeps anonymous clients out of this node.
+        `has_keys` also says yes while the survey has rows left to read. `counted_keys` does not include those.
         """
         self._omits_password = omits_password
         self._relies_on_password = relies_on_password
@@ -100,6 +102,7 @@ class Joining:
         self._newest_format = newest_format
         self._regions = regions
         self._has_keys = has_keys
+        self._counted_keys = counted_keys
         self._dismiss_clients = dismiss_clients
         self._newcomers = Newcomers(cluster, ring_paxos, operations, on_no_quorum=self._warn_if_ring_is_stuck)
         self._ask_at = 0.0
@@ -233,7 +236,7 @@ class Joining:
         address = MemberAddress(host=host, port=port, cluster_port=cluster_port)
         if self._cluster.members_count > 1 and self._addresses.look_for_member(address):
             return
-        if self._cluster.members_count > 1 or self._has_keys():
+        if self._cluster.members_count > 1 or self._holds_keys():
             raise ClientError("this node belongs to a cluster or holds keys, so it cannot join another one")
         self._addresses.start_again_with([address])
 
@@ -241,9 +244,15 @@ class Joining:
         """Forget the cluster, and wait for CLUSTER MEET. Raises ClientError if this node still holds data."""
         ring = self._cluster.ring
         place = ring.places.get(self._me.node)
-        if self._has_keys() or (len(ring.members) > 1 and any(place in replicas for replicas in ring.sets)):
+        if (len(ring.members) > 1 and any(place in replicas for replicas in ring.sets)) or self._holds_keys():
             raise ClientError("this node holds data of its cluster: let it leave first, with RESPKV LEAVE")
         self._addresses.start_again_with([])
+
+    def _holds_keys(self) -> bool:
+        """Return whether this node has keys. Raises ClientError if only the rest of the survey can tell."""
+        if self._has_keys() and not self._counted_keys():
+            raise ClientError("this node is still counting its keys. Try again later")
+        return self._has_keys()
 
     def _leave_if_forgotten(self) -> None:
         """Leave some time after this node was removed from the ring, unless it still hands over its last keys.
