@@ -46,8 +46,8 @@ ROWS_PER_READ = 1000
 FAR_ROWS = 400
 """How many rows are listed at once for a node in another region."""
 UNFROZEN_SHARE, UNFROZEN_MIN = 8, 10_000
-"""A start needs memory for each deletion in the log. So a freeze, which ends the log, follows when they would take this
-part of `maxmemory`, but not before there are this many."""
+"""A start needs memory for each deletion that it replays from the log. So the cleanup asks for a freeze, which lets the
+log be deleted, once its deletions would take `maxmemory // UNFROZEN_SHARE` and number at least `UNFROZEN_MIN`."""
 LACKING: Final = RpcMethod("lacking", argument=packed(Listing), answer=packed(list[int]))
 """The answer has the indices of the listed versions that the node should be sent."""
 

@@ -62,7 +62,7 @@ YOUNG_KEYS_MAX = 20_000
 KEY_COST_BYTES = 32
 """Reading and comparing a key takes as long as sending this many bytes."""
 OFFER_COST_BYTES = 3 * ROW_COST_BYTES
-"""The same for a key that both nodes have to load, and one of them has to merge, during a move."""
+"""During a move, offering a key takes as long as sending this many bytes: both nodes load it, and one merges it."""
 ROOM_S = 1.0
 """How long offers wait for room in memory. The other node must get its answer in time."""
 SILENCE_S = 2.0

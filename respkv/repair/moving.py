@@ -92,7 +92,8 @@ class Moving:
         keys, resumed = transfer.progress.keys(), transfer.progress.resumed_keys
         publish(MOVED_KEYS, encode_progress(keys))
         if keys and resumed and not self._is_done:
-            # The time that is left is estimated from the beginning, so pretend that all was copied at the present pace.
+            # `status` estimates the time left from the progress and the time at which the copy began. After a restart,
+            # publish the time at which it would have begun if all keys had been copied at the present pace.
             publish(MOVES_SINCE, now_s - (now_s - self._began_s) * keys[0] // max(keys[0] - resumed, keys[0] // 100, 1))
 
     def _begin(self, ring: Ring) -> None:

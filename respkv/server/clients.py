@@ -300,7 +300,8 @@ class Clients:
         if not self.read and not self.paused:
             return
         sessions = self.sockets.node.clients
-        # The commands of a bulk load are long, and would all begin at once when the tables have caught up.
+        # While writers are held, read no more from a client that has a waiting command. Otherwise the long commands of
+        # a bulk load would pile up in memory, and all begin at once when the tables have caught up.
         backlog_max = 0 if self.sockets.node.context.pause.holds_writers else IN_FLIGHT_MAX
         for client in self.read:
             session = sessions.get(client.client_id)

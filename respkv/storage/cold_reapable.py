@@ -1,8 +1,8 @@
 """The names of reapable records that are only in the tables, so that the reaper need not scan for them. Pure.
 
 Rule 1: Each such record has its name here, or its partition is in `unscanned`. Otherwise it would never be reaped.
-Rule 2: The names take at most a part of `maxmemory`, and count as used memory. A partition whose next name does not fit
-gives up all of its names. One scan finds them again, and the room lets other partitions do without a scan.
+Rule 2: The names take at most a part of `maxmemory`, and count as used memory. If a name does not fit, its partition
+has to be scanned anyway. So all names of that partition are dropped, which makes room for those of other partitions.
 Rule 3: A name may be outdated. The reaper loads the record before it decides anything.
 """
 
@@ -22,7 +22,7 @@ NAME_OVERHEAD_BYTES: Final = 130
 
 
 def stays_as_it_is(record: bytes) -> bool:
-    """Return whether a reapable record has siblings that are settled. Only a client or an expiry changes those."""
+    """Return whether the reaper can do no more for a record: it has values, and its siblings are settled already."""
     return record[FORM_AT] == SIBLINGS and holds_value(record) and settled(record) == record
 
 

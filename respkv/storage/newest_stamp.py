@@ -5,7 +5,7 @@ record. The log is no proof of that: it is deleted after a freeze, and after a p
 
     the stamp (8 bytes), the watermark of the tables
 
-Rule 1: A batch that raises the stamp also writes this row.
+Rule 1: Each batch of rows also writes this row, so the tables never have a record that is newer than it.
 Rule 2: The row counts only beside the watermark that it names. Releases up to 0.6.0 write new watermarks and leave the
 row as it is. Without a valid row, a start reads all rows (`learn`).
 Rule 3: After such a start, the row is first written with the next watermark. That freeze has deleted the rows that the

@@ -188,6 +188,7 @@ class Store:
         return sum(live) - (sum(live[layout.ring_size :: layout.width]) if layout.width else 0)
 
     def may_have_keys(self) -> bool:
+        """Return whether the store has keys, or rows that the survey has not read yet."""
         return self.keys_count() > 0 or len(self.residency.unread) > 0
 
     def live_bytes(self, partitions: Iterable[int]) -> int:
@@ -499,7 +500,11 @@ class Store:
         self._count_row(partition, key, record, memory_bytes_max=memory_bytes_max, keeps_dead=False)
 
     def _count_row(self, partition: int, key: bytes, record: bytes, *, memory_bytes_max: int, keeps_dead: bool) -> None:
-        """Add a row whose key is not in memory to the counts and to its tree. Keep it if there is room."""
+        """Add a row whose key is not in memory to the counts and to its tree.
+
+        The record stays in memory if there is room, or if `memory_bytes_max` is 0. A dead key is left in the tables
+        while the store unloads such keys, unless `keeps_dead` says that a request needs it.
+        """
         self.trees.replace(partition, key, ABSENT, identity(record))
         residency = self.residency
         is_dead = residency.unloads_dead and not keeps_dead and residency.is_dead(key, record)

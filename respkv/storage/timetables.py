@@ -198,7 +198,7 @@ class ColdTimetable:
         self._trim()
 
     def add(self, key: bytes, at_ms: int) -> bool:
-        """Enter a key, unless keys of its time are left out. Returns whether they are not."""
+        """Enter a key, unless its time is beyond what the timetable has room for. Returns whether it was entered."""
         tick = tick_of(at_ms)
         if tick < self.complete_before_ms:
             self._enter(key, tick)

@@ -27,7 +27,7 @@ LONG_BYTES_MAX: Final = 8 << 20
 others wait."""
 TURN_REPLY_BYTES_MAX: Final = 32 << 20
 WORD_BYTES: Final = 2048
-"""What a word of a long command counts towards that. So a turn takes in about 8,000 keys of MSETs."""
+"""Each word of a long command counts as this many bytes of replies. So a turn takes in about 8,000 keys of MSETs."""
 SOCKET_BYTES: Final = 8 << 20
 """More than a socket takes at once. What it takes does not count for `client-output-buffer-limit`."""
 REPLIES_HELD_S: Final = 0.01

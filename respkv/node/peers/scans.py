@@ -43,8 +43,8 @@ from respkv.versions.records import STRING, identity, is_collection, is_visible,
 CHANGES_PER_COUNT = 1000
 """How many changes the hash trees take in for a count that is not thorough. It takes about a millisecond."""
 CHANGES_PER_CHECK = 5000
-"""How many they take in each turn for a thorough one. It must exceed the changes of one turn under full load, or the
-trees never catch up."""
+"""How many changes the hash trees take in during each turn of a thorough count. It must exceed the changes of one turn
+under full load, or the trees never catch up."""
 AWAITED_ROWS_MAX = 20_000
 """A count waits for the survey if only so many rows are unread. Otherwise another replica is quicker."""
 

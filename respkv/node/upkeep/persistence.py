@@ -241,8 +241,8 @@ class Pressure:
         """How many rows the freeze had written when `_stalls_at` was set."""
         self._stalls_at = math.inf
         self._least_beyond = 0
-        """The least that memory was beyond the hold margin since writers wait. Only growth from there counts for the
-        refusal margin, so that lowering `maxmemory` makes nobody refuse writes."""
+        """The fewest bytes by which memory has exceeded the hold margin since writers began to wait. The refusal
+        margin is raised by this amount, so that lowering `maxmemory` does not by itself make the node refuse writes."""
         self._is_behind = False
         """Whether memory has grown beyond the hold margin during a freeze."""
         self.is_stalled = False
