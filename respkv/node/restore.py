@@ -198,10 +198,12 @@ class Restoration:
         is_small = residency.unread_rows_count() <= rows_max and size <= BYTES_BEFORE_SERVING
         # The estimate may be too high.
         may_fit = not self._memory_bytes_max or store.used_bytes + size // 2 <= self._memory_bytes_max
+        # It may also be too low, if partitions begin with many deleted rows.
+        rows_end = self.rows_count + 2 * rows_max
         for partition in list(residency.unread):
             while partition in residency.unread and (
                 newest is None
-                or is_small
+                or (is_small and self.rows_count <= rows_end)
                 or (may_fit and partition >= store.layout.ring_size and not residency.has_unloaded_values)
             ):
                 self._survey(tables, partition, rows_max=ROWS_PER_READ)

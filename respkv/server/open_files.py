@@ -32,7 +32,7 @@ def table_files_max(settings: Settings) -> int:
 
 
 def clients_allowed(settings: Settings) -> int:
-    """Return how many clients the limit on open files allows."""
-    free = _limit() - min(RESERVED_FILES + max(table_files_max(settings), OPEN_FILES_MIN), _limit() // 2)
+    """Return how many clients the limit on open files allows while the tables have few files."""
+    free = _limit() - min(RESERVED_FILES + OPEN_FILES_MIN, _limit() // 2)
     # The TLS ports for clients together have up to a handshake for this many clients.
     return max(free * CLIENTS_PER_HANDSHAKE // (CLIENTS_PER_HANDSHAKE + 1) if settings.tls_ports() else free, 1)

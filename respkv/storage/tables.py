@@ -113,6 +113,7 @@ class Tables:
             access = rocksdict.AccessType.read_only() if is_read_only else rocksdict.AccessType.read_write()
             self._rocksdb = rocksdict.Rdict(str(directory), opened, {"default": opened}, access)
         self._write_options = _write_options()
+        self._open_files_max = options.open_files_max
         self._span = 1 << 8 * _PREFIX_BYTES
         """The width of the last range of prefixes that had to be narrowed because of its deleted rows."""
         self.cached_reads_total = 0
@@ -286,6 +287,7 @@ class Tables:
             "index_bytes": self.memory_bytes(),
             "level0_files_count": int(self._rocksdb.property_value("rocksdb.num-files-at-level0") or 0),
             "pending_compaction_bytes": self._number("estimate-pending-compaction-bytes"),
+            "extra_files_count": max(min(self._files_count(), self._open_files_max) - OPEN_FILES_MIN, 0),
             "is_stalled": self.stalled(),
         }
 
@@ -315,6 +317,9 @@ class Tables:
                 yield key, iterator.value()
                 step()
             iterator.status()
+
+    def _files_count(self) -> int:
+        return sum([int(self._rocksdb.property_value(f"rocksdb.num-files-at-level{level}") or 0) for level in range(7)])
 
     def _number(self, name: str) -> int:
         return self._rocksdb.property_int_value("rocksdb." + name) or 0

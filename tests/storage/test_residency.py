@@ -159,8 +159,8 @@ def test_the_oldest_entries_of_absent_keys_go_first_unless_they_are_needed(monke
     residency, partition = store.residency, store.partition(A)
     for key in KEYS:
         store.loaded(partition, key, None)
-    store.loaded(partition, b"{%b}written" % A, None)
-    write(store, b"{%b}written" % A)
+    store.loaded(partition, A + b" written", None)
+    write(store, A + b" written")
     assert residency.queue_absent() == 4
     write(store, A)
     assert residency.surplus_absent_count() == 3

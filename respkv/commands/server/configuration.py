@@ -83,10 +83,7 @@ def config_set(request: Request) -> Steps:
     factor = staged.cluster.get("replication-factor")
     if factor and (problem := copies_problem(context.cluster.ring.members, int(factor))):
         raise changes.refusal("replication-factor", problem)
-    clients_max = context.facts.get("clients_max")
-    if clients_max is not None and int(staged.node.get("maxclients", 0)) > clients_max:
-        text = f"The operating system is not able to handle the specified number of clients, try with {clients_max}"
-        raise changes.refusal("maxclients", text)
+    _check_maxclients(context, int(staged.node.get("maxclients", 0)))
     contexts = _read_certificates(context, staged)
     linearizable = context.cluster.ring.linearizable
     if named := [each for each in Databases.consistency.each if each.name in staged.node]:
@@ -134,6 +131,17 @@ def note_without_meaning(context: Context, given: Iterable[str]) -> None:
         noted.update(misleading, others)
         listed = ", ".join([*(f"{name} ({WITHOUT_EFFECT[name]})" for name in misleading), *others])
         context.turn.events.append(("notice", f"directives of Redis are accepted, but have no meaning here: {listed}"))
+
+
+def _check_maxclients(context: Context, wanted: int) -> None:
+    """Refuse more clients than the limit on open files allows beside the files that the tables have open."""
+    clients_max, disk = context.facts.get("clients_max"), context.facts.get("disk")
+    if clients_max is None:
+        return
+    clients_max = max(clients_max - (disk.tables["extra_files_count"] if disk else 0), context.settings.maxclients)
+    if wanted > clients_max:
+        text = f"The operating system is not able to handle the specified number of clients, try with {clients_max}"
+        raise changes.refusal("maxclients", text)
 
 
 def _read_certificates(context: Context, staged: Staged) -> Any:
