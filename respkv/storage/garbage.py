@@ -5,6 +5,7 @@ Freeing a million records or cells at once would stop the node. Pure.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable
 from typing import Any, Final
 
@@ -13,6 +14,19 @@ from respkv.datatypes.elements.parts import Part
 
 FREED_PER_TURN: Final = 4096
 """How many records are freed at once. It takes about half a millisecond."""
+SPARSE_ENTRY_BYTES: Final = 200
+"""A dictionary that has just grown takes up to 120 bytes for each entry."""
+
+
+def shrink(dictionary: dict[bytes, Any]) -> None:
+    """Free the table of a dictionary that has lost most of its entries. Python does that only when it grows again.
+
+    The dictionary stays the same object, with the same order.
+    """
+    if sys.getsizeof(dictionary) > SPARSE_ENTRY_BYTES * (len(dictionary) + 8):
+        entries = list(dictionary.items())
+        dictionary.clear()
+        dictionary.update(entries)
 
 
 class Garbage:

@@ -11,6 +11,7 @@ from typing import Final
 
 from respkv.databases import is_linearizable
 from respkv.storage.cold_reapable import ColdReapable
+from respkv.storage.garbage import shrink
 from respkv.storage.overdue import Overdue
 from respkv.storage.timetables import TICK_MS, ColdTimetable, Slot, Timetable
 from respkv.versions.clock import milliseconds
@@ -218,6 +219,14 @@ class KeyCounts:
             self._note_deadlines(partition, key, 0)
         if self.reapable[partition].pop(key, None) is not None and record:
             self.cold_reapable.add(partition, key, record)
+
+    def shrink(self, partition: int) -> None:
+        """Free the room that the lists of a partition have kept for keys that have left memory."""
+        shrink(self.volatile[partition])
+        shrink(self.reapable[partition])
+        for keys in (self.with_deadlines[partition], self.only_deadlines[partition]):
+            if not keys:
+                keys.clear()
 
     def count_row(self, partition: int, key: bytes, record: bytes) -> None:
         """Count a record that stays in the tables."""

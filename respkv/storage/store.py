@@ -25,7 +25,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import chain
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from respkv.datatypes.collection import Collection, open_record, without_flushed
 from respkv.datatypes.packed import ALIKE, merged, replaces
@@ -35,7 +35,7 @@ from respkv.storage.cached_rows import CachedRows
 from respkv.storage.changes import Feed
 from respkv.storage.dirty_keys import DirtyKeys
 from respkv.storage.freeze import REAPED_PARTITION, Freeze, Row
-from respkv.storage.garbage import FREED_PER_TURN, Garbage
+from respkv.storage.garbage import FREED_PER_TURN, Garbage, shrink
 from respkv.storage.hash_trees import HashTrees
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, KeyCounts
 from respkv.storage.open_collections import OpenCollections
@@ -64,6 +64,8 @@ from respkv.versions.records import (
     without_expired_value,
 )
 from respkv.versions.vectors import merge
+
+REMOVALS_PER_SHRINK: Final = 32
 
 Overwritten = tuple[int, bytes, bytes, bytes, bytes]
 """A partition, a key, its record before a merge, the record that was merged, and the result."""
@@ -645,6 +647,10 @@ class Store:
             self.key_counts.replace(partition, key, whole, ABSENT, flush_stamp=self.flush_stamps[partition])
         else:
             self.key_counts.unload(partition, key, record)
+        if not self.removals[partition] % REMOVALS_PER_SHRINK:
+            shrink(self.shards[partition])
+            self.key_counts.shrink(partition)
+            self.tree_changes.shrink(partition)
 
     # --- writing to the tables, expiry and flushes
 

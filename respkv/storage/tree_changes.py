@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from respkv.storage.garbage import shrink
 from respkv.storage.hash_trees import HashTrees
 from respkv.versions.records import ABSENT, VERSION_BYTES, identity
 
@@ -132,6 +133,10 @@ class TreeChanges:
         if before is not None:
             self._count -= 1 if later is None or earlier is None else 2
             self._trees.replace(partition, key, before, now)
+
+    def shrink(self, partition: int) -> None:
+        """Free the room of the changes that `apply` has taken."""
+        shrink(self._waiting[partition])
 
     def clear(self) -> None:
         self._waiting = [{} for _ in self._waiting]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from itertools import islice
 
 import pytest
@@ -176,3 +177,17 @@ def test_long_keys_that_do_not_exist_are_remembered_up_to_a_total_length() -> No
         store.loaded(store.partition(key), key, None)
     store.drop_absent(keep=())
     assert (sum(map(len, store.shards)), store.residency.surplus_absent_count()) == (10, 0)
+
+
+def test_partitions_that_fill_memory_one_after_another_give_their_tables_back() -> None:
+    """A client that reads the keys in the order of SCAN does that, and so does a copy."""
+    store = Store(ring_size=16)
+    store.residency.bound(1)
+    prepare(store)
+    for tag in range(8):
+        keys = [b"{%d}%d" % (tag, number) for number in range(1000)]
+        for key in keys:
+            store.loaded(store.partition(key), key, records.string(b"v", stamp=1, actor=ACTOR, expire_at_ms=1 << 50))
+        assert store.unload_keys(store.partition(keys[0]), keys[3:], keep=()) == 997
+        assert [key for key in store.records(store.partition(keys[0])) if key in keys] == keys[:3]
+    assert sum(map(sys.getsizeof, [*store.shards, *store.key_counts.volatile])) < 100_000
