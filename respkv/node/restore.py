@@ -192,6 +192,7 @@ class Restoration:
         store, residency, newest = self.store, self.store.residency, tables.newest.stamp
         self._read_hints(tables)
         self._read_what_stays(tables)
+        store.elements.measure_all()
         for partition in list(residency.unread):
             self._survey(tables, partition, rows_max=min(SAMPLE_ROWS, max(rows_max, 1)))
         size = residency.unread_size(range(store.layout.count))[1]

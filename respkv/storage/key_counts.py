@@ -73,6 +73,9 @@ class KeyCounts:
     """Counts and lists of the keys of a store."""
 
     __slots__ = (
+        "_cold_expiring",
+        "_cold_overdue",
+        "_cold_with_deadlines",
         "cold_reapable",
         "cold_timetable",
         "conflicted",
@@ -100,6 +103,11 @@ class KeyCounts:
         self.with_deadlines: list[set[bytes]] = [set() for _ in range(partitions_count)]
         self.only_deadlines: list[set[bytes]] = [set() for _ in range(partitions_count)]
         """Those of them whose fields expire, and those of these that have no expiry of their own."""
+        self._cold_expiring: list[int] = [0] * partitions_count
+        self._cold_overdue: list[int] = [0] * partitions_count
+        """How many keys that are only in the tables have an expiry of their own, and how many of these are overdue."""
+        self._cold_with_deadlines: list[int] = [0] * partitions_count
+        """How many hashes that are only in the tables have fields that expire."""
         self.timetable = Timetable()
         self.cold_timetable = ColdTimetable()
         self.overdue = Overdue(partitions_count=partitions_count)
@@ -164,9 +172,14 @@ class KeyCounts:
         return max(len(self.volatile[partition]) - len(self.only_deadlines[partition]), 0)
 
     def awaiting_expiry_count(self, partition: int) -> int:
-        """Return `expiring_count` without the overdue keys."""
+        """Return how many keys have an expiry of their own and are not overdue, in memory or in the tables."""
         overdue = self.overdue.in_memory(partition)
-        return self.expiring_count(partition) - len(overdue) + len(overdue.keys() & self.only_deadlines[partition])
+        held = self.expiring_count(partition) - len(overdue) + len(overdue.keys() & self.only_deadlines[partition])
+        return held + max(self._cold_expiring[partition] - self._cold_overdue[partition], 0)
+
+    def with_deadlines_count(self, partition: int) -> int:
+        """Return how many hashes have fields that expire, in memory or in the tables."""
+        return len(self.with_deadlines[partition]) + max(self._cold_with_deadlines[partition], 0)
 
     def size(self, partition: int) -> int:
         """Return the number of keys as DBSIZE counts them."""
@@ -202,7 +215,9 @@ class KeyCounts:
         if now & IS_TIMED:
             self._expect(partition, key, record)
             self._note_deadlines(partition, key, now)
-            if self.overdue.covers(key, record):
+            is_overdue = self.overdue.covers(key, record)
+            self._count_cold(partition, now, -1, is_overdue=is_overdue)
+            if is_overdue:
                 self.overdue.load(partition, key, entry_bytes(key, record))
         if is_for_reaper(key, now):
             self.reapable[partition][key] = _reapable_since_ms(record)
@@ -241,17 +256,32 @@ class KeyCounts:
 
     def _expect_dropped(self, partition: int, key: bytes, record: bytes, *, not_before_ms: int) -> None:
         """Let a timed record that is only in the tables come up, unless it waits for a replica."""
-        if self.overdue.covers(key, record):
+        is_overdue = self.overdue.covers(key, record)
+        self._count_cold(partition, traits(record), 1, is_overdue=is_overdue)
+        if is_overdue:
             self.overdue.add_dropped(partition, entry_bytes(key, record))
             if partition in self.overdue.waiting:
                 return
         self.cold_timetable.add(key, max(not_before_ms, first_due_ms(record)))
+
+    def _count_cold(self, partition: int, found: int, change: int, *, is_overdue: bool) -> None:
+        """Note that a timed record with these `traits` has left memory (1), or has come into it (-1)."""
+        if found & WILL_EXPIRE:
+            self._cold_expiring[partition] += change
+            if is_overdue:
+                self._cold_overdue[partition] = max(self._cold_overdue[partition] + change, 0)
+        if found & HAS_DEADLINES:
+            self._cold_with_deadlines[partition] += change
+
+    def _forget_cold(self, partition: int) -> None:
+        self._cold_expiring[partition] = self._cold_overdue[partition] = self._cold_with_deadlines[partition] = 0
 
     def forget_values(self, partitions: Collection[int]) -> None:
         """Begin to count the values of some partitions anew after a flush."""
         self.overdue.forget(partitions)
         for partition in partitions:
             self.live[partition] = self.live_bytes[partition] = self.conflicted[partition] = 0
+            self._forget_cold(partition)
 
     def clear(self) -> None:
         """Note that the store is empty."""
@@ -269,6 +299,7 @@ class KeyCounts:
         """Count a partition anew after a flush, as if it had only the records in memory."""
         if self.overdue.dropped_count(partition):
             self.overdue.forget((partition,))
+        self._forget_cold(partition)
         found = {key: traits(record) for key, record in shard.items()}
         sizes = [entry_bytes(key, record) for key, record in shard.items() if found[key] & HOLDS_VALUE]
         self.live[partition], self.live_bytes[partition] = len(sizes), sum(sizes)

@@ -5,7 +5,8 @@ commands and deltas can change it, they hold only its identity: what is needed t
 class has the rest. Large collections stay open, but those of their sections are packed that are not used.
 
 Rule 1: Open collections are measured whenever their record is needed, so at the latest when it goes to the tables.
-Until then they cannot have grown by more than what was logged.
+Until then they cannot have grown by more than what was logged. They are also measured when they become large, and at
+the end of a start, because rule 2 makes their size decide whether writes are refused.
 Rule 2: Large collections never leave memory, because no single section can be loaded yet.
 Rule 3: What commands decode from the cells (`Part.cache_bytes`) is counted after each turn. It is dropped when the
 collection is not used, or if it does not fit beside what cannot leave memory. Only types with hidden parts have any.
@@ -95,6 +96,8 @@ class OpenCollections:
             self._garbage.add_parts(collection.shed)
             collection.shed = []
             self._measure(collection, 0)
+        if collection.is_divided() != (collection.large_bytes > 0):
+            self._measure(collection, 0)
         self._used[key] = self._uncounted[key] = None
         if len(collection.parts) > 1:
             self._unmeasured_caches[key] = None
@@ -137,6 +140,11 @@ class OpenCollections:
         if collection is not None and collection.is_divided():
             self._measure(collection, 0)
         return self.size(key)
+
+    def measure_all(self) -> None:
+        """Measure all collections anew. The log of a node that starts may have added much to them."""
+        for collection in self._open.values():
+            self._measure(collection, sum([part.cells.packed_bytes() for part in collection.parts.values()]))
 
     def limit_large(self, bytes_max: int) -> None:
         """Note whether large collections and indexes may still grow, and keep rule 3. 0 is no limit."""

@@ -207,6 +207,8 @@ class StoreAgainstModel(RuleBasedStateMachine):
         keys = [key for key in keys if key in store.shards[partition] or not store.residency.is_unread(partition, key)]
         sizes = [entry_bytes(key, self.stored(key)) for key in keys if records.holds_value(self.stored(key))]
         assert (store.key_counts.live[partition], store.live_bytes([partition])) == (len(sizes), sum(sizes))
+        expiring = [key for key in keys if records.traits(self.stored(key)) & records.WILL_EXPIRE]
+        assert store.key_counts.awaiting_expiry_count(partition) == len(expiring)
         assert (partition in store.trees.spoilt) == (partition in store.residency.unread)
         if not store.tree_changes.count():
             for key in keys:

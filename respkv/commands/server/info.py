@@ -345,7 +345,7 @@ def _keyspace(context: Context) -> Fields:
         if keys := counts.size_of(partitions) + context.store.residency.unread_size(partitions)[0]:
             expires = sum(map(counts.awaiting_expiry_count, partitions))
             ttl_ms = _mean_ttl_ms(context, map(counts.expiring, partitions))
-            hashes = sum(map(len, counts.with_deadlines[partitions.start : partitions.stop]))
+            hashes = sum(map(counts.with_deadlines_count, partitions))
             fields[f"db{database}"] = f"keys={keys},expires={expires},avg_ttl={ttl_ms},subexpiry={hashes}"
     return fields
 
