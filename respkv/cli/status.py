@@ -263,7 +263,7 @@ def memory_and_index_warnings(status: Status) -> list[Text]:
         f"{node.name} ({node.survey_percent_left} % left)" for node in running if node.survey_percent_left
     ):
         lines.append(
-            Text(f"[INFO] keys are being counted on {names}. Until then, sizes are estimates and no data moves")
+            Text(f"[INFO] keys are being counted on {names}. Until then, sizes are estimates and comparisons wait")
         )
     if names := ", ".join(node.name for node in running if node.indexes_building):
         lines.append(Text(f"[INFO] search indexes are being built on {names}"))

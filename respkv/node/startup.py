@@ -37,6 +37,7 @@ from respkv.node.start_state import StartState
 from respkv.node.upkeep.dead_keys import DEAD_KEYS_FILE, left_in_tables
 from respkv.placement.decoding import decode_ring, format_of_file
 from respkv.placement.ring import Member, Ring, unfounded_ring
+from respkv.repair.copy_progress import CLEANUP_FILE
 from respkv.repair.downtime import SEEN_FILE
 from respkv.repair.lowest_quorums import LOWEST_QUORUMS_FILE, unheard_since_in
 from respkv.repair.moving import MOVED_FILE
@@ -51,7 +52,16 @@ from respkv.storage.small_files import (
     encode_format,
 )
 
-FILES_ABOUT_DATA = (COMPLETE_NAME, COPIED_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE, DEAD_KEYS_FILE, MOVED_FILE, REBUILT_FILE)
+FILES_ABOUT_DATA = (
+    COMPLETE_NAME,
+    COPIED_NAME,
+    DAMAGE_KNOWN_NAME,
+    SEEN_FILE,
+    DEAD_KEYS_FILE,
+    MOVED_FILE,
+    REBUILT_FILE,
+    CLEANUP_FILE,
+)
 """Small files that are wrong without the data beside them."""
 FILES_ABOUT_CLUSTER = (
     SHARED_CONFIG_FILE,
@@ -319,6 +329,7 @@ class Startup:
         node.downtime.restore(files.get(SEEN_FILE, b""))
         for finished in (node.moving.finished, node.rebuild.finished):
             finished.restore(files.get(finished.name, b""))
+        node.cleanup.size.restore(files.get(CLEANUP_FILE, b""))
         node.scripts.texts.restore(files.get(SCRIPTS_FILE, b""))
 
     def _recipients(self) -> Callable[[int], Sequence[NodeId]]:

@@ -373,7 +373,7 @@ class Wiring:
             save_file=self._save,
         )
         self.table_survey = TableSurvey(local, limit=self.persistence.limit)
-        self.cleanup = Cleanup(local, freeze_soon=self.freeze_soon)
+        self.cleanup = Cleanup(local, freeze_soon=self.freeze_soon, save_file=self._save)
         self.ring_changes = RingChanges(local, self.ring_paxos)
 
     def _build_rebuilding(self) -> None:

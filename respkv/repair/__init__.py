@@ -19,7 +19,7 @@ Moving partitions to other nodes:
 
 Refilling a node:
 `partition_transfer`  copies whole partitions from their replicas, for `moving` and `rebuild`.
-`copy_progress`       tells how far such a copy is, and saves which partitions it has finished.
+`copy_progress`       tells how far such a copy or a cleanup is, and saves that for a restart.
 `rebuild`             refills a node that lost its data, before it counts again.
 `downtime`            marks nodes that were away for too long, so that they are rebuilt.
 `early_marks`         decides whether one is marked sooner, because too many dead keys are kept for it.

@@ -27,6 +27,7 @@ from respkv.background.rows import Rows
 from respkv.cluster.published import CLEANED_KEYS, CLEANUP, encode_progress
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
+from respkv.repair.copy_progress import CleanupSize
 from respkv.repair.differences import Listing, check_listing, differences, listing_of, unequal_part
 from respkv.repair.far_exchange import FarExchange
 from respkv.repair.giving import give_records
@@ -55,7 +56,9 @@ LACKING: Final = RpcMethod("lacking", argument=packed(Listing), answer=packed(li
 class Cleanup:
     """Finds and deletes such copies."""
 
-    def __init__(self, local: LocalNode, *, freeze_soon: Callable[[], None]) -> None:
+    def __init__(
+        self, local: LocalNode, *, freeze_soon: Callable[[], None], save_file: Callable[[str, bytes], None]
+    ) -> None:
         self._local = local
         self._freeze_soon = freeze_soon
         self._look_at = 0.0
@@ -70,8 +73,7 @@ class Cleanup:
         """The partitions of which the present run has kept a record (rule 6)."""
         self._unclear: list[int] = []
         """The partitions of the present run."""
-        self._keys_total = 0
-        """The most keys that were left over at one time, since the last cleanup ended."""
+        self.size = CleanupSize(turn=local.turn, save_file=save_file)
         self._publish_at = 0.0
         self._frozen_total = 0
         """How many rows had been deleted straight from the tables at the last request for a freeze."""
@@ -115,12 +117,12 @@ class Cleanup:
         self._local.membership.publish(CLEANUP, f"{epoch}.{len(awaited)}")
 
     def _publish_keys(self) -> None:
-        local, live = self._local, self._local.store.key_counts.live
-        left = sum([live[partition] for partition in self._unclear])
-        self._keys_total = max(self._keys_total, left)
+        local, store = self._local, self._local.store
+        left = sum([store.key_counts.live[each] + store.residency.unread_keys_count(each) for each in self._unclear])
+        self.size.note(left, epoch=local.cluster.ring.epoch)
         self._publish_at = local.turn.now + LOOK_S
-        if self._keys_total:
-            local.membership.publish(CLEANED_KEYS, encode_progress((self._keys_total - left, self._keys_total)))
+        if total := self.size.total:
+            local.membership.publish(CLEANED_KEYS, encode_progress((total - left, total)))
 
     def _holders(self, partition: int) -> Sequence[NodeId]:
         """Return the nodes that can take the copies of a partition, in this region if it has any."""
@@ -128,9 +130,9 @@ class Cleanup:
 
     def _end(self, epoch: int) -> None:
         self._clean_epoch = epoch
-        if self._keys_total:
-            self._keys_total = 0
+        if self.size.total:
             self._local.membership.publish(CLEANED_KEYS, "")
+        self.size.clear()
         self._local.membership.publish(CLEANUP, f"{epoch}.0")
         self._local.cluster.note_cleaned_up(epoch)
 

@@ -1,12 +1,14 @@
-"""How far a copy of partitions has come, in keys, and the file that lets it go on after a restart. Pure.
+"""How far a copy or a cleanup of partitions has come, in keys, and the files that keep this through a restart. Pure.
 
-Rule 1: the file names a partition only after its records are durable.
-Rule 2: the file names the copy that it belongs to. Its content is ignored for any other one, because an earlier release
-may have used the directory meanwhile, and knows nothing of the file.
+Rule 1: a file names a partition only after its records are durable.
+Rule 2: a file names the copy or the ring that it belongs to. It is ignored for any other one, because an earlier
+release may have used the directory meanwhile, and knows nothing of the file.
 """
 
 from __future__ import annotations
 
+import contextlib
+import math
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Final
@@ -15,6 +17,7 @@ import msgspec
 
 from respkv.transport.turn import Turn
 
+CLEANUP_FILE: Final = "cleanup-size"
 SAVE_INTERVAL_S: Final = 2.0
 """Each save needs a sync of the log. A restart repeats the work of about this time."""
 
@@ -22,8 +25,12 @@ SAVE_INTERVAL_S: Final = 2.0
 class CopyProgress:
     """The share of each partition that was copied, weighed by the partition's keys."""
 
-    def __init__(self, partitions: Iterable[int], *, finished: Mapping[int, int]) -> None:
-        """`finished` has the partitions that were copied earlier, each with its number of keys."""
+    def __init__(self, partitions: Iterable[int], *, finished: Mapping[int, int], earlier_total: int = 0) -> None:
+        """`finished` has the partitions that were copied earlier, each with its number of keys.
+
+        `earlier_total` is how many keys there were to copy then, or 0. It counts until each source has answered.
+        """
+        self._earlier_total = earlier_total
         self._shares = dict.fromkeys(partitions, 0.0)
         self._sizes = {partition: size for partition, size in finished.items() if partition in self._shares}
         self._shares.update(dict.fromkeys(self._sizes, 1.0))
@@ -52,11 +59,17 @@ class CopyProgress:
             self._keys_done += more * self.size(partition)
 
     def keys(self) -> tuple[int, int] | None:
-        """Return how many keys are copied, and how many there are. None while the size of a partition is unknown."""
-        return (round(self._keys_done), self._keys_total) if len(self._sizes) == len(self._shares) else None
+        """Return how many keys are copied, and how many there are. None while that is unknown."""
+        if len(self._sizes) == len(self._shares):
+            return round(self._keys_done), self._keys_total
+        return (round(self._keys_done), max(self._keys_total, self._earlier_total)) if self._earlier_total else None
+
+    def total(self) -> int:
+        """Return how many keys there are, or 0 while that is unknown."""
+        return (self.keys() or (0, 0))[1]
 
     def percent(self) -> int:
-        """Return how much is copied. Partitions count alike until each source has answered."""
+        """Return how much is copied. Partitions count alike while the number of keys is unknown."""
         done, total = self.keys() or (0, 0)
         return 100 * done // total if total else int(100 * self._shares_total / max(len(self._shares), 1))
 
@@ -64,6 +77,7 @@ class CopyProgress:
 class _Saved(msgspec.Struct):
     copy: str
     finished: dict[int, int]
+    total: int = 0
 
 
 class FinishedPartitions:
@@ -90,12 +104,16 @@ class FinishedPartitions:
         """Return the finished partitions of a copy, each with its number of keys (rule 2)."""
         return dict(self._saved.finished) if self._saved.copy == copy else {}
 
-    def note(self, copy: str, finished: Mapping[int, int], *, at_once: bool = False) -> None:
+    def total_of(self, copy: str) -> int:
+        """Return how many keys a copy had in all, or 0 if that is unknown."""
+        return self._saved.total if self._saved.copy == copy else 0
+
+    def note(self, copy: str, finished: Mapping[int, int], *, total: int, at_once: bool = False) -> None:
         """Save from time to time which partitions are finished. Their records must be in the log."""
         is_new = self._saved.copy != copy or len(self._saved.finished) != len(finished)
         if finished and is_new and (at_once or self._turn.now >= self._save_at):
             self._save_at = self._turn.now + SAVE_INTERVAL_S
-            self._saved = _Saved(copy, dict(finished))
+            self._saved = _Saved(copy, dict(finished), total)
             self._turn.when_durable(partial(self._save, self._saved))
 
     def _save(self, saved: _Saved) -> None:
@@ -109,3 +127,40 @@ class FinishedPartitions:
         if self._has_file:
             self._has_file = False
             self._save_file(self.name, b"")
+
+
+class CleanupSize:
+    """How many keys a cleanup had to delete, and the small file that keeps this number through a restart."""
+
+    def __init__(self, *, turn: Turn, save_file: Callable[[str, bytes], None]) -> None:
+        self._turn = turn
+        self._save_file = save_file
+        self.total = 0
+        """The most keys that were left over at one time, since the last cleanup ended."""
+        self._saved = (-1, 0)
+        """The epoch of the ring and the total, as in the file."""
+        self._has_file = False
+        self._save_at = math.inf
+
+    def restore(self, content: bytes) -> None:
+        """Take the file that the start has found."""
+        self._has_file = bool(content)
+        with contextlib.suppress(msgspec.MsgspecError):
+            self._saved = msgspec.json.decode(content, type=tuple[int, int])
+
+    def note(self, left_count: int, *, epoch: int) -> None:
+        """Note how many keys are left over. A cleanup that ends within `SAVE_INTERVAL_S` writes no file."""
+        now = self._turn.now
+        self.total = max(self.total, left_count, self._saved[1] if self._saved[0] == epoch else 0)
+        if self.total and self._saved != (epoch, self.total):
+            self._save_at = min(self._save_at, now + SAVE_INTERVAL_S)
+            if now >= self._save_at:
+                self._saved, self._has_file, self._save_at = (epoch, self.total), True, math.inf
+                self._save_file(CLEANUP_FILE, msgspec.json.encode(self._saved))
+
+    def clear(self) -> None:
+        """Note that the cleanup has ended."""
+        self.total, self._saved, self._save_at = 0, (-1, 0), math.inf
+        if self._has_file:
+            self._has_file = False
+            self._save_file(CLEANUP_FILE, b"")

@@ -81,11 +81,14 @@ class Moving:
             local.turn.when_durable(partial(self._end, ring.epoch))
         local.membership.publish(MOVES, f"{ring.epoch}.{DONE if self._is_done else self.percent()}")
         if self._transfer is not None:
-            self.finished.note(self._copy_name(), self._transfer.finished)
+            self._note_finished(self._transfer, at_once=False)
             self._publish_keys(self._transfer)
 
     def _copy_name(self) -> str:
         return f"{self._local.me}.{self._set_aside()}"
+
+    def _note_finished(self, transfer: PartitionTransfer, *, at_once: bool) -> None:
+        self.finished.note(self._copy_name(), transfer.finished, total=transfer.progress.total(), at_once=at_once)
 
     def _publish_keys(self, transfer: PartitionTransfer) -> None:
         publish, now_s = self._local.membership.publish, self._local.turn.wall_ms // 1000
@@ -99,7 +102,7 @@ class Moving:
     def _begin(self, ring: Ring) -> None:
         if self._transfer is not None:
             self._transfer.is_over = True
-            self.finished.note(self._copy_name(), self._transfer.finished, at_once=True)
+            self._note_finished(self._transfer, at_once=True)
             self._local.membership.publish(MOVED_KEYS, "")
             self._transfer = None
         if not ring.stage:
@@ -112,10 +115,16 @@ class Moving:
         self._lacking_ballots = moving.intersection(ring.linearizable) if ring.stage == BOTH else set()
         if ring.stage == COPY:
             local, finished = self._local, self.finished.of(self._copy_name())
-            wanted = ring.gained_by(local.me)
-            self._transfer = PartitionTransfer(local, wanted, sources_needed=lambda _: 1, finished=finished)
+            wanted, total = ring.gained_by(local.me), self.finished.total_of(self._copy_name())
+            self._transfer = PartitionTransfer(
+                local, wanted, sources_needed=lambda _: 1, finished=finished, earlier_total=total
+            )
             self._began_s = local.turn.wall_ms // 1000
             local.membership.publish(MOVES_SINCE, self._began_s)
+            if total:
+                # Otherwise the first gossip after a restart would say that nothing is copied.
+                local.membership.publish(MOVES, f"{ring.epoch}.{self.percent()}")
+                self._publish_keys(self._transfer)
 
     def _end(self, epoch: int) -> None:
         self._is_done = self._is_done or epoch == self._epoch

@@ -57,7 +57,7 @@ RETRY_S = 0.1
 PIECE_S = 2.0
 """An answer is sent after this time even if it is not full."""
 WEIGH_INTERVAL_S = 10.0
-"""How often a source is asked for the sizes of its partitions. One that has just started is still counting."""
+"""How often a source is asked for the sizes of its partitions. One that has just started can only estimate them."""
 PEEK_SHARE = 4
 """If more than this part of a step's keys exist here, they are probably equal, and are compared before a merge."""
 
@@ -125,10 +125,12 @@ class PartitionTransfer:
         *,
         sources_needed: Callable[[int], int],
         finished: Mapping[int, int],
+        earlier_total: int = 0,
     ) -> None:
         """`sources_needed` says from how many replicas a partition is read. If there are fewer, all are read.
 
-        `finished` is that of an earlier transfer, whose partitions are not read again.
+        `finished` is that of an earlier transfer, whose partitions are not read again. `earlier_total` is how many
+        keys that transfer had to copy.
         """
         partitions = list(partitions)
         self._local = local
@@ -137,7 +139,7 @@ class PartitionTransfer:
         """The partitions that are not complete yet."""
         self.finished = dict(finished)
         """The complete partitions that were read from a source with all its data, each with its number of keys."""
-        self.progress = CopyProgress(partitions, finished=finished)
+        self.progress = CopyProgress(partitions, finished=finished, earlier_total=earlier_total)
         self._read: defaultdict[int, set[NodeId]] = defaultdict(set)
         """For each partition the sources that were read from end to end. Their records are in the log, but perhaps not
         on the disk yet."""
@@ -438,5 +440,5 @@ class TransferServer:
         if self._may_set_aside():
             return b"-ERR this node may have to set aside its data\r\n"
         store, is_whole = local.store, is_whole and not local.replica.rebuilding
-        sizes = [store.size(partition) for partition in wanted.weighed]
+        sizes = [store.size(each) + store.residency.unread_keys_count(each) for each in wanted.weighed]
         return ROWS.encode_answer(RowsAnswer(pairs, done, first_hash, is_whole, store.reaped_below, large, sizes))

@@ -326,11 +326,15 @@ class Rebuild:
             self._epoch = ring.epoch
             held = [partition for partition in ring.partitions if self._local.me in table.primaries(partition)]
             self._transfer = PartitionTransfer(
-                self._local, held, sources_needed=self._sources_needed, finished=self._finished_earlier()
+                self._local,
+                held,
+                sources_needed=self._sources_needed,
+                finished=self._finished_earlier(),
+                earlier_total=self.finished.total_of(self._copy_name()),
             )
         is_copied = self._transfer.tick()
         if self._may_resume():
-            self.finished.note(self._copy_name(), self._transfer.finished)
+            self.finished.note(self._copy_name(), self._transfer.finished, total=self._transfer.progress.total())
         self._local.membership.publish(
             published.REBUILT_KEYS, published.encode_progress(self._transfer.progress.keys())
         )

@@ -209,6 +209,10 @@ class Residency:
         """Return about how many rows are unread."""
         return sum([sizes[0] for sizes in self._unread_sizes.values()])
 
+    def unread_keys_count(self, partition: int) -> int:
+        """Return about how many keys a partition has beyond its count. Unlike `unread_size`, this may be 0."""
+        return self._unread_sizes.get(partition, (0, 0, 0))[1]
+
     def unread_size(self, partitions: range) -> tuple[int, int]:
         """Return about how many keys some partitions have beyond their counts, and how many bytes.
 

@@ -11,6 +11,7 @@ import pytest
 from respkv.cluster.published import PACE
 from respkv.placement.ring import COPY
 from respkv.repair import partition_transfer
+from respkv.repair.copy_progress import CLEANUP_FILE
 from respkv.repair.moving import MOVED_FILE
 from respkv.repair.partition_transfer import ROWS, RowsAnswer, Wanted
 from respkv.repair.rebuild import REBUILT_FILE
@@ -20,6 +21,8 @@ pytestmark = pytest.mark.slow
 COUNT = 2400
 SLOW = {"handoff-rate-max": "64kb", "anti-entropy-interval": "0"}
 """About 150 keys a second."""
+SURVEYING: dict[str, Any] = {"rows_before_serving": 32, "survey_rows": 32, "survey_read_s": 2.0}
+"""A survey is slower than a copy."""
 
 
 def filled(*, tagged: int = 0, directives: dict[str, str] = SLOW, **scenario: Any) -> Scene:
@@ -30,6 +33,13 @@ def filled(*, tagged: int = 0, directives: dict[str, str] = SLOW, **scenario: An
         assert scene.ask(0, f"MSET {' '.join(words)}") == [b"OK"]
     scene.wait_for_rest()
     return scene
+
+
+def restart_from_tables(scene: Scene, index: int) -> None:
+    scene.node(index).freeze_soon()
+    scene.run(0.5)
+    scene.process(index).kill()
+    scene.process(index).start()
 
 
 def status(scene: Scene) -> Any:
@@ -104,6 +114,48 @@ def test_status_shows_how_far_a_cleanup_is() -> None:
     scene.wait_for_rest()
     scene.run(2.0)
     assert [node["cleanup"] for node in status(scene)["nodes"]] == [None, None]
+
+
+def test_progress_counts_the_keys_that_a_source_has_yet_to_survey() -> None:
+    scene = filled(nodes=2, newcomers=1, tagged=COUNT // 2, **SURVEYING)
+    restart_from_tables(scene, 0)
+    scene.process(1).start()
+    scene.wait_until(lambda: copied_count(scene, 1), step_s=0.1)
+    errors = []
+    while (change := status(scene)["cluster"]["change"]) and scene.node(0).store.residency.unread:
+        errors.append(abs(change["percent"] - 100 * copied_count(scene, 1) / COUNT))
+        scene.run(0.5)
+    assert len(errors) > 20
+    assert max(errors) <= 12
+
+
+def test_progress_stays_when_the_newcomer_restarts() -> None:
+    scene = filled(nodes=2, newcomers=1)
+    scene.process(1).start()
+    scene.wait_until(lambda: copied_count(scene, 1) > COUNT // 2)
+    scene.process(1).kill()
+    scene.run(1.0)
+    scene.process(1).start()
+    shown = []
+    for _ in range(100):
+        shown.append(status(scene)["cluster"]["change"]["percent"])
+        scene.run(0.02)
+    assert min(shown) >= 30, shown
+
+
+def test_a_cleanup_keeps_its_progress_through_a_restart_and_the_survey() -> None:
+    scene = filled(nodes=2, directives={**SLOW, "replication-factor": "1"}, **SURVEYING)
+    process, total = scene.process(1), copied_count(scene, 1)
+    assert scene.ask(0, f"RESPKV LEAVE {process.me}") == [b"OK"]
+    scene.wait_until(lambda: copied_count(scene, 1) < total // 2, step_s=0.1)
+    restart_from_tables(scene, 1)
+    scene.run(1.0)
+    assert scene.node(1).store.residency.unread
+    shown = next(node["cleanup"] for node in status(scene)["nodes"] if node["id"] == process.me)
+    assert 45 <= shown["percent"] <= 75
+    scene.wait_until(lambda: not scene.node(1).store.may_have_keys(), within_s=300.0)
+    scene.run(2.0)
+    assert process.disk.files[CLEANUP_FILE] == b""
 
 
 def test_a_copy_keeps_moving_beside_a_client_that_allows_the_lowest_rate() -> None:
