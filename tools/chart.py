@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -20,6 +21,7 @@ HEADING = """\
 # A cluster in Kubernetes. docs/containers.md explains how to start it, and how to change the number of nodes.
 # This file is generated from the Helm chart in conf/helm, with its default values.
 """
+_NOTES = 'notes: {{ include (print .Template.BasePath "/NOTES.txt") . | toJson }}'
 _TO_JSON = """\
 {{- $objects := list }}
 {{- range splitList "\\n---\\n" .Values.text }}{{ $objects = append $objects (fromYaml .) }}{{ end }}
@@ -105,6 +107,15 @@ def render(values: Mapping[str, Any], *, release: str = "respkv") -> str:
     """Return the YAML for these values, without the lines in which versions of Helm differ."""
     documents = re.split(r"^---\n# Source: .*\n", _template(CHART, values, release=release), flags=re.MULTILINE)
     return "\n---\n".join(document.strip() for document in documents[1:]) + "\n"
+
+
+def notes(values: Mapping[str, Any]) -> str:
+    """Return what `helm install` prints. `helm template` leaves that out, unless another template includes it."""
+    with tempfile.TemporaryDirectory() as name:
+        chart = Path(shutil.copytree(CHART, Path(name, "chart")))
+        (chart / "templates" / "notes.yaml").write_text(_NOTES)
+        printed = _template(chart, values, release="respkv")
+    return str(json.loads(re.findall(r"^notes: (.*)", printed, flags=re.MULTILINE)[0]))
 
 
 def objects_in(text: str) -> dict[str, Any]:

@@ -10,7 +10,7 @@ import pytest
 from respkv import __version__
 from respkv.config.conf_file import configure
 from respkv.config.memory import resident_bytes_max
-from tools.chart import ALL_OFF, ALL_ON, ALTERNATIVES, CHART, MANIFEST, ChartError, manifest, objects_in, render
+from tools.chart import ALL_OFF, ALL_ON, ALTERNATIVES, CHART, MANIFEST, ChartError, manifest, notes, objects_in, render
 from tools.generate_conf import NAMES, names
 
 needs_helm = pytest.mark.stock("helm")
@@ -104,6 +104,17 @@ def test_maxmemory_follows_from_the_limit(memory, limit_mb, cache_mb, megabytes)
     assert f" maxmemory {megabytes}mb\n" in render({"resources": {"limits": {"memory": memory}}, "config": config})
     needed = resident_bytes_max(maxmemory=megabytes << 20, table_cache_size=cache_mb << 20, rows_count=0)
     assert 0.75 < needed / (limit_mb << 20) <= 0.9
+
+
+@pytest.mark.slow
+@needs_helm
+@pytest.mark.parametrize(
+    ("memory", "config", "needed_mb"),
+    [("128Mi", {}, 206), ("256Mi", {}, 0), ("2Gi", {"maxmemory": "1gb"}, 0), ("2Gi", {"maxmemory": "1500mb"}, 2432)],
+)
+def test_the_notes_warn_of_a_limit_that_is_too_low(memory, config, needed_mb):
+    text = notes({"resources": {"limits": {"memory": memory}}, "config": config})
+    assert re.findall(r"WARNING: A node may take (\d+) MB", text) == ([str(needed_mb)] if needed_mb else [])
 
 
 @pytest.mark.slow

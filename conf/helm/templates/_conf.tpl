@@ -32,6 +32,14 @@ A tenth of the limit is left for these keys and for the buffers of clients. Half
 {{- max 16 (min (div $limit 2) (div (mul 2 (sub (div (mul $limit 9) 10) (add $cache 150))) 3)) -}}
 {{- end }}
 
+{{/* In MB: what the process of a node may take by that formula, without its keys. */}}
+{{- define "respkv.residentMax" -}}
+{{- $given := .Values.config.maxmemory }}
+{{- $maxmemory := include "respkv.bytes" (kindIs "invalid" $given | ternary (printf "%smb" (include "respkv.maxmemory" .)) $given) }}
+{{- $cache := include "respkv.bytes" (get .Values.config "table-cache-size" | default "32mb") }}
+{{- add (div (add (div (mul $maxmemory 3) 2) $cache) 1048576) 150 -}}
+{{- end }}
+
 {{- define "respkv.conf" -}}
 {{- $name := include "respkv.name" . }}
 {{- $onlyTls := include "respkv.onlyTls" . }}
