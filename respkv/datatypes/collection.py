@@ -78,9 +78,9 @@ from respkv.versions.records import (
 )
 
 UndoState = tuple[CausalContext, bytes, dict[tuple[int, bytes], list[bytes]], bytes, int, bool]
-Savepoint = tuple[dict[int, Part], Cell | None, UndoState, tuple[int, int, int]]
-"""What a collection was: its parts, the string among them, the fields that `go_back` names, and the lengths of its
-lists."""
+Savepoint = tuple[dict[int, Part], Cell | None, UndoState, tuple[int, int, int], bool]
+"""What a collection was: its parts, the string among them, the fields that `go_back` names, the lengths of its lists,
+and whether it was large."""
 DELTA_TIMER: Final = pack_timer(first_due_ms=0, last_expiry_ms=FOREVER)
 """The timer of a delta with deadlines. It keeps `packed` from merging the delta, which would leave a wrong timer."""
 _TIMER_AND_INTERVAL: Final = b"\x00\x02" + DELTA_TIMER
@@ -307,12 +307,12 @@ class Collection(Parts):
         self._keep_touched()
         string = self.parts[STRING].cells.get(b"") if STRING in self.parts else None
         fields = self.context.copy(), self.expiry, self.gone, self._changing, self._after, self._is_cleared
-        return dict(self.parts), string, fields, (len(self._deltas), len(self._replaced), self._told)
+        return dict(self.parts), string, fields, (len(self._deltas), len(self._replaced), self._told), self.is_divided()
 
     def go_back(self, savepoint: Savepoint) -> None:
         """Undo what was changed since `savepoint`."""
         self._keep_touched()
-        self.parts, string, fields, (deltas_count, replaced_count, self._told) = savepoint
+        self.parts, string, fields, (deltas_count, replaced_count, self._told), was_divided = savepoint
         self.context, self.expiry, self.gone, self._changing, self._after, self._is_cleared = fields
         self.link_parts()
         for part, changes in reversed(self._replaced[replaced_count:]):
@@ -322,6 +322,9 @@ class Collection(Parts):
             self.parts[STRING].replace(b"", string)
         for part in self.parts.values():
             part.context = self.context
+            if part.cells.is_divided and not was_divided:
+                # Otherwise a refused command would leave a large collection, which cannot leave memory.
+                part.cells.join()
         del self._deltas[deltas_count:], self._replaced[replaced_count:]
 
     def _keep_touched(self) -> None:

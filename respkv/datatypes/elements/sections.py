@@ -224,7 +224,7 @@ class Cells:
             if not section.count:
                 self._delete(index)
             if self._count <= CELLS_MAX // 4 and self.packed_bytes() <= UNDIVIDED_SECTIONS * BYTES_MAX // 4:
-                self._join()
+                self.join()
         return cell
 
     # --- sections
@@ -275,7 +275,8 @@ class Cells:
         self._hashes = self._hashes[: 8 * max(index - 1, 0)] + self._hashes[8 * max(index, 1) :]
         self._starts[0] = b""
 
-    def _join(self) -> None:
+    def join(self) -> None:
+        """Put all cells into one section."""
         self.fill([(b"", Section(dict(self.items())))])
 
     @property
