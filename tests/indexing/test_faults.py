@@ -193,6 +193,7 @@ def test_a_node_whose_indexes_leave_no_room_for_records_does_not_search_for_them
         return next_filled(residency, partition)
 
     monkeypatch.setattr(Residency, "next_filled", counted)
-    Unloading(node.coordinator, settings=node.context.settings, statistics=node.statistics).unload()
+    limit, settings = node.persistence.limit, node.context.settings
+    Unloading(node.coordinator, limit=limit, settings=settings, statistics=node.statistics).unload()
     # Each goes through all partitions: once for tombstones, and once for records.
     assert 2 <= len(rounds) <= 3
