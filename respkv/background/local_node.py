@@ -47,6 +47,8 @@ CHANGES_PER_READ = 500
 ROWS_MIN = 16
 ROWS_MAX = 500
 COST_PER_STEP = 100
+BYTES_PER_COST = 64 << 10
+"""So the rows of one step take a few megabytes at most, unless a single leaf has more."""
 _FAR_PACE = 8
 """A request to another region covers this many times the usual work, because the round trip takes longer than the
 work."""
@@ -206,6 +208,7 @@ class LocalNode:
                 portion.append((partition, leaf, leaf + 1))
                 cost += ROWS_MIN
             cost += 2 + (store.size(partition) >> store.trees.leaf_bits)
+            cost += (store.key_counts.live_bytes[partition] >> store.trees.leaf_bits) // BYTES_PER_COST
         if portion:
             yield portion
 

@@ -134,7 +134,7 @@ class Operation:
         match step:
             case Read(keys, keep):
                 gathering.value, gathering.left, gathering.keep = [b""] * len(keys), len(keys), keep
-                load_queue.when_loaded(self._to_load(keys), lambda: self._read(gathering, list(keys)))
+                self._load_and_read(gathering, list(keys))
             case Write(pairs):
                 cold = self._to_load([key for key, _ in pairs])
                 size = sum(len(record) for _, record in pairs) if cold else 0
@@ -167,9 +167,25 @@ class Operation:
             return ()
         return () if all(map(coordinator.is_ready, keys)) else keys
 
-    def _read(self, gathering: _Gathering, keys: list[bytes]) -> None:
+    def _load_and_read(self, gathering: _Gathering, keys: list[bytes]) -> None:
+        """Read keys piece by piece, so that the records of one piece can leave memory before the next is loaded.
+
+        All pieces enter the load queue now. So no write on this node comes between two of them.
+        """
+        load_queue = self._runner.coordinator.load_queue
+        if not self._to_load(keys):
+            self._read(gathering, keys, 0)
+            return
+        first = 0
+        for piece in load_queue.pieces(keys):
+            load_queue.when_loaded(piece, partial(self._read, gathering, piece, first))
+            first += len(piece)
+
+    def _read(self, gathering: _Gathering, keys: list[bytes], first: int) -> None:
+        if first and not gathering.left:
+            return  # An earlier piece has failed.
         try:
-            batches = self._runner.coordinator.reads.read(gathering, keys, self.quorum)
+            batches = self._runner.coordinator.reads.read(gathering, keys, self.quorum, first)
         except ClientError as error:
             gathering.failed(error)
         else:

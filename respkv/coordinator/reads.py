@@ -157,8 +157,8 @@ class Reads:
         self._expect(batch, size)
         batch.add(key, self._store.get(key) if route.local_read else ABSENT, reply_slot, conn)
 
-    def read(self, operation: Reading, keys: list[bytes], quorum: Quorums | None) -> list[ReadBatch]:
-        """Read records for an operation, which receives each with its index.
+    def read(self, operation: Reading, keys: list[bytes], quorum: Quorums | None, first: int = 0) -> list[ReadBatch]:
+        """Read records for an operation, which receives each with its index, counted from `first`.
 
         Returns the batches. Keys are in memory if that matters.
         """
@@ -172,7 +172,7 @@ class Reads:
             if quorum is None and route.instant_read:
                 if len(record) > LONG_VALUE_BYTES:
                     self._tell_long(record)
-                operation.receive(index, record)
+                operation.receive(first + index, record)
                 continue
             chosen = route.quorum_for(quorum)
             if quorum is None or chosen == route.quorum:
@@ -182,7 +182,7 @@ class Reads:
             if len(record) > LONG_VALUE_BYTES:
                 self._expect(batch, len(record))
             batches[batch] = None
-            batch.add(key, record, index, operation)
+            batch.add(key, record, first + index, operation)
         return list(batches)
 
     def compare(self, operation: Reading, keys: list[bytes], partitions: list[int], quorum: Quorums | None) -> None:

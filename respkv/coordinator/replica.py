@@ -383,12 +383,20 @@ class Replica:
             self.refuse(peer, sequence, NOT_HELD)
         elif self._load_queue.are_clear(keys, partitions):
             self._answer(peer, sequence, partitions, keys, identities=identities)
-        elif self._load_queue.has_room_for(keys):
+        elif not self._load_queue.has_room_for(keys):
+            self.refuse(peer, sequence, QUEUE_FULL)
+        elif self._may_load(peer, sequence, partitions, keys):
             self._load_queue.when_loaded(
                 keys, lambda: self._answer(peer, sequence, partitions, keys, identities=identities)
             )
-        else:
-            self.refuse(peer, sequence, QUEUE_FULL)
+
+    def _may_load(self, peer: NodeId, sequence: int, partitions: list[int], keys: list[bytes]) -> bool:
+        """Return whether the records on disk are expected to fit into one answer. If not, the peer asks in parts."""
+        lengths = [self._load_queue.expected_bytes(partitions[index], key) for index, key in enumerate(keys)]
+        if sum(lengths) <= ANSWER_BYTES_MAX or len(frames.parts(lengths, bytes_max=ANSWER_BYTES_MAX)) == 1:
+            return True
+        self._turn.post(peer, frames.TOO_LONG, sequence, _encode(lengths))
+        return False
 
     def _answer(
         self, peer: NodeId, sequence: int, partitions: list[int], keys: list[bytes], *, identities: list[bytes] | None

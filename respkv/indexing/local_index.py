@@ -130,7 +130,9 @@ class LocalIndex:
         """Index the oldest noted keys, loading them from disk if needed. They are read before they can be evicted."""
         if self._noted and not self._is_loading:
             self._is_loading = True
-            keys = () if self._store.residency.resident else list(islice(self._noted, LOADED_MAX))
+            keys: list[bytes] = []
+            if not self._store.residency.resident:
+                keys = load_queue.pieces(list(islice(self._noted, LOADED_MAX)))[0]
             load_queue.when_loaded(keys, partial(self._read_slice, len(keys) or len(self._noted)))
 
     def _read_slice(self, count: int) -> None:

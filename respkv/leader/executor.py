@@ -65,6 +65,7 @@ from respkv.leader.notifications import EXPIRED
 from respkv.leader.reservations import Reservations
 from respkv.leader.summaries import Summaries
 from respkv.resp.writer import INTERNAL_ERROR
+from respkv.storage.load_queue import PIECE_BYTES
 from respkv.transport.bounds import LONG_BYTES, bytes_in
 from respkv.versions.records import identity, is_collection
 
@@ -354,11 +355,21 @@ class Executor:
         ready, self._ready = self._ready, []
         shared: dict[Any, list[PartitionQueue]] = {}
         later: list[tuple[PartitionQueue, list[Job]]] = []
+        cold_bytes = 0
         for queue in ready:
             if queue.waiting:
                 if self._coordinator.table.has_regions:
                     later.append((queue, queue.take_unlike(self._routes[queue.partition].quorum)))
-                shared.setdefault(self._sharing_key(queue), []).append(queue)
+                sharing: Any = self._sharing_key(queue)
+                if sharing[2][2]:
+                    # A batch has all its keys in memory at once, so it takes only one piece of those on disk.
+                    count, size = self._first_piece(queue.waiting)
+                    if count < len(queue.waiting):
+                        later.append((queue, queue.waiting[count:]))
+                        del queue.waiting[count:]
+                    cold_bytes += size
+                    sharing = ((sharing[0], cold_bytes // PIECE_BYTES), sharing[1], sharing[2], sharing[3])
+                shared.setdefault(sharing, []).append(queue)
             else:
                 queue.is_ready = False
         # All batches are formed before one runs, because that may add commands to the other queues.
@@ -377,7 +388,7 @@ class Executor:
             for (_, quorum, _, is_confirmed), queues in shared.items()
         ]
         for queue, jobs in later:
-            queue.waiting += jobs
+            queue.waiting[:0] = jobs
         for batch, is_confirmed in batches:
             scripts = [job.script for job in batch.jobs if job.script]
             route = self._routes[batch.queues[0].partition]
@@ -389,6 +400,22 @@ class Executor:
             else:
                 begin(batch)
         return True
+
+    def _first_piece(self, jobs: list[Job]) -> tuple[int, int]:
+        """Return how many of the first jobs may be loaded together, and about how many bytes that brings."""
+        seen: set[bytes] = set()
+        size = 0
+        for count, job in enumerate(jobs):
+            job_bytes = 0
+            for key in job.keys:
+                if key not in seen:
+                    seen.add(key)
+                    partition = job.partition if len(job.keys) == 1 else self._store.partition(key)
+                    job_bytes += self._load_queue.expected_bytes(partition, key)
+            if size and job_bytes and size + job_bytes > PIECE_BYTES:
+                return count, size
+            size += job_bytes
+        return len(jobs), size
 
     def _sharing_key(self, queue: PartitionQueue) -> tuple[Any, Quorums | None, tuple[bool, bool, bool], bool]:
         """Return what partitions must have in common to share a batch: (replicas, quorum, kind, needs no check).

@@ -281,13 +281,13 @@ class Node(Wiring):
             ]
         else:
             self.framing.held_until = math.inf  # The link may have closed while a frame was held.
-        if self.load_queue.requests:
-            out.loads, self.load_queue.requests = self.load_queue.requests, []
         if self.rows.requests:
             out.scans, self.rows.requests = self.rows.requests, []
         if turn.events:
             out.events, turn.events = turn.events, []
         self.persistence.depart(out)
+        if self.load_queue.requests:
+            out.loads, self.load_queue.requests = self.load_queue.requests, []
         if self.store.residency.bounded or self.pressure.is_active:
             self.pressure.check_memory()
             schedule.hold_writers(is_on=self.pressure.holds_writers)

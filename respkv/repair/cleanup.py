@@ -32,6 +32,7 @@ from respkv.repair.differences import Listing, check_listing, differences, listi
 from respkv.repair.far_exchange import FarExchange
 from respkv.repair.giving import give_records
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
+from respkv.storage.load_queue import WINDOW_BYTES
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, RpcRequest, Step, Steps
 from respkv.versions.records import (
@@ -200,7 +201,7 @@ class Cleanup:
                 rows += found
                 if local.replica.holds[partition]:
                     return False
-                while len(rows) >= count:
+                while len(rows) >= count or sum(len(record) for _, record in rows) >= WINDOW_BYTES:
                     if not (yield from self._drop(holder, rows[:count])):
                         return False
                     del rows[:count]

@@ -273,6 +273,7 @@ class Exchange:
         """Exchange the records of the keys that were found to differ."""
         while self._found:
             found = self._found[:OFFERS_PER_RPC]
+            del found[len(self._local.load_queue.pieces([each.key for each in found])[0]) :]
             yield from self._local.wait_for_room(until=self._local.turn.now + ROOM_S)
             # Keys that this node lacks are not loaded, so that their records can go straight to the tables.
             used, offers = yield from self._local.when_loaded(
@@ -463,6 +464,8 @@ class ExchangeServer:
         if not _is_move(local, request.source):
             yield from local.background.step()
         yield from local.wait_for_room(until=local.turn.now + ROOM_S)
+        # The answer says how many offers were dealt with, and the other node sends the rest again.
+        offers = offers[: len(local.load_queue.pieces([offer.key for offer in offers])[0])]
         stored = self._take_new(offers)
         keys = [offer.key for offer in offers if offer.key not in stored]
         local.load_queue.when_loaded(keys, partial(self._merge_offers, request, offers, stored))

@@ -199,6 +199,8 @@ class Handoff:
             size += cost
             if size >= BATCH_BYTES_MAX:
                 break
+        # The cost of a hint is that of its write, which may be a short change of a long record.
+        keys = self._load_queue.pieces(keys)[0]
         flow.wake_at = math.inf
         # Each write that has a hint by now is merged, or waits for the disk before this batch. So the batch will
         # contain it.

@@ -300,9 +300,9 @@ class Reaper:
             self._select(some)
             yield from self._spend(len(some))
         for start in range(0, len(named), KEYS_PER_BATCH):
-            some = named[start : start + KEYS_PER_BATCH]
-            yield from local.when_loaded(some, partial(self._select_loaded, partition, some))
-            yield from self._spend(len(some))
+            for piece in local.load_queue.pieces(named[start : start + KEYS_PER_BATCH]):
+                yield from local.when_loaded(piece, partial(self._select_loaded, partition, piece))
+                yield from self._spend(len(piece))
         is_due = local.turn.now >= self._scan_at.get(partition, 0.0) and partition not in local.store.residency.unread
         if is_due and partition in key_counts.cold_reapable.unscanned:
             yield from self._scan(partition, {*keys, *named})

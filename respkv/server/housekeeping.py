@@ -1,7 +1,8 @@
-"""Collects facts for INFO and closes connections that have exceeded a limit, twice a second."""
+"""Collects facts for INFO, closes connections that have exceeded a limit, and gives free memory back to the system."""
 
 from __future__ import annotations
 
+import ctypes
 import os
 import resource
 import time
@@ -10,9 +11,15 @@ from typing import Any
 
 import trio
 
+from respkv.config.memory import resident_bytes_max_of
 from respkv.server.reactor import Reactor
 
 INTERVAL_S = 0.5
+TRIM_RATIO = 0.9
+"""The heap is trimmed while the process takes more than this part of what it should stay below."""
+TRIM_INTERVAL_S = 2.0
+TRIM_REST = 200
+"""Other threads cannot allocate during a trim. So the next one waits for this many times as long as the last took."""
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _SYSTEM_BYTES = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
 STATM = Path("/proc/self/statm")
@@ -47,6 +54,20 @@ async def keep_house(reactor: Reactor) -> None:
         reactor.clients.note_hang_ups()
         reactor.clients.close_idle(now)
         reactor.clients.close_hoarders()
+
+
+async def trim_heap(reactor: Reactor) -> None:
+    """Give free pages back to the system when memory is short. By itself, glibc does so only at the end of the heap."""
+    malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if malloc_trim is None:
+        return
+    context = reactor.sockets.node.context
+    while True:
+        await trio.sleep(TRIM_INTERVAL_S)
+        if 0 < TRIM_RATIO * resident_bytes_max_of(context.settings, context.facts) < context.facts.get("rss_bytes", 0):
+            began = time.monotonic()
+            await trio.to_thread.run_sync(malloc_trim, ctypes.c_size_t(0))
+            await trio.sleep(TRIM_REST * (time.monotonic() - began))
 
 
 def process_facts() -> dict[str, Any]:

@@ -18,6 +18,7 @@
 `residency`         whether all records are in memory, and which ones may leave it. Pure
 `reference_bits`    which records were used, and stay in memory longer. Pure
 `load_queue`        requests that wait for records from the tables. Pure
+`long_rows`         the sizes of long records that are only in the tables. Pure
 `freeze`            rows on their way from memory to the tables. Pure
 `newest_stamp`      the row that tells a start the newest stamp of the tables. Pure
 `log`               the commit log: append, sync and delete

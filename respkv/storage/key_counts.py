@@ -12,6 +12,7 @@ from typing import Final
 from respkv.databases import is_linearizable
 from respkv.storage.cold_reapable import ColdReapable
 from respkv.storage.garbage import shrink
+from respkv.storage.long_rows import LongRows
 from respkv.storage.overdue import Overdue
 from respkv.storage.timetables import TICK_MS, ColdTimetable, Slot, Timetable
 from respkv.versions.clock import milliseconds
@@ -81,6 +82,7 @@ class KeyCounts:
         "conflicted",
         "live",
         "live_bytes",
+        "long_rows",
         "only_deadlines",
         "overdue",
         "reapable",
@@ -96,6 +98,7 @@ class KeyCounts:
         """The number of keys with a value, including those that are only in the tables."""
         self.live_bytes: list[int] = [0] * partitions_count
         """Their `entry_bytes`. `OpenCollections` counts the elements of those that are open."""
+        self.long_rows = LongRows()
         self.conflicted: list[int] = [0] * partitions_count
         """The number of keys with several values."""
         self.volatile: list[dict[bytes, Slot]] = [{} for _ in range(partitions_count)]
@@ -245,6 +248,7 @@ class KeyCounts:
 
     def count_row(self, partition: int, key: bytes, record: bytes) -> None:
         """Count a record that stays in the tables."""
+        self.long_rows.note(key, len(record))
         now = traits(record)
         self.live[partition] += bool(now & HOLDS_VALUE)
         self.resize(partition, record, entry_bytes(key, record))

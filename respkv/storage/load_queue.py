@@ -4,10 +4,16 @@ Rule 1: Requests on the same key run in the order of their arrival, whether the 
 also waits if an earlier one waits for one of its keys.
 Rule 2: If the disk hangs, the queue fills up, and new requests of clients and peers are refused. Work that this node
 has already begun may still wait here.
+Rule 3: Loads begin in the order of their requests, and only while the records that they are expected to bring fit into
+`WINDOW_BYTES`. A request that exceeds the window is loaded alone. So work that need not see all its keys at once asks
+for them in `pieces`.
+Rule 4: While memory is crowded, only one window is loaded in each `CROWDED_INTERVAL_S`. Loads never stop altogether,
+because the requests that wait may be what keeps records in memory.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -18,27 +24,38 @@ KEYS_MAX: Final = 100_000
 """The queue is full with this many keys ..."""
 BYTES_MAX: Final = 64 * 1024 * 1024
 """... or with this many bytes."""
+WINDOW_BYTES: Final = 8 << 20
+PIECE_BYTES: Final = 2 << 20
+CROWDED_INTERVAL_S: Final = 0.25
 
 
 class _Waiting:
-    __slots__ = ("action", "is_loading", "keys", "size")
+    __slots__ = ("action", "is_loading", "keys", "load_bytes", "size")
 
     def __init__(self, keys: Sequence[bytes], action: Callable[[], object], *, is_loading: bool, size: int) -> None:
         self.keys = keys
         self.action = action
         self.is_loading = is_loading
         self.size = size
+        self.load_bytes = 0
+        """What its load is expected to bring into memory."""
 
 
 class LoadQueue:
     """A queue of requests. It stays empty while all keys are in memory."""
 
     __slots__ = (
+        "_crowded_bytes",
+        "_crowded_until",
+        "_held",
+        "_is_crowded",
         "_loading",
         "_peeks",
         "_queue",
         "_store",
         "_token",
+        "_unread_row_bytes",
+        "_window_bytes",
         "bytes_waiting",
         "keys",
         "keys_waiting",
@@ -52,6 +69,16 @@ class LoadQueue:
         self._loading: dict[int, tuple[_Waiting, list[tuple[int, bytes]]]] = {}
         self._peeks: dict[int, Callable[[Sequence[bytes | None]], object]] = {}
         self._token = 0
+        self._held: deque[tuple[_Waiting, list[tuple[int, bytes]]]] = deque()
+        """The requests whose loads have not begun, each with its cold keys."""
+        self._window_bytes = 0
+        """The `load_bytes` of the requests whose loads have begun, and that have not run yet."""
+        self._is_crowded = False
+        self._crowded_bytes = 0
+        """The `load_bytes` of the loads that have begun in the interval which ends at `_crowded_until` (rule 4)."""
+        self._crowded_until = 0.0
+        self._unread_row_bytes = 0
+        """The mean size of all counted records. It stands in for that of a partition which the survey has not read."""
         self.keys_waiting = 0
         self.bytes_waiting = 0
         self.keys: dict[bytes, int] = {}
@@ -85,10 +112,69 @@ class LoadQueue:
             self.keys[key] = self.keys.get(key, 0) + 1
         self._append(waiting)
         if cold:
+            for partition, key in cold:
+                waiting.load_bytes += self.expected_bytes(partition, key)
+            self._held.append((waiting, cold))
+            self._begin_loads()
+        return False
+
+    def _begin_loads(self) -> None:
+        """Begin the loads that rules 3 and 4 allow."""
+        while self._held:
+            waiting, cold = self._held[0]
+            taken_bytes = max(self._window_bytes, self._crowded_bytes)
+            if taken_bytes and taken_bytes + waiting.load_bytes > WINDOW_BYTES:
+                return
+            self._held.popleft()
+            self._window_bytes += waiting.load_bytes
+            if self._is_crowded:
+                self._crowded_bytes += waiting.load_bytes
             self._token += 1
             self._loading[self._token] = (waiting, cold)
             self.requests.append((self._token, cold))
-        return False
+
+    def end_turn(self, now: float, *, is_crowded: bool) -> None:
+        """Begin loads for which unloading has made room. `is_crowded` means that memory is far beyond its limit."""
+        self._is_crowded = is_crowded
+        if not is_crowded or now >= self._crowded_until:
+            self._crowded_bytes, self._crowded_until = 0, now + CROWDED_INTERVAL_S
+        if self._store.residency.unread:
+            counts = self._store.key_counts
+            self._unread_row_bytes = sum(counts.live_bytes) // max(sum(counts.live), 1)
+        self._begin_loads()
+
+    def awaits_room(self) -> bool:
+        """Whether loads are held back while memory is crowded."""
+        return self._is_crowded and len(self._held) > 0
+
+    def next_due(self) -> float:
+        return self._crowded_until if self.awaits_room() else math.inf
+
+    def expected_bytes(self, partition: int, key: bytes) -> int:
+        """Return about how many bytes a load of this key brings into memory. That is 0 if the key is there."""
+        store = self._store
+        if store.residency.resident or key in store.shards[partition]:
+            return 0
+        counts = store.key_counts
+        mean_bytes = max(counts.live_bytes[partition], 0) // max(counts.live[partition], 1)
+        size = counts.long_rows.size_of(key, mean_bytes)
+        return max(size, mean_bytes, self._unread_row_bytes) if partition in store.residency.unread else size
+
+    def pieces(self, keys: list[bytes]) -> list[list[bytes]]:
+        """Divide keys, in their order, into one or more lists whose loads bring about `PIECE_BYTES` at most."""
+        if len(keys) <= 1 or self._store.residency.resident:
+            return [keys]
+        layout = self._store.layout
+        pieces: list[list[bytes]] = []
+        start = size = 0
+        for index, key in enumerate(keys):
+            key_bytes = self.expected_bytes(layout.partition(key), key)
+            if size and key_bytes and size + key_bytes > PIECE_BYTES:
+                pieces.append(keys[start:index])
+                start, size = index, 0
+            size += key_bytes
+        pieces.append(keys[start:])
+        return pieces
 
     def peek(self, keys: list[tuple[int, bytes]], receive: Callable[[Sequence[bytes | None]], object]) -> None:
         """Read the rows of (partition, key) pairs without bringing them into memory. No request waits behind this."""
@@ -133,6 +219,7 @@ class LoadQueue:
             first = self._queue.popleft()
             self.keys_waiting -= len(first.keys) or 1
             self.bytes_waiting -= first.size
+            self._window_bytes -= first.load_bytes
             for key in first.keys:
                 left = self.keys[key] - 1
                 if left:
@@ -140,6 +227,7 @@ class LoadQueue:
                 else:
                     del self.keys[key]
             first.action()
+        self._begin_loads()
 
     def __len__(self) -> int:
         return len(self._queue)

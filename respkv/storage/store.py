@@ -641,6 +641,7 @@ class Store:
         self._record_bytes -= len(key) + len(record) + ENTRY_OVERHEAD_BYTES
         self.removals[partition] += 1
         self.residency.note_row(partition, record)
+        self.key_counts.long_rows.note(key, len(whole))
         if now and self.residency.unread and self.residency.is_unread(partition, key):
             # The survey will count its row (rule 5 of `residency`).
             self.trees.replace(partition, key, now, ABSENT)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import platform
 import shutil
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -92,3 +93,26 @@ def test_a_join_and_a_rebuild(tmp_path: Path) -> None:
             cluster.wait_settled()
             for node in cluster.nodes:
                 check_memory(node, rows_count=20_000)
+
+
+def test_commands_on_many_long_values_on_disk(tmp_path: Path) -> None:
+    keys = [b"long:%d" % number for number in range(250)]
+    with running_cluster(tmp_path, count=1, directives=DIRECTIVES) as cluster:
+        node = cluster[0]
+        for key in keys:
+            assert node.ask("SET", key, bytes(1 << 20)) == b"OK"
+        assert node.ask("EXISTS", *keys) == len(keys)
+        assert node.ask("UNLINK", *keys) == len(keys)
+        limit = resident_bytes_max(maxmemory=MAXMEMORY, table_cache_size=1 << 20, rows_count=len(keys))
+        assert max(int(node.info("memory")["used_memory_rss_peak"]), node.rss_bytes()) < limit
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has malloc_trim")
+def test_the_memory_of_an_atomic_command_goes_back_to_the_system(tmp_path: Path) -> None:
+    keys = [b"{together}%d" % number for number in range(2000)]
+    with running_cluster(tmp_path, count=1, directives=DIRECTIVES) as cluster:
+        node = cluster[0]
+        run(node, lambda numbers: ["SET", keys[numbers[0]], bytes(100_000)], range(len(keys)), each=1)
+        assert node.ask("EVAL", "return redis.call('EXISTS', unpack(KEYS))", len(keys), *keys) == len(keys)
+        limit = resident_bytes_max(maxmemory=MAXMEMORY, table_cache_size=1 << 20, rows_count=len(keys))
+        wait_until("the process is below the formula again", lambda: node.rss_bytes() < limit, within_s=120)

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from respkv.storage.cached_rows import BYTES_PER_TURN
-from respkv.storage.load_queue import LoadQueue
+from respkv.storage.load_queue import CROWDED_INTERVAL_S, PIECE_BYTES, WINDOW_BYTES, LoadQueue
 from respkv.storage.store import Store
 from respkv.versions import records
 
@@ -149,3 +149,46 @@ def test_a_full_queue_accepts_only_requests_that_need_not_wait(monkeypatch: pyte
     assert not load_queue.when_loaded([b"c"], lambda: None, 1000)
     assert load_queue.is_full
     assert load_queue.has_room_for([b"d"])
+
+
+def with_long_rows(size: int) -> tuple[Store, LoadQueue]:
+    store = cold_store()
+    for key in KEYS:
+        store.key_counts.count_row(store.partition(key), key, string(5) + bytes(size))
+    return store, LoadQueue(store)
+
+
+@pytest.mark.parametrize(("size", "begun_count"), [(100, 4), (WINDOW_BYTES // 2, 2), (WINDOW_BYTES + 8192, 1)])
+def test_loads_begin_within_a_window_of_bytes(size: int, begun_count: int) -> None:
+    (_, load_queue), ran = with_long_rows(size), []
+    for key in KEYS:
+        load_queue.when_loaded([key], lambda key=key: ran.append(key))
+    assert len(load_queue.requests) == begun_count
+    while load_queue.requests:
+        load_queue.loaded(load_queue.requests.pop()[0], [None])
+    assert ran == KEYS
+
+
+def test_loads_slow_down_while_memory_is_crowded_and_never_stop() -> None:
+    _, load_queue = with_long_rows(WINDOW_BYTES)
+    load_queue.end_turn(10.0, is_crowded=True)
+    for key in KEYS:
+        load_queue.when_loaded([key], lambda: None)
+    load_queue.loaded(load_queue.requests.pop()[0], [None])
+    load_queue.end_turn(10.1, is_crowded=True)
+    assert (load_queue.requests, load_queue.next_due()) == ([], 10.0 + CROWDED_INTERVAL_S)
+    load_queue.end_turn(load_queue.next_due(), is_crowded=True)
+    load_queue.loaded(load_queue.requests.pop()[0], [None])
+    assert not load_queue.requests
+    load_queue.end_turn(10.3, is_crowded=False)
+    assert len(load_queue.requests) == 1
+
+
+def test_only_long_keys_on_disk_count_towards_a_piece() -> None:
+    store, load_queue = with_long_rows(PIECE_BYTES // 2)
+    assert load_queue.pieces(KEYS) == [KEYS[:2], KEYS[2:]]
+    short = [b"short:%d" % number for number in range(100)]
+    assert load_queue.pieces(short) == [short]
+    store.loaded(store.partition(b"a"), b"a", None)
+    store.key_counts.long_rows.note(b"b", 100)
+    assert load_queue.pieces([*KEYS[:3], b"a"]) == [[*KEYS[:3], b"a"]]

@@ -8,7 +8,17 @@ from respkv.engine.plans.scratch import read_records
 from respkv.engine.spec import Command
 from respkv.resp.replies import blobs_in
 from respkv.transport.steps import Read, Steps
-from respkv.versions.records import ABSENT, EXPIRED_BYTES, STRING, is_collection_of, is_plain, is_visible, string
+from respkv.versions.records import (
+    ABSENT,
+    EXPIRED_BYTES,
+    STRING,
+    identity,
+    is_collection,
+    is_collection_of,
+    is_plain,
+    is_visible,
+    string,
+)
 
 
 def heading(record: bytes) -> bytes:
@@ -16,6 +26,8 @@ def heading(record: bytes) -> bytes:
 
     The values of many keys need not fit into one node.
     """
+    if is_collection(record):
+        return identity(record)
     return record[: EXPIRED_BYTES + 1] if is_plain(record) else record
 
 

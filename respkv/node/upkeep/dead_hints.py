@@ -60,7 +60,7 @@ class DeadHints:
         for owner in owners:
             left = min(len(hints.rows.get(owner, ())) - kept_count, count_max)
             while left > 0 and owner in hints.rows and self._waits(owner):
-                keys = list(islice(hints.rows[owner], min(left, KEYS_PER_STEP)))
+                keys = local.load_queue.pieces(list(islice(hints.rows[owner], min(left, KEYS_PER_STEP))))[0]
                 left -= len(keys)
                 yield from local.when_loaded(keys, partial(self._give_up, owner, keys))
                 yield Pause(local.turn.now + PAUSE_S)

@@ -204,8 +204,9 @@ class Expiry:
         if cold:
             self._pace.note_taken(len(cold))
             self._loading_count += len(cold)
-            self._loading_from_ms.append(first_ms)
-            self._coordinator.load_queue.when_loaded(cold, partial(self._loaded, cold))
+            for piece in self._coordinator.load_queue.pieces(cold):
+                self._loading_from_ms.append(first_ms)
+                self._coordinator.load_queue.when_loaded(piece, partial(self._loaded, piece))
         arrears.pay(len(keys) + len(cold))
         if self._first_ms() > wall_ms:
             arrears.clear()

@@ -35,6 +35,8 @@ LOADS_BYTES_MAX: Final = 4 << 20
 """Writers wait while the load queue has more keys or bytes. A bulk load would fill it, and then be refused."""
 LOADS_PATIENCE_S: Final = 1.0
 """They go on if the queue has not become shorter for this long, because the disk hangs or readers keep it busy."""
+READS_BYTES_MAX: Final = 16 << 20
+"""Loads slow down while reads that wait for other replicas hold more than this in long values."""
 PACE_INTERVAL_S: Final = 0.002
 PACE_RATIO: Final = 2
 """While memory is nearly full, a freeze writes this many rows for each key that clients change meanwhile."""
@@ -78,6 +80,7 @@ class Persistence:
         self._hints = hints
         self._load_queue = coordinator.load_queue
         self._writes = coordinator.writes
+        self._request_stats = coordinator.request_stats
         self.limit = RecordsLimit(coordinator.store, hints=hints, settings=settings)
         self._unloading = Unloading(coordinator, limit=self.limit, settings=settings, statistics=statistics)
         self._checkpoints = Checkpoints(coordinator.turn.now)
@@ -91,6 +94,8 @@ class Persistence:
         self._is_packing = False
         self._count_at = coordinator.turn.now
         """When to check again whether memory is full of changes."""
+        self._least_bytes = 0
+        """The least memory that records have taken since the load queue was empty."""
         self._must_log = False
         """Whether the next turn has something to log even if nothing arrives."""
 
@@ -119,7 +124,8 @@ class Persistence:
     def next_due(self) -> float:
         if self._must_log:
             return self._turn.now
-        return min(self._pack_at if self._is_packing else math.inf, self._unloading.next_due())
+        due = min(self._pack_at if self._is_packing else math.inf, self._unloading.next_due())
+        return min(due, self._load_queue.next_due())
 
     def depart(self, out: Departures) -> None:
         turn = self._turn
@@ -147,6 +153,19 @@ class Persistence:
         self._sync(out)
         self._freeze(out)
         self._unload()
+        self._load_queue.end_turn(turn.now, is_crowded=self._is_crowded())
+
+    def _is_crowded(self) -> bool:
+        """Return whether so many records could not be unloaded yet that further loads have to slow down."""
+        store, maxmemory = self._store, self._settings.maxmemory
+        if not maxmemory or store.residency.resident:
+            return False
+        used_bytes, limit = store.used_bytes, max(self.limit.bytes_max(), store.elements.pinned_bytes())
+        self._least_bytes = min(self._least_bytes, used_bytes) if self._load_queue.keys_waiting else used_bytes
+        if store.frozen is None:
+            # Waiting requests keep those of their keys that were in memory already. Only further loads release them.
+            limit = max(limit, self._least_bytes)
+        return used_bytes > limit + hold_margin_bytes(maxmemory) or self._request_stats.long_bytes > READS_BYTES_MAX
 
     def _sync(self, out: Departures) -> None:
         turn, policy = self._turn, self._settings.appendfsync
@@ -172,7 +191,7 @@ class Persistence:
 
         Expiry changes records without logging them, and a short delta can change a long collection.
         """
-        if self._turn.now < self._count_at:
+        if self._turn.now < self._count_at and not self._load_queue.awaits_room():
             return False
         self._count_at = self._turn.now + COUNT_INTERVAL_S
         store, settings = self._store, self._settings
