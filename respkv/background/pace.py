@@ -210,11 +210,14 @@ class Background:
         """Return how many short rows `handoff-rate-max` allows in some time, from `MOVE_ROWS_MIN` to `rows_max`."""
         return min(max(int(seconds * self._settings.handoff_rate_max / ROW_COST_BYTES), MOVE_ROWS_MIN), rows_max)
 
-    def rest_in_move(self, size: int, *, since: float, is_limited: bool = True) -> Generator[Pause, None, None]:
+    def rest_in_move(
+        self, size: int, *, since: float, is_limited: bool = True, takes_turns: bool = False
+    ) -> Generator[Pause, None, None]:
         """Pause after a step of a move that began at `since`. `size` includes `ROW_COST_BYTES` for each row.
 
         A node that answers passes `is_limited=False`, because the one that asks keeps to `handoff-rate-max`. This does
-        not wait for an idle turn, which a busy node never has.
+        not wait for an idle turn, which a busy node never has. A node that `takes_turns` with another one is idle while
+        that one works, so it may use twice the share in its own turn.
         """
         self.has_worked = True
         # The time stands still during a turn, so only the next one shows how long the step took.
@@ -222,7 +225,8 @@ class Background:
         now = self._turn.now
         took_s = min(now - since, size / SLOWEST_STEP_RATE)
         if self.pace().is_sparing:
-            period_s = min(MOVE_SHARE * took_s, size / self.pace().rate) * self._rng.uniform(0.5, 1.5)
+            share = MOVE_SHARE / 2 if takes_turns else MOVE_SHARE
+            period_s = min(share * took_s, size / self.pace().rate) * self._rng.uniform(0.5, 1.5)
             self._shared_at = max(self._shared_at, since) + period_s
         until = self._shared_at
         if is_limited:

@@ -250,7 +250,9 @@ class Exchange:
                 for found in differences(rows, listing):
                     (self._young if found.is_young(clock) else self._found).append(found)
             if self._is_move:
-                yield from local.background.rest_in_move(_reading_cost_bytes(read), since=began, is_limited=False)
+                yield from local.background.rest_in_move(
+                    _reading_cost_bytes(read), since=began, is_limited=False, takes_turns=True
+                )
         self.figures.keys_compared += compared
         if self._is_move:
             # Both sides have rested after each of their steps, so only `handoff-rate-max` is left to keep to.
@@ -441,7 +443,9 @@ class ExchangeServer:
                 keys_count += len(rows)
                 size += len(listing.versions) + sum(map(len, listing.keys))
             if is_move:
-                yield from local.background.rest_in_move(_reading_cost_bytes(read), since=began, is_limited=False)
+                yield from local.background.rest_in_move(
+                    _reading_cost_bytes(read), since=began, is_limited=False, takes_turns=True
+                )
             is_full = size >= pace * REPLY_BYTES_MAX or keys_count >= pace * KEYS_PER_LISTING_MAX
             if is_full or local.turn.now >= enough_at:
                 break
