@@ -51,6 +51,8 @@ FAR_PIECES_MAX = 64
 """An answer to another region has as many pieces as the pace allows in two round trips, up to this number."""
 LONG_PIECES_MAX = 4
 """However many pieces it has, it ends at this many times `WORK_PIECE_BYTES`."""
+NEAR_PIECES_MAX = 3
+"""The same limit within a region. It is below a megabyte, so that values of that size travel one at a time."""
 PARTITIONS_PER_RPC = 256
 ANSWER_S = 5.0
 RETRY_S = 0.1
@@ -389,7 +391,7 @@ class TransferServer:
         """Return how many rows a step has, and how many rows and bytes an answer has."""
         background = self._local.background
         if wanted.rows_max:
-            pieces_count = 1 if background.pace().is_sparing else LONG_PIECES_MAX
+            pieces_count = 1 if background.pace().is_sparing else NEAR_PIECES_MAX
             return background.move_rows(), min(wanted.rows_max, NEAR_ROWS), pieces_count * WORK_PIECE_BYTES
         step_rows = _rows_per_step(self._local)
         pieces_count = self._pieces_count(source, step_rows)
