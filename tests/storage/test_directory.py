@@ -189,7 +189,8 @@ def test_tables_that_a_running_node_found_damaged_are_rebuilt(path: Path) -> Non
 @pytest.mark.slow
 def test_tables_that_a_start_finds_damaged_are_rebuilt_by_a_second_recovery(path: Path) -> None:
     node = Node(path)
-    keys = [b"key:%d" % number for number in range(400)]
+    # Enough for several blocks, so that the damaged one does not hold the watermark.
+    keys = [b"key:%d" % number for number in range(4000)]
     node.freeze(b"c", *keys)
     node.stop()
     for table in (path / "tables").glob("*.sst"):
