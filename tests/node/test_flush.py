@@ -99,7 +99,7 @@ def test_newer_records_that_are_only_in_the_tables_are_counted(*, again: bool) -
     count = (20 if again else 100) - 1
     assert client("DBSIZE") == count
     assert sum(client("EXISTS", f"key:{number}") for number in range(300)) == count
-    assert not node.flush.is_under_way()
+    assert not node.store.trees.spoilt
 
 
 def test_siblings_below_the_floor_are_not_counted() -> None:

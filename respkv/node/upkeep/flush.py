@@ -47,8 +47,5 @@ class Flush:
             left -= len(store.records(partition)) + COST_OF_A_PARTITION
             store.sweep(partition)
 
-    def is_under_way(self) -> bool:
-        return bool(self._store.unswept)
-
     def next_due(self) -> float:
         return math.inf if self._store.garbage.is_empty() and not self._store.unswept else self._turn.now
