@@ -57,10 +57,10 @@ KEYS_PER_LOAD: Final = 256
 SCAN_BYTES_MAX: Final = 4 << 20
 """A scan returns fewer rows than requested once they have this size."""
 STALL_PAUSE_S: Final = 0.01
-FREEZE_REST: Final = 4
-"""After each batch, a freeze rests for this many times the processor time that writing it took. Nodes with equal load
-freeze at the same moment. If all of them wrote without a pause, clients on a small machine would wait longer for
-seconds."""
+FREEZE_REST: Final = 3
+"""After each batch, a freeze rests for this many times the processor time that making and writing it took. Nodes with
+equal load freeze at the same moment. If all of them wrote without a pause, clients on a small machine would wait longer
+for seconds."""
 FREEZE_SLICE_S: Final = 0.005
 """A freeze that is behind (`Freeze.rows_due`) writes for this long between two turns. One batch has only 250
 rows, while a turn takes in thousands."""
@@ -291,19 +291,21 @@ class Disk:
     async def _write_freeze(self, job: tuple[Freeze, int]) -> None:
         freeze, segment = job
         first_position, written_bytes = self._log.position, 0
-        began = time.thread_time()
+        began = resumed = time.thread_time()
         for batch in freeze.batches():
-            took_s = await self._write(functools.partial(self._tables.write, batch))
+            took_s = time.thread_time() - resumed
+            took_s += await self._write(functools.partial(self._tables.write, batch))
+            resumed = time.thread_time()
             self._rows_written_total += len(batch)
             self._crash_hook("after_batch")
             written_bytes += sum([len(key) + len(record or b"") for _, key, record in batch])
             is_behind = freeze.rows_count < freeze.rows_due
-            if is_behind and time.thread_time() - began < FREEZE_SLICE_S:
+            if is_behind and resumed - began < FREEZE_SLICE_S:
                 continue
             # The next freeze would be larger if clients wrote faster than this one.
             may_rest = not is_behind and self._log.position - first_position < written_bytes
             await trio.sleep(FREEZE_REST * took_s if may_rest else 0.0)
-            began = time.thread_time()
+            began = resumed = time.thread_time()
         await self._write(functools.partial(self._tables.write_watermark, pack_watermark(self._log, segment)))
         await trio.to_thread.run_sync(self._tables.write_out, limiter=self._threads)
         self._flushes_total += 1

@@ -17,7 +17,7 @@ from respkv.versions.records import ABSENT
 class DirtyKeys:
     """All lists have one item for each partition. `shard` is the store's dictionary of that partition."""
 
-    __slots__ = ("_above", "_frozen", "_frozen_counts", "_new_counts", "listed")
+    __slots__ = ("_above", "_frozen", "_frozen_counts", "_new_counts", "_noted_before", "listed", "noted_total")
 
     def __init__(self, *, partitions_count: int) -> None:
         self.listed: list[dict[bytes, None]] = [{} for _ in range(partitions_count)]
@@ -27,16 +27,24 @@ class DirtyKeys:
         """`listed` and `_new_counts` of the freeze under way. In a dictionary, its new keys precede the later ones."""
         self._above = ABSENT
         """Keys with records above this are dirty already. A comparison is cheaper than adding the key again."""
+        self.noted_total = 0
+        """How often a key has become dirty. A few keys count twice."""
+        self._noted_before = 0
+        """That number when the last freeze began."""
 
     def note(self, partition: int, key: bytes, old: bytes | None) -> None:
         """Note a write, given what the dictionary held before."""
         if old is None:
             self._new_counts[partition] += 1
+            self.noted_total += 1
         elif old <= self._above:
-            self.listed[partition][key] = None
+            self.add(partition, key)
 
     def add(self, partition: int, key: bytes) -> None:
-        self.listed[partition][key] = None
+        listed = self.listed[partition]
+        self.noted_total -= len(listed)
+        listed[key] = None
+        self.noted_total += len(listed)
 
     def note_unchanged(self, record: bytes) -> None:
         """Note that a record was loaded from the tables, so its key is not dirty."""
@@ -54,6 +62,7 @@ class DirtyKeys:
 
     def forget_new(self) -> None:
         """Note that all dictionaries are empty after a flush."""
+        self._noted_before += sum(self._new_counts)
         self._new_counts, self._frozen_counts = [0] * len(self.listed), [0] * len(self.listed)
 
     def has(self, partition: int, key: bytes, shard: dict[bytes, bytes]) -> bool:
@@ -67,13 +76,14 @@ class DirtyKeys:
 
     def count(self) -> int:
         """Return about how many keys were written since the last freeze."""
-        return sum(map(len, self.listed)) + sum(self._new_counts)
+        return self.noted_total - self._noted_before
 
     def freeze(self, newest: bytes) -> None:
         """Begin a freeze, given the newest record of the store."""
         self.listed, self._frozen = self._frozen, self.listed
         self._new_counts, self._frozen_counts = self._frozen_counts, self._new_counts
         self._above = ceiling_of(newest)
+        self._noted_before = self.noted_total
 
     def frozen_keys(self, partition: int, shard: dict[bytes, bytes]) -> list[bytes]:
         listed, count = self._frozen[partition], self._frozen_counts[partition]

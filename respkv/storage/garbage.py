@@ -13,7 +13,9 @@ from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements.parts import Part
 
 FREED_PER_TURN: Final = 4096
-"""How many records are freed at once. It takes about half a millisecond."""
+"""The most records that are freed at once. It takes several milliseconds, because no cache has them."""
+FREED_PER_TURN_MIN: Final = 256
+"""So many are freed in a turn that has changed no key."""
 SPARSE_ENTRY_BYTES: Final = 200
 """A dictionary that has just grown takes up to 120 bytes for each entry."""
 
@@ -55,12 +57,12 @@ class Garbage:
     def is_empty(self) -> bool:
         return not self._parts and not self._dictionaries
 
-    def free_some(self) -> None:
+    def free_some(self, count_max: int = FREED_PER_TURN) -> None:
         if self._parts:
             if not self._parts[-1].free():
                 self._parts.pop()
             return
-        left = FREED_PER_TURN
+        left = count_max
         while self._dictionaries and left:
             left -= 1
             dictionary = self._dictionaries[-1]

@@ -35,7 +35,7 @@ from respkv.storage.cached_rows import CachedRows
 from respkv.storage.changes import Feed
 from respkv.storage.dirty_keys import DirtyKeys
 from respkv.storage.freeze import REAPED_PARTITION, Freeze, Row
-from respkv.storage.garbage import FREED_PER_TURN, Garbage, shrink
+from respkv.storage.garbage import FREED_PER_TURN, FREED_PER_TURN_MIN, Garbage, shrink
 from respkv.storage.hash_trees import HashTrees
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, KeyCounts
 from respkv.storage.open_collections import OpenCollections
@@ -123,6 +123,9 @@ class Store:
         """How often keys were removed from each dictionary. As long as this stays the same, new keys are only
         appended."""
         self.merges_total = 0
+        self.step_size = FREED_PER_TURN
+        """How many entries a turn frees or unloads at once (see `size_steps`)."""
+        self._noted_seen = 0
         self._partitions_dropped: set[int] = set()
         self.unswept: dict[int, None] = {}
         """The partitions that were flushed, and wait for `sweep`."""
@@ -570,15 +573,20 @@ class Store:
 
     # --- unloading. In each method, `keep` has the keys that requests wait for.
 
+    def size_steps(self) -> None:
+        """Once a turn: let upkeep do more than the changes of this turn will cause, and little in a quiet turn."""
+        seen, self._noted_seen = self._noted_seen, self.dirty.noted_total
+        self.step_size = min(FREED_PER_TURN_MIN + 2 * (self._noted_seen - seen), FREED_PER_TURN)
+
     def unload(self, memory_bytes_max: int, *, keep: Container[bytes], partitions_max: int = 8) -> int:
         """Remove some records that have not been used recently, if memory is full. Returns how many."""
         unloaded = 0
         candidates = self.residency.candidates(used_bytes=self.used_bytes, memory_bytes_max=memory_bytes_max)
         for _ in range(partitions_max if self.prepare_unloading(partitions_max) else 0):
-            if self.used_bytes <= memory_bytes_max or unloaded >= FREED_PER_TURN:
+            if self.used_bytes <= memory_bytes_max or unloaded >= self.step_size:
                 break
             partition, unused = next(candidates)
-            unloaded += self.unload_keys(partition, unused, keep=keep, count_max=FREED_PER_TURN - unloaded)
+            unloaded += self.unload_keys(partition, unused, keep=keep, count_max=self.step_size - unloaded)
         return unloaded
 
     def prepare_unloading(self, partitions_max: int = 8) -> bool:
@@ -612,7 +620,7 @@ class Store:
 
     def drop_absent(self, *, keep: Container[bytes]) -> None:
         """Remove the oldest entries of keys that do not exist, if there are too many."""
-        count_max = FREED_PER_TURN + self.residency.queue_absent()
+        count_max = self.step_size + self.residency.queue_absent()
         for _ in range(min(self.residency.surplus_absent_count(), count_max)):
             entry = self.residency.take_oldest_absent(keep=keep)
             if entry is not None:

@@ -13,7 +13,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from respkv.storage import residency
 from respkv.storage import store as storage
 from respkv.storage.freeze import BATCH_ROWS, Row
-from respkv.storage.garbage import FREED_PER_TURN
+from respkv.storage.garbage import FREED_PER_TURN, FREED_PER_TURN_MIN
 from respkv.storage.hash_trees import HashTrees
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, entry_bytes
 from respkv.storage.store import Store
@@ -514,3 +514,19 @@ def test_what_a_flush_leaves_of_collections_is_reaped_or_removed() -> None:
         store.sweep(partition)
     assert [key for keys in counts.reapable for key in keys] == [b"emptied"]
     assert [key for keys in (*counts.volatile, *counts.with_deadlines) for key in keys] == [b"hash"] * 2
+
+
+def test_a_quiet_turn_frees_little_and_a_busy_one_more_than_it_changes() -> None:
+    store = Store(ring_size=RING_SIZE)
+    store.size_steps()
+    assert store.step_size == FREED_PER_TURN_MIN
+    for number in range(1000):
+        key = b"k%d" % number
+        store.dirty.add(store.partition(key), key)
+        store.dirty.add(store.partition(key), key)
+    assert store.dirty.count() == 1000
+    store.size_steps()
+    assert 1000 < store.step_size <= FREED_PER_TURN
+    store.freeze([])
+    store.size_steps()
+    assert (store.dirty.count(), store.step_size) == (0, FREED_PER_TURN_MIN)

@@ -40,7 +40,7 @@ class Flush:
 
     def tick(self) -> None:
         store = self._store
-        store.garbage.free_some()
+        store.garbage.free_some(store.step_size)
         left = SWEPT_PER_TURN
         while store.unswept and left > 0:
             partition = next(reversed(store.unswept))

@@ -205,6 +205,7 @@ class Persistence:
             self._pack_at = self._turn.now + (PACK_PAUSE_S if self._is_packing else PACK_INTERVAL_S)
         store.elements.limit_large(memory_bytes_max)
         store.cached_rows.end_turn()
+        store.size_steps()
         store.drop_absent(keep=self._load_queue.keys)
         if memory_bytes_max:
             self._unloading.unload()

@@ -27,7 +27,7 @@ TOMBSTONES_SHARE: Final = 16
 TOMBSTONES_INTERVAL_S: Final = 0.02
 PARTITIONS_PER_STEP: Final = 16
 TOMBSTONES_PER_PARTITION: Final = 1000
-ROUNDS_PER_TURN_MAX: Final = 16
+ROUNDS_PER_TURN_MAX: Final = 32
 """A round looks at a few partitions. Those of a small memory hold fewer records than a turn can take in."""
 UNLOADED_PER_TURN_MAX: Final = 8192
 PAUSE_S: Final = 0.005

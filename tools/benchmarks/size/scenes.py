@@ -33,6 +33,7 @@ from tools.cluster.wire import packed
 COPIES = 3
 USUAL_S = 30.0
 WARM_UP_S = 2.0
+CATCHING_UP_S = 10.0
 LOOK_S = 0.5
 SCENE_S_MAX = 1200
 P99_RATIO_MAX = 3
@@ -191,6 +192,8 @@ def _absence(stage: Stage) -> dict[str, int]:
         keys.grow(len(keys.numbers) + count // 10)
     missed = f"{len(keys.numbers) - count:,}, of which {dropped() - dropped_before:,} have no hint"
     stage.notes.append(Figure("writes missed", missed))
+    # The bulk load has put the steady client behind its schedule. That backlog is no effect of the return.
+    time.sleep(CATCHING_UP_S)
     node.start()
     stage.begin(node)
     stage.wait_over()
