@@ -36,14 +36,14 @@ _HOT_BY_PACKAGE: Final = {
     "resp": "numbers budget replies pipeline writer reader",
     "transport": "codec bounds frames packets steps rpc_methods turn",
     "datatypes.types": "deadlines lists sorted_sets entry_ids streams unions ranking receipt_part fields filters",
-    "datatypes.elements": "causal_context cells numbers sections parts receipts names",
+    "datatypes.elements": "causal_context cells numbers units directory sections parts receipts names",
     "datatypes.json": "texts selectors paths cells totals orphans containers tree parts documents",
     "datatypes.kinds": "base strings hashes sets sorted_sets lists streams filters documents hidden table",
     "datatypes": "collection folding packed packed_hashes packed_totals validity",
     "scripting": "machine",
     "storage": "log_format log timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes dirty_keys changes cached_rows reference_bits residency store load_queue direct_rows tables "
-    "cold_reapable long_rows",
+    "cold_reapable long_rows section_cache paged_rows dropped_rows",
     "search": "arguments effort documents query_parser requests selection ranking replies",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
     "regions": "entrance",

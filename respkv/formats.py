@@ -36,6 +36,7 @@ FORMATS: Final = {
     5: Format(release="0.4.0", handshake=11),
     6: Format(release="0.5.0", handshake=12),
     7: Format(release="0.6.0", handshake=13),
+    8: Format(release="0.7.0", handshake=14),
 }
 NEWEST: Final = max(FORMATS)
 BASE: Final = 2
@@ -162,6 +163,12 @@ FEW_SETS: Final = Feature(
 DOCUMENTS: Final = Feature(7, "a JSON document", "the first `JSON.SET` or `RESTORE` of one. It waits for the switch")
 FILTERS: Final = Feature(7, "a Bloom filter", "the first command that creates one. It waits for the switch")
 SEARCH: Final = Feature(7, "a search index", "the first `FT.CREATE`. It waits for the switch")
+PAGES: Final = Feature(
+    8,
+    "a large collection that leaves memory",
+    "large collections that take more than half of `maxmemory` on some node",
+    until="They stay in memory, and get `-OOM` when they fill it",
+)
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
 """All of the above. The table in docs/upgrading.md is generated from it."""
 

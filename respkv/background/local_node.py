@@ -36,6 +36,7 @@ from respkv.storage.direct_rows import DirectRows
 from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.log_format import LOG_KEYS_DROPPED, LOG_WRITES
+from respkv.storage.paged_rows import is_root
 from respkv.storage.store import Store
 from respkv.transport.steps import Rest, Result, Step, Steps, Until
 from respkv.transport.turn import Turn
@@ -268,7 +269,8 @@ class LocalNode:
             read: Result[Sequence[bytes | None]] = Result()
             self.load_queue.peek(cold, read.set)
             yield read
-            found = dict(zip(cold, read.value, strict=True))
+            rows = [identity(row) if row and is_root(row) else row for row in read.value]
+            found = dict(zip(cold, rows, strict=True))
         return [store.shards[each[0]].get(each[1], found.get(each) or ABSENT) for each in places]
 
     def take_new(self, pairs: list[bytes]) -> list[bytes]:

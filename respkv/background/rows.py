@@ -21,10 +21,12 @@ from typing import Any
 from xxhash import xxh64_intdigest
 
 from respkv.datatypes.collection import merge, without_flushed
+from respkv.storage.paged_rows import is_root
 from respkv.storage.section_rows import refers_to_rows
 from respkv.storage.store import Store
 from respkv.transport.steps import Pause, Result, Step, Until
 from respkv.transport.turn import Turn
+from respkv.versions.records import identity
 
 Rows = list[tuple[bytes, bytes]]
 """(key, record), including tombstones."""
@@ -123,7 +125,7 @@ class RowReader:
     def fetch(self, partition: int, first_hash: int, limit: int) -> Generator[Step, Any, Scanned]:
         """Return about `limit` rows from `first_hash` on. Rows whose keys have the same hash are never separated.
 
-        This does not wait if everything is in memory and sorted.
+        The row of a large collection is its identity. This does not wait if everything is in memory and sorted.
         """
         store = self._store
         if store.residency.resident and not store.records(partition):
@@ -140,7 +142,10 @@ class RowReader:
         return self._merged(partition, kept=rows, found=found, end=end), end
 
     def fetch_tables(self, partition: int, first_hash: int, limit: int) -> Generator[Step, Any, Scanned]:
-        """Return rows of the tables only. As in memory, rows newer than the last flush lose their flushed elements."""
+        """Return rows of the tables only. As in memory, rows newer than the last flush lose their flushed elements.
+
+        The rows of large collections are returned as they are.
+        """
         token = self._turn.next_sequence()
         scanned = self._scans[token] = Result()
         self.requests.append((token, partition, first_hash, limit))
@@ -152,10 +157,9 @@ class RowReader:
         if flush_stamp:
             # A node that learns of a flush late has stored newer writes together with flushed ones.
             rows = [
-                (
-                    key,
-                    record if record < flush_stamp or refers_to_rows(record) else without_flushed(record, flush_stamp),
-                )
+                (key, record)
+                if record < flush_stamp or refers_to_rows(record) or is_root(record)
+                else (key, without_flushed(record, flush_stamp))
                 for key, record in rows
             ]
         return rows, next_hash
@@ -193,6 +197,8 @@ class RowReader:
         A record in memory already includes what the tables have. Both lists are sorted, and memory seldom adds a key.
         """
         shard, flush_stamp = self._store.records(partition), self._store.flush_stamps[partition]
+        if self._store.elements.is_paging:
+            found = [(key, identity(record) if is_root(record) else record) for key, record in found]
         merged = dict(rows_below(found, end))
         found_count = len(merged)
         for key, record in rows_below(kept, end):

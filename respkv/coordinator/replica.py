@@ -37,6 +37,7 @@ from respkv.versions.records import ACTOR_AT, VERSION_BYTES, are_well_formed, ho
 
 QUEUE_FULL: Final = "too many requests wait for the disk"
 NOT_HELD: Final = "not a replica of this partition"
+LAGGING: Final = "this node lacks too much of a large collection"
 DISTRUSTED: Final = "this node was away for too long: its copies must not be merged"
 decode_keys: Final = codec.decoder(list[bytes])
 """Decode [key, ...]. Like all decoders here, it raises PeerProtocolError for anything else."""
@@ -155,6 +156,9 @@ class Replica:
             if not holds[partition]:
                 self.refuse(peer, sequence, NOT_HELD)
                 return
+        if self._is_lagging(pairs):
+            self.refuse(peer, sequence, LAGGING)
+            return
         if late := self.late(pairs):
             left, others = _without(pairs, late)
             newer = [left[index] for index in self._store.merge_pairs(others)]
@@ -165,6 +169,14 @@ class Replica:
         newer = self._store.merge_many(partitions, pairs)
         self._turn.log.append((LOG_WRITES, body))
         self._acknowledge(peer, sequence, pairs, newer)
+
+    def _is_lagging(self, pairs: list[bytes]) -> bool:
+        """Return whether some delta is for a copy that lacks so much that it has to be repaired first.
+
+        Such a copy remembers each removal of an element that it lacks. A queue that is drained has no end of those.
+        """
+        lagging = self._store.elements.lagging
+        return len(lagging) > 0 and not lagging.isdisjoint(pairs[::2])
 
     def _partitions(self, keys: list[bytes]) -> list[int]:
         layout = self._store.layout
@@ -247,6 +259,9 @@ class Replica:
 
     def _keep(self, peer: NodeId, sequence: int, owners: list[NodeId], sent: list[bytes], *, is_repair: bool) -> None:
         store, log = self._store, self._turn.log
+        if self._is_lagging(sent):
+            self.refuse(peer, sequence, LAGGING)
+            return
         late = [] if is_repair else self.late(sent)
         left, pairs = _without(sent, late)
         kept = [self._hints.add(owner, pairs, self._turn.now) for owner in owners]

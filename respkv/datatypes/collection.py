@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from respkv.datatypes.elements import sections
-from respkv.datatypes.elements.causal_context import ONE_INTERVAL, CausalContext, context_of
+from respkv.datatypes.elements.causal_context import ONE_INTERVAL, STAMP_MAX, CausalContext, context_of
 from respkv.datatypes.elements.cells import (
     Cell,
     anchor_of,
@@ -100,8 +100,9 @@ class Collection(Parts):
         "bytes",
         "expiry",
         "gone",
-        "large_bytes",
+        "pinned_bytes",
         "shed",
+        "unstored_bytes",
     )
 
     def __init__(self, context: CausalContext) -> None:
@@ -127,8 +128,9 @@ class Collection(Parts):
         """How many items of this list the deltas have told."""
         self.bytes = 0
         """About how much memory it took when it was measured last. Kept by `storage.open_collections`."""
-        self.large_bytes = 0
-        """`bytes` if it was large then, or 0."""
+        self.pinned_bytes = 0
+        self.unstored_bytes = 0
+        """What a large collection had of that which cannot leave memory, and which can after the next freeze."""
         self.shed: list[Part] = []
         """Large parts that were removed. Freeing them at once would take too long."""
 
@@ -323,7 +325,7 @@ class Collection(Parts):
         for part in self.parts.values():
             part.context = self.context
             if part.cells.is_divided and not was_divided:
-                # Otherwise a refused command would leave a large collection, which cannot leave memory.
+                # Before format 8, a refused command would otherwise leave a collection that cannot leave memory.
                 part.cells.join()
         del self._deltas[deltas_count:], self._replaced[replaced_count:]
 
@@ -493,7 +495,7 @@ class Collection(Parts):
     def _remove_parts(self, kinds: list[int]) -> None:
         for kind in kinds:
             part = self.parts.pop(kind)
-            if part.cells.is_divided:
+            if part.is_divided():
                 self.shed.append(part)
         if self.parts:
             self.link_parts()
@@ -504,15 +506,33 @@ class Collection(Parts):
         for kind, part in list(self.parts.items()):
             theirs, kept = other.parts[kind].cells if kind in other.parts else Cells(), part
             if has_seen_all and (part.cells.is_divided or not theirs or (kind == STRING and is_union(part.cells))):
-                # Only entries that both have can stay. Removing all the rest one by one would take too long, and
-                # `go_back` could not undo it after a SET.
-                self._remove_parts([kind])
-                kept = self._part_of(kind)
-                for name, cell in theirs.items():
-                    mine = part.cells.get(name)
-                    if mine == cell or (mine is not None and not (isinstance(mine, bytes) and isinstance(cell, bytes))):
-                        kept.replace(name, mine)
+                kept = self._begin_anew(kind, theirs)
+            elif part.cells.is_divided and self._loses_most(part, other):
+                kept = self._begin_anew(kind, theirs)
+                for name, cell in part.cells_with_stamps(
+                    after=self.context.common_stamp(other.context), last=STAMP_MAX
+                ):
+                    kept.replace(name, cell)
             kept.drop_removed(theirs, other.context)
+
+    def _loses_most(self, part: Part, other: Collection) -> bool:
+        """Return whether the other copy has seen the writes of most sections, and has few cells. So has a late DEL."""
+        later = part.cells.units_with_stamps(after=self.context.common_stamp(other.context), last=STAMP_MAX)
+        return other.count() + sum([unit.count for unit in later]) < len(part.cells) // 2
+
+    def _begin_anew(self, kind: int, theirs: Cells) -> Part:
+        """Replace a part by one with only the entries that another copy may have, too.
+
+        Removing all the rest one by one would take too long, and `go_back` could not undo it after a SET.
+        """
+        part = self.parts[kind]
+        self._remove_parts([kind])
+        kept = self._part_of(kind)
+        for name, cell in theirs.items():
+            mine = part.cells.get(name)
+            if mine == cell or (mine is not None and not (isinstance(mine, bytes) and isinstance(cell, bytes))):
+                kept.replace(name, mine)
+        return kept
 
     def _remove(self, place: tuple[int, bytes], versions: list[bytes]) -> None:
         """Remove entries that the other copy has removed. Remember those whose writes are still to come."""
@@ -630,12 +650,15 @@ class Collection(Parts):
         What was seen meanwhile is dropped here, not at each change.
         """
         if self.gone:
-            kept = {
-                place: [version for version in versions if not self.context.has_seen(version)]
-                for place, versions in self.gone.items()
-            }
-            self.gone = {place: versions for place, versions in kept.items() if versions}
+            self.forget_seen_removals()
         return [(kind, name, version) for (kind, name), versions in sorted(self.gone.items()) for version in versions]
+
+    def forget_seen_removals(self) -> None:
+        kept = {
+            place: [version for version in versions if not self.context.has_seen(version)]
+            for place, versions in self.gone.items()
+        }
+        self.gone = {place: versions for place, versions in kept.items() if versions}
 
     def count(self) -> int:
         """Return the number of elements of all types."""
@@ -643,7 +666,14 @@ class Collection(Parts):
 
     def is_divided(self) -> bool:
         """Return whether it is large: its cells are in more than one section."""
-        return any(part.cells.is_divided for part in self.parts.values())
+        for part in self.parts.values():  # noqa: SIM110 - a generator is slow when compiled
+            if part.cells.only is None:
+                return True
+        return False
+
+    def packed_bytes(self) -> int:
+        """Return about how long all cells are when they are packed."""
+        return sum([part.cells.size_bytes for part in self.parts.values()])
 
     def plain(self) -> bytes | None:
         """Return the plain record that means the same, or None if there is none."""

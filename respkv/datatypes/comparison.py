@@ -4,15 +4,18 @@ Both sides keep their copies as they are at the beginning. One of them asks the 
 of the ranges in which they differ, and at last for the cells of ranges with only a few. What either side lacks becomes
 ordinary deltas.
 
-Rule: Deltas follow one another in the order of their stamps, and each tells exactly what was written between two
+Rule 1: Deltas follow one another in the order of their stamps, and each tells exactly what was written between two
 stamps. So a copy is right after each of them, and it does not matter if the rest never arrives.
+Rule 2: No copy knows when an entry was removed, so all removals precede the first write. If they are too many for one
+delta, they are told as the changes of a new actor, which writes nothing (`Lack.removal_deltas`).
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from heapq import merge
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -21,7 +24,9 @@ from xxhash import xxh64_digest
 from respkv.datatypes.collection import DELTA_TIMER, Collection, identity_of, version_before
 from respkv.datatypes.elements.causal_context import STAMP_MAX, CausalContext
 from respkv.datatypes.elements.cells import Cell, entries_of, is_sum, joined
-from respkv.datatypes.elements.sections import Section, bytes_in, hash_of
+from respkv.datatypes.elements.directory import Span
+from respkv.datatypes.elements.sections import as_section, bytes_in, hash_of
+from respkv.datatypes.elements.units import DIGESTS
 from respkv.datatypes.kinds.table import KINDS, first_kind
 from respkv.datatypes.types.deadlines import DEADLINES
 from respkv.versions.records import (
@@ -32,16 +37,18 @@ from respkv.versions.records import (
     STRING,
     TIME_IN_EXPIRY_AT,
     VERSION_BYTES,
+    stamp_at,
 )
 
 RANGES_MAX: Final = 32
 """A range of several sections is divided into this many."""
 RANGES_OF_SECTION: Final = 16
-SECTIONS_PER_STEP: Final = 6
+CELLS_PER_STEP: Final = 1500
 """Computing their digests takes half a millisecond."""
 ENTRIES_PER_DELTA: Final = 500
 BYTES_PER_DELTA: Final = 128 << 10
-_DIGESTS: Final = 2**64
+ENTRY_BYTES: Final = 250
+"""What an entry takes in memory besides its name and its bytes."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 Entry = Any
@@ -59,82 +66,171 @@ class Snapshot:
         self.expiry = collection.expiry
         self.gone = collection.removed_early()
         self.identity = collection.identity()
-        self._sections = {kind: part.cells.share() for kind, part in collection.parts.items() if part.cells}
+        self._parts = {kind: part.cells.share() for kind, part in collection.parts.items() if part.cells}
 
     def kinds(self) -> list[int]:
-        return list(self._sections)
+        return list(self._parts)
 
     def prepare(self) -> Iterator[None]:
         """Compute the digests of all sections in small steps.
 
-        Those that have not changed since the last time have theirs.
+        Those that the tables have, or that have not changed since the last time, have theirs.
         """
-        steps = 0
-        for sections in self._sections.values():
-            for _, section in sections:
-                if not section.digest:
-                    section.compute_digest()
-                    steps += 1
-                    if not steps % SECTIONS_PER_STEP:
-                        yield
+        count = 0
+        for page in [page for part in self._parts.values() for page in part.pages if not page.digest]:
+            for section in page.units:
+                count += 0 if section.digest else section.count
+                section.summarize()
+                if count >= CELLS_PER_STEP:
+                    count = 0
+                    yield
+            page.summarize()
 
-    def _overlapping(self, kind: int, start: bytes, end: bytes) -> list[tuple[bytes, bytes, Section]]:
-        """Return (first place, first place of the next section, section) for each section that overlaps a range."""
-        sections = self._sections.get(kind, [])
-        starts = [place for place, _ in sections]
-        first = max(bisect_right(starts, start) - 1, 0)
-        last = bisect_left(starts, end) if end else len(starts)
-        return [
-            (starts[number], starts[number + 1] if number + 1 < len(starts) else b"", sections[number][1])
-            for number in range(first, last)
-        ]
+    def _pages(self, kind: int, start: bytes, end: bytes) -> list[Span]:
+        return self._parts[kind].pages_in(start, end) if kind in self._parts else []
+
+    def _sections(self, kind: int, start: bytes, end: bytes) -> Iterator[Span]:
+        return self._parts[kind].units_in(start, end) if kind in self._parts else iter(())
 
     def cells(self, kind: int, start: bytes, end: bytes) -> dict[bytes, Cell]:
         """Return the cells from one place up to another, which is not included.
 
         An empty end stands for the last one.
         """
-        return {
-            name: cell
-            for _, _, section in self._overlapping(kind, start, end)
-            for place, name, cell in _placed(kind, section.view())
-            if start <= place and (not end or place < end)
-        }
+        found: dict[bytes, Cell] = {}
+        for low, high, section in self._sections(kind, start, end):
+            cells = as_section(section).view()
+            if start <= low and (not end or b"" < high <= end):
+                found |= cells
+            else:
+                found |= {
+                    name: cell
+                    for place, name, cell in _placed(kind, cells)
+                    if start <= place and (not end or place < end)
+                }
+        return found
 
     def pieces(self, kind: int, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Divide a range into parts of a few sections."""
-        lows = [low for low, _, _ in self._overlapping(kind, start, end)][SECTIONS_PER_STEP::SECTIONS_PER_STEP]
-        return zip([start, *lows], [*lows, end], strict=True)
+        count = size = 0
+        for low, _, section in self._sections(kind, start, end):
+            if count >= CELLS_PER_STEP or size >= BYTES_PER_DELTA:
+                yield start, low
+                start, count, size = low, 0, 0
+            count, size = count + section.count, size + section.packed_bytes
+        yield start, end
 
     def digests(self, kind: int, starts: list[bytes], end: bytes) -> list[int]:
-        """Return the digest of each of several ranges that follow one another. That of a range without cells is 0."""
+        """Return the digest of each of several ranges that follow one another. That of a range without cells is 0.
+
+        Only the pages and sections are read in which a range begins or ends.
+        """
         sums = [0] * len(starts)
-        for low, high, section in self._overlapping(kind, starts[0], end):
-            first = bisect_right(starts, low) - 1
-            last = bisect_left(starts, high) - 1 if high else len(starts) - 1
-            if first == last >= 0 and (not end or (high and high <= end)):
-                sums[first] += section.digest or section.compute_digest()
+        for page in self._pages(kind, starts[0], end):
+            if _add_digest(sums, page, starts=starts, end=end):
                 continue
-            for place, name, cell in _placed(kind, section.view()):
-                if starts[0] <= place and (not end or place < end):
-                    sums[bisect_right(starts, place) - 1] += hash_of(name, cell)
-        return [total % _DIGESTS for total in sums]
+            for span in self._parts[kind].units_of(page, starts[0], end):
+                if _add_digest(sums, span, starts=starts, end=end):
+                    continue
+                for place, name, cell in _placed(kind, as_section(span[2]).view()):
+                    if starts[0] <= place and (not end or place < end):
+                        sums[bisect_right(starts, place) - 1] += hash_of(name, cell)
+        return [total % DIGESTS for total in sums]
 
     def divide(self, kind: int, start: bytes, end: bytes, *, cells_max: int) -> tuple[list[bytes], dict[bytes, Cell]]:
         """Return the places at which to divide a range, or else its cells.
 
         The cells are returned if they are short and at most `cells_max`, or if there is only one.
         """
-        sections = self._overlapping(kind, start, end)
-        if len(sections) > 1:
-            step = -(-len(sections) // RANGES_MAX)
-            return [start, *[low for low, _, _ in sections[step::step]]], {}
+        spans = self._pages(kind, start, end)
+        if len(spans) == 1:
+            spans = list(self._sections(kind, start, end))
+        if len(spans) > 1:
+            count, size = max([span[2].count for span in spans]), max([span[2].packed_bytes for span in spans])
+            # So many sections can be listed together.
+            step = max(-(-len(spans) // RANGES_MAX), min(cells_max // count, BYTES_PER_DELTA // size))
+            if step < len(spans):
+                return [start, *[low for low, _, _ in spans[step::step]]], {}
         cells = self.cells(kind, start, end)
+        if (len(cells) <= cells_max and bytes_in(cells) <= BYTES_PER_DELTA) or not cells:
+            return [], cells
         places = sorted([place for place, _, _ in _placed(kind, cells)])
-        if (len(cells) <= cells_max and bytes_in(cells) <= BYTES_PER_DELTA) or not cells or places[0] == places[-1]:
+        if places[0] == places[-1]:
             return [], cells
         step = -(-len(places) // RANGES_OF_SECTION)
         return [start, *sorted({place for place in places[step::step] if place > places[0]})], {}
+
+
+def _add_digest(sums: list[int], span: Span, *, starts: list[bytes], end: bytes) -> bool:
+    """Add the digest of a page or a section to that of its range. Returns False unless it lies within one range."""
+    low, high, unit = span
+    at = bisect_right(starts, low) - 1
+    range_end = starts[at + 1] if at + 1 < len(starts) else end
+    if at < 0 or (range_end and not b"" < high <= range_end):
+        return False
+    unit.summarize()
+    sums[at] += unit.digest
+    return True
+
+
+class Lack:
+    """What one copy, the reader, lacks of another one, the writer."""
+
+    def __init__(
+        self, *, reader: Snapshot | Collection, kinds: list[int], writer: Snapshot | Collection, actors: set[bytes]
+    ) -> None:
+        """`reader` holds the types `kinds`. `actors` collects those of all entries that either copy lacks."""
+        self._reader = reader
+        self._writer = writer
+        self._actors = actors
+        gone = writer.gone if isinstance(writer, Snapshot) else writer.removed_early()
+        self._remembered = _removals(gone, reader, kinds, writer=writer)
+        self._writes: list[Entry] = []
+        self._removals: list[Entry] = []
+        self._last_found = self._remembered[-1][0] if self._remembered else b""
+        self.writes_bytes = self.removals_bytes = 0
+        """What the entries take in memory."""
+
+    def add(self, entries: list[Entry]) -> None:
+        for entry in entries:
+            size = ENTRY_BYTES + len(entry[2]) + len(entry[4])
+            if entry[3] == REMOVED and not entry[4]:
+                self._removals.append(entry)
+                self.removals_bytes += size
+            else:
+                self._writes.append(entry)
+                self.writes_bytes += size
+        self._last_found = max([self._last_found, *[entry[0] for entry in entries]])
+        self._actors |= {entry[0][ACTOR_AT:] for entry in entries if entry[3] != REMOVED}
+
+    def take_writes(self) -> list[Entry]:
+        """Return the writes that were found since the last call, sorted. The caller passes them to `deltas`."""
+        writes, self._writes, self.writes_bytes = self._writes, [], 0
+        writes.sort()
+        return writes
+
+    def take_removals(self) -> list[Entry]:
+        """Return the removals that were found since the last call. The caller passes them to `removal_deltas`."""
+        removals, self._removals, self.removals_bytes = self._removals, [], 0
+        return removals
+
+    def removal_deltas(self, removals: Iterator[Entry], *, actor: bytes, entries_max: int = 0) -> Iterator[bytes]:
+        """Yield deltas that remove entries in the name of an actor that nobody has seen (rule 2)."""
+        stamp = max(stamp_at(self._reader.context.newest(), 0), stamp_at(self._writer.context.newest(), 0))
+        # With an earlier expiry than its own, the reader could take them for writes after its end.
+        expiry = max(self._reader.expiry, self._writer.expiry)
+        while some := list(islice(removals, entries_max or ENTRIES_PER_DELTA)):
+            context = CausalContext()
+            context.intervals[actor] = [stamp, stamp + 1]
+            stamp += 1
+            yield _pack(context, expiry, {}, {(kind, name, version) for version, kind, name, _, _ in some})
+
+    def deltas(self, runs: Iterable[Iterator[Entry]] = (), *, entries_max: int = 0) -> Iterator[bytes]:
+        """Yield the deltas that the reader lacks. `runs` has what `take_writes` has returned."""
+        found = merge(self._remembered, sorted(self.take_removals()), self.take_writes(), *runs)
+        news = _news(self._writer.context, self._reader.context, last_found=self._last_found, writers=self._actors)
+        if news.intervals:
+            yield from _deltas(found, news, expiry=self._writer.expiry, entries_max=entries_max or ENTRIES_PER_DELTA)
 
 
 class Comparison:
@@ -144,20 +240,28 @@ class Comparison:
         """`theirs` needs no elements. If one of the two has dropped a value that the other has, it is changed."""
         _forget_dropped(mine, mine.kinds(), theirs, their_kinds)
         _forget_dropped(theirs, their_kinds, mine, mine.kinds())
-        self._mine = mine
+        self.mine = mine
         self._theirs = theirs
-        self._incoming = [_removals(theirs.removed_early(), mine, mine.kinds(), writer=theirs)]
-        self._outgoing = [_removals(mine.gone, theirs, their_kinds, writer=mine)]
-        self._writers: set[bytes] = set()
-        """The actors of all entries that either side lacks."""
+        actors: set[bytes] = set()
+        self.incoming = Lack(reader=mine, kinds=mine.kinds(), writer=theirs, actors=actors)
+        self.outgoing = Lack(reader=theirs, kinds=their_kinds, writer=mine, actors=actors)
 
-    def add(self, kind: int, start: bytes, end: bytes, theirs: dict[bytes, Cell]) -> Iterator[None]:
-        """Compare the cells of one range in small steps, given all that the other node has there."""
-        placed = list(_placed(kind, theirs))
-        for low, high in self._mine.pieces(kind, start, end):
-            near = {name: cell for place, name, cell in placed if low <= place and (not high or place < high)}
-            self._add(kind, self._mine.cells(kind, low, high), near)
-            yield
+    def add(self, kind: int, start: bytes, end: bytes, theirs: dict[bytes, Cell]) -> Iterator[int]:
+        """Compare the cells of one range in small steps, given all that the other node has there.
+
+        Yields how many cells each step has looked at.
+        """
+        for low, high in self.mine.pieces(kind, start, end):
+            near = theirs
+            if (low, high) != (start, end):
+                near = {
+                    name: cell
+                    for place, name, cell in _placed(kind, theirs)
+                    if low <= place and (not high or place < high)
+                }
+            mine = self.mine.cells(kind, low, high)
+            self._add(kind, mine, near)
+            yield len(mine) + len(near)
 
     def _add(self, kind: int, mine: dict[bytes, Cell], theirs: dict[bytes, Cell]) -> None:
         incoming: list[Entry] = []
@@ -171,7 +275,7 @@ class Comparison:
             elif my_cell is None and isinstance(their_cell, bytes):
                 _sort_out(
                     [(their_cell[:VERSION_BYTES], kind, name, VALUE, their_cell)],
-                    self._mine.context,
+                    self.mine.context,
                     incoming,
                     outgoing,
                 )
@@ -179,23 +283,12 @@ class Comparison:
                 my_entries, their_entries = _entries(kind, name, my_cell), _entries(kind, name, their_cell)
                 taken: list[Entry] = []
                 given: list[Entry] = []
-                _sort_out(their_entries - my_entries, self._mine.context, taken, given)
+                _sort_out(their_entries - my_entries, self.mine.context, taken, given)
                 _sort_out(my_entries - their_entries, self._theirs.context, given, taken)
                 incoming += _with_whole_folds(taken)
                 outgoing += _with_whole_folds(given)
-        for found, entries in ((self._incoming, incoming), (self._outgoing, outgoing)):
-            if entries:
-                entries.sort()
-                self._writers |= {entry[0][ACTOR_AT:] for entry in entries if entry[3] != REMOVED}
-                found.append(entries)
-
-    def incoming(self) -> Iterator[bytes]:
-        """Yield the deltas that this node lacks."""
-        return _deltas(self._incoming, self._theirs.context, self._mine.context, self._theirs.expiry, self._writers)
-
-    def outgoing(self) -> Iterator[bytes]:
-        """Yield the deltas that the other node lacks."""
-        return _deltas(self._outgoing, self._mine.context, self._theirs.context, self._mine.expiry, self._writers)
+        self.incoming.add(incoming)
+        self.outgoing.add(outgoing)
 
 
 def _placed(kind: int, cells: dict[bytes, Cell]) -> Iterator[tuple[bytes, bytes, Cell]]:
@@ -265,12 +358,9 @@ def _with_whole_folds(entries: list[Entry]) -> list[Entry]:
     return entries
 
 
-def _deltas(  # noqa: PLR0917
-    found: list[list[Entry]], context: CausalContext, seen: CausalContext, expiry: bytes, writers: set[bytes]
-) -> Iterator[bytes]:
-    """Yield what a copy with `context` has to tell one that has `seen` less."""
+def _news(context: CausalContext, seen: CausalContext, *, last_found: bytes, writers: set[bytes]) -> CausalContext:
+    """Return which writes a copy with `context` has to tell one that has `seen` less."""
     news = context.beyond(seen, writers)
-    last_found = max([entries[-1][0] for entries in found if entries], default=b"")
     if context.floor > seen.floor and (news.intervals or last_found > news.newest()):
         # The floor may be the version of a string that was removed since, and is still on its way to the reader.
         news = context.beyond(seen, writers | {context.floor[ACTOR_AT:]})
@@ -280,15 +370,18 @@ def _deltas(  # noqa: PLR0917
             while unused[ACTOR_AT:] in seen.intervals:
                 unused = version_before(unused)
             news = context.beyond(seen, writers | {context.floor[ACTOR_AT:], unused[ACTOR_AT:]})
-    if not news.intervals:
-        return
+    return news
+
+
+def _deltas(found: Iterable[Entry], news: CausalContext, *, expiry: bytes, entries_max: int) -> Iterator[bytes]:
+    """Divide sorted entries into deltas, which together tell the `news`."""
     newest = news.newest()
     cells: dict[int, dict[bytes, tuple[list[bytes], list[bytes]]]] = {}
     gone: set[tuple[int, bytes, bytes]] = set()
     after = size = count = 0
     last = b""
-    for version, kind, name, what, entry in merge(*found):
-        if (count >= ENTRIES_PER_DELTA or size >= BYTES_PER_DELTA) and last and version[:STAMP_BYTES] != last:
+    for version, kind, name, what, entry in found:
+        if (count >= entries_max or size >= BYTES_PER_DELTA) and last and version[:STAMP_BYTES] != last:
             stamp = int.from_bytes(last, "big")
             yield _pack(news.between(after, stamp), expiry, cells, gone)
             cells, gone, after, size, count = {}, set(), stamp, 0, 0

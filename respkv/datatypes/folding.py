@@ -233,12 +233,16 @@ def unused_receipts(collection: Collection) -> Iterator[dict[bytes, int]]:
 
     The collection may change between two steps.
     """
-    for _, section in collection.parts[RECEIPTS].cells.share() if RECEIPTS in collection.parts else ():
+    place = b""
+    while RECEIPTS in collection.parts:
+        _, place, unit = collection.parts[RECEIPTS].cells.span_at(place)
         yield {
             name: stamp_at(max(versions_in(cell)), 0)
-            for name, cell in section.view().items()
+            for name, cell in sections.as_section(unit).view().items()
             if _is_unused(collection, name, cell)
         }
+        if not place:
+            return
 
 
 def totals_count(collection: Collection, place: Place) -> int:

@@ -573,6 +573,8 @@ class Executor:
             job = batch.jobs[place]
             if keyspace.unions.unsent_bytes > RUN_BYTES_MAX * WRITTEN_RATIO:
                 left_bytes = 0
+            if place and self._load_queue.needs_sections(job.keys):
+                left_bytes = 0
             if keyspace.rules.is_decided and left_bytes > 0 and not self._delete_expired_fields(job):
                 left_bytes = 0
             if job.is_write and write_error is not None and (deletion_error is not None or not self._is_exempt(job)):
@@ -647,6 +649,8 @@ class Executor:
                     job.events = NO_ITEMS
                 bytes_max -= len(job.reply) + bytes_in(call) // WRITTEN_RATIO
                 if bytes_max <= 0 or keyspace.unions.unsent_bytes > RUN_BYTES_MAX * WRITTEN_RATIO:
+                    break
+                if self._load_queue.needs_sections(job.keys):
                     break
             job.words = words
         if len(replies) < len(job.joined):

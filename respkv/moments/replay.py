@@ -24,6 +24,7 @@ from respkv.moments.rows import Run, in_blocks, merge_runs, pack_block, run_of, 
 from respkv.placement.decoding import decode_ring
 from respkv.storage.freeze import SECTIONS_PARTITION, in_tables
 from respkv.storage.log_format import LOG_HINTS, LOG_KEYS_DROPPED, LOG_WRITES
+from respkv.storage.paged_rows import is_root, whole_record
 from respkv.storage.row_keys import KEY_AT, row_key
 from respkv.storage.section_rows import read_sections, refers_to_rows, section_key, section_numbers
 from respkv.storage.store import Store
@@ -135,6 +136,8 @@ def _rows_of_base(base: Base, flush_stamps: list[bytes]) -> Iterator[tuple[bytes
                 continue
             is_divided = row[FORM_AT] == COLLECTION and refers_to_rows(row)
             record = _with_sections(base, partition, name[KEY_AT:], row) if is_divided else row
+            if is_root(row):
+                record = whole_record(row, lambda number, key: base.get_raw(row_key(number, key)))
             if flush_stamp:
                 record = without_flushed(record, flush_stamp)
             if record:

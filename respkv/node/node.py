@@ -175,6 +175,8 @@ class Node(Wiring):
                 self.dead_keys.on_free_disk(arrival[1])
                 self.context.snapshots.on_free_disk(arrival[1])
                 self.shares.on_free_disk(arrival[1])
+            case turns.FLUSHED_ROOTS:
+                self.flush.drop_roots(arrival[1])
             case turns.TABLES_MEMORY:
                 self.persistence.limit.note_tables_memory(arrival[1])
             case turns.INTERNAL_OPENED:

@@ -10,6 +10,8 @@ rows of each partition, which tell about how many there are. The survey reads th
 they are few, or the tables do not know their newest stamp (`storage.newest_stamp`).
 Rule 4: Scripts can list the keys of a database that is together only while all are in memory. So if the data fits into
 memory, such databases are read before the node serves.
+Rule 5: The root of a large collection is read before the deltas that the log has for it. Then only the sections that
+they change are read. Merging their sum into the root afterwards would read all.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from respkv.errors import DamageError
 from respkv.ids import NodeId, is_node_id
 from respkv.moments.notes import clocks_in, is_note
 from respkv.storage.freeze import (
+    DROPPED_PARTITION,
     FURTHER_PARTITION,
     HINTS_PARTITION,
     REAPED_PARTITION,
@@ -43,10 +46,11 @@ from respkv.storage.log_format import (
     LOG_WRITES,
 )
 from respkv.storage.newest_stamp import NewestStamp
+from respkv.storage.paged_rows import is_root, open_root
 from respkv.storage.section_rows import read_sections, refers_to_rows, section_of
 from respkv.storage.store import Store
 from respkv.versions.clock import HybridClock
-from respkv.versions.records import are_well_formed, newest_stamp_of, pack_stamp
+from respkv.versions.records import are_well_formed, is_collection, newest_stamp_of, pack_stamp
 
 LogRecord = tuple[int, bytes, int]
 """(kind, body, position of its end)"""
@@ -64,6 +68,8 @@ BYTES_BEFORE_SERVING: Final = 256 << 20
 SAMPLE_ROWS: Final = 32
 """How many rows of each partition it reads to find that out."""
 ROWS_PER_READ: Final = 4000
+SECTIONS_SHARE: Final = 8
+"""The unchanged sections that a start reads may take this part of `maxmemory`."""
 
 
 class TableReader(Protocol):
@@ -74,6 +80,8 @@ class TableReader(Protocol):
     def rows(self, first: int, end: int) -> Iterator[Row]: ...
 
     def get_many(self, keys: Sequence[tuple[int, bytes]]) -> list[bytes | None]: ...
+
+    def get_row(self, partition: int, key: bytes) -> bytes | None: ...
 
     def scan(
         self, partition: int, *, first_hash: int, rows_max: int
@@ -88,7 +96,7 @@ def _owned(body: bytes) -> tuple[NodeId, list[bytes]]:
 
 
 class Restoration:
-    """The memory of a node that starts. Call `replay`, then `read_tables`, then `owe_tail`."""
+    """The memory of a node that starts. Call `connect`, `replay`, then `read_tables`, then `owe_tail`."""
 
     def __init__(
         self,
@@ -117,6 +125,8 @@ class Restoration:
         """The position of each checkpoint by its number. Every process counts from 1, so a later one replaces an
         earlier one."""
         self._forgotten: set[bytes] = set()
+        self._looked_up: set[bytes] = set()
+        """The collections of the log whose rows were asked for (rule 5)."""
         self._sections: dict[tuple[int, bytes], dict[int, bytes]] = {}
         """(partition, key) -> the sections of a large collection by number."""
         self._divided: dict[tuple[int, bytes], bytes] = {}
@@ -131,6 +141,15 @@ class Restoration:
         overdue.before_ms = before_ms
         # `Expiry` releases the partitions that wait for no replica.
         overdue.waiting.update(self.store.residency.unread)
+
+    def connect(self, tables: TableReader) -> None:
+        """Let the store read the sections of large collections, from now on."""
+        elements = self.store.elements
+        elements.cache.connect(tables.get_row)
+        elements.cache.end_turn(bytes_max=self._memory_bytes_max // SECTIONS_SHARE, is_behind=False)
+        elements.dropped_rows.restore([row[1:] for row in tables.rows(DROPPED_PARTITION, DROPPED_PARTITION + 1)])
+        if elements.dropped_rows.next_number > 1:
+            elements.begin_paging()
 
     def replay(self, log: Iterable[LogRecord]) -> None:
         """Read the log, oldest record first. Raises DamageError for a record that no release writes."""
@@ -183,9 +202,30 @@ class Restoration:
     def _merge(self, pairs: list[bytes]) -> None:
         if len(pairs) % 2 or not are_well_formed(pairs[1::2], stamp_max=_STAMP_MAX, is_valid=is_well_formed):
             raise DamageError("no list of keys and well-formed records")
+        if self.store.elements.is_paging:
+            for key, record in zip(pairs[::2], pairs[1::2], strict=True):
+                if is_collection(record) and key not in self._looked_up:
+                    self._look_up_root(key)
         self.store.merge_pairs(pairs)
         for record in pairs[1::2]:
             self.clock.absorb(newest_stamp_of(record))
+
+    def _look_up_root(self, key: bytes) -> None:
+        self._looked_up.add(key)
+        partition = self.store.partition(key)
+        record = self.store.elements.cache.row(in_tables(partition), key)
+        if record is not None and is_root(record):
+            self._take_row(partition, key, record)
+
+    def _take_root(self, partition: int, key: bytes, root: bytes) -> None:
+        store = self.store
+        if key in store.elements.roots:
+            return
+        if key in self._forgotten or root < store.flush_stamps[partition]:
+            store.drop_root(partition, key)
+        else:
+            store.elements.note_root(key)
+            store.warm_divided(partition, key, open_root(root, store.elements.cache))
 
     def read_tables(self, tables: TableReader, *, rows_max: int = ROWS_BEFORE_SERVING) -> None:
         """Read what a node needs before it serves (rules 3 and 4), and all rows if there are at most `rows_max`."""
@@ -228,10 +268,10 @@ class Restoration:
                 self._raise_reaped(record)
 
     def _read_what_stays(self, tables: TableReader) -> None:
-        """Read the rows whose keys must be in memory: those in the log, hidden ones, and large collections."""
+        """Read the rows whose keys must be in memory: those in the log, hidden ones, and old large collections."""
         store, layout = self.store, self.store.layout
         for first in (SECTIONS_PARTITION, FURTHER_PARTITION + SECTIONS_PARTITION):
-            for number, key, record in tables.rows(first, min(first + SECTIONS_PARTITION, REAPED_PARTITION)):
+            for number, key, record in tables.rows(first, min(first + SECTIONS_PARTITION, DROPPED_PARTITION)):
                 self.rows_count += 1
                 section, name = section_of(key)
                 self._sections.setdefault((from_tables(number)[0], name), {})[section] = record
@@ -258,9 +298,11 @@ class Restoration:
     def _take_row(self, partition: int, key: bytes, record: bytes) -> None:
         self.rows_count += 1
         self._newest = max(self._newest, newest_stamp_of(record))
-        if key in self._forgotten:
+        if is_root(record):
+            self._take_root(partition, key, record)
+        elif key in self._forgotten:
             return
-        if refers_to_rows(record):
+        elif refers_to_rows(record):
             self._divided[partition, key] = record
         elif key in self.store.records(partition) or self.store.layout.is_hidden(partition):
             self.store.warm(partition, key, record, memory_bytes_max=0)
@@ -281,12 +323,13 @@ class Restoration:
         store.survey(partition, rows, next_hash, memory_bytes_max=self._memory_bytes_max)
 
     def _read_sections(self) -> None:
-        """Put the large collections together."""
+        """Put the large collections of formats before 8 together."""
         for (partition, key), record in self._divided.items():
             rows = self._sections.get((partition, key), {})
             collection = read_sections(record, rows) if record >= self.store.flush_stamps[partition] else None
             if collection is not None:
-                self.store.warm_divided(partition, key, collection, set(rows))
+                self.store.elements.rows[key] = set(rows)
+                self.store.warm_divided(partition, key, collection)
             else:
                 self._give_up(partition, key)
         for (partition, key), rows in self._sections.items():

@@ -242,8 +242,11 @@ class Startup:
         if problem := replicas_problem(self._settings, members=members):
             raise ConfigurationError(problem)
 
-    def restore(self, log: Iterable[LogRecord], *, now: float) -> Restoration:
-        """Begin to rebuild the node's memory. Raises DamageError if the log cannot be understood."""
+    def restore(self, log: Iterable[LogRecord], *, now: float, connect: Callable[[Restoration], None]) -> Restoration:
+        """Begin to rebuild the node's memory. Raises DamageError if the log cannot be understood.
+
+        `connect` has to call `Restoration.connect` with the tables.
+        """
         restoration = Restoration(
             ring_size=self._ring.size,
             flush_stamps=shared_config.flush_stamps_in(self._config),
@@ -253,6 +256,7 @@ class Startup:
         )
         if self._dead_before_ms is not None and not self.set_aside_reason:
             restoration.leave_dead_keys(before_ms=self._dead_before_ms)
+        connect(restoration)
         restoration.replay(log)
         return restoration
 

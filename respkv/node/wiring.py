@@ -207,6 +207,7 @@ class Wiring:
             settings=self.settings,
             statistics=self.statistics,
             recorder=self.recorder,
+            want_pages=lambda: self.upgrades.want(formats.PAGES, is_urgent=self.store.elements.is_full),
         )
         self.freeze_soon = self.persistence.freeze_soon
 
@@ -752,6 +753,8 @@ class Wiring:
         self.executor.keyspace.set_observer(self.notifications if self.notifications.is_on else None)
         self.hints.limit(settings.max_hints_size, memory_bytes_max=hints_memory_bytes_max(settings.maxmemory))
         self.store.residency.bound(settings.maxmemory)
+        if self.upgrades.has(formats.PAGES):
+            self.store.elements.begin_paging()
         self.caches.follow_settings()
         membership.apply_settings(settings, self._turn.now)
         self.addresses.follow_ring()

@@ -9,6 +9,7 @@ Comparing replicas by hash trees:
 `anti_entropy`     decides with which replica to compare, and when.
 `exchange`         compares two replicas: the node that starts, and the one that answers. `differences` finds the keys.
 `collection_sync`  makes two copies of a large collection equal. The others use it for such keys.
+`spilled_runs`     keeps the differences of such a sync in the tables, if they do not fit into memory.
 `far_exchange`     gives a leader in another region what it lacks.
 
 Moving partitions to other nodes:

@@ -8,7 +8,7 @@ Pure. Replica A has found that its copy is not the same as that of replica B:
     large-equal    what A has seen                             B raises its floor, now that it has everything below
 
 `datatypes.comparison` finds the differences. B keeps its copy as it was at the first RPC until nobody has asked for a
-while.
+while. Differences that do not fit into memory wait in the tables (`spilled_runs`), so a key of any size can be synced.
 
 Usually the node that has more gives it to the other one. In some cases it lets the other one take instead:
 
@@ -29,34 +29,38 @@ Rule 3: A delta leaves out what later ones have removed, and a merge ignores it 
 meanwhile. So no delta may be merged after an ignored one: the copies are compared again.
 Rule 4: Adopting a floor removes nothing. So it must not cover a write that has arrived since the comparison, unless the
 deltas cover it, too.
+Rule 5: Whoever reads a `Snapshot` pins its key. Otherwise a freeze would delete sections that have changed since.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Container, Generator
+from collections.abc import Callable, Container, Generator, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, islice
 from typing import Annotated, Any, Final
 
 import msgspec
+from xxhash import xxh64_digest
 
 from respkv.background.local_node import LocalNode, delete_copies
 from respkv.coordinator.replica import KEEP_RECORDS, check_pairs, check_records
 from respkv.coordinator.rpc import ask_one
 from respkv.datatypes.collection import Collection, open_record
-from respkv.datatypes.comparison import Comparison, Snapshot
+from respkv.datatypes.comparison import CELLS_PER_STEP, Comparison, Lack, Snapshot
 from respkv.datatypes.elements.causal_context import CausalContext, context_of
 from respkv.datatypes.elements.sections import bytes_in
 from respkv.datatypes.kinds.table import KINDS
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
+from respkv.repair.spilled_runs import SpilledRuns
 from respkv.resp.writer import OK
 from respkv.storage.log_format import LOG_HINTS
 from respkv.transport.bounds import transfer_s
 from respkv.transport.rpc_methods import RAW, Answer, Argument, RpcHandler, RpcMethod, packed
-from respkv.transport.steps import Pause, Rest, Rpc, RpcRequest, Steps, Until
+from respkv.transport.steps import Pause, Rest, Rpc, RpcRequest, Step, Steps, Until
 from respkv.versions.records import ABSENT, VERSION_BYTES, is_identity
 
 ANSWER_S: Final = 5.0
@@ -73,8 +77,14 @@ UNKNOWN_RPC: Final = b"-ERR unknown call\r\n"
 TAKE_S: Final = 600.0
 """How long a node may take for one collection. If it dies, the broken link ends the RPC earlier."""
 TAKING: Final = b"-BUSY this node takes this collection from another one\r\n"
+FORGOTTEN: Final = b"-ERR it has forgotten what was compared\r\n"
 TAKING_PAUSE_S: Final = 0.5
 ATTEMPTS: Final = 3
+CELLS_COMPARED_PER_STEP: Final = 500
+HELD_BYTES_MAX = 4 << 20
+"""Differences go to the tables once they take this much memory."""
+SCATTERED_ENTRIES_PER_DELTA: Final = 100
+"""In a sync that large, each field or member is in another section, which may have to be read."""
 TOO_LONG: Final = "it takes too long"
 REPLACED: Final = "the copy was replaced while it was compared"
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -165,65 +175,136 @@ def _sync(
     assert (source.node, key) in source.local.syncing  # Rule 2.
     local = source.local
     for _ in range(ATTEMPTS):
-        theirs = yield from source.ask(BEGIN, (key, may_lack_data))
-        _check_identity(theirs.identity, wall_ms=local.turn.wall_ms)
-        other = open_record(theirs.identity + _encode(({}, theirs.gone)))
-        mine = yield from local.when_loaded([key], partial(_snapshot, local, key))
-        seen = open_record(mine.identity + _NOTHING)
-        if other.had_expired_before(seen):
-            return None if gives and lets_take else False
-        gives_way = seen.had_expired_before(other)
-        if gives_way:
-            mine = Snapshot(open_record(ABSENT))
-        comparison = yield from _compare(source, key, mine, other, kinds=theirs.kinds)
-        if gives_way:
-            yield from local.when_loaded([key], partial(_give_way, local, key, other))
-        if (yield from _take_deltas(local, key, comparison, other=other, compared=mine.context)):
-            break
-    else:
-        raise RpcFailedError(REPLACED)
-    if gives:
-        deltas = comparison.outgoing()
-        first = list(islice(deltas, 2))
-        if lets_take and (len(first) > 1 or mine.context.floor > other.context.floor):
-            return None
-        try:
-            for delta in chain(first, deltas):
-                yield from source.ask(KEEP_RECORDS, [key, delta])
-            # The peer may drop some deltas of a node that does not count (`coordinator.old_copies`). Then it must not
-            # adopt this floor.
-            if not local.replica.rebuilding:
-                yield from source.ask(END, (key, mine.identity))
-        except RpcFailedError:
-            return False
-    return gives
+        with ExitStack() as stack:
+            theirs = yield from source.ask(BEGIN, (key, may_lack_data))
+            _check_identity(theirs.identity, wall_ms=local.turn.wall_ms)
+            other = open_record(theirs.identity + _encode(({}, theirs.gone)))
+            mine, pin = yield from local.when_loaded([key], partial(_snapshot, local, key))
+            stack.callback(local.store.elements.dropped_rows.unpin, key, pin)
+            seen = open_record(mine.identity + _NOTHING)
+            if other.had_expired_before(seen):
+                return None if gives and lets_take else False
+            gives_way = seen.had_expired_before(other)
+            if gives_way:
+                mine = Snapshot(open_record(ABSENT))
+            comparison = Comparison(mine, other, theirs.kinds)
+            kinds = [kind for kind in KINDS.all if kind in theirs.kinds or kind in mine.kinds()]
+            incoming = _Pending(local, comparison.incoming, stack, keeps_all=True)
+            outgoing = _Pending(local, comparison.outgoing, stack, keeps_all=gives and not lets_take)
+            has_all = gives and lets_take and other.context.is_within(mine.context)
+            if not (yield from _compare(source, key, comparison, [incoming, outgoing], kinds=kinds, has_all=has_all)):
+                return None
+            if gives_way:
+                yield from local.when_loaded([key], partial(_give_way, local, key, other))
+            deltas = yield from incoming.deltas(kinds)
+            if not (yield from _take_deltas(local, key, deltas, other=other, compared=mine.context)):
+                continue
+            if not gives:
+                return False
+            if lets_take and (outgoing.is_incomplete or incoming.has_new_actor):
+                return None
+            deltas = yield from outgoing.deltas(kinds)
+            first = list(islice(deltas, 2))
+            if lets_take and (len(first) > 1 or mine.context.floor > other.context.floor):
+                return None
+            return (yield from _give(source, key, chain(first, deltas), identity=mine.identity))
+    raise RpcFailedError(REPLACED)
+
+
+def _give(source: _Peer, key: bytes, deltas: Iterator[bytes], *, identity: bytes) -> Generator[Any, Any, bool]:
+    try:
+        for delta in deltas:
+            yield from source.ask(KEEP_RECORDS, [key, delta])
+        # The peer may drop some deltas of a node that does not count (`coordinator.old_copies`). Then it must not adopt
+        # this floor.
+        if not source.local.replica.rebuilding:
+            yield from source.ask(END, (key, identity))
+    except RpcFailedError:
+        return False
+    return True
+
+
+class _Pending:
+    """What one of the two copies lacks, in memory and in the tables."""
+
+    def __init__(self, local: LocalNode, lack: Lack, stack: ExitStack, *, keeps_all: bool) -> None:
+        """Without `keeps_all`, what does not fit into memory is forgotten. `stack` releases the rows."""
+        self._local = local
+        self._lack = lack
+        self._keeps_all = keeps_all
+        self._writes, self._removals = SpilledRuns(local), SpilledRuns(local)
+        stack.callback(self._writes.release)
+        stack.callback(self._removals.release)
+        self.is_incomplete = False
+
+    @property
+    def has_new_actor(self) -> bool:
+        """Whether the copy gets writes that the other one has not seen (rule 2 of `comparison`)."""
+        return len(self._removals) > 0
+
+    def make_room(self) -> Generator[Step, Any, None]:
+        lack = self._lack
+        if lack.writes_bytes + lack.removals_bytes <= HELD_BYTES_MAX:
+            return
+        if not self._keeps_all:
+            self.is_incomplete = True
+            lack.take_writes()
+            lack.take_removals()
+        elif not self._local.store.elements.is_paging:
+            # Both copies fit into memory, and an earlier release would not delete scratch rows.
+            return
+        elif lack.writes_bytes > lack.removals_bytes:
+            yield from self._writes.add(lack.take_writes())
+        else:
+            yield from self._removals.add(lack.take_removals())
+
+    def deltas(self, kinds: list[int]) -> Generator[Step, Any, Iterator[bytes]]:
+        if not self._writes and not self._removals:
+            return self._lack.deltas()
+        yield from self._writes.reduce()
+        entries_max = 0 if KINDS.ordered.issuperset(kinds) else SCATTERED_ENTRIES_PER_DELTA
+        actor = xxh64_digest(_encode([self._local.cluster.actor, self._local.turn.next_sequence()]))
+        removals = self._lack.removal_deltas(chain(*self._removals.readers()), actor=actor, entries_max=entries_max)
+        return chain(removals, self._lack.deltas(self._writes.readers(), entries_max=entries_max))
 
 
 def _compare(
-    source: _Peer, key: bytes, mine: Snapshot, other: Collection, *, kinds: list[int]
-) -> Generator[Any, Any, Comparison]:
-    """Find what the copies lack of each other. `other` is the peer's without elements, and `kinds` are its types."""
-    local, peer, ask = source.local, source.node, source.ask
+    source: _Peer, key: bytes, comparison: Comparison, pending: list[_Pending], *, kinds: list[int], has_all: bool
+) -> Generator[Any, Any, bool]:
+    """Find what the copies lack of each other in these types.
+
+    If this node `has_all` that the peer has, it returns False as soon as the peer is known to lack much.
+    """
+    local, mine, cache = source.local, comparison.mine, source.local.store.elements.cache
     for _ in mine.prepare():
         yield Rest(local.turn.now)
-    comparison = Comparison(mine, other, kinds)
-    ranges = [_range(mine, kind, b"", b"") for kind in KINDS.all if kind in kinds or kind in mine.kinds()]
+    ranges = [_range(mine, kind, b"", b"") for kind in kinds]
+    work = 0
     while ranges:
-        asked = ranges[: RANGES_PER_RPC * local.pace_for(peer)]
-        divisions = yield from ask(DIVIDE, (key, asked))
+        asked = ranges[: RANGES_PER_RPC * local.pace_for(source.node)]
+        divisions = yield from source.ask(DIVIDE, (key, asked))
         if not 0 < len(divisions) <= len(asked):
             raise PeerProtocolError("other ranges than it was asked for")
-        ranges = ranges[len(divisions) :]
+        parts: list[Range] = []
         for each, division in zip(asked, divisions, strict=False):
             if division.starts:
-                ranges = _unequal_parts(mine, each, division) + ranges
+                parts += _unequal_parts(mine, each, division)
                 yield Rest(local.turn.now)
                 continue
             if any(isinstance(cell, list) and len(cell) != 2 for cell in division.cells.values()):
                 raise PeerProtocolError("a malformed cell")
-            for _ in comparison.add(each.kind, each.start, each.end, division.cells):
-                yield Rest(local.turn.now)
-    return comparison
+            for count in comparison.add(each.kind, each.start, each.end, division.cells):
+                for lack in pending:
+                    yield from lack.make_room()
+                    if has_all and lack.is_incomplete:
+                        return False
+                work += count
+                if work >= CELLS_COMPARED_PER_STEP or cache.is_spent:
+                    work = 0
+                    yield Rest(local.turn.now)
+        # Going deep first keeps this list short.
+        ranges = parts + ranges[len(divisions) :]
+    return True
 
 
 def _give_way(local: LocalNode, key: bytes, other: Collection) -> None:
@@ -235,7 +316,7 @@ def _give_way(local: LocalNode, key: bytes, other: Collection) -> None:
 
 
 def _take_deltas(
-    local: LocalNode, key: bytes, comparison: Comparison, *, other: Collection, compared: CausalContext
+    local: LocalNode, key: bytes, deltas: Iterator[bytes], *, other: Collection, compared: CausalContext
 ) -> Generator[Any, Any, bool]:
     """Merge what this node lacks. Returns False if its copy has changed so that the comparison does not apply."""
     has_ignored = False
@@ -258,7 +339,8 @@ def _take_deltas(
         local.replica.take([key, delta])
         return True
 
-    for delta in comparison.incoming():
+    for delta in deltas:
+        yield from local.wait_for_room()
         check_pairs([key, delta], wall_ms=local.turn.wall_ms)
         # A copy that is still small may leave memory meanwhile.
         if not (yield from local.when_loaded([key], partial(take, delta))):
@@ -328,8 +410,10 @@ def _unequal_parts(mine: Snapshot, asked: Range, division: Division) -> list[Ran
     ]
 
 
-def _snapshot(local: LocalNode, key: bytes) -> Snapshot:
-    return Snapshot(local.store.open(local.store.partition(key), key))
+def _snapshot(local: LocalNode, key: bytes) -> tuple[Snapshot, int]:
+    """Return the present copy of a key, and the pin that the caller has to release (rule 5)."""
+    store = local.store
+    return Snapshot(store.open(store.partition(key), key)), store.elements.dropped_rows.pin(key)
 
 
 def _raise_floor(
@@ -474,6 +558,16 @@ class CollectionSyncs:
         self._local.turn.when_logged(partial(request.answer, answer))
 
 
+@dataclass(slots=True)
+class _Kept:
+    """A copy as another node has found it."""
+
+    snapshot: Snapshot
+    pin: int
+    asked_at: float
+    is_released: bool = False
+
+
 class CollectionSyncServer:
     """Answers other nodes that compare large collections with this one's."""
 
@@ -481,8 +575,8 @@ class CollectionSyncServer:
         """`may_set_aside` tells whether this node may have to set aside its own data."""
         self._local = local
         self._may_set_aside = may_set_aside
-        self._snapshots: dict[tuple[NodeId, bytes], tuple[Snapshot, float]] = {}
-        """(node, key) -> the copy as that node has found it, and when it asked last."""
+        self._snapshots: dict[tuple[NodeId, bytes], _Kept] = {}
+        """By the node that asks, and the key."""
         self._shared: set[tuple[NodeId, bytes]] = set()
         """The copies that a node of an earlier release may use for several comparisons at once. The first one that
         ends must not release them."""
@@ -498,8 +592,14 @@ class CollectionSyncServer:
         """Release copies for which nobody asks any more. They take up memory once the collection has changed."""
         now = self._local.turn.now
         self._look_at = now + KEPT_S
-        self._snapshots = {place: kept for place, kept in self._snapshots.items() if kept[1] + KEPT_S > now}
+        for place in [place for place, kept in self._snapshots.items() if kept.asked_at + KEPT_S <= now]:
+            self._release(place)
         self._shared.intersection_update(self._snapshots)
+
+    def _release(self, place: tuple[NodeId, bytes]) -> None:
+        kept = self._snapshots.pop(place)
+        kept.is_released = True
+        self._local.store.elements.dropped_rows.unpin(place[1], kept.pin)
 
     def _begin(self, request: RpcRequest, argument: tuple[bytes, bool]) -> None:
         local = self._local
@@ -515,10 +615,11 @@ class CollectionSyncServer:
 
     def _keep(self, request: RpcRequest, key: bytes) -> None:
         local = self._local
-        snapshot = _snapshot(local, key)
+        snapshot, pin = _snapshot(local, key)
         if (request.source, key) in self._snapshots:
             self._shared.add((request.source, key))
-        self._snapshots[request.source, key] = snapshot, local.turn.now
+            self._release((request.source, key))
+        self._snapshots[request.source, key] = _Kept(snapshot, pin, local.turn.now)
         local.operations.start(self._prepare(snapshot), on_done=request.answer)
 
     def _prepare(self, snapshot: Snapshot) -> Steps:
@@ -530,16 +631,19 @@ class CollectionSyncServer:
         key, ranges = argument
         kept = self._snapshots.get((request.source, key))
         if kept is None:
-            request.answer(b"-ERR it has forgotten what was compared\r\n")
+            request.answer(FORGOTTEN)
             return
-        self._snapshots[request.source, key] = kept[0], self._local.turn.now
+        kept.asked_at = self._local.turn.now
         bytes_max = ANSWER_BYTES * self._local.pace_for(request.source)
-        self._local.operations.start(self._divisions(kept[0], ranges, bytes_max), on_done=request.answer)
+        self._local.operations.start(self._divisions(kept, ranges, bytes_max), on_done=request.answer)
 
-    def _divisions(self, snapshot: Snapshot, ranges: list[Range], bytes_max: int) -> Steps:
+    def _divisions(self, kept: _Kept, ranges: list[Range], bytes_max: int) -> Steps:
+        snapshot, cache = kept.snapshot, self._local.store.elements.cache
         divisions: list[Division] = []
-        size = 0
+        size = work = 0
         for each in ranges:
+            if kept.is_released:
+                return FORGOTTEN
             starts, cells = snapshot.divide(
                 each.kind, each.start, each.end, cells_max=min(each.cells_max, CELLS_LISTED_TO_EMPTY)
             )
@@ -547,18 +651,21 @@ class CollectionSyncServer:
             size += 20 * len(starts) + bytes_in(cells)
             if size >= bytes_max:
                 break
-            yield Rest(self._local.turn.now)
+            work += CELLS_PER_STEP if starts or cache.is_spent else len(cells)
+            if work >= CELLS_PER_STEP:
+                work = 0
+                yield Rest(self._local.turn.now)
         return DIVIDE.encode_answer(divisions)
 
     def _end(self, request: RpcRequest, argument: tuple[bytes, bytes]) -> None:
         key, identity = argument
         _check_identity(identity, wall_ms=self._local.turn.wall_ms)
         if (request.source, key) not in self._snapshots:
-            request.answer(b"-ERR it has forgotten what was compared\r\n")
+            request.answer(FORGOTTEN)
             return
-        compared = self._snapshots[request.source, key][0].context
+        compared = self._snapshots[request.source, key].snapshot.context
         if (request.source, key) not in self._shared:
-            del self._snapshots[request.source, key]
+            self._release((request.source, key))
 
         def answer() -> None:
             is_equal = _raise_floor(self._local, key, open_record(identity + _NOTHING), compared=compared)

@@ -31,6 +31,7 @@ import trio
 
 from respkv.errors import DamageError
 from respkv.node.turns import (
+    FLUSHED_ROOTS,
     LOADED,
     LOG_DURABLE,
     PRESSURE,
@@ -337,7 +338,10 @@ class Disk:
         for partitions, stamp in flush_stamps.items():
             first: bytes | None = b""
             while first is not None and self._flush_stamps[partitions] == stamp:
-                following = self._tables.purge_below(stamp, partitions, first=first, rows_max=BATCH_ROWS)
+                roots: list[tuple[int, bytes]] = []
+                following = self._tables.purge_below(stamp, partitions, first=first, rows_max=BATCH_ROWS, roots=roots)
+                if roots:
+                    self._post((FLUSHED_ROOTS, roots))
                 if following == first:
                     await trio.sleep(STALL_PAUSE_S)
                 first = following

@@ -14,6 +14,7 @@ import os
 import signal
 import socket
 import sys
+import time
 import traceback
 from collections.abc import Callable
 from functools import partial
@@ -187,6 +188,9 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         migrate(directory, settings, given=start.given, log=logfile.write)
         node, log, tables = build(start, logfile, directory, me)
         node.store.cached_rows.connect(tables.get_cached)
+        node.store.elements.cache.guard(
+            clock=time.monotonic, on_failure=partial(_end_after_failed_read, directory, supervision)
+        )
         node.direct_rows.connect(read=tables.get_cached, write=tables.write)
         facts = node.context.facts
         facts.update(process_facts(), certificates=certificates, clients_max=clients_max)
@@ -214,6 +218,15 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
             directory.remember_place()
         logfile.write("notice", "stopped")
         return reactor.exit_code or EXIT_STOPPED
+
+
+def _end_after_failed_read(directory: DataDirectory, supervision: Supervision, error: StorageError) -> None:
+    """End the process as a crash would. A command may be half done, and none of it may be logged, sent or frozen."""
+    try:
+        supervision.report_failure(f"cannot read a large collection, stopping without a retry: {error}")
+        directory.note_failed_read(error)
+    finally:
+        os._exit(EXIT_DAMAGE if isinstance(error, DamageError) else EXIT_DISK)
 
 
 def _report_ready(settings: Settings, logfile: LogFile, supervision: Supervision) -> None:

@@ -200,8 +200,14 @@ def _read_data(
 def _try_to_read(startup: Startup, directory: DataDirectory, settings: Settings) -> tuple[Recovery, Restoration]:
     options = TablesOptions(block_cache_bytes=settings.table_cache_size, open_files_max=table_files_max(settings))
     recovery = directory.recover(owner=bytes.fromhex(startup.me), options=options)
+
+    def connect(restoration: Restoration) -> None:
+        with recovery.reading_tables() as tables:
+            restoration.connect(tables)
+        restoration.store.elements.cache.guard(clock=time.monotonic, on_failure=directory.note_failed_read)
+
     try:
-        restoration = startup.restore(recovery.replay(), now=time.monotonic())
+        restoration = startup.restore(recovery.replay(), now=time.monotonic(), connect=connect)
         with recovery.reading_tables() as tables:
             restoration.read_tables(tables)
         return recovery, restoration

@@ -55,7 +55,7 @@ def held_record(process: Process, key: bytes) -> bytes:
     else:
         # The key was removed from memory, and will be removed from the tables with the next flush.
         record = (
-            ABSENT if node.store.residency.is_on_its_way(partition, key) else process.disk.row(partition, key) or ABSENT
+            ABSENT if node.store.residency.is_on_its_way(partition, key) else process.disk.whole_row(partition, key)
         )
         if not refers_to_rows(record):
             # So does every reader of the tables.

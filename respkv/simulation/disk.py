@@ -24,6 +24,7 @@ from respkv.storage import copies
 from respkv.storage.copies import DirectoryIdentity
 from respkv.storage.freeze import META_PARTITION, PARTITIONS_MAX, Row
 from respkv.storage.newest_stamp import NEWEST_KEY, NewestStamp
+from respkv.storage.paged_rows import is_root, whole_record
 from respkv.storage.small_files import COPIED_NAME, COPY
 from respkv.versions.records import ABSENT, STAMP_BYTES
 
@@ -260,6 +261,14 @@ class Disk:
     def row(self, partition: int, key: bytes) -> bytes | None:
         return self._visible.get((partition, key))
 
+    def get_row(self, partition: int, key: bytes) -> bytes | None:
+        return self._visible.get((partition, key))
+
+    def whole_row(self, partition: int, key: bytes) -> bytes:
+        """Return the record that the tables have of a key, with all elements if it is a root."""
+        record = self.row(partition, key) or ABSENT
+        return whole_record(record, self.row) if is_root(record) else record
+
     def row_keys(self) -> set[bytes]:
         """Return the keys that reads find, or would find after a crash."""
         return {key for partition, key in self.tables.keys() | self._visible.keys() if partition < PARTITIONS_MAX}
@@ -306,12 +315,18 @@ class Disk:
         _put(self._visible, key, record)
 
     def _purge(self, flush_stamps: dict[range, bytes]) -> None:
+        roots: list[RowKey] = []
         for key, record in sorted(self._visible.items()):
             if any(
                 key[0] in partitions and record[:STAMP_BYTES] < flush_stamp
                 for partitions, flush_stamp in flush_stamps.items()
             ):
-                self._write(key, None)
+                if is_root(record):
+                    roots.append(key)
+                else:
+                    self._write(key, None)
+        if roots:
+            self._later(self.read_s, self._report, (turns.FLUSHED_ROOTS, roots))
 
     def _write_batch(self, batches: Iterator[list[Row]], end: int) -> None:
         batch = next(batches, None)

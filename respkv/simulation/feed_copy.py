@@ -110,14 +110,14 @@ class FeedCopy:
         """Return the whole record of a key, from memory or from the tables."""
         store = self._store
         if not store.residency.resident and key not in store.shards[partition]:
-            return self._disk.row(partition, key) or ABSENT
+            return self._disk.whole_row(partition, key)
         record, collection = store.held(partition, key), store.elements.view().get(key)
         return _packed(collection) if record and collection is not None else record
 
 
 def _state(collection: Collection) -> tuple[Any, ...]:
     """Return all that an open collection holds, without copying it."""
-    cells = [each.cells or each.packed for part in collection.parts.values() for _, each in part.cells.sections()]
+    cells = [each.cells or each.pack() for part in collection.parts.values() for _, each in part.cells.sections()]
     return _head_of(collection), cells
 
 

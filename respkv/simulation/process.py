@@ -185,7 +185,7 @@ class Process(Machine):
             self.wipes.append(self._schedule.now)
             disk.set_aside(*startup.obsolete_files)
         disk.files.update(startup.new_files)
-        restoration = startup.restore(disk.records(), now=now)
+        restoration = startup.restore(disk.records(), now=now, connect=lambda each: each.connect(disk))
         disk.read_newest()
         restoration.read_tables(disk, rows_max=scenario.rows_before_serving)
         self._feed_copy = FeedCopy(restoration.store, disk, report=self._report)

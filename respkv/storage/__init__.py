@@ -4,7 +4,10 @@
 `changes`           the feed that tells listeners which records have changed. Pure
 `open_collections`  the collections in memory that are open, so that they can be changed. Pure
 `garbage`           frees dropped records and elements little by little. Pure
-`section_rows`      large collections in the tables, in several rows. Pure
+`paged_rows`        large collections in the tables: a root, pages and sections. Pure
+`section_cache`     the stored sections that are in memory, and reading the others. Pure
+`dropped_rows`      deletes the sections to which no root refers. Pure
+`section_rows`      large collections in the tables before format 8. Pure
 `key_counts`        counts of the keys in memory and in the tables. Pure
 `timetables`        the keys that expire, in the order of their times. Pure
 `overdue`           counts the collections that have expired and cannot be deleted yet. Pure

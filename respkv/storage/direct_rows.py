@@ -129,6 +129,10 @@ class DirectRows:
         self.deleted_total += len(gone)
         return left
 
+    def write_scratch(self, batch: list[Row]) -> bool:
+        """Write what `DroppedRows.scratch_rows` has returned. Returns False if the tables take no writes now."""
+        return self._has_written(batch)
+
     def _row(self, partition: int, key: bytes) -> bytes | None:
         """Return the row of a key, ABSENT if it has none, or None if a rule forbids changing it."""
         if self._is_in_memory(partition, key) or self._is_dirty(partition, key) or self._is_awaited(key):

@@ -25,7 +25,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from respkv.errors import ConfigurationError, DamageError
+from respkv.errors import ConfigurationError, DamageError, StorageError
 from respkv.storage.files import (
     DirectoryLock,
     make_directory,
@@ -96,7 +96,7 @@ class Recovery:
             self.tables.read_newest()
             yield self.tables
         except DamageError as error:
-            self._directory.keep(TABLES_DAMAGED_NAME, str(error).encode())
+            self._directory.note_failed_read(error)
             raise
 
     def close(self) -> None:
@@ -231,6 +231,11 @@ class DataDirectory:
                 self.keep(TABLES_DAMAGED_NAME, str(error).encode())
         self._rebuild_tables(options)
         return Tables(self.path / "tables", options)
+
+    def note_failed_read(self, error: StorageError) -> None:
+        """Let the next start rebuild the tables, if a read has found damage in them."""
+        if isinstance(error, DamageError):
+            self.keep(TABLES_DAMAGED_NAME, str(error).encode())
 
     def _rebuild_tables(self, options: TablesOptions | None) -> None:
         """Copy what can be read of damaged tables into new ones."""

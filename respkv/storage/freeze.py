@@ -11,10 +11,14 @@ Row = tuple[int, bytes, bytes | None]
 PARTITIONS_MAX: Final = 1 << 14
 """No ring has more spread partitions."""
 SECTIONS_PARTITION: Final = PARTITIONS_MAX
-"""Added to the partition of a large collection, it gives the partition of the rows with its cells. See
-`section_rows`."""
+"""Added to the partition of a large collection, it gives the partition of the rows with its cells before
+format 8. See `section_rows`."""
 FURTHER_PARTITION: Final = 2 * PARTITIONS_MAX
 """The tables number the partitions from `PARTITIONS_MAX` on from here. Those are databases of the largest ring."""
+DROPPED_PARTITION: Final = 0xFFFB
+"""Its rows list units that have to be deleted. See `dropped_rows`."""
+UNITS_PARTITION: Final = 0xFFFC
+"""The sections, blocks and pages of all large collections. See `paged_rows`."""
 REAPED_PARTITION: Final = 0xFFFD
 """Its only row is the stamp below which tombstones were deleted."""
 HINTS_PARTITION: Final = 0xFFFE

@@ -16,6 +16,8 @@ FREED_PER_TURN: Final = 4096
 """The most records that are freed at once. It takes several milliseconds, because no cache has them."""
 FREED_PER_TURN_MIN: Final = 256
 """So many are freed in a turn that has changed no key."""
+PAGE_COST: Final = 128
+"""Freeing a page of a large collection counts as this many records. Its sections may all be in memory, or none."""
 SPARSE_ENTRY_BYTES: Final = 200
 """A dictionary that has just grown takes up to 120 bytes for each entry."""
 
@@ -46,7 +48,7 @@ class Garbage:
 
     def add_collection(self, collection: Collection) -> None:
         self._parts += collection.shed
-        self._parts += [part for part in collection.parts.values() if part.cells.is_divided]
+        self._parts += [part for part in collection.parts.values() if part.is_divided()]
 
     def take_back(self, collection: Collection) -> None:
         """Do not free the parts of a collection that was dropped and is needed again."""
@@ -58,12 +60,12 @@ class Garbage:
         return not self._parts and not self._dictionaries
 
     def free_some(self, count_max: int = FREED_PER_TURN) -> None:
-        if self._parts:
+        left = count_max
+        while self._parts and left > 0:
+            left -= PAGE_COST
             if not self._parts[-1].free():
                 self._parts.pop()
-            return
-        left = count_max
-        while self._dictionaries and left:
+        while self._dictionaries and left > 0:
             left -= 1
             dictionary = self._dictionaries[-1]
             _, value = dictionary.popitem()

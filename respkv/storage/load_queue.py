@@ -9,6 +9,8 @@ Rule 3: Loads begin in the order of their requests, and only while the records t
 for them in `pieces`.
 Rule 4: While memory is crowded, only one window is loaded in each `CROWDED_INTERVAL_S`. Loads never stop altogether,
 because the requests that wait may be what keeps records in memory.
+Rule 5: Requests for large collections also wait while the section cache `is_spent`. Each of them may read and copy
+sections that are only in the tables.
 """
 
 from __future__ import annotations
@@ -49,6 +51,7 @@ class LoadQueue:
         "_crowded_until",
         "_held",
         "_is_crowded",
+        "_is_waking",
         "_loading",
         "_peeks",
         "_queue",
@@ -74,6 +77,8 @@ class LoadQueue:
         self._window_bytes = 0
         """The `load_bytes` of the requests whose loads have begun, and that have not run yet."""
         self._is_crowded = False
+        self._is_waking = False
+        """Whether an empty load is under way, which lets the requests go on that rule 5 has held."""
         self._crowded_bytes = 0
         """The `load_bytes` of the loads that have begun in the interval which ends at `_crowded_until` (rule 4)."""
         self._crowded_until = 0.0
@@ -92,11 +97,18 @@ class LoadQueue:
 
     def is_unneeded(self) -> bool:
         """Whether every request can run at once, because all keys are in memory and nothing waits."""
-        return self._store.residency.resident and not self.keys
+        return self._store.residency.resident and not self.keys and not self._store.elements.cache.is_spent
 
     def has_room_for(self, keys: Sequence[bytes]) -> bool:
         """Whether to accept a request on these keys, because there is room or it need not wait."""
-        return not self.is_full or (not self._store.cold(keys) and self.keys.keys().isdisjoint(keys))
+        return not self.is_full or (
+            not self._store.cold(keys) and self.keys.keys().isdisjoint(keys) and not self.needs_sections(keys)
+        )
+
+    def needs_sections(self, keys: Sequence[bytes]) -> bool:
+        """Return whether rule 5 holds a request on these keys, which are in memory."""
+        elements = self._store.elements
+        return elements.cache.is_spent and any(map(elements.is_divided, keys))
 
     def when_loaded(self, keys: Sequence[bytes], action: Callable[[], object], size: int = 0) -> bool:
         """Run an action once all of these keys are in memory. Returns whether it has already run.
@@ -104,7 +116,7 @@ class LoadQueue:
         `size` is the number of bytes that wait with it, in addition to the keys.
         """
         cold = self._store.cold(keys)
-        if not cold and (not self.keys or self.keys.keys().isdisjoint(keys)):
+        if not cold and (not self.keys or self.keys.keys().isdisjoint(keys)) and not self.needs_sections(keys):
             action()
             return True
         waiting = _Waiting(keys, action, is_loading=bool(cold), size=size + sum(map(len, keys)))
@@ -142,6 +154,16 @@ class LoadQueue:
             counts = self._store.key_counts
             self._unread_row_bytes = sum(counts.live_bytes) // max(sum(counts.live), 1)
         self._begin_loads()
+        if not self._is_waking and self._can_run_first():
+            self._is_waking = True
+            self.peek([], self._wake)
+
+    def _wake(self, _: Sequence[bytes | None]) -> None:
+        self._is_waking = False
+        self._run_ready()
+
+    def _can_run_first(self) -> bool:
+        return len(self._queue) > 0 and not self._queue[0].is_loading and not self.needs_sections(self._queue[0].keys)
 
     def awaits_room(self) -> bool:
         """Whether loads are held back while memory is crowded."""
@@ -196,7 +218,12 @@ class LoadQueue:
 
     def is_clear(self, key: bytes, partition: int) -> bool:
         """Whether a request on this key can run at once. It stays so until this turn unloads records."""
-        return self._store.recall(partition, key) and not (self.keys and key in self.keys)
+        elements = self._store.elements
+        return (
+            self._store.recall(partition, key)
+            and not (self.keys and key in self.keys)
+            and not (elements.cache.is_spent and elements.is_divided(key))
+        )
 
     def are_clear(self, keys: list[bytes], partitions: list[int]) -> bool:
         if self.is_unneeded():
@@ -215,7 +242,10 @@ class LoadQueue:
         for (partition, key), record in zip(cold, found, strict=True):
             self._store.loaded(partition, key, record)
         waiting.is_loading = False
-        while self._queue and not self._queue[0].is_loading:
+        self._run_ready()
+
+    def _run_ready(self) -> None:
+        while self._can_run_first():
             first = self._queue.popleft()
             self.keys_waiting -= len(first.keys) or 1
             self.bytes_waiting -= first.size

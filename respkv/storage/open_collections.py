@@ -2,14 +2,18 @@
 
 A packed collection is a record in the dictionaries of `Store`, as it came from the tables. While it is open, so that
 commands and deltas can change it, they hold only its identity: what is needed to compare, count and expire it. This
-class has the rest. Large collections stay open, but those of their sections are packed that are not used.
+class has the rest. Large collections stay open while their keys are in memory. Their sections are packed when they are
+not used, and `cache` lets those leave memory that the tables have.
 
-Rule 1: Open collections are measured whenever their record is needed, so at the latest when it goes to the tables.
-Until then they cannot have grown by more than what was logged. They are also measured when they become large, and at
-the end of a start, because rule 2 makes their size decide whether writes are refused.
-Rule 2: Large collections never leave memory, because no single section can be loaded yet.
+Rule 1: Small collections are measured whenever their record is needed, so at the latest when it goes to the tables.
+Until then they cannot have grown by more than what was logged. Large ones are measured after each change, because a
+short delta can copy many sections.
+Rule 2: A large collection leaves memory only if the tables have it as a root (`paged_rows`). Before format 8 neither it
+nor its sections can.
 Rule 3: What commands decode from the cells (`Part.cache_bytes`) is counted after each turn. It is dropped when the
 collection is not used, or if it does not fit beside what cannot leave memory. Only types with hidden parts have any.
+Rule 4: A key with sections that are not stored goes into the next freeze, even if its change was undone. Otherwise they
+could never leave memory.
 """
 
 from __future__ import annotations
@@ -19,15 +23,25 @@ from collections.abc import Callable, Iterator, Mapping
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements import sections
 from respkv.datatypes.packed import SMALL_CELLS_MAX, packed_bytes_max
+from respkv.datatypes.types.ranking import MEMBER_BYTES
 from respkv.errors import INDEXES_TAKE, OutOfMemoryError
+from respkv.storage.dropped_rows import DroppedRows
 from respkv.storage.freeze import Row, in_tables
 from respkv.storage.garbage import Garbage
+from respkv.storage.paged_rows import NextRoot, is_root, open_root
+from respkv.storage.section_cache import SectionCache
 from respkv.storage.section_rows import delete_sections, write_sections
-from respkv.versions.records import is_collection
+from respkv.versions.records import ABSENT, is_collection
 
 OPEN_BYTES = 1200
 OPEN_CELL_BYTES = 110
 """What an open collection takes besides its packed bytes: for itself, and for each element."""
+PAGES_FREED_AT_ONCE = 4
+"""When a large collection leaves memory. Many may do so in each turn, and most have few pages."""
+REMOVAL_BYTES = 300
+REMOVALS_SHARE = 8
+REMOVALS_MIN = 20_000
+"""A copy may remember removals of elements that it lacks for this part of `maxmemory`, and at least this many."""
 Pack = Callable[[bytes, bytes], None]
 """Adds the elements of a collection that is closed to its record: `Store.add_packed`. As a field it would be a
 reference cycle."""
@@ -45,11 +59,27 @@ class OpenCollections:
         self._closing: Iterator[int] = iter(())
         """Packs the sections of one large collection."""
         self.rows: dict[bytes, set[int]] = {}
-        """The numbers of the rows that the tables have for the sections of large collections."""
+        """The numbers of the rows that the tables have for the sections of large collections, before format 8."""
+        self.cache = SectionCache()
+        self.dropped_rows = DroppedRows(self.cache)
+        self.is_paging = False
+        """Whether freezes write large collections as roots."""
+        self.roots: set[bytes] = set()
+        """The keys whose rows may be roots, among those that are in memory or dirty."""
+        self.has_dropped_root = False
+        """Whether the next freeze will delete all rows of some large collection."""
+        self.unstored: dict[bytes, None] = {}
+        """The keys that the next freeze has to write (rule 4)."""
         self.bytes = 0
-        """About how much memory the collections take."""
+        """About how much memory the collections take, without what `cache` counts."""
         self.large_bytes = 0
-        """What large collections take of it."""
+        """What large collections take of it that cannot leave memory while they are in use."""
+        self.unstored_bytes = 0
+        """What they take of it that can leave after the next freeze."""
+        self.lagging: set[bytes] = set()
+        """The keys that remember too many removals of elements which this node lacks. They take no further deltas from
+        their leaders before they are repaired."""
+        self._removals_max = 0
         self.index_bytes = 0
         """What search indexes take. Like large collections, they cannot leave memory."""
         self._is_indexed: Callable[[bytes], bool] | None = None
@@ -57,6 +87,8 @@ class OpenCollections:
         """Whether large collections and indexes fill the memory, so that they must not grow."""
         self.element_bytes: list[int] = [0] * partitions_count
         """For each partition what the elements would take if they were packed, as of the last `count_changed`."""
+        self.cold_bytes: list[int] = [0] * partitions_count
+        """The same for the large collections that are only in the tables."""
         self._counted: dict[bytes, tuple[int, int]] = {}
         """The partition of each key, and its share of `element_bytes`."""
         self._uncounted: dict[bytes, None] = {}
@@ -84,30 +116,80 @@ class OpenCollections:
         self._used[key] = self._uncounted[key] = None
         if len(collection.parts) > 1:
             self._unmeasured_caches[key] = None
-        self._measure(collection, packed_bytes)
+        self._measure(key, collection, packed_bytes)
+
+    def hold_root(self, key: bytes, root: bytes) -> None:
+        """Take a large collection from the tables."""
+        self.note_root(key)
+        self.hold(key, open_root(root, self.cache), packed_bytes=0)
+
+    def note_root(self, key: bytes, *, is_dropped: bool = False) -> None:
+        """Note that the row of a key is a root. The key must be in memory, or dirty."""
+        self.has_dropped_root = self.has_dropped_root or is_dropped
+        self.roots.add(key)
+        self.is_paging = True
+
+    def begin_paging(self) -> None:
+        """Write large collections as roots from now on. The next freeze converts those that the tables have."""
+        if not self.is_paging and self.cache.is_connected:
+            self.is_paging = True
+            self.measure_all()
+
+    def begin_freeze(self) -> list[bytes]:
+        """Return the keys that the freeze has to write, although they may not be dirty (rule 4)."""
+        keys = [key for key in self.unstored if key in self.roots or self.is_divided(key)]
+        self.unstored, self.has_dropped_root = {}, False
+        return keys
+
+    def has_rows_to_delete(self) -> bool:
+        return self.has_dropped_root or self.dropped_rows.has_work()
+
+    def unload_root(self, key: bytes) -> int:
+        """Drop a large collection that the tables have as it is. Returns the length of its cells."""
+        collection = self._open[key]
+        self.roots.remove(key)
+        for part in collection.parts.values():
+            for directory in part.directories():
+                directory.free(PAGES_FREED_AT_ONCE)
+        self.forget(key)
+        return collection.packed_bytes()
 
     def replace(self, key: bytes, collection: Collection) -> None:
         if self._open.get(key) is not collection:
             self.forget(key)
             self._open[key] = collection
-            self.bytes += collection.bytes
-            self.large_bytes += collection.large_bytes
+            self._add_sizes(collection, 1)
         elif collection.shed:
             self._garbage.add_parts(collection.shed)
             collection.shed = []
-            self._measure(collection, 0)
-        if collection.is_divided() != (collection.large_bytes > 0):
-            self._measure(collection, 0)
+            self.has_dropped_root = self.has_dropped_root or key in self.roots
+        if collection.pinned_bytes or collection.is_divided():
+            self._measure(key, collection, 0)
+        if collection.gone or self.lagging:
+            self._check_removals(key, collection)
         self._used[key] = self._uncounted[key] = None
         if len(collection.parts) > 1:
             self._unmeasured_caches[key] = None
 
+    def _check_removals(self, key: bytes, collection: Collection) -> None:
+        if 0 < self._removals_max < len(collection.gone):
+            collection.forget_seen_removals()
+        if 0 < self._removals_max < len(collection.gone):
+            self.lagging.add(key)
+        else:
+            self.lagging.discard(key)
+
+    def _add_sizes(self, collection: Collection, factor: int) -> None:
+        self.bytes += factor * collection.bytes
+        self.large_bytes += factor * collection.pinned_bytes
+        self.unstored_bytes += factor * collection.unstored_bytes
+
     def count_changed(self, partition_of: Callable[[bytes], int]) -> None:
-        """Update `element_bytes`. Doing so at each change would visit all sections of a large collection."""
+        """Update `element_bytes`. Doing so at each change would slow down commands."""
         for key in list(self._uncounted):
             self._uncount(key)
             partition = partition_of(key)
-            size = sum([part.cells.packed_bytes() for part in self._open[key].parts.values()])
+            size = self._open[key].packed_bytes()
             self._counted[key] = partition, size
             self.element_bytes[partition] += size
 
@@ -121,13 +203,19 @@ class OpenCollections:
             self.element_bytes[partition] -= size
 
     def forget(self, key: bytes) -> None:
-        collection = self._open.pop(key, None)
+        collection = self._open.get(key)
         if collection is not None:
-            self._uncount(key)
-            self._uncount_cache(key)
-            self.bytes -= collection.bytes
-            self.large_bytes -= collection.large_bytes
+            self._remove(key, collection)
             self._garbage.add_collection(collection)
+            self.has_dropped_root = self.has_dropped_root or key in self.roots
+
+    def _remove(self, key: bytes, collection: Collection) -> None:
+        del self._open[key]
+        self._uncount(key)
+        self._uncount_cache(key)
+        self._add_sizes(collection, -1)
+        if self.lagging:
+            self.lagging.discard(key)
 
     def size(self, key: bytes) -> int:
         """Return about how much memory a collection takes while it is open, or 0."""
@@ -135,20 +223,23 @@ class OpenCollections:
         return 0 if collection is None else collection.bytes
 
     def measured_size(self, key: bytes) -> int:
-        """Return `size`, after measuring a large collection anew."""
+        """Return `size`. For a large collection, return what it would take with all its sections in memory, packed."""
         collection = self._open.get(key)
-        if collection is not None and collection.is_divided():
-            self._measure(collection, 0)
-        return self.size(key)
+        if collection is None or not collection.is_divided():
+            return self.size(key)
+        orders = [order for part in collection.parts.values() for order in part.directories()[1:]]
+        orders_bytes = sum([order.size_bytes + MEMBER_BYTES * order.count for order in orders])
+        return OPEN_BYTES + collection.packed_bytes() + orders_bytes
 
     def measure_all(self) -> None:
         """Measure all collections anew. The log of a node that starts may have added much to them."""
-        for collection in self._open.values():
-            self._measure(collection, sum([part.cells.packed_bytes() for part in collection.parts.values()]))
+        for key, collection in self._open.items():
+            self._measure(key, collection, collection.packed_bytes())
 
     def limit_large(self, bytes_max: int) -> None:
         """Note whether large collections and indexes may still grow, and keep rule 3. 0 is no limit."""
         self.is_full = 0 < bytes_max < self.pinned_bytes()
+        self._removals_max = max(bytes_max // REMOVALS_SHARE // REMOVAL_BYTES, REMOVALS_MIN) if bytes_max else 0
         if self._unmeasured_caches:
             self._measure_caches()
         while self._caches and 0 < bytes_max < self.pinned_bytes() + self._caches_bytes:
@@ -197,17 +288,25 @@ class OpenCollections:
         """Return whether adding to a key adds to `pinned_bytes`."""
         return self.is_divided(key) or (self._is_indexed is not None and self._is_indexed(key))
 
-    def _measure(self, collection: Collection, packed_bytes: int) -> None:
+    def _measure(self, key: bytes, collection: Collection, packed_bytes: int) -> None:
         """Take note of the size of an open collection that is held here."""
+        self._add_sizes(collection, -1)
         if collection.is_divided():
-            now = OPEN_BYTES + sum([part.memory_bytes() for part in collection.parts.values()])
+            size, lists_bytes, unstored_bytes = OPEN_BYTES, 0, 0
+            for part in collection.parts.values():
+                for directory in part.directories():
+                    size += directory.memory_bytes()
+                    lists_bytes += directory.list_bytes()
+                    unstored_bytes += directory.unstored_bytes()
+            collection.bytes = size
+            collection.pinned_bytes = lists_bytes if self.is_paging else size
+            collection.unstored_bytes = unstored_bytes if self.is_paging else 0
         else:
-            now = packed_bytes + OPEN_BYTES + OPEN_CELL_BYTES * _entries_count(collection)
-        self.bytes += now - collection.bytes
-        collection.bytes = now
-        large = now if collection.is_divided() else 0
-        self.large_bytes += large - collection.large_bytes
-        collection.large_bytes = large
+            collection.bytes = packed_bytes + OPEN_BYTES + OPEN_CELL_BYTES * _entries_count(collection)
+            collection.pinned_bytes = collection.unstored_bytes = 0
+        self._add_sizes(collection, 1)
+        if collection.unstored_bytes or (not collection.pinned_bytes and key in self.roots):
+            self.unstored[key] = None
 
     def whole(self, key: bytes, record: bytes) -> bytes:
         """Return the record of a key with all elements.
@@ -218,7 +317,7 @@ class OpenCollections:
         if collection is None:
             return record
         packed = collection.pack_elements()
-        self._measure(collection, len(packed))
+        self._measure(key, collection, len(packed))
         # The store may lack the latest changes of this turn. Nobody would accept elements that the record has not seen.
         return collection.identity() + packed
 
@@ -236,11 +335,7 @@ class OpenCollections:
             self._used.pop(key, None)
 
     def _close(self, key: bytes, collection: Collection) -> bytes:
-        del self._open[key]
-        self._uncount(key)
-        self._uncount_cache(key)
-        self.bytes -= collection.bytes
-        self.large_bytes -= collection.large_bytes
+        self._remove(key, collection)
         return collection.pack_elements()
 
     def is_divided(self, key: bytes) -> bool:
@@ -253,7 +348,7 @@ class OpenCollections:
 
         After an undone change a collection may be undivided in memory, while the tables still have it in sections.
         """
-        return key in self.rows or self.is_divided(key)
+        return key in self.rows or (key in self.roots) != self.is_divided(key)
 
     def travels_in_pieces(self, key: bytes, record: bytes) -> bool:
         """Return whether the stored record of a key is a collection too large or too long to be sent whole."""
@@ -262,21 +357,47 @@ class OpenCollections:
             return _is_long(collection)
         return len(record) > sections.BYTES_MAX and is_collection(record)
 
-    def section_rows(self, partition: int, key: bytes, record: bytes | None) -> Iterator[Row] | None:
+    def section_rows(
+        self, partition: int, key: bytes, record: bytes | None, *, flush_stamp: bytes
+    ) -> Iterator[Row] | None:
         """Return the rows for a collection that is large or was it, or None for all other keys.
 
-        `record` is what memory has of the key, or None if only the tables know it.
+        `record` is what memory has of the key, or None if only the tables know it. Begin to iterate in the same turn.
         """
         collection = self._open.get(key)
-        if record and collection is not None and collection.is_divided():
-            self._measure(collection, 0)
-            return write_sections(in_tables(partition), key, collection, self.rows.setdefault(key, set()))
-        return self._without_sections(in_tables(partition), key, record) if key in self.rows else None
+        if not record or collection is None or not collection.is_divided():
+            if key in self.rows or key in self.roots:
+                return self._without_sections(in_tables(partition), key, record, flush_stamp=flush_stamp)
+            return None
+        if self.is_paging:
+            return self._with_root(in_tables(partition), key, collection)
+        self._measure(key, collection, 0)
+        return write_sections(in_tables(partition), key, collection, self.rows.setdefault(key, set()))
 
-    def _without_sections(self, partition: int, key: bytes, record: bytes | None) -> Iterator[Row]:
-        if record is not None:
-            yield partition, key, self.whole(key, record) or None
-        yield from delete_sections(partition, key, self.rows.pop(key))
+    def _with_root(self, partition: int, key: bytes, collection: Collection) -> Iterator[Row]:
+        old = self.cache.row(partition, key) if key in self.roots else None
+        root = NextRoot(collection, self.cache, number=self.dropped_rows.next_number)
+        self.roots.add(key)
+        self.unstored.pop(key, None)
+        self._measure(key, collection, 0)
+        yield from self.dropped_rows.replace_root((partition, key, None), old=old, root=root)
+        yield from delete_sections(partition, key, self.rows.pop(key, set()))
+
+    def _without_sections(
+        self, partition: int, key: bytes, record: bytes | None, *, flush_stamp: bytes
+    ) -> Iterator[Row]:
+        old = self.cache.row(partition, key) if key in self.roots else None
+        self.roots.discard(key)
+        if key in self._open:
+            for part in self._open[key].parts.values():
+                if part.is_divided():
+                    part.forget_orders()
+        row = partition, key, self.whole(key, record or ABSENT) or None
+        if old is not None and is_root(old) and (record is not None or old < flush_stamp):
+            yield from self.dropped_rows.replace_root(row, old=old, root=None)
+        elif record is not None:
+            yield row
+        yield from delete_sections(partition, key, self.rows.pop(key, set()))
 
     def pack_unused(self, cells_max: int, pack: Pack) -> bool:
         """Pack some of the open collections and sections that were not used since the last round.
@@ -315,7 +436,7 @@ class OpenCollections:
                 are_used = are_used or not count
                 yield count
         if self._open.get(key) is collection:
-            self._measure(collection, 0)
+            self._measure(key, collection, 0)
             if are_used:
                 # Look again in the next round.
                 self._used[key] = None
@@ -324,7 +445,8 @@ class OpenCollections:
         self._garbage.add_dictionaries([self._open])
         self._open, self._used, self._unused = {}, {}, []
         self._caches, self._unmeasured_caches = {}, {}
-        self.bytes = self.large_bytes = self._caches_bytes = 0
+        self.bytes = self.large_bytes = self.unstored_bytes = self._caches_bytes = 0
+        self.unstored, self.lagging, self.cold_bytes = {}, set(), [0] * len(self.cold_bytes)
         self.element_bytes, self._counted, self._uncounted = [0] * len(self.element_bytes), {}, {}
 
 
@@ -334,7 +456,7 @@ def _is_small(collection: Collection) -> bool:
         return False
     size = 0
     for part in collection.parts.values():
-        if part.cells.is_divided:
+        if part.is_divided():
             return False
         size += part.cells.packed_bytes()
     return size <= packed_bytes_max(collection.kind())

@@ -19,8 +19,8 @@ Rule 1: Only this class assigns its fields. Requests read them directly, because
 Rule 2: An unbounded store makes no entries for deleted keys. So before the first record is unloaded, the store adds
 them to each partition (`take_unchecked`).
 Rule 3: Lifting the limit loads nothing. The store stays bounded as long as any record is only in the tables.
-Rule 4: These stay in memory: records that the tables lack or that a request waits for, large collections, and the
-records of hidden partitions.
+Rule 4: These stay in memory: records that the tables lack or that a request waits for, the records of hidden
+partitions, and large collections before format 8.
 Rule 5: Counts and hash trees cover the keys in memory, and the rows that are not unread.
 """
 

@@ -6,9 +6,20 @@ from typing import Final
 
 from xxhash import xxh64_digest
 
+from respkv.storage.freeze import UNITS_PARTITION
+
 KEY_AT: Final = 10
 
 
 def row_key(partition: int, key: bytes) -> bytes:
-    """`partition` is its number in the tables (see `freeze.in_tables`)."""
-    return partition.to_bytes(2, "big") + xxh64_digest(key) + key
+    """`partition` is its number in the tables (see `freeze.in_tables`).
+
+    The key of a unit is a number that only rises. It also stands in for the hash, so that new units are appended and
+    compactions seldom rewrite the old ones.
+    """
+    return partition.to_bytes(2, "big") + (key if partition == UNITS_PARTITION else xxh64_digest(key)) + key
+
+
+def number_key(number: int) -> bytes:
+    """Return the key of a row that has a number."""
+    return number.to_bytes(8, "big")

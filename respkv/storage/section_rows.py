@@ -1,4 +1,7 @@
-"""Large collections in the tables: a row for each section of their cells. Pure.
+"""Large collections in the tables before format 8: a row for each section of their cells. Pure.
+
+Such a collection stays in memory as a whole. `paged_rows` has the present layout. Long scripts get their copies of
+large collections in this one.
 
     partition, key                                  the identity, and for each section: where it begins,
                                                     how many cells it has, its number
@@ -42,7 +45,9 @@ def section_key(number: int, key: bytes) -> bytes:
 def refers_to_rows(record: bytes) -> bool:
     """Return whether the cells of a record from the tables are in rows of their own."""
     # A record without a type may have receipts. If it has no cells at all, its elements take three bytes.
-    if not is_collection(record) or len(record) <= context_end(record) + 3 or record[context_end(record) + 1] == 0x80:
+    if not is_collection(record) or len(record) <= context_end(record) + 3:
+        return False
+    if record[context_end(record)] != 0x92 or record[context_end(record) + 1] == 0x80:
         return False
     # ({type: [(place, count, number), ...], ...}, gone), while the cells of small collections are a map.
     marker = record[context_end(record) + 3]
@@ -60,7 +65,8 @@ def write_sections(partition: int, key: bytes, collection: Collection, numbers: 
     used: set[int] = set()
     for kind, part in collection.parts.items():
         listed[kind] = []
-        for start, section in part.cells.share():
+        for start, section in part.cells.sections():
+            section.is_shared = True
             if section.row not in numbers:
                 number += 1
                 section.row = number

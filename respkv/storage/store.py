@@ -39,6 +39,7 @@ from respkv.storage.garbage import FREED_PER_TURN, FREED_PER_TURN_MIN, Garbage, 
 from respkv.storage.hash_trees import HashTrees
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, KeyCounts
 from respkv.storage.open_collections import OpenCollections
+from respkv.storage.paged_rows import cells_bytes, is_root
 from respkv.storage.residency import Residency
 from respkv.storage.section_rows import refers_to_rows
 from respkv.storage.tree_changes import TreeChanges
@@ -181,7 +182,8 @@ class Store:
     def used_bytes(self) -> int:
         """About how much memory the records, their indexes and the reaper's names take."""
         names_bytes = self.key_counts.cold_reapable.used_bytes
-        return self._record_bytes + self.elements.bytes + self.elements.index_bytes + names_bytes
+        elements = self.elements
+        return self._record_bytes + elements.bytes + elements.cache.used_bytes + elements.index_bytes + names_bytes
 
     def measure_peak(self) -> int:
         """Return the highest `used_bytes` that any call of this method has found."""
@@ -199,8 +201,8 @@ class Store:
     def live_bytes(self, partitions: Iterable[int]) -> int:
         """What the keys with a value take in some partitions, in memory or in the tables. Tombstones do not count."""
         self.elements.count_changed(self.partition)
-        records, elements = self.key_counts.live_bytes, self.elements.element_bytes
-        return max(sum([records[partition] + elements[partition] for partition in partitions]), 0)
+        records, held, cold = self.key_counts.live_bytes, self.elements.element_bytes, self.elements.cold_bytes
+        return max(sum([records[partition] + held[partition] + cold[partition] for partition in partitions]), 0)
 
     def size(self, partition: int) -> int:
         return max(len(self.shards[partition]), self.key_counts.live[partition])
@@ -471,6 +473,9 @@ class Store:
         shard = self.shards[partition]
         if key in shard:
             return
+        if record is not None and is_root(record):
+            self._load_root(partition, key, record)
+            return
         if record is None or record < self.flush_stamps[partition]:
             record = ABSENT
             self.residency.note_absent(partition, key)
@@ -481,6 +486,30 @@ class Store:
         else:
             self._add_unchanged(partition, key, record)
             self.key_counts.load(partition, key, record)
+
+    def _load_root(self, partition: int, key: bytes, root: bytes) -> None:
+        """Take in a large collection. None of its sections is read, unless a flush has removed some of it."""
+        if root < self.flush_stamps[partition]:
+            self.drop_root(partition, key)
+            self.loaded(partition, key, None)
+            return
+        if not self.residency.is_unread(partition, key):
+            self.elements.cold_bytes[partition] -= cells_bytes(root)
+            self._add_unchanged(partition, key, identity(root))
+            self.key_counts.load(partition, key, identity(root))
+        else:
+            self._count_row(partition, key, identity(root), memory_bytes_max=0, keeps_dead=True)
+        self.elements.hold_root(key, root)
+        if self._is_partly_flushed(partition, root):
+            self.update(partition, key, self.open(partition, key))
+
+    def _is_partly_flushed(self, partition: int, record: bytes) -> bool:
+        return floor_of(record) < self.lowest_version(partition)
+
+    def drop_root(self, partition: int, key: bytes) -> None:
+        """Let the next freeze delete a root that a flush has removed, with all rows to which it refers."""
+        self.elements.note_root(key, is_dropped=True)
+        self.dirty.add(partition, key)
 
     def _add_unchanged(self, partition: int, key: bytes, record: bytes) -> None:
         """Add a record to memory that the tables and the trees have already."""
@@ -535,8 +564,12 @@ class Store:
         keys_before, bytes_before = counts.live[partition], counts.live_bytes[partition]
         bytes_max = self.residency.survey_bytes_max(memory_bytes_max)
         for key, record in rows:
-            # Large collections are always in memory.
-            if key not in shard and record >= flush_stamp and not refers_to_rows(record):
+            if key in shard:
+                continue
+            if is_root(record):
+                self._survey_root(partition, key, record, memory_bytes_max=bytes_max)
+            # The large collections of earlier formats are always in memory.
+            elif record >= flush_stamp and not refers_to_rows(record):
                 left = without_flushed(record, flush_stamp) if flush_stamp else record
                 self._count_row(partition, key, left, memory_bytes_max=bytes_max, keeps_dead=False)
         if next_hash is None:
@@ -544,6 +577,19 @@ class Store:
         else:
             keys_count, size = counts.live[partition] - keys_before, counts.live_bytes[partition] - bytes_before
             self.residency.advance_survey(partition, next_hash, rows_count=len(rows), keys_count=keys_count, size=size)
+
+    def _survey_root(self, partition: int, key: bytes, root: bytes, *, memory_bytes_max: int) -> None:
+        if root < self.flush_stamps[partition]:
+            self.drop_root(partition, key)
+        elif self._is_partly_flushed(partition, root):
+            # Its identity for the hash tree depends on what is left of it.
+            self._load_root(partition, key, root)
+        else:
+            self._count_row(partition, key, identity(root), memory_bytes_max=memory_bytes_max, keeps_dead=False)
+            if key in self.shards[partition]:
+                self.elements.hold_root(key, root)
+            else:
+                self.elements.cold_bytes[partition] += cells_bytes(root)
 
     def _end_survey(self, partition: int) -> None:
         self.residency.end_survey(partition)
@@ -557,9 +603,8 @@ class Store:
         self.key_counts.replace(partition, key, record, ABSENT, flush_stamp=self.flush_stamps[partition])
         self._partitions_dropped.add(partition)
 
-    def warm_divided(self, partition: int, key: bytes, collection: Collection, rows: set[int]) -> None:
-        """Count and keep a large collection when the node starts. `rows` are the numbers of its rows."""
-        self.elements.rows[key] = rows
+    def warm_divided(self, partition: int, key: bytes, collection: Collection) -> None:
+        """Count and keep a large collection when the node starts."""
         collection.flush(self.flush_stamps[partition])
         if key in self.shards[partition]:
             # The log has told more about it.
@@ -638,9 +683,12 @@ class Store:
         record = self.shards[partition].pop(key)
         if record:
             assert not self.residency.is_on_its_way(partition, key), "rule 2: the tables have what leaves memory"
-            assert not self.elements.must_stay(key), "rule 2 of `open_collections`: a large collection stays"
-        whole = record
-        if self.elements.is_open(key) and record >= self.flush_stamps[partition]:
+            assert not self.elements.must_stay(key), "rule 2 of `open_collections`: the tables have its root"
+        whole, is_unread = record, len(self.residency.unread) > 0 and self.residency.is_unread(partition, key)
+        if record and key in self.elements.roots:
+            size = self.elements.unload_root(key)
+            self.elements.cold_bytes[partition] += 0 if is_unread else size
+        elif self.elements.is_open(key) and record >= self.flush_stamps[partition]:
             whole = self.elements.whole(key, record)
             self.key_counts.resize(partition, record, len(whole) - len(record))
         self.elements.forget(key)
@@ -650,7 +698,7 @@ class Store:
         self.removals[partition] += 1
         self.residency.note_row(partition, record)
         self.key_counts.long_rows.note(key, len(whole))
-        if now and self.residency.unread and self.residency.is_unread(partition, key):
+        if now and is_unread:
             # The survey will count its row (rule 5 of `residency`).
             self.trees.replace(partition, key, now, ABSENT)
             self.key_counts.replace(partition, key, whole, ABSENT, flush_stamp=self.flush_stamps[partition])
@@ -668,6 +716,9 @@ class Store:
         assert self.frozen is None
         if self.reaped_below:
             extra = chain(extra, [(REAPED_PARTITION, b"below", self.reaped_below)])
+        extra = chain(self.elements.dropped_rows.waiting_rows(), extra)
+        for key in self.elements.begin_freeze():
+            self.dirty.add(self.partition(key), key)
         self.dirty.freeze(self.newest)
         keys = map(self._frozen_keys, range(len(self.shards)))
         self.frozen = Freeze(
@@ -680,13 +731,14 @@ class Store:
 
     def _section_rows(self, partition: int, key: bytes) -> Iterator[Row] | None:
         record = self.held(partition, key) if self.residency.resident or key in self.shards[partition] else None
-        return self.elements.section_rows(partition, key, record)
+        return self.elements.section_rows(partition, key, record, flush_stamp=self.flush_stamps[partition])
 
     def written_out(self) -> None:
         """Note that the tables have all rows of the last freeze."""
         assert self.frozen is not None
         self.residency.note_deleted(self.frozen.deleted)
         self.garbage.add_dictionaries(self.dirty.end_freeze())
+        self.elements.cache.written_out()
         self.frozen = None
 
     def expire_keys(self, keys: Iterable[bytes], now_ms: int) -> list[bytes]:
@@ -733,10 +785,19 @@ class Store:
         if self.feed.is_on:
             self.feed.note_flush(risen)
         flushed = {partition for partitions in risen for partition in partitions}
+        # The next freeze deletes the rows of large collections that are gone.
         for key in self.elements.rows:
-            # The next freeze deletes the rows of large collections that are gone.
             self.dirty.add(self.partition(key), key)
-        if not all(
+        for key in sorted(self.elements.roots):
+            if self.partition(key) in flushed:
+                self.drop_root(self.partition(key), key)
+        # An empty store would overwrite such a root unread, and leave its sections behind.
+        has_cold_roots = any(self.elements.cold_bytes) or (
+            self.elements.dropped_rows.next_number > 1 and len(self.residency.unread) > 0
+        )
+        for partition in flushed:
+            self.elements.cold_bytes[partition] = 0
+        if has_cold_roots or not all(
             highest < flush_stamp or self.is_unused(partition)
             for partition, flush_stamp in enumerate(self.flush_stamps)
         ):
@@ -781,6 +842,7 @@ class Store:
         self.shards[partition] = kept
         self.unswept.pop(partition, None)
         self.key_counts.recount(partition, kept)
+        self.elements.cold_bytes[partition] = 0
         self.current_root(partition, self.tree_changes.count())
         self.trees.clear_one(partition)
         for key, record in kept.items():

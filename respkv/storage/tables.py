@@ -38,8 +38,9 @@ import rocksdict
 
 from respkv.errors import DamageError, StorageError
 from respkv.storage.files import make_directory
-from respkv.storage.freeze import BATCH_BYTES, META_PARTITION, Row, in_tables
+from respkv.storage.freeze import BATCH_BYTES, META_PARTITION, Row, from_tables, in_tables
 from respkv.storage.newest_stamp import NEWEST_KEY, NewestStamp
+from respkv.storage.paged_rows import is_root
 from respkv.storage.row_keys import row_key
 from respkv.versions.records import ABSENT, STAMP_BYTES
 
@@ -144,6 +145,10 @@ class Tables:
         self.cached_reads_total += 1
         return record if may_exist else ABSENT
 
+    def get_row(self, partition: int, key: bytes) -> bytes | None:
+        """Read one row, and wait for the disk with the GIL held. `partition` is its number in the tables."""
+        return self.get_raw(row_key(partition, key))
+
     def get_raw(self, row: bytes) -> bytes | None:
         """Read one row, given its key in RocksDB."""
         with _explained("read from the tables"):
@@ -211,8 +216,19 @@ class Tables:
         for key, record in self._walk(_PARTITION.pack(first), end=_PARTITION.pack(end)):
             yield (key[0] << 8) | key[1], key[_PREFIX_BYTES:], record
 
-    def purge_below(self, stamp: bytes, partitions: range, *, first: bytes = b"", rows_max: int) -> bytes | None:
+    def purge_below(
+        self,
+        stamp: bytes,
+        partitions: range,
+        *,
+        first: bytes = b"",
+        rows_max: int,
+        roots: list[tuple[int, bytes]] | None = None,
+    ) -> bytes | None:
         """Check some rows of these partitions, and delete those with stamps below this one.
+
+        The roots of large collections stay, because the node needs them to delete their sections. Their partitions and
+        keys are appended to `roots`.
 
         Returns the place to continue at, or None at the end. Checking and deleting happen in one step, so that no newer
         record can come in between. If RocksDB takes no writes now, `first` is returned.
@@ -220,7 +236,12 @@ class Tables:
         assert len(stamp) == STAMP_BYTES
         start, end = _PREFIX.pack(in_tables(partitions[0]), 0), _PREFIX.pack(in_tables(partitions[-1]) + 1, 0)
         rows, following = self._batch(first or start, end, rows_max)
-        doomed: list[tuple[bytes, bytes | None]] = [(key, None) for key, record in rows if record[:STAMP_BYTES] < stamp]
+        doomed: list[tuple[bytes, bytes | None]] = []
+        for key, record in rows:
+            if record[:STAMP_BYTES] < stamp and not is_root(record):
+                doomed.append((key, None))
+            elif record[:STAMP_BYTES] < stamp and roots is not None:
+                roots.append((from_tables(_PARTITION.unpack_from(key)[0])[0], key[_PREFIX_BYTES:]))
         return following if not doomed or self.write_raw(doomed) else first
 
     def raw_rows(self, partition: int, *, backwards: bool) -> Iterator[tuple[bytes, bytes]]:

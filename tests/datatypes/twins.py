@@ -69,7 +69,7 @@ def repairs(record: bytes, *, source: bytes) -> list[bytes]:
     compared = Comparison(mine, open_record(source), theirs.kinds())
     for kind in {*mine.kinds(), *theirs.kinds()}:
         list(compared.add(kind, b"", b"", theirs.cells(kind, b"", b"")))
-    return list(compared.incoming())
+    return list(compared.incoming.deltas())
 
 
 class Twins:

@@ -64,6 +64,20 @@ class CausalContext:
                 return newest if newest > self.floor else self.floor
         return max([self.floor, *(pack_stamp(intervals[-1]) + actor for actor, intervals in self.intervals.items())])
 
+    def before_first(self) -> int:
+        """Return a stamp below all that were seen."""
+        if self.floor != NO_FLOOR:
+            return -1
+        return min([intervals[0] for intervals in self.intervals.values()], default=0)
+
+    def common_stamp(self, other: CausalContext) -> int:
+        """Return a stamp up to which another copy has seen all that this one has."""
+        stamp = stamp_at(other.floor, 0) - 1 if self.floor > other.floor else STAMP_MAX
+        for actor, mine in self.intervals.items():
+            unseen = _without(mine, [0, other.covered_stamp(actor), *other.intervals.get(actor, [])])
+            stamp = min([stamp, *unseen[:1]])
+        return stamp
+
     def covered_stamp(self, actor: bytes) -> int:
         stamp = int.from_bytes(self.floor[:STAMP_BYTES], "big")
         return stamp if actor <= self.floor[ACTOR_AT:] else max(stamp - 1, 0)

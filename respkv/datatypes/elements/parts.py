@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
-from typing import Final
 
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import (
@@ -21,12 +20,11 @@ from respkv.datatypes.elements.cells import (
     with_increment,
     without,
 )
+from respkv.datatypes.elements.directory import Directory
 from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.receipts import remainder
-from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.elements.sections import Cells, as_section
 from respkv.versions.records import ACTOR_AT, VERSION_BYTES, have_same, stamp_at
-
-SECTIONS_FREED: Final = 16
 
 
 class Changes:
@@ -134,9 +132,26 @@ class Part:
             if living.isdisjoint([total[ACTOR_AT:VERSION_BYTES] for total in cell[1]]):
                 self.cells.put(name, version + (self.get(name) or b""))
 
-    def memory_bytes(self) -> int:
-        """Return about how much memory it takes, if it is large."""
-        return self.cells.memory_bytes()
+    def directories(self) -> list[Directory]:
+        """Return the cells, and the orders that were built of them. All are stored together."""
+        return [self.cells]
+
+    def is_divided(self) -> bool:
+        """Return whether its cells or an order have pages. An order may keep its pages longer than the cells."""
+        return any(directory.is_divided for directory in self.directories())
+
+    def pack_order_state(self) -> bytes:
+        """Return what has to be stored with the orders, besides their members."""
+        return b""
+
+    def restore_orders(self, state: bytes) -> None:
+        """Begin with empty orders, which the caller fills. `state` is from `pack_order_state`."""
+
+    def forget_orders(self) -> None:
+        """Drop the orders, because their rows are deleted. They are built again when they are needed."""
+        for order in self.directories()[1:]:
+            while order.free(1):
+                pass
 
     def cache_bytes(self) -> int:
         """Return about how much memory it takes for what it has decoded from its cells, and can decode again."""
@@ -147,12 +162,17 @@ class Part:
 
     def free(self) -> bool:
         """Free some of a large part that nobody needs any more. Returns whether there is more."""
-        return self.cells.free(SECTIONS_FREED)
+        return any(directory.free(1) for directory in self.directories())
+
+    def cells_with_stamps(self, *, after: int, last: int) -> Iterator[tuple[bytes, Cell]]:
+        """Yield at least the cells with a stamp above `after` and not above `last`. Other sections are not read."""
+        for unit in self.cells.units_with_stamps(after=after, last=last):
+            yield from as_section(unit).view().items()
 
     def drop_removed(self, theirs: Cells, seen: CausalContext) -> None:
         """Remove the entries that another copy has seen and does not have any more, given its cells."""
         changed: list[tuple[bytes, Cell | None]] = []
-        for name, cell in self.cells.items():
+        for name, cell in self.cells_with_stamps(after=seen.before_first(), last=stamp_at(seen.newest(), 0)):
             their_cell = theirs.get(name)
             if their_cell == cell:
                 continue

@@ -26,10 +26,10 @@ from typing import Final
 
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST, NO_VERSION, Cell, counting, entries_of, is_sum, joined
+from respkv.datatypes.elements.directory import Directory
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.types.ranking import Ranking, ranked, scored
-from respkv.datatypes.types.sorted_sets import RANKED_BYTES
+from respkv.datatypes.types.ranking import Ranking, ranked
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import FOREVER, VERSION_BYTES, stamp_at
 
@@ -116,10 +116,10 @@ class Times(Ranking):
     __slots__ = ()
 
     def first_ms(self) -> int:
-        return int(scored(self._blocks[0][0])[0]) if self._blocks else FOREVER
+        return int(self.edge_score(is_last=False)) if self.count else FOREVER
 
     def last_ms(self) -> int:
-        return int(scored(self._blocks[-1][-1])[0]) if self._blocks else FOREVER
+        return int(self.edge_score(is_last=True)) if self.count else FOREVER
 
     def count_until(self, now_ms: int) -> int:
         return 0 if self.first_ms() > now_ms else self.rank(float(now_ms + 1))
@@ -132,11 +132,10 @@ class Times(Ranking):
 class ExpiryOrder:
     """The fields with a deadline, in the order of time."""
 
-    __slots__ = ("expiring", "expiring_count", "stale")
+    __slots__ = ("expiring", "stale")
 
     def __init__(self) -> None:
         self.expiring = Times([])
-        self.expiring_count = 0
         self.stale = Times([])
         """Those without a deadline in force, by `due_ms`."""
 
@@ -153,8 +152,6 @@ class ExpiryOrder:
             ranking.add(ranked(float(at_ms), name))
         else:
             ranking.remove(ranked(float(at_ms), name))
-        if entry:
-            self.expiring_count += 1 if adds else -1
 
 
 class Deadlines(Part):
@@ -170,7 +167,8 @@ class Deadlines(Part):
     def link(self, fields: Hash | None) -> None:
         """Attach the key's fields, to which these deadlines apply."""
         if fields is not self._hash or (fields is not None and fields.deadlines is not self):
-            self._hash, self._order = fields, None
+            self._hash = fields
+            self.forget_orders()
         if fields is not None:
             fields.deadlines = self
 
@@ -181,7 +179,7 @@ class Deadlines(Part):
         old = super().replace(name, cell)
         if self._hash is not None and self._hash.deadlines is not self:
             # This part was removed from its key, and has missed changes of the fields.
-            self._order = None
+            self.forget_orders()
         if self._order is not None:
             field = self._field(name)
             self._order.change(name, field, old, adds=False)
@@ -209,14 +207,15 @@ class Deadlines(Part):
                 order.change(name, self._field(name), cell, adds=True)
             yield None
 
-    def memory_bytes(self) -> int:
-        return super().memory_bytes() + RANKED_BYTES * len(self.cells)
+    def directories(self) -> list[Directory]:
+        return [self.cells] if self._order is None else [self.cells, self._order.expiring, self._order.stale]
 
-    def free(self) -> bool:
-        order = self._order
-        if order is not None and (order.expiring.free() or order.stale.free()):
-            return True
-        return super().free()
+    def restore_orders(self, state: bytes) -> None:
+        self._order = ExpiryOrder()
+
+    def forget_orders(self) -> None:
+        super().forget_orders()
+        self._order = None
 
     # --- what is asked of it
 
@@ -257,7 +256,7 @@ class Deadlines(Part):
     def last_expiry_ms(self) -> int:
         """Return when the last field expires, or FOREVER if one never does."""
         order = self.order()
-        are_all = self._hash is not None and order.expiring_count == len(self._hash.cells)
+        are_all = self._hash is not None and order.expiring.count == len(self._hash.cells)
         return order.expiring.last_ms() if are_all else FOREVER
 
     def next_expiry_ms(self, now_ms: int) -> int:

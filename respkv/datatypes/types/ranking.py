@@ -1,24 +1,33 @@
 """The members of a sorted set in their order: by score, then by name. Pure.
 
 Each member is one text whose order is that of score and name (`ranked`). Comparing these is several times as fast as
-comparing pairs. They are kept in blocks, so a new member moves only those behind it in its block.
+comparing pairs. They are kept in blocks, which are stored and leave memory like sections (see `elements.units`).
+An order is derived from cells. Each replica has its own, and it is in no delta or digest.
 """
 
 from __future__ import annotations
 
 import struct
-from bisect import bisect_left, bisect_right, insort
-from itertools import accumulate
+from bisect import bisect_left, insort
+from collections.abc import Callable
 from typing import Final
 
+import msgspec
 from librt.strings import read_f64_be
 
-BLOCK_MAX: Final = 512
+from respkv.datatypes.elements import sections
+from respkv.datatypes.elements.directory import Directory
+from respkv.datatypes.elements.units import CONTAINER_BYTES, NO_PLACES, Unit
+
+MEMBER_BYTES: Final = 50
+"""What a member takes in memory in addition to its length."""
 NAME_AT: Final = 9
 """Where the name begins in a ranked member."""
 _SCORE: Final = struct.Struct(">d")
 _pack: Final = _SCORE.pack
 _INVERTED: Final = bytes(range(255, -1, -1))
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
 def ranked(score: float, name: bytes) -> bytes:
@@ -37,106 +46,129 @@ def scored(member: bytes) -> tuple[float, bytes]:
     return read_f64_be(member if member[0] else member[:NAME_AT].translate(_INVERTED), 1), member[NAME_AT:]
 
 
-class Ranking:
+class Block(Unit):
+    """Some ranked members, in order."""
+
+    __slots__ = ("members",)
+
+    def __init__(self, members: list[bytes] | None = None) -> None:
+        super().__init__()
+        self.members = members
+        """None while only the tables have them."""
+        for member in members or NO_PLACES:
+            self.count += 1
+            self.packed_bytes += len(member)
+
+    def open(self) -> list[bytes]:
+        self.is_used = True
+        members = self.members
+        if members is None:
+            members = self.members = _decode(self.read())
+            self.note_opened()
+        return members
+
+    def memory_bytes(self) -> int:
+        return 0 if self.members is None else CONTAINER_BYTES + self.packed_bytes + MEMBER_BYTES * self.count
+
+    def pack(self) -> bytes:
+        return self.read() if self.members is None else _encode(self.members)
+
+    def unpack(self, packed: bytes) -> None:
+        self.members = _decode(packed)
+
+    def copy(self) -> Block:
+        copied = Block()
+        copied.members = _decode(self.read()) if self.members is None else self.members.copy()
+        copied.count, copied.packed_bytes = self.count, self.packed_bytes
+        return copied
+
+    def leave(self) -> None:
+        self.members = None
+
+
+def _members_of(unit: Unit) -> list[bytes]:
+    assert isinstance(unit, Block)
+    return unit.open()
+
+
+class Ranking(Directory):
     """Ranked members. Those that are added have to be new, and those that are removed have to be there."""
 
-    __slots__ = ("_blocks", "_bounds", "_ends")
+    __slots__ = ()
 
     def __init__(self, members: list[bytes]) -> None:
         members.sort()
-        half = BLOCK_MAX // 2
-        self._blocks: list[list[bytes]] = [members[start : start + half] for start in range(0, len(members), half)]
-        """None of them is empty."""
-        self._bounds: list[bytes] = [block[0] for block in self._blocks[1:]]
-        """Between two blocks: what is above all members of the first one, and not above any of the second."""
-        self._ends: list[int] = []
-        """The rank behind each block, or nothing if that has changed."""
+        block = Block(members)
+        super().__init__(block)
+        self._split_if_large(block)
 
-    def _drop(self, number: int) -> None:
-        del self._blocks[number]
-        if self._bounds:
-            del self._bounds[max(number - 1, 0)]
+    def unit_class(self) -> Callable[[], Unit]:
+        return Block
+
+    def _split_if_large(self, block: Unit) -> None:
+        is_long = block.packed_bytes > sections.SECTION_BYTES_MAX and block.count > 1 and self.is_divided
+        if block.count > sections.CELLS_MAX or is_long:
+            members = _members_of(block)
+            by_length = 2 * block.packed_bytes // sections.SECTION_BYTES_MAX
+            step = -(-block.count // max(by_length, 2 * block.count // sections.CELLS_MAX, 2))
+            self.divide(members[step::step], [Block(members[at : at + step]) for at in range(0, len(members), step)])
 
     def add(self, member: bytes) -> None:
-        blocks = self._blocks
-        self._ends = []
-        if not blocks:
-            blocks.append([member])
-            return
-        number = bisect_right(self._bounds, member)
-        block = blocks[number]
-        insort(block, member)
-        if len(block) > BLOCK_MAX:
-            half = BLOCK_MAX // 2
-            blocks.insert(number + 1, block[half:])
-            self._bounds.insert(number, block[half])
-            del block[half:]
+        block = self.own(member)
+        insort(_members_of(block), member)
+        self.grow(block, 1, len(member))
+        self._split_if_large(block)
 
     def remove(self, member: bytes) -> None:
-        number = bisect_right(self._bounds, member)
-        block = self._blocks[number]
-        place = bisect_left(block, member)
-        assert block[place] == member
-        self._ends = []
-        del block[place]
-        if not block:
-            self._drop(number)
+        block = self.own(member)
+        members = _members_of(block)
+        place = bisect_left(members, member)
+        assert members[place] == member
+        self._remove_at(block, place)
+
+    def _remove_at(self, block: Unit, place: int) -> bytes:
+        member = _members_of(block).pop(place)
+        self.grow(block, -1, -len(member))
+        if not block.count and self.is_divided:
+            self.delete()
+        return member
 
     def move(self, *, old: bytes, new: bytes) -> None:
-        """Give a member another score. A small change mostly leaves it in its block, and so the ranks of all blocks."""
-        bounds = self._bounds
-        number = bisect_right(bounds, old)
-        if (number and new < bounds[number - 1]) or (number < len(bounds) and new >= bounds[number]):
-            self.remove(old)
+        """Give a member another score. A small change mostly leaves it in its block."""
+        block = self.own(old)
+        members = _members_of(block)
+        place = bisect_left(members, old)
+        assert members[place] == old
+        if members[0] <= new <= members[-1]:
+            del members[place]
+            insort(members, new)
+        else:
+            self._remove_at(block, place)
             self.add(new)
-            return
-        block = self._blocks[number]
-        place = bisect_left(block, old)
-        assert block[place] == old
-        del block[place]
-        insort(block, new)
 
     def pop(self, count: int, *, is_last: bool) -> list[tuple[float, bytes]]:
         """Remove the first or the last members, and return their scores and names.
 
         The first or the last one comes first.
         """
-        blocks = self._blocks
-        self._ends = []
         found: list[tuple[float, bytes]] = []
-        while blocks and len(found) < count:
-            block = blocks[-1 if is_last else 0]
-            found.append(scored(block.pop() if is_last else block.pop(0)))
-            if not block:
-                self._drop(len(blocks) - 1 if is_last else 0)
+        while self.count and len(found) < count:
+            block = self.own_edge(is_last=is_last)
+            found.append(scored(self._remove_at(block, block.count - 1 if is_last else 0)))
         return found
 
-    def free(self) -> bool:
-        """Free some of the members, which nobody needs any more. Returns whether there are more."""
-        del self._blocks[-1:]
-        del self._bounds[-1:]
-        return bool(self._blocks)
+    def edge_score(self, *, is_last: bool) -> float:
+        """Return the lowest or the highest score. There must be a member."""
+        return scored(_members_of(self.edge(is_last=is_last))[-1 if is_last else 0])[0]
 
     def rank(self, score: float, name: bytes = b"") -> int:
         """Return how many members stand before this one, or before all with this score."""
         bound = ranked(score, name)
-        number = bisect_right(self._bounds, bound)
-        return self._before(number) + (bisect_left(self._blocks[number], bound) if number < len(self._blocks) else 0)
+        return self.count_before(bound) + bisect_left(_members_of(self.unit_at(bound)), bound)
 
     def slice(self, start: int, stop: int) -> list[tuple[float, bytes]]:
         """Return the scores and names from the rank `start` up to `stop`, which is not included."""
-        self._before(0)
-        number = bisect_right(self._ends, start)
-        place = start - self._before(number)
-        found: list[bytes] = []
-        while len(found) < stop - start and number < len(self._blocks):
-            found += self._blocks[number][place : place + stop - start - len(found)]
-            place = 0
-            number += 1
-        return [scored(member) for member in found]
-
-    def _before(self, number: int) -> int:
-        """Return how many members stand before a block."""
-        if not self._ends:
-            self._ends = list(accumulate(map(len, self._blocks)))
-        return self._ends[number - 1] if number else 0
+        found: list[tuple[float, bytes]] = []
+        for before, block in self.units_in_ranks(start, stop):
+            found += [scored(member) for member in _members_of(block)[max(start - before, 0) : stop - before]]
+        return found

@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from math import isfinite, isinf, isnan
 from typing import Final
 
+import msgspec
 from librt.strings import read_f64_be
 
 from respkv.datatypes.elements.cells import (
@@ -33,6 +34,7 @@ from respkv.datatypes.elements.cells import (
     joined,
     next_total,
 )
+from respkv.datatypes.elements.directory import Directory
 from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.elements.receipts import NAME_AT
@@ -48,8 +50,8 @@ SCORE_TOTAL: Final = struct.Struct(">dd")
 SCORE_TOTAL_BYTES: Final = TOTAL_HEADER_BYTES + 16
 _RESULT_AT: Final = TOTAL_HEADER_BYTES + 8
 _ROUNDINGS_MAX: Final = 3
-RANKED_BYTES: Final = 75
-"""The memory that the order of a sorted set takes for each member."""
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_reduced: Final = msgspec.msgpack.Decoder(dict[bytes, bytes] | None).decode
 
 
 class SortedSet(Part):
@@ -111,13 +113,18 @@ class SortedSet(Part):
             for name in [*(self._reduced or ()), *([] if cells is None else [each[NAME_AT:] for each in cells])]:
                 self.follow_receipt(name)
 
-    def memory_bytes(self) -> int:
-        return super().memory_bytes() + (RANKED_BYTES * len(self.cells) if self._ranking is not None else 0)
+    def directories(self) -> list[Directory]:
+        return [self.cells] if self._ranking is None else [self.cells, self._ranking]
 
-    def free(self) -> bool:
-        if self._ranking is not None and self._ranking.free():
-            return True
-        return super().free()
+    def pack_order_state(self) -> bytes:
+        return _encode(self._reduced)
+
+    def restore_orders(self, state: bytes) -> None:
+        self._ranking, self._reduced = Ranking([]), _decode_reduced(state)
+
+    def forget_orders(self) -> None:
+        super().forget_orders()
+        self._ranking = self._reduced = None
 
     def get(self, name: bytes) -> bytes | None:
         score = self.score(name)

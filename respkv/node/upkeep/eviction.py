@@ -23,6 +23,7 @@ from respkv.leader.jobs import Job
 from respkv.metrics import NodeStatistics
 from respkv.resp.writer import OK
 from respkv.storage.key_counts import entry_bytes
+from respkv.storage.paged_rows import cells_bytes, is_root
 from respkv.storage.timetables import NEVER_MS
 from respkv.transport.steps import Steps
 from respkv.versions.records import HOLDS_VALUE, WILL_EXPIRE, identity, traits
@@ -190,7 +191,8 @@ class Eviction:
                 and record >= flush_stamp
                 and not (key in self._chosen or key in reserved)
             ):
-                size = entry_bytes(key, record) + store.elements.counted_bytes(key)
+                size = entry_bytes(key, record)
+                size += cells_bytes(record) if is_root(record) else store.elements.counted_bytes(key)
                 quota.candidates[key] = partition, identity(record), size
                 count += 1
         if count:

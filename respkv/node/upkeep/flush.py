@@ -38,6 +38,11 @@ class Flush:
             self._hints.forget_all()
         return flushed.flush_stamps
 
+    def drop_roots(self, roots: list[tuple[int, bytes]]) -> None:
+        """Delete the large collections that a purge has found. Each is given with its partition."""
+        for partition, key in roots:
+            self._store.drop_root(partition, key)
+
     def tick(self) -> None:
         store = self._store
         store.garbage.free_some(store.step_size)

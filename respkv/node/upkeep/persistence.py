@@ -42,6 +42,10 @@ PACE_RATIO: Final = 2
 """While memory is nearly full, a freeze writes this many rows for each key that clients change meanwhile."""
 NEARLY_FULL_SHARE: Final = 8
 """Memory is nearly full when less than this part of `maxmemory` is free."""
+UNSTORED_SHARE: Final = 4
+"""A freeze begins when changed sections take this part of a memory that is nearly full."""
+DELETE_INTERVAL_S: Final = 10.0
+"""A freeze also begins within this time after a large collection was deleted, so that its disk space is freed."""
 ALL_ROWS: Final = 1 << 60
 PACK_INTERVAL_S: Final = 5.0
 """Collections that were not used for so long are packed."""
@@ -72,8 +76,11 @@ class Persistence:
         settings: Settings,
         statistics: NodeStatistics,
         recorder: Recorder,
+        want_pages: Callable[[], object],
     ) -> None:
+        """`want_pages` begins the switch to the format in which large collections can leave memory."""
         self._recorder = recorder
+        self._want_pages = want_pages
         self._turn = coordinator.turn
         self._settings = settings
         self._store = coordinator.store
@@ -94,6 +101,8 @@ class Persistence:
         self._is_packing = False
         self._count_at = coordinator.turn.now
         """When to check again whether memory is full of changes."""
+        self._delete_at = coordinator.turn.now + DELETE_INTERVAL_S
+        """When to check again whether the tables have rows of large collections that nobody needs."""
         self._least_bytes = 0
         """The least memory that records have taken since the load queue was empty."""
         self._must_log = False
@@ -180,11 +189,47 @@ class Persistence:
 
     def _freeze(self, out: Departures) -> None:
         store = self._store
-        if store.frozen is None and (self._log_bytes > memtable_bytes(self._settings) or self._is_full_of_changes()):
+        if store.frozen is None and (
+            self._log_bytes > memtable_bytes(self._settings)
+            or self._is_full_of_sections()
+            or self._is_full_of_changes()
+            or self._has_rows_to_delete()
+        ):
             self._log_bytes = 0
             out.freeze = store.freeze(self._hints.changes())
             self._must_log = True
             self._recorder.note_clocks()
+
+    def _is_full_of_sections(self) -> bool:
+        """Return whether changed sections take much of a memory that is nearly full. The log is no measure for them."""
+        store = self._store
+        if store.elements.unstored_bytes < MEMTABLE_BYTES_MIN or not self._settings.maxmemory:
+            return False
+        limit = self.limit.bytes_max()
+        is_nearly_full = store.used_bytes > limit - limit // NEARLY_FULL_SHARE
+        return is_nearly_full and store.elements.unstored_bytes > limit // UNSTORED_SHARE
+
+    def _has_rows_to_delete(self) -> bool:
+        if self._turn.now < self._delete_at:
+            return False
+        self._delete_at = self._turn.now + DELETE_INTERVAL_S
+        return self._store.elements.has_rows_to_delete()
+
+    def _limit_sections(self) -> None:
+        """Tell the section cache what the next turn may read."""
+        store, maxmemory, elements = self._store, self._settings.maxmemory, self._store.elements
+        if not elements.is_paging:
+            if 0 < maxmemory < 2 * elements.large_bytes:
+                self._want_pages()
+            return
+        is_behind = False
+        if store.frozen is not None and self._is_full_of_sections():
+            store.frozen.rows_due = ALL_ROWS
+        if store.frozen is not None and maxmemory and elements.unstored_bytes >= MEMTABLE_BYTES_MIN:
+            limit = max(self.limit.bytes_max(), elements.pinned_bytes())
+            is_behind = store.used_bytes > limit + hold_margin_bytes(maxmemory) // 2
+            store.frozen.rows_due = ALL_ROWS if is_behind else store.frozen.rows_due
+        elements.cache.end_turn(bytes_max=self._unloading.sections_bytes_max() if maxmemory else 0, is_behind=is_behind)
 
     def _is_full_of_changes(self) -> bool:
         """Return whether records that the tables lack keep memory above its limit, although the log is short.
@@ -196,7 +241,11 @@ class Persistence:
         self._count_at = self._turn.now + COUNT_INTERVAL_S
         store, settings = self._store, self._settings
         limit = max(self.limit.bytes_max(), store.elements.pinned_bytes()) + memtable_bytes(settings)
-        return settings.maxmemory > 0 and store.used_bytes > limit and store.dirty.count() > 0
+        return (
+            settings.maxmemory > 0
+            and store.used_bytes > limit
+            and store.dirty.count() + store.elements.unstored_bytes > 0
+        )
 
     def _unload(self) -> None:
         store, memory_bytes_max = self._store, self._settings.maxmemory
@@ -209,6 +258,7 @@ class Persistence:
         store.drop_absent(keep=self._load_queue.keys)
         if memory_bytes_max:
             self._unloading.unload()
+        self._limit_sections()
 
 
 def _size(entries: list[tuple[int, bytes]]) -> int:
@@ -323,7 +373,7 @@ class Pressure:
                 self._rows_count, self._stalls_at = freeze.rows_count, now + STALL_S
         elif now >= self._pace_at and excess > -(maxmemory // NEARLY_FULL_SHARE):
             self._pace_at = now + PACE_INTERVAL_S
-            freeze.rows_due = PACE_RATIO * store.dirty.count()
+            freeze.rows_due = max(freeze.rows_due, PACE_RATIO * store.dirty.count())
         self._is_behind = is_behind
         self.is_stalled = is_behind and (
             excess - self._least_beyond > refusal_margin_bytes(maxmemory) or now >= self._stalls_at

@@ -22,6 +22,10 @@ TIMED_KEY_BYTES: Final = 120
 COUNT_INTERVAL_S: Final = 0.1
 STEP_SHARE: Final = 64
 """Unloading frees this part of `maxmemory` at once, so that it need not run in every turn."""
+SECTIONS_SHARE: Final = 8
+"""While records take more memory than sections do, sections give up this part of what has to leave."""
+TURN_SHARE: Final = 32
+"""Within a turn, the sections that it reads may exceed the limit by this part of it."""
 TOMBSTONES_SHARE: Final = 16
 """Young tombstones leave while less than this part of `maxmemory` is free."""
 TOMBSTONES_INTERVAL_S: Final = 0.02
@@ -102,11 +106,31 @@ class Unloading:
         ):
             self._tombstones_at = now + TOMBSTONES_INTERVAL_S
             count += self._unload_tombstones()
+        if store.used_bytes > bytes_max and self._unload_sections(bytes_max):
+            self._unloaded_at = now
         if store.used_bytes > bytes_max:
             count += self._unload_unused(bytes_max)
+        if store.used_bytes > bytes_max + bytes_max // STEP_SHARE or (store.used_bytes > bytes_max and not count):
+            store.elements.cache.unload(store.used_bytes - bytes_max)
         if count or spared_total != store.residency.reference_bits.cleared_total:
             self._statistics.unloaded_records_total += count
             self._unloaded_at = now
+
+    def _unload_sections(self, bytes_max: int) -> int:
+        """Let the sections of large collections give up their part of the excess. Returns how many bytes that was.
+
+        If they take more than all records, it is all of the excess. Otherwise a large key that is in use would leave.
+        """
+        store, cache = self._store, self._store.elements.cache
+        excess = store.used_bytes - bytes_max
+        records_bytes = store.used_bytes - cache.used_bytes - store.elements.unstored_bytes
+        return cache.unload(excess if cache.used_bytes > records_bytes else excess // SECTIONS_SHARE)
+
+    def sections_bytes_max(self) -> int:
+        """Return how much memory the stored sections may take before the next turn has ended."""
+        store, bytes_max = self._store, self._limit.bytes_max()
+        room_bytes = bytes_max - (store.used_bytes - store.elements.cache.used_bytes)
+        return max(room_bytes, 0) + bytes_max // TURN_SHARE + 1
 
     def _unload_unused(self, bytes_max: int) -> int:
         store, keep, total = self._store, self._needed_keys(), 0

@@ -1,0 +1,373 @@
+"""Finds the section or the block of a place, or of a rank. Pure.
+
+A small directory has a single unit. A *divided* one lists pages, and these list the units (see `units`). Only the list
+of the pages has to be in memory: about a thousandth of the data.
+
+Rule 1: A change begins with `own`, which makes the unit and its page private. `grow`, `divide` and `delete` then apply
+to that unit.
+Rule 2: The single unit of a directory that is not divided is always in memory, and has no row of its own.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from respkv.datatypes.elements.units import NO_PLACES, UNIT_BYTES, Account, Page, Summary, Unit
+
+UNITS_MAX = 64
+"""With more units a page is split. It is not `Final`, because the simulator changes it in compiled files, too."""
+_NO_PAGES: Final[list[Page]] = []
+
+Span = tuple[bytes, bytes, Unit]
+"""A unit with the place at which it begins, and that at which the next one does. That is empty for the last one."""
+
+
+def _index(bounds: list[bytes], place: bytes) -> int:
+    """Return how many bounds are not above a place. Nearly all changes of lists and streams are at their ends."""
+    if not bounds or place < bounds[0]:
+        return 0
+    return len(bounds) if place >= bounds[-1] else bisect_right(bounds, place)
+
+
+class Directory:
+    """Units in the order of their places."""
+
+    __slots__ = ("_account", "_at", "_bounds", "_page_at", "_pages", "count", "only", "size_bytes")
+
+    def __init__(self, only: Unit) -> None:
+        self.only: Unit | None = only
+        """The single unit, or None if the directory is divided."""
+        self.count = only.count
+        self.size_bytes = only.packed_bytes
+        """The sum of `packed_bytes`."""
+        self._pages = _NO_PAGES
+        self._bounds = NO_PLACES
+        """The place at which each page but the first begins."""
+        self._account: Account | None = None
+        self._page_at = self._at = 0
+        """Where the unit is that `own` has returned."""
+
+    def unit_class(self) -> Callable[[], Unit]:
+        raise NotImplementedError
+
+    @property
+    def is_divided(self) -> bool:
+        return self.only is None
+
+    # --- reading
+
+    def unit_at(self, place: bytes) -> Unit:
+        if self.only is not None:
+            return self.only
+        page = self._pages[_index(self._bounds, place)]
+        units = page.open()
+        return units[_index(page.bounds, place)]
+
+    def span_at(self, place: bytes, *, is_before: bool = False) -> Span:
+        """Return the unit that has a place, or else the last one that begins before it. Before b"" is the last one."""
+        if self.only is not None:
+            return b"", b"", self.only
+        outer = self._bounds
+        number = (bisect_left(outer, place) if place else len(outer)) if is_before else _index(outer, place)
+        page = self._pages[number]
+        units, inner = page.open(), page.bounds
+        at = (bisect_left(inner, place) if place else len(inner)) if is_before else _index(inner, place)
+        low = inner[at - 1] if at else outer[number - 1] if number else b""
+        high = inner[at] if at < len(inner) else outer[number] if number < len(outer) else b""
+        return low, high, units[at]
+
+    def edge(self, *, is_last: bool) -> Unit:
+        """Return the first or the last unit."""
+        if self.only is not None:
+            return self.only
+        return self._pages[-1].open()[-1] if is_last else self._pages[0].open()[0]
+
+    def spans(self, start: bytes = b"") -> Iterator[Span]:
+        """Yield the units from that of a place on. The directory may change between two of them."""
+        while True:
+            span = self.span_at(start)
+            yield span
+            start = span[1]
+            if not start:
+                return
+
+    def units_with_stamps(self, *, after: int, last: int) -> Iterator[Unit]:
+        """Yield the units that may have stamps above `after` and not above `last`. It reads no other page."""
+        if self.only is not None:
+            yield self.only
+        for page in self._pages:
+            if page.may_have_stamps(after=after, last=last):
+                for unit in page.view()[1]:
+                    if unit.may_have_stamps(after=after, last=last):
+                        yield unit
+
+    def count_before(self, place: bytes) -> int:
+        """Return how many elements the units before that of a place have."""
+        if self.only is not None:
+            return 0
+        pages, number, count = self._pages, _index(self._bounds, place), 0
+        if number <= len(pages) // 2:
+            for index in range(number):
+                count += pages[index].count
+        else:
+            count = self.count
+            for index in range(number, len(pages)):
+                count -= pages[index].count
+        units = pages[number].open()
+        for index in range(_index(pages[number].bounds, place)):
+            count += units[index].count
+        return count
+
+    def units_in_ranks(self, start: int, stop: int) -> list[tuple[int, Unit]]:
+        """Return the units with the elements from rank `start` to before `stop`, each with the rank of its first."""
+        if self.only is not None:
+            return [(0, self.only)] if start < min(stop, self.count) else []
+        pages, number, before = self._pages, 0, 0
+        if start > self.count // 2:
+            number, before = len(pages), self.count
+            while before > start:
+                number -= 1
+                before -= pages[number].count
+        found: list[tuple[int, Unit]] = []
+        while before < stop and number < len(pages):
+            page = pages[number]
+            number += 1
+            if before + page.count <= start:
+                before += page.count
+                continue
+            for unit in page.open():
+                if before >= stop:
+                    break
+                if before + unit.count > start:
+                    found.append((before, unit))
+                before += unit.count
+        return found
+
+    # --- changing
+
+    def own(self, place: bytes) -> Unit:
+        """Return the unit of a place, to change it."""
+        if self.only is not None:
+            return self._own_only(self.only)
+        self._page_at = _index(self._bounds, place)
+        page = self._own_page()
+        self._at = _index(page.bounds, place)
+        return self._own_unit(page)
+
+    def own_edge(self, *, is_last: bool) -> Unit:
+        """Return the first or the last unit, to change it."""
+        if self.only is not None:
+            return self._own_only(self.only)
+        self._page_at = len(self._bounds) if is_last else 0
+        page = self._own_page()
+        self._at = len(page.bounds) if is_last else 0
+        return self._own_unit(page)
+
+    def _own_only(self, unit: Unit) -> Unit:
+        if unit.is_shared:
+            unit = self.only = unit.copy()
+        unit.row = unit.digest = 0
+        return unit
+
+    def _own_page(self) -> Page:
+        page = self._pages[self._page_at]
+        if page.is_shared:
+            old, page = page, page.copy()
+            self._pages[self._page_at] = page
+            old.drop()
+            self._adopt(page)
+        page.digest = 0
+        return page
+
+    def _own_unit(self, page: Page) -> Unit:
+        unit = page.units[self._at]
+        if unit.is_shared:
+            old, unit = unit, unit.copy()
+            page.units[self._at] = unit
+            old.drop()
+            self._adopt(unit)
+        unit.row = unit.digest = 0
+        return unit
+
+    def _adopt(self, unit: Unit) -> None:
+        if unit.account is None:
+            unit.account = self._account
+        unit.recount()
+
+    def owns_first(self) -> bool:
+        return self.only is not None or not (self._page_at or self._at)
+
+    def owns_last(self) -> bool:
+        if self.only is not None:
+            return True
+        return self._page_at == len(self._bounds) and self._at == len(self._pages[self._page_at].bounds)
+
+    def grow(self, unit: Unit, count: int, size: int) -> None:
+        """Note that the owned unit has got more elements and bytes. The numbers may be negative."""
+        unit.count += count
+        unit.packed_bytes += size
+        self.count += count
+        self.size_bytes += size
+        if self.only is None:
+            page = self._pages[self._page_at]
+            page.count += count
+            page.packed_bytes += size
+            unit.recount()
+
+    def divide(self, bounds: list[bytes], units: list[Unit]) -> None:
+        """Replace the owned unit by several. It may be among them. `bounds` has the places of all but the first."""
+        if self.only is not None:
+            self.fill_with(bounds, units)
+            return
+        page, at = self._pages[self._page_at], self._at
+        if page.units[at] not in units:
+            page.units[at].drop()
+        page.units[at : at + 1] = units
+        page.bounds[at:at] = bounds
+        for unit in units:
+            self._adopt(unit)
+        self.count -= page.count
+        self.size_bytes -= page.packed_bytes
+        page.fill(page.bounds, page.units)
+        self.count += page.count
+        self.size_bytes += page.packed_bytes
+        page.recount()
+        if len(page.units) > UNITS_MAX:
+            outer, pages = self._paged(page.bounds, page.units)
+            page.drop()
+            self._pages[self._page_at : self._page_at + 1] = pages
+            self._bounds[self._page_at : self._page_at] = outer
+
+    def _paged(self, bounds: list[bytes], units: list[Unit]) -> tuple[list[bytes], list[Page]]:
+        """Put units into pages that are about half full. Also returns the bounds of these."""
+        step = UNITS_MAX // 2 + 1
+        pages: list[Page] = []
+        for first in range(0, len(units), step):
+            page = Page(self.unit_class())
+            page.fill(bounds[first : first + step - 1], units[first : first + step])
+            self._adopt(page)
+            pages.append(page)
+        return bounds[step - 1 :: step], pages
+
+    def delete(self) -> None:
+        """Remove the owned unit of a divided directory, with all its elements."""
+        page, at = self._pages[self._page_at], self._at
+        unit = page.units.pop(at)
+        self.grow(unit, -unit.count, -unit.packed_bytes)
+        unit.drop()
+        if page.units:
+            del page.bounds[max(at - 1, 0)]
+            page.recount()
+        else:
+            del self._pages[self._page_at]
+            del self._bounds[max(self._page_at - 1, 0)]
+            page.drop()
+        if len(self._pages) == 1 and len(self._pages[0].open()) == 1:
+            # Rule 2: the row of the last unit is deleted by the next freeze.
+            self.fill_with([], [self._pages[0].open()[0].copy()])
+
+    def fill_with(self, bounds: list[bytes], units: list[Unit]) -> None:
+        """Replace all units by some that are in memory and not stored."""
+        self.free(len(self._pages))
+        self.count = sum([unit.count for unit in units])
+        self.size_bytes = sum([unit.packed_bytes for unit in units])
+        if len(units) == 1:
+            self.only, self._account, self._bounds, self._pages = units[0], None, NO_PLACES, _NO_PAGES
+            return
+        self.only, self._account = None, Account()
+        for unit in units:
+            self._adopt(unit)
+        self._bounds, self._pages = self._paged(bounds, units)
+
+    def refer_to(self, bounds: list[bytes], summaries: list[Summary], stored: Account) -> None:
+        """Let an empty directory stand for pages that were not read yet."""
+        self.only, self._account, self._bounds, self._pages = None, Account(), bounds, []
+        new_unit = self.unit_class()
+        for summary in summaries:
+            page = Page(new_unit)
+            page.refer_to(summary, stored)
+            self._pages.append(page)
+            self.count += page.count
+            self.size_bytes += page.packed_bytes
+
+    # --- all units
+
+    def share(self) -> SharedDirectory:
+        """Return the present state for a reader that goes on after the next change. It takes no time for each unit."""
+        pages = self._pages.copy()
+        if self.only is not None:
+            self.only.is_shared = True
+            pages.append(Page(self.unit_class()))
+            pages[0].fill([], [self.only])
+        for page in pages:
+            page.is_shared = True
+        return SharedDirectory(self._bounds.copy(), pages)
+
+    def units_in_memory(self) -> Iterator[Unit]:
+        """Yield the units of the pages that are in memory. The directory may change between two of them."""
+        if self.only is not None:
+            yield self.only
+        for page in self._pages.copy():
+            yield from page.units.copy()
+
+    def list_bytes(self) -> int:
+        """Return what the list of the pages takes. It is in memory as long as the key is."""
+        return UNIT_BYTES * len(self._pages)
+
+    def unstored_bytes(self) -> int:
+        """Return what the pages and their units take that cannot leave memory before a freeze has stored them."""
+        return 0 if self._account is None else self._account.used_bytes
+
+    def memory_bytes(self) -> int:
+        """Return what it takes in memory, without its stored units. Their account counts those."""
+        return self.list_bytes() + self.unstored_bytes() if self.only is None else self.only.memory_bytes()
+
+    def free(self, pages_max: int) -> bool:
+        """Free some pages, which the collection does not need any more. Returns whether there are more."""
+        for _ in range(min(pages_max, len(self._pages))):
+            page = self._pages.pop()
+            for unit in page.units:
+                unit.drop()
+            page.drop()
+        return len(self._pages) > 0
+
+
+class SharedDirectory:
+    """A directory as it was at one moment. Reading it keeps no unit in memory."""
+
+    __slots__ = ("_view", "_viewed", "bounds", "pages")
+
+    def __init__(self, bounds: list[bytes], pages: list[Page]) -> None:
+        self.bounds = bounds
+        self.pages = pages
+        self._viewed: Page | None = None
+        self._view: tuple[list[bytes], list[Unit]] = ([], [])
+
+    def pages_in(self, start: bytes, end: bytes) -> list[Span]:
+        """Return the pages that overlap a range of places. An empty end stands for the last place."""
+        first = bisect_right(self.bounds, start)
+        last = bisect_left(self.bounds, end) if end else len(self.bounds)
+        return [
+            (self.bounds[at - 1] if at else b"", self.bounds[at] if at < len(self.bounds) else b"", self.pages[at])
+            for at in range(first, last + 1)
+        ]
+
+    def units_of(self, span: Span, start: bytes, end: bytes) -> list[Span]:
+        """Return those units of a page that overlap a range of places."""
+        low, high, page = span
+        assert isinstance(page, Page)
+        if page is not self._viewed:
+            self._viewed, self._view = page, page.view()
+        bounds, units = self._view
+        last = bisect_left(bounds, end) if end else len(bounds)
+        return [
+            (bounds[at - 1] if at else low, bounds[at] if at < len(bounds) else high, units[at])
+            for at in range(bisect_right(bounds, start), last + 1)
+        ]
+
+    def units_in(self, start: bytes, end: bytes) -> Iterator[Span]:
+        """Yield the sections or blocks that overlap a range of places."""
+        for span in self.pages_in(start, end):
+            yield from self.units_of(span, start, end)

@@ -1,0 +1,234 @@
+"""The units of a large collection. Each is one row in the tables, and enters and leaves memory alone. Pure.
+
+A *unit* is a section of cells, a block of an order, or a *page*, which lists some of either. A unit that is not in
+memory is read when it is needed, within the turn. So commands and merges need not know where their cells are.
+
+Rule 1: A unit that is shared never changes. A change copies it first. All units of a shared page count as shared.
+Rule 2: A unit that is stored is shared. So its row is written once, and stays valid until it is deleted.
+Rule 3: Leaving memory replaces the containers of a unit, and never empties them. Reading any other unit can make this
+one leave, while the caller still uses them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+UNIT_BYTES: Final = 260
+"""What a unit takes in the list of its page or its directory, with the place at which it begins."""
+CONTAINER_BYTES: Final = 300
+"""What a unit in memory takes besides its elements."""
+DIGESTS: Final = 1 << 64
+LAST_STAMP: Final = (1 << 64) - 1
+
+Summary = tuple[int, int, int, int, int, int]
+"""What is known of a stored unit without reading it: the fields from `Unit.row` to `Unit.newest`."""
+
+NO_PLACES: Final[list[bytes]] = []
+"""Stands for a list that is not in memory, and is never changed."""
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_page: Final = msgspec.msgpack.Decoder(tuple[list[bytes], list[Summary]]).decode
+
+
+class Account:
+    """Counts the memory of some units.
+
+    Each divided directory has one for the units that the tables lack. `storage.section_cache` has all stored ones.
+    """
+
+    __slots__ = ("used_bytes",)
+
+    def __init__(self) -> None:
+        self.used_bytes = 0
+
+    def read(self, unit: Unit) -> bytes:
+        """Return the row of a unit that is not in memory."""
+        raise AssertionError(f"a unit with {unit.count} elements has left memory, although it is not stored")
+
+    def keep(self, unit: Unit) -> None:
+        """Note that a unit has come into memory, or was unpacked."""
+        unit.recount()
+
+    def release(self, unit: Unit) -> None:
+        """Stop counting a unit, which its collection does not have any more."""
+        self.used_bytes -= unit.counted_bytes
+        unit.counted_bytes = 0
+
+
+class Unit:
+    """What sections, blocks and pages have in common."""
+
+    __slots__ = (
+        "account",
+        "count",
+        "counted_bytes",
+        "digest",
+        "is_dropped",
+        "is_shared",
+        "is_stored",
+        "is_used",
+        "newest",
+        "oldest",
+        "packed_bytes",
+        "row",
+    )
+
+    def __init__(self) -> None:
+        self.row = 0
+        """The number of its row in the tables, or 0."""
+        self.count = 0
+        """How many cells or members it has. A page has those of its units."""
+        self.packed_bytes = 0
+        """About how long these are when they are packed."""
+        self.digest = 0
+        """A hash of the cells, to compare them with those of other replicas. 0 until `summarize` was called."""
+        self.oldest = 0
+        self.newest = 0
+        """Bounds of the stamps in the cells. They are valid while there is a digest."""
+        self.account: Account | None = None
+        self.counted_bytes = 0
+        """What `account` has counted for it."""
+        self.is_shared = False
+        self.is_stored = False
+        """Whether `account` can read it again. The rows of formats before 8 are read only at a start."""
+        self.is_dropped = False
+        self.is_used = True
+
+    def memory_bytes(self) -> int:
+        """Return what its content takes in memory at present."""
+        raise NotImplementedError
+
+    def pack(self) -> bytes:
+        """Return the content of its row."""
+        raise NotImplementedError
+
+    def unpack(self, packed: bytes) -> None:
+        """Take over the content of a row."""
+        raise NotImplementedError
+
+    def copy(self) -> Unit:
+        """Return an equal unit that is in memory, and neither shared nor stored."""
+        raise NotImplementedError
+
+    def leave(self) -> None:
+        """Drop the content, which the tables have."""
+        raise NotImplementedError
+
+    def summarize(self) -> None:
+        """Compute the digest and the stamps, unless they are known."""
+
+    def summary(self) -> Summary:
+        self.summarize()
+        return self.row, self.count, self.packed_bytes, self.digest, self.oldest, self.newest
+
+    def refer_to(self, summary: Summary, account: Account | None) -> None:
+        """Let a new unit stand for a row that was not read yet."""
+        self.row, self.count, self.packed_bytes, self.digest, self.oldest, self.newest = summary
+        self.account, self.is_stored, self.is_shared = account, True, True
+
+    def read(self) -> bytes:
+        assert self.account is not None
+        return self.account.read(self)
+
+    def note_opened(self) -> None:
+        if self.account is not None and not self.is_dropped:
+            self.account.keep(self)
+
+    def recount(self) -> None:
+        """Tell the account what this unit takes now."""
+        if self.account is not None and not self.is_dropped:
+            size = self.memory_bytes()
+            self.account.used_bytes += size - self.counted_bytes
+            self.counted_bytes = size
+
+    def drop(self) -> None:
+        """Note that the collection does not have this unit any more. Readers that share it can still use it."""
+        if self.account is not None and not self.is_dropped:
+            self.account.release(self)
+        self.is_dropped = True
+
+    def may_have_stamps(self, *, after: int, last: int) -> bool:
+        """Return whether any stamp may be above `after` and not above `last`."""
+        return not self.digest or (self.newest > after and self.oldest <= last)
+
+
+NO_UNITS: Final[list[Unit]] = []
+
+
+class Page(Unit):
+    """Some sections or blocks that follow one another."""
+
+    __slots__ = ("bounds", "new_unit", "units")
+
+    def __init__(self, new_unit: Callable[[], Unit]) -> None:
+        super().__init__()
+        self.new_unit = new_unit
+        self.units = NO_UNITS
+        self.bounds = NO_PLACES
+        """The place at which each unit but the first begins."""
+
+    def fill(self, bounds: list[bytes], units: list[Unit]) -> None:
+        self.bounds, self.units = bounds, units
+        self.count = self.packed_bytes = 0
+        for unit in units:
+            self.count += unit.count
+            self.packed_bytes += unit.packed_bytes
+
+    def open(self) -> list[Unit]:
+        """Return the units. `bounds` is in memory, too, until another unit is read."""
+        self.is_used = True
+        if not self.units:
+            self.unpack(self.read())
+            self.note_opened()
+        return self.units
+
+    def view(self) -> tuple[list[bytes], list[Unit]]:
+        """Return the bounds and the units without keeping them in memory."""
+        return (self.bounds, self.units) if self.units else self._decoded(self.read())
+
+    def _decoded(self, packed: bytes) -> tuple[list[bytes], list[Unit]]:
+        bounds, summaries = _decode_page(packed)
+        units: list[Unit] = []
+        for summary in summaries:
+            unit = self.new_unit()
+            unit.refer_to(summary, self.account)
+            units.append(unit)
+        return bounds, units
+
+    def memory_bytes(self) -> int:
+        return CONTAINER_BYTES + UNIT_BYTES * len(self.units) if self.units else 0
+
+    def pack(self) -> bytes:
+        return _encode((self.bounds, [unit.summary() for unit in self.units])) if self.units else self.read()
+
+    def unpack(self, packed: bytes) -> None:
+        self.bounds, self.units = self._decoded(packed)
+
+    def copy(self) -> Page:
+        bounds, units = self.view()
+        for unit in units:
+            unit.is_shared = True
+        copied = Page(self.new_unit)
+        copied.bounds, copied.units = bounds.copy(), units.copy()
+        copied.count, copied.packed_bytes = self.count, self.packed_bytes
+        return copied
+
+    def leave(self) -> None:
+        self.bounds, self.units = NO_PLACES, NO_UNITS
+
+    def summarize(self) -> None:
+        if self.digest or not self.units:
+            return
+        digest, oldest, newest = 0, LAST_STAMP, 0
+        for unit in self.units:
+            unit.summarize()
+            digest += unit.digest
+            oldest, newest = min(oldest, unit.oldest), max(newest, unit.newest)
+        self.digest, self.oldest, self.newest = digest % DIGESTS, oldest, newest
+
+
+def rows_in_page(packed: bytes) -> list[int]:
+    """Return the numbers of the rows that the row of a page lists."""
+    return [summary[0] for summary in _decode_page(packed)[1]]
