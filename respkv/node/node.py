@@ -144,7 +144,7 @@ class Node(Wiring):
         self.replica.send_acks()
         return self._depart()
 
-    def _other_arrival(self, kind: int, arrival: turns.Arrival) -> None:  # noqa: C901, PLR0912 - one branch for each kind
+    def _other_arrival(self, kind: int, arrival: turns.Arrival) -> None:  # noqa: C901, PLR0912, PLR0915 - one branch for each kind
         match kind:
             case turns.CLIENT_OPENED:
                 self.admission.open(self._out, arrival[1], arrival[2], local_address=arrival[3])

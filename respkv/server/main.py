@@ -29,6 +29,7 @@ from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError, StorageError
 from respkv.migration.steps import migrate
 from respkv.node import turns
+from respkv.node.node import Node
 from respkv.server.archiving import ArchiveProcess, check_libraries
 from respkv.server.clients import Clients
 from respkv.server.collector import take_over_collector
@@ -49,6 +50,7 @@ from respkv.server.tls_port import TlsPort
 from respkv.server.unix_socket import unix_listeners
 from respkv.storage.directory import DataDirectory
 from respkv.storage.files import make_directory
+from respkv.storage.tables import Tables
 
 EXIT_STOPPED = 0
 EXIT_REFUSED = turns.REFUSED
@@ -187,11 +189,7 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         supervision.report_loading()
         migrate(directory, settings, given=start.given, log=logfile.write)
         node, log, tables = build(start, logfile, directory, me)
-        node.store.cached_rows.connect(tables.get_cached)
-        node.store.elements.cache.guard(
-            clock=time.monotonic, on_failure=partial(_end_after_failed_read, directory, supervision)
-        )
-        node.direct_rows.connect(read=tables.get_cached, write=tables.write)
+        _connect(node, tables, on_failure=partial(_end_after_failed_read, directory, supervision))
         facts = node.context.facts
         facts.update(process_facts(), certificates=certificates, clients_max=clients_max)
         facts.update(supervisor=supervision.supervisor, rss_startup_bytes=startup_bytes)
@@ -218,6 +216,13 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
             directory.remember_place()
         logfile.write("notice", "stopped")
         return reactor.exit_code or EXIT_STOPPED
+
+
+def _connect(node: Node, tables: Tables, *, on_failure: Callable[[StorageError], None]) -> None:
+    """Give a node the functions with which it uses the tables within a turn."""
+    node.store.cached_rows.connect(tables.get_cached)
+    node.store.elements.cache.guard(clock=time.monotonic, on_failure=on_failure)
+    node.direct_rows.connect(read=tables.get_cached, write=tables.write)
 
 
 def _end_after_failed_read(directory: DataDirectory, supervision: Supervision, error: StorageError) -> None:

@@ -28,7 +28,7 @@ from respkv.datatypes.kinds.table import new_part
 from respkv.storage.freeze import UNITS_PARTITION, Row
 from respkv.storage.row_keys import number_key
 from respkv.storage.section_cache import ReadRow, SectionCache
-from respkv.versions.records import context_end, is_collection, stamp_at
+from respkv.versions.records import COLLECTION_HEADER_BYTES, context_end, is_collection, stamp_at
 
 ROOT_MARK: Final = 0xC1
 """MessagePack never uses this byte, so no reader can take a root for the elements of a small collection."""
@@ -45,7 +45,9 @@ _decode: Final = msgspec.msgpack.Decoder(Root).decode
 
 def is_root(record: bytes) -> bool:
     """Return whether a row is the root of a large collection."""
-    return is_collection(record) and len(record) > context_end(record) and record[context_end(record)] == ROOT_MARK
+    if len(record) <= COLLECTION_HEADER_BYTES or not is_collection(record):
+        return False
+    return len(record) > context_end(record) and record[context_end(record)] == ROOT_MARK
 
 
 def root_number(record: bytes | None) -> int:
