@@ -320,6 +320,7 @@ class Wiring:
             replicas=self.coordinator.replicas,
             pause_s=self.background.pause_s,
             sync_collection=self.collection_syncs.repair,
+            rows_max=self.background.move_rows,
         )
         self.topology = Topology(
             executor=self.executor,

@@ -47,6 +47,8 @@ ROWS_PER_READ = 1000
 """After a deletion, the keys of a partition have to be sorted again."""
 FAR_ROWS = 400
 """How many rows are listed at once for a node in another region."""
+DROP_COST_BYTES = 3 * ROW_COST_BYTES
+"""A row is scanned, looked up by the other node, looked up again here, deleted, and at last compacted."""
 UNFROZEN_SHARE, UNFROZEN_MIN = 8, 10_000
 """A start needs memory for each deletion that it replays from the log. So the cleanup asks for a freeze, which lets the
 log be deleted, once its deletions would take `maxmemory // UNFROZEN_SHARE` and number at least `UNFROZEN_MIN`."""
@@ -224,7 +226,8 @@ class Cleanup:
         if holder is not None and local.is_far(holder):
             yield from local.background.rest(len(rows) * ROW_COST_BYTES, since=began)
         else:
-            yield from local.background.rest_in_move(len(rows) * ROW_COST_BYTES, since=began)
+            size = len(rows) * (DROP_COST_BYTES if local.background.pace().is_sparing else ROW_COST_BYTES)
+            yield from local.background.rest_in_move(size, since=began)
         return True
 
     def _hand_over(self, holder: NodeId, rows: Rows) -> Generator[Step, Any, Rows | None]:

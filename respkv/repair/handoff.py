@@ -39,6 +39,8 @@ BATCH_KEYS_MAX = 500
 BATCH_KEYS_FIRST = 32
 """The first batch is small, because the size of records that are on disk is not known before they are loaded."""
 BATCH_BYTES_MAX = 256 * 1024
+RECORD_BYTES_MIN = 200
+"""A shorter record counts as this long for the pace. All nodes deliver at once, and the owner has to load each key."""
 ANSWER_S = 2.0
 """The timeout of a batch, in addition to the time that a long record takes (`transfer_s`)."""
 REST_AFTER_FAILURE_S = 1.0
@@ -99,14 +101,17 @@ class Handoff:
         replicas: Callable[[int], Sequence[NodeId]],
         pause_s: Callable[[int, float], float],
         sync_collection: Callable[[NodeId, bytes, Callable[[bool], None]], None],
+        rows_max: Callable[[], int] = lambda: BATCH_KEYS_MAX,
     ) -> None:
         """`replicas` returns the replicas of a partition.
 
         `pause_s` returns how long to rest after a number of bytes that were sent at some time. `sync_collection` gives
-        a node what it lacks of a large or long collection, and tells whether that was possible.
+        a node what it lacks of a large or long collection, and tells whether that was possible. `rows_max` returns how
+        many records a node of this region can take at once without delaying its clients.
         """
         self._me = me
         self._pause_s = pause_s
+        self._rows_max = rows_max
         self._turn = turn
         self._store = store
         self._hints = hints
@@ -194,7 +199,8 @@ class Handoff:
     def _prepare(self, owner: NodeId, flow: _Flow) -> None:
         keys: list[bytes] = []
         size = 0
-        for key, cost in islice(self._hints.rows[owner].items(), flow.keys_max):
+        keys_max = flow.keys_max if owner in self._far_members else min(flow.keys_max, self._rows_max())
+        for key, cost in islice(self._hints.rows[owner].items(), keys_max):
             keys.append(key)
             size += cost
             if size >= BATCH_BYTES_MAX:
@@ -257,7 +263,8 @@ class Handoff:
             return
         flow.unsendable_count = 0
         sequence = self._turn.next_sequence()
-        self._await(flow, sequence, batch, size=len(body))
+        size = len(body) if owner in self._far_members else max(len(body), len(batch.identities) * RECORD_BYTES_MIN)
+        self._await(flow, sequence, batch, size=size)
         self.batches_total += 1
         self._turn.post(owner, frames.RELAY_HINTED if owner in self._far_members else frames.REPAIR, sequence, body)
 
