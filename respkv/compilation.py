@@ -43,7 +43,7 @@ _HOT_BY_PACKAGE: Final = {
     "scripting": "machine",
     "storage": "log_format log timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes dirty_keys changes cached_rows reference_bits residency store load_queue direct_rows tables "
-    "cold_reapable long_rows section_cache paged_rows dropped_rows",
+    "cold_reapable long_rows section_cache paged_rows",
     "search": "arguments effort documents query_parser requests selection ranking replies",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
     "regions": "entrance",
