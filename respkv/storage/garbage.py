@@ -16,7 +16,7 @@ FREED_PER_TURN: Final = 4096
 """The most records that are freed at once. It takes several milliseconds, because no cache has them."""
 FREED_PER_TURN_MIN: Final = 256
 """So many are freed in a turn that has changed no key."""
-PAGE_COST: Final = 128
+PAGE_COST: Final = 1024
 """Freeing a page of a large collection counts as this many records. Its sections may all be in memory, or none."""
 SPARSE_ENTRY_BYTES: Final = 200
 """A dictionary that has just grown takes up to 120 bytes for each entry."""

@@ -8,6 +8,7 @@ from bisect import bisect_left, insort
 
 import pytest
 
+from respkv.datatypes.elements import directory, sections
 from respkv.datatypes.types import ranking
 from respkv.datatypes.types.ranking import Ranking, ranked
 from tests.support.leaders import Peer
@@ -16,7 +17,8 @@ SCORES = (-math.inf, -2.0, -0.5, 0.0, 1e-300, 2.0, math.inf)
 
 
 def test_a_ranking_is_a_sorted_list(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ranking, "BLOCK_MAX", 6)
+    monkeypatch.setattr(sections, "CELLS_MAX", 6)
+    monkeypatch.setattr(directory, "UNITS_MAX", 3)
     for seed in range(40):
         rng = random.Random(seed)
         expected = [(rng.choice(SCORES), b"%d" % number) for number in range(seed)]

@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from functools import reduce
-from itertools import islice, permutations
+from itertools import islice, pairwise, permutations
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -23,8 +23,10 @@ from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.types.lists import List
 from respkv.errors import PeerProtocolError, RpcFailedError
+from respkv.repair import collection_sync, spilled_runs
 from respkv.repair.collection_sync import BEGIN, KEPT_S, TAKE, CollectionSyncServer, sync_collection
 from respkv.resp.writer import OK
+from respkv.storage.freeze import UNITS_PARTITION
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
 from respkv.transport.steps import Rpc, RpcRequest, Until
@@ -32,6 +34,7 @@ from respkv.transport.turn import Turn
 from respkv.versions import records
 from respkv.versions.records import HASH, LIST, pack_stamp
 from tests.support.histories import History, contents
+from tests.support.tables import DictTables
 
 KEY = b"k"
 NOW_MS = 1 << 40
@@ -53,7 +56,9 @@ class Replica:
         store = Store(ring_size=16)
         if record:
             store.merge_pairs([KEY, record])
-        self.store = store
+        self.store, self.tables = store, DictTables()
+        store.elements.cache.connect(self.tables.get_row)
+        store.elements.begin_paging()
         turn, load_queue = Turn(), LoadQueue(store)
         turn.wall_ms, turn.record_bytes_max = NOW_MS, 1 << 20
         copies = replica.Replica(
@@ -75,6 +80,9 @@ class Replica:
             is_far=lambda _: False,
             pace_for=lambda _: 1,
             syncing=set(),
+            direct_rows=SimpleNamespace(write_scratch=self.tables.write),
+            cluster=SimpleNamespace(actor=b"%d" % id(self)),
+            wait_for_room=lambda: iter(()),
             when_loaded=lambda keys, action: LocalNode.when_loaded(self.local, keys, action),
         )
         self.answers = CollectionSyncServer(cast("Any", self.local), may_set_aside=lambda: False)
@@ -178,6 +186,56 @@ def test_disorderly_syncs_lose_nothing_and_bring_nothing_back(seeds, monkeypatch
         history.play()
         whole = contents(reduce(merge, history.copies))
         assert all(each.contents() == whole for each in sync_in_disorder(history)), f"seed {seed}"
+
+
+@pytest.fixture
+def spilling(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sections, "CELLS_MAX", 4)
+    monkeypatch.setattr(comparison, "ENTRIES_PER_DELTA", 3)
+    monkeypatch.setattr(collection_sync, "HELD_BYTES_MAX", 1)
+    monkeypatch.setattr(spilled_runs, "ROW_BYTES", 1)
+    monkeypatch.setattr(spilled_runs, "RUNS_MERGED_MAX", 2)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("spilling")
+def test_differences_that_wait_in_the_tables_give_the_same_elements() -> None:
+    scratch_count = 0
+    for seed in range(150):
+        history = History(random.Random(seed))
+        history.play()
+        whole = reduce(merge, history.copies)
+        replicas = [Replica(record, name=f"n{number}") for number, record in enumerate(history.copies)]
+        for first, second in 2 * [*pairwise(replicas), *pairwise(replicas[::-1])]:
+            first.sync_with(second)
+        records = [each.store.get_whole(KEY) for each in replicas]
+        # Removals may have been told by further actors, so the contexts can be larger.
+        assert all(cells_of(record) == cells_of(whole) for record in records), f"seed {seed}"
+        assert len({contents(record) == contents(records[0]) for record in records}) == 1, f"seed {seed}"
+        for each in replicas:
+            scratch_count += len(list(each.tables.rows(UNITS_PARTITION, UNITS_PARTITION + 1)))
+            each.tables.write(list(each.store.elements.dropped_rows.waiting_rows()))
+            assert not list(each.tables.rows(UNITS_PARTITION, UNITS_PARTITION + 1))
+    assert scratch_count > 1000
+
+
+def cells_of(record: bytes) -> object:
+    return {kind: dict(part.cells.items()) for kind, part in open_record(record).parts.items()}
+
+
+@pytest.mark.slow
+def test_no_delta_grows_with_the_number_of_removals(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(collection_sync, "HELD_BYTES_MAX", 100_000)
+    collection = large(kind=LIST)
+    behind = Replica(collection.pack())
+    part = collection.part(LIST, pack_stamp(1 << 51) + b"an actor")
+    for name in list(part.cells)[:19_000]:
+        part.remove(name)
+    ahead = Replica(collection.pack(), name="b")
+    assert behind.sync_with(ahead)
+    assert behind.contents() == ahead.contents()
+    assert cells_of(behind.store.get_whole(KEY)) == cells_of(collection.pack())
+    assert max(map(len, behind.log)) < 30_000
 
 
 def large(*, kind: int = HASH, count: int = 20_000) -> Collection:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.storage.garbage import PAGE_COST
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
 from respkv.storage.open_collections import OPEN_BYTES
 from respkv.storage.store import Store
@@ -52,10 +53,10 @@ def test_open_collections_are_packed_once_they_are_idle() -> None:
     assert len(open_record(store.get_whole(b"1")).parts[SET]) == 101
 
 
-def test_large_collections_stay_in_memory_packed_by_section() -> None:
+def test_before_format_8_large_collections_stay_in_memory_packed_by_section() -> None:
     store = Store(ring_size=16)
     store.residency.bound(1)
-    names = [b"%d" % number for number in range(10_000)]
+    names = [b"%d" % number for number in range(15_000)]
     store.merge_pairs([b"k", collection(STAMP, *names)])
     flush(store)
     open_bytes = store.used_bytes
@@ -66,7 +67,7 @@ def test_large_collections_stay_in_memory_packed_by_section() -> None:
     # It is deleted at once, and freed in many steps.
     store.merge_pairs([b"k", string(b"", stamp=2 * STAMP, actor=b"an actor")])
     assert store.used_bytes < 1000
-    store.garbage.free_some()
+    store.garbage.free_some(PAGE_COST)
     assert not store.garbage.is_empty()
     while not store.garbage.is_empty():
         store.garbage.free_some()
@@ -119,14 +120,14 @@ def test_a_fallback_does_not_pack_everything_that_it_has_seen_removed_after_each
 def test_a_large_collection_that_was_written_anew_is_freed_in_many_steps() -> None:
     leader, store = Collection(CausalContext()), Store(ring_size=16)
     part = leader.part(SET, pack_stamp(STAMP) + b"an actor")
-    for number in range(10_000):
+    for number in range(15_000):
         part.put(b"%d" % number, b"")
     store.merge_pairs([b"k", *leader.take_deltas()])
     leader.clear(pack_stamp(STAMP + 1) + b"an actor")
     leader.part(SET, pack_stamp(STAMP + 2) + b"an actor").put(b"1", b"")
     store.merge_pairs([b"k", *leader.take_deltas()])
     assert list(open_record(store.get_whole(b"k")).parts[SET].cells) == [b"1"]
-    store.garbage.free_some()
+    store.garbage.free_some(PAGE_COST)
     assert not store.garbage.is_empty()
 
 

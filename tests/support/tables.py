@@ -25,3 +25,14 @@ class DictTables:
         rows = [(key, self._rows[partition, key]) for _, key in rest[:rows_max]]
         self.scanned_count += len(rows)
         return rows, rest[rows_max][0] if len(rest) > rows_max else None
+
+    def get_row(self, partition, key):
+        return self._rows.get((partition, key))
+
+    def write(self, batch):
+        for number, key, record in batch:
+            if record is None:
+                self._rows.pop((number, key), None)
+            else:
+                self._rows[number, key] = record
+        return True
