@@ -211,12 +211,22 @@ def test_differences_that_wait_in_the_tables_give_the_same_elements() -> None:
         records = [each.store.get_whole(KEY) for each in replicas]
         # Removals may have been told by further actors, so the contexts can be larger.
         assert all(cells_of(record) == cells_of(whole) for record in records), f"seed {seed}"
-        assert len({contents(record) == contents(records[0]) for record in records}) == 1, f"seed {seed}"
+        assert all(contents(record) == contents(records[0]) for record in records), f"seed {seed}"
         for each in replicas:
             scratch_count += len(list(each.tables.rows(UNITS_PARTITION, UNITS_PARTITION + 1)))
             each.tables.write(list(each.store.elements.dropped_rows.waiting_rows()))
             assert not list(each.tables.rows(UNITS_PARTITION, UNITS_PARTITION + 1))
     assert scratch_count > 1000
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("spilling")
+def test_disorderly_syncs_that_spill_lose_nothing_and_bring_nothing_back() -> None:
+    for seed in range(150):
+        history = History(random.Random(seed))
+        history.play()
+        whole, replicas = cells_of(reduce(merge, history.copies)), sync_in_disorder(history)
+        assert all(cells_of(each.store.get_whole(KEY)) == whole for each in replicas), f"seed {seed}"
 
 
 def cells_of(record: bytes) -> object:
