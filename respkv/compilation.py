@@ -66,7 +66,7 @@ _HOT_BY_PACKAGE: Final = {
     "commands.documents": "drafts basic",
     "commands.keys": "basic",
     "commands.scripting": "scripts pipelines",
-    "commands.shared": "elements expiry options",
+    "commands.shared": "gathering elements expiry options",
     "commands.sorted_sets": "basic ranges",
     "commands.streams": "basic",
     "commands.strings": "counters basic",

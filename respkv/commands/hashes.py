@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from respkv.commands.shared.elements import elements_of, random_name, random_names, remove_named
+from respkv.commands.shared.gathering import check_whole
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.datatypes.elements.names import budget_of_repeated
 from respkv.datatypes.kinds.hashes import HASH_KIND
@@ -13,6 +14,7 @@ from respkv.keyspace.field_values import get_all, get_value, get_values, put_val
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, add_floats, format_float, parse_float, parse_integer
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, bulk_mapping, bulks, integer, mapping
+from respkv.versions.records import HASH
 
 
 @write_command(
@@ -67,21 +69,24 @@ def hmget(db: Keyspace, words: list[bytes]) -> bytes:
     return bulks(get_values(db, words[1], words[2:]), db.resp)
 
 
-@key_command("HGETALL key", flags="readonly", group="hash", since="2.0.0")
+@key_command("HGETALL key", flags="readonly", group="hash", since="2.0.0", instead="HSCAN")
 def hgetall(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns all fields and values in a hash."""
+    check_whole(db, words, words[1], kind=HASH)
     return bulk_mapping(get_all(db, words[1]), db.resp)
 
 
-@key_command("HKEYS key", flags="readonly", group="hash", since="2.0.0")
+@key_command("HKEYS key", flags="readonly", group="hash", since="2.0.0", instead="HSCAN with NOVALUES")
 def hkeys(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns all fields in a hash."""
+    check_whole(db, words, words[1], kind=HASH)
     return bulks(list(elements_of(db, words[1], HASH_KIND).cells))
 
 
-@key_command("HVALS key", flags="readonly", group="hash", since="2.0.0")
+@key_command("HVALS key", flags="readonly", group="hash", since="2.0.0", instead="HSCAN")
 def hvals(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns all values in a hash."""
+    check_whole(db, words, words[1], kind=HASH)
     fields = elements_of(db, words[1], HASH_KIND)
     return bulks([fields.get(name) for name in fields.cells])
 
@@ -170,7 +175,13 @@ def hincrbyfloat(db: Keyspace, words: list[bytes]) -> bytes:
     return bulk(total)
 
 
-@key_command("HRANDFIELD key [count:integer [WITHVALUES]]", flags="readonly", group="hash", since="6.2.0")
+@key_command(
+    "HRANDFIELD key [count:integer [WITHVALUES]]",
+    flags="readonly",
+    group="hash",
+    since="6.2.0",
+    instead="HRANDFIELD with a smaller count",
+)
 def hrandfield(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns one or more random fields from a hash."""
     if len(words) == 2:

@@ -22,10 +22,12 @@ from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.types.consumer_groups import Group
 from respkv.datatypes.types.entry_ids import NO_ID, format_id
 from respkv.engine.declare import internal
+from respkv.engine.plans.script import why_not_copied
 from respkv.engine.plans.transaction import TOO_LONG, has_changed
 from respkv.engine.spec import Command, KeyPositions, Where
 from respkv.engine.table import find, find_forwarded, find_with_subcommand
 from respkv.errors import (
+    NOTHING_DONE,
     ClientError,
     NotReadyError,
     OutOfMemoryError,
@@ -37,7 +39,7 @@ from respkv.indexing import documents
 from respkv.keyspace import copying
 from respkv.keyspace.events import CALLED
 from respkv.keyspace.keyspace import Keyspace
-from respkv.keyspace.limits import WRITTEN_BYTES_MAX
+from respkv.keyspace.limits import WRITTEN_BYTES_MAX, too_large
 from respkv.keyspace.patches import Patch, apply
 from respkv.leader.host import reservations_in, scripts_in, unchecked
 from respkv.leader.internal_names import (
@@ -114,7 +116,11 @@ def _call(db: Keyspace, command: Command | None, words: list[bytes], keys: list[
 @internal(FETCH)
 def fetch(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the record of a key."""
-    return bulk(db.whole(words[1]))
+    if db.fits_whole(words[1]):
+        return bulk(db.whole(words[1]))
+    if db.exists(words[1]):
+        raise too_large("")
+    return bulk(b"")
 
 
 @internal(DOCUMENT, flags="readonly")
@@ -420,6 +426,8 @@ def isolate(db: Keyspace, words: list[bytes]) -> bytes:
     """Reserve the keys of a script that takes long. The last word says what else to do."""
     end = 2 + int(words[1])
     token, milliseconds, step = words[end:]
+    if step == COPY and (obstacle := why_not_copied(db, words[2:end])):
+        raise RefusalError(f"the script was ended because it took long{obstacle}{NOTHING_DONE}")
     reservations_in(db).isolate(words[2:end], token, seconds=int(milliseconds) / 1000)
     if step in {BUSY, BUSY_FUNCTION}:
         reservations_in(db).make_busy(words[2:end], is_function=step == BUSY_FUNCTION)

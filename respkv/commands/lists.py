@@ -7,9 +7,11 @@ from functools import partial
 from typing import Final
 
 from respkv.commands.shared.elements import elements_of, index_range, remove
+from respkv.commands.shared.gathering import check_ranks, check_size, is_huge, reach, refusal
 from respkv.commands.shared.options import options_in, parse_choice
 from respkv.databases import shown
 from respkv.datatypes.kinds.lists import LIST_KIND
+from respkv.datatypes.types.lists import List
 from respkv.engine.context import Request
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.blocking import block_on_move, parse_pop, parse_timeout, pop_across
@@ -83,6 +85,7 @@ def pushx(db: Keyspace, words: list[bytes]) -> bytes:
     access=BOTH,
     event="lpop",
     key_flags="RW access delete",
+    instead="LPOP with a smaller count",
 )
 @write_command(
     "RPOP key [count:integer]",
@@ -91,6 +94,7 @@ def pushx(db: Keyspace, words: list[bytes]) -> bytes:
     access=BOTH,
     event="rpop",
     key_flags="RW access delete",
+    instead="RPOP with a smaller count",
 )
 def pop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns elements from the left or the right end of a list after removing them. \
@@ -105,7 +109,16 @@ def pop(db: Keyspace, words: list[bytes]) -> bytes:
     elements = db.read(words[1], LIST_KIND)
     if elements is None:
         return null_array(db.resp)
-    return bulks(_pop_many(db, words[1], count, left=left)) if count else EMPTY_ARRAY
+    if not count:
+        return EMPTY_ARRAY
+    _check_end(db, words, elements, count, left=left)
+    return bulks(_pop_many(db, words[1], count, left=left))
+
+
+def _check_end(db: Keyspace, words: list[bytes], elements: List, count: int, *, left: bool) -> None:
+    """Refuse the command if this many elements at one end do not fit in memory."""
+    start = 0 if left else max(len(elements.cells) - count, 0)
+    check_ranks(db, words, elements.cells, start=start, stop=start + count)
 
 
 def _pop_many(db: Keyspace, key: bytes, count: int, *, left: bool) -> list[bytes]:
@@ -156,6 +169,7 @@ def _pop_event(words: list[bytes]) -> str:
     access=BOTH,
     event=KeyEvents(_pop_event),
     key_flags="RW access delete",
+    instead="BLMPOP with a smaller count",
 )
 @write_command(
     f"LMPOP numkeys:integer key ... {_END} [COUNT count:integer]",
@@ -166,13 +180,16 @@ def _pop_event(words: list[bytes]) -> str:
     access=BOTH,
     event=KeyEvents(_pop_event),
     key_flags="RW access delete",
+    instead="LMPOP with a smaller count",
 )
 def lmpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns multiple elements from one of several lists after removing them. \
     Deletes the list if the last element was popped."""
     names, is_last, count = parse_pop(words, b"LEFT", b"RIGHT")
     for key in names:
-        if db.read(key, LIST_KIND) is not None:
+        elements = db.read(key, LIST_KIND)
+        if elements is not None:
+            _check_end(db, words, elements, count, left=not is_last)
             return array([bulk(shown(key)), bulks(_pop_many(db, key, count, left=not is_last))])
     return null_array(db.resp)
 
@@ -266,12 +283,15 @@ def llen(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(len(elements_of(db, words[1], LIST_KIND).cells))
 
 
-@key_command("LRANGE key start:integer stop:integer", flags="readonly", group="list")
+@key_command(
+    "LRANGE key start:integer stop:integer", flags="readonly", group="list", instead="LRANGE with a shorter range"
+)
 def lrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a range of elements from a list."""
     first, last = parse_integer(words[2]), parse_integer(words[3])
     elements = elements_of(db, words[1], LIST_KIND)
     start, stop = index_range(first, last, len(elements.cells))
+    check_ranks(db, words, elements.cells, start=start, stop=stop)
     return bulks(elements.slice(start, stop))
 
 
@@ -306,15 +326,19 @@ def lset(db: Keyspace, words: list[bytes]) -> bytes:
     access=WRITE,
     event=KeyEvents("ltrim", even_unchanged=True),
     key_flags="RW delete",
+    instead="LTRIM in several steps",
 )
 def ltrim(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from both ends a list. Deletes the list if all elements were trimmed."""
     first, last = parse_integer(words[2]), parse_integer(words[3])
-    size = len(elements_of(db, words[1], LIST_KIND).cells)
+    cells = elements_of(db, words[1], LIST_KIND).cells
+    size = len(cells)
     start, stop = index_range(first, last, size)
     if start == stop:
         db.delete(words[1])
     elif stop - start < size:
+        if is_huge(db, cells):
+            check_size(db, words, cells.size_bytes - cells.bytes_in_ranks(start, stop), count=size - (stop - start))
         elements = db.write(words[1], LIST_KIND)
         for _ in range(start):
             elements.pop(left=True)
@@ -326,11 +350,32 @@ def ltrim(db: Keyspace, words: list[bytes]) -> bytes:
 # --- values
 
 
+def _find(
+    db: Keyspace,
+    words: list[bytes],
+    elements: List,
+    value: bytes,
+    *,
+    left: bool,
+    matches_max: int,
+    elements_max: int = 0,
+) -> list[tuple[int, bytes]]:
+    """Return what `List.find` does. In a huge list, refuse a search that does not end near its beginning."""
+    size, reached = len(elements.cells), reach(db, elements.cells)
+    if min(elements_max or size, size) <= reached:
+        return elements.find(value, left=left, matches_max=matches_max, elements_max=elements_max)
+    found = elements.find(value, left=left, matches_max=matches_max, elements_max=reached) if matches_max else []
+    if not matches_max or len(found) < matches_max:
+        raise refusal(words)
+    return found
+
+
 @key_command(
     "LPOS key element [RANK rank:integer] [COUNT num-matches:integer] [MAXLEN len:integer]",
     flags="readonly",
     group="list",
     since="6.0.6",
+    instead="LPOS with a smaller MAXLEN, or LRANGE",
 )
 def lpos(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the index of matching elements in a list."""
@@ -349,9 +394,9 @@ def lpos(db: Keyspace, words: list[bytes]) -> bytes:
             elements_max = parse_at_least(0, argument, "MAXLEN can't be negative")
     skipped = abs(rank) - 1
     matches_max = skipped + abs(count) if count else 0
-    found = elements_of(db, words[1], LIST_KIND).find(
-        words[2], left=rank > 0, matches_max=matches_max, elements_max=elements_max
-    )[skipped:]
+    elements = elements_of(db, words[1], LIST_KIND)
+    found = _find(db, words, elements, words[2], left=rank > 0, matches_max=matches_max, elements_max=elements_max)
+    del found[:skipped]
     if count < 0:
         return integer(found[0][0]) if found else db.nil
     return array([integer(index) for index, _ in found])
@@ -365,6 +410,7 @@ def lpos(db: Keyspace, words: list[bytes]) -> bytes:
     access=WRITE,
     event="linsert",
     key_flags="RW insert",
+    instead="LINSERT with a pivot near the head, or LSET",
 )
 def linsert(db: Keyspace, words: list[bytes]) -> bytes:
     """Inserts an element before or after another element in a list."""
@@ -372,7 +418,7 @@ def linsert(db: Keyspace, words: list[bytes]) -> bytes:
     elements = db.read(words[1], LIST_KIND)
     if elements is None:
         return ZERO
-    found = elements.find(words[3], left=True, matches_max=1)
+    found = _find(db, words, elements, words[3], left=True, matches_max=1)
     if not found:
         return integer(-1)
     db.write(words[1], LIST_KIND).insert(found[0][0] + (side == b"AFTER"), words[4])
@@ -380,10 +426,19 @@ def linsert(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @write_command(
-    "LREM key count:integer element", flags="write", group="list", access=WRITE, event="lrem", key_flags="RW delete"
+    "LREM key count:integer element",
+    flags="write",
+    group="list",
+    access=WRITE,
+    event="lrem",
+    key_flags="RW delete",
+    instead="LREM with a count for elements near an end, or LRANGE and LSET",
 )
 def lrem(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from a list. Deletes the list if the last element was removed."""
     count = parse_integer(words[2])
-    found = elements_of(db, words[1], LIST_KIND).find(words[3], left=count >= 0, matches_max=abs(count))
+    elements = elements_of(db, words[1], LIST_KIND)
+    found = _find(db, words, elements, words[3], left=count >= 0, matches_max=abs(count))
+    if is_huge(db, elements.cells):
+        check_size(db, words, len(found) * len(words[3]), count=len(found))
     return remove(db, words[1], LIST_KIND, [place for _, place in found])

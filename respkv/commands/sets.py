@@ -8,10 +8,10 @@ from itertools import chain
 from typing import Final
 
 from respkv.commands.keys.objects import in_order_of_redis
-from respkv.commands.shared.elements import elements_of, random_name, random_names, remove, remove_named
+from respkv.commands.shared.elements import checked_sample, elements_of, random_name, random_names, remove, remove_named
+from respkv.commands.shared.gathering import check_several, check_whole
 from respkv.commands.shared.options import parse_options
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
-from respkv.datatypes.elements.names import sample
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.sets import SET_KIND, is_intset
 from respkv.engine.context import Request
@@ -65,9 +65,10 @@ def smismember(db: Keyspace, words: list[bytes]) -> bytes:
     return array([ONE if member in members else ZERO for member in words[2:]])
 
 
-@key_command("SMEMBERS key", flags="readonly", group="set")
+@key_command("SMEMBERS key", flags="readonly", group="set", instead="SSCAN")
 def smembers(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns all members of a set."""
+    check_whole(db, words, words[1], kind=SET)
     return _reply(db, elements_of(db, words[1], SET_KIND).cells)
 
 
@@ -82,7 +83,13 @@ def scard(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @write_command(
-    "SPOP key [count:integer]", flags="write fast", group="set", access=BOTH, event="spop", key_flags="RW access delete"
+    "SPOP key [count:integer]",
+    flags="write fast",
+    group="set",
+    access=BOTH,
+    event="spop",
+    key_flags="RW access delete",
+    instead="SPOP with a smaller count",
 )
 def spop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns one or more random members from a set after removing them. \
@@ -97,7 +104,7 @@ def spop(db: Keyspace, words: list[bytes]) -> bytes:
         member = members.cells.choose(db.rng)
         db.write(words[1], SET_KIND).remove(member)
         return bulk(member)
-    found = [] if members is None else sample(members.cells, db.rng, count)
+    found = [] if members is None else checked_sample(db, words, members.cells, count)
     if members is not None and len(found) == len(members.cells):
         db.delete(words[1])
     else:
@@ -105,7 +112,9 @@ def spop(db: Keyspace, words: list[bytes]) -> bytes:
     return _reply(db, found)
 
 
-@key_command("SRANDMEMBER key [count:integer]", flags="readonly", group="set")
+@key_command(
+    "SRANDMEMBER key [count:integer]", flags="readonly", group="set", instead="SRANDMEMBER with a smaller count"
+)
 def srandmember(db: Keyspace, words: list[bytes]) -> bytes:
     """Get one or multiple random members from a set."""
     if len(words) > 3:
@@ -164,9 +173,20 @@ def sscan(db: Keyspace, words: list[bytes]) -> bytes:
 # --- several sets
 
 
-def _sets(db: Keyspace, names: list[bytes]) -> list[Cells]:
+_IN_PARTS: Final = "SSCAN on one set, and SMISMEMBER or SADD on the others"
+
+
+def _sets(db: Keyspace, words: list[bytes], names: list[bytes]) -> list[Cells]:
     """Return the first set, and each of the others once. A repeated one changes no result, but would take time."""
-    return [elements_of(db, name, SET_KIND).cells for name in (names[0], *dict.fromkeys(names[1:]))]
+    sets = [elements_of(db, name, SET_KIND).cells for name in (names[0], *dict.fromkeys(names[1:]))]
+    distinct, operation = sets[1:] if names[0] in names[1:] else sets, words[0].upper()
+    if operation.startswith(b"SUNION"):
+        check_several(db, words, distinct)
+    else:
+        # The members of one set are looked up in the others.
+        walked = sets[0] if operation.startswith(b"SDIFF") else min(sets, key=len)
+        check_several(db, words, distinct, looked_up=len(walked))
+    return sets
 
 
 def _intersection(sets: list[Cells], limit: int = 0) -> list[bytes]:
@@ -198,12 +218,12 @@ _COMBINE: Final[dict[bytes, Callable[[list[Cells]], list[bytes]]]] = {
 }
 
 
-@key_command("SDIFF key ...", flags="readonly", group="set")
-@key_command("SINTER key ...", flags="readonly", group="set")
-@key_command("SUNION key ...", flags="readonly", group="set")
+@key_command("SDIFF key ...", flags="readonly", group="set", instead=_IN_PARTS)
+@key_command("SINTER key ...", flags="readonly", group="set", instead=_IN_PARTS)
+@key_command("SUNION key ...", flags="readonly", group="set", instead=_IN_PARTS)
 def sunion(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the union, the intersection or the difference of sets."""
-    return _reply(db, _COMBINE[words[0].upper()](_sets(db, words[1:])))
+    return _reply(db, _COMBINE[words[0].upper()](_sets(db, words, words[1:])))
 
 
 @write_command(
@@ -213,6 +233,7 @@ def sunion(db: Keyspace, words: list[bytes]) -> bytes:
     access=(WRITE, READ),
     event=KeyEvents("sdiffstore", only_del=True),
     key_flags="OW update, RO access",
+    instead=_IN_PARTS,
 )
 @write_command(
     "SINTERSTORE destination:key key ...",
@@ -221,6 +242,7 @@ def sunion(db: Keyspace, words: list[bytes]) -> bytes:
     access=(WRITE, READ),
     event=KeyEvents("sinterstore", only_del=True),
     key_flags="OW update, RO access",
+    instead=_IN_PARTS,
 )
 @write_command(
     "SUNIONSTORE destination:key key ...",
@@ -229,10 +251,11 @@ def sunion(db: Keyspace, words: list[bytes]) -> bytes:
     access=(WRITE, READ),
     event=KeyEvents("sunionstore", only_del=True),
     key_flags="OW update, RO access",
+    instead=_IN_PARTS,
 )
 def sunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sets in a key."""
-    members = _COMBINE[words[0].upper().removesuffix(b"STORE")](_sets(db, words[2:]))
+    members = _COMBINE[words[0].upper().removesuffix(b"STORE")](_sets(db, words, words[2:]))
     if members:
         part = db.overwrite(words[1], SET_KIND)
         for member in members:
@@ -242,11 +265,17 @@ def sunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(len(members))
 
 
-@key_command("SINTERCARD numkeys:integer key ... [LIMIT limit:integer]", flags="readonly", group="set", since="7.0.0")
+@key_command(
+    "SINTERCARD numkeys:integer key ... [LIMIT limit:integer]",
+    flags="readonly",
+    group="set",
+    since="7.0.0",
+    instead=_IN_PARTS,
+)
 def sintercard(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members of the intersect of multiple sets."""
     count = parse_at_least(1, words[1], NUMKEYS_TEXT)
     if count > len(words) - 2:
         raise ClientError("Number of keys can't be greater than number of args")
     options = parse_options(words[2 + count :], {b"LIMIT": partial(parse_at_least, 0, text="LIMIT can't be negative")})
-    return integer(len(_intersection(_sets(db, words[2 : 2 + count]), options.get(b"LIMIT", 0))))
+    return integer(len(_intersection(_sets(db, words, words[2 : 2 + count]), options.get(b"LIMIT", 0))))

@@ -47,6 +47,7 @@ class Facts(TypedDict, total=False):
     key_flags_of: Callable[[list[bytes]], str]
     categories: str
     tips: str
+    instead: str
     channels: KeyPositions
     writes: bool
     reads: bool

@@ -157,6 +157,8 @@ class Command:
     """ACL categories that follow neither from its group nor from its flags. A minus before a name removes one."""
     tips: str = ""
     """What COMMAND tells clients about its output, and about sending it to the nodes of a cluster."""
+    instead: str = ""
+    """What to use if it is refused because it needs more of a collection than fits in memory (see `gathering`)."""
     channels: KeyPositions | None = None
     """Where the channels are for which a user needs rights."""
     writes: bool = False

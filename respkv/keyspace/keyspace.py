@@ -27,7 +27,7 @@ from respkv.keyspace.actor import LocalActor
 from respkv.keyspace.hashes import write_fields
 from respkv.keyspace.host import Host
 from respkv.keyspace.key_changes import KeyChanges
-from respkv.keyspace.limits import Limits
+from respkv.keyspace.limits import Limits, too_large
 from respkv.keyspace.room import DatabaseLimits
 from respkv.keyspace.rules import Rules
 from respkv.keyspace.sample import Sample
@@ -100,6 +100,8 @@ class Keyspace(KeyChanges):
         """Set while the uses of a database are counted."""
         self.no_touch = False
         """Whether the client of the present script or SORT has sent CLIENT NO-TOUCH."""
+        self.holds_copies = False
+        """Whether its keys are copies, which their leaders have sent."""
 
     def for_copies(
         self,
@@ -132,7 +134,7 @@ class Keyspace(KeyChanges):
             limits=self.limits,
         )
         copies.set_observer(self.observer)
-        copies.sample, copies.no_touch = sample, no_touch
+        copies.sample, copies.no_touch, copies.holds_copies = sample, no_touch, True
         return copies
 
     @property
@@ -309,6 +311,17 @@ class Keyspace(KeyChanges):
         size = store.elements.measured_size(key) if store.elements.is_divided(key) else len(store.get_whole(key))
         return len(key) + size + ENTRY_OVERHEAD_BYTES
 
+    def fits(self, size: int, *, count: int) -> bool:
+        """Return what `Limits.fits` does. Copies are in memory already."""
+        return self.holds_copies or self.limits.fits(size, count=count)
+
+    def fits_whole(self, key: bytes) -> bool:
+        """Return whether one command may gather all elements of a key."""
+        if not self.limits.gathered_bytes_max or not self.store.elements.is_divided(key):
+            return True
+        collection = self.collection(key)
+        return self.fits(collection.packed_bytes(), count=collection.count())
+
     def collection(self, key: bytes) -> Collection:
         return self.store.open(self.partition(key), key)
 
@@ -360,7 +373,10 @@ class Keyspace(KeyChanges):
     # --- strings
 
     def string(self, key: bytes) -> bytes | None:
-        """Return the value of a string, or None if the key does not exist. Raises WrongTypeError."""
+        """Return the value of a string, or None if the key does not exist.
+
+        Raises WrongTypeError, and RefusalError for a bitmap that does not fit in memory.
+        """
         partition, record = self.locate(key)
         return self.string_in(key, partition, record)
 
@@ -376,7 +392,11 @@ class Keyspace(KeyChanges):
         if record[TYPE_AT] != STRING:
             raise WrongTypeError
         elements = self.store.packed(partition, record)
-        return self.store.open(partition, key).string() if elements is None else value_in(elements)
+        if elements is not None:
+            return value_in(elements)
+        if not self.fits_whole(key):
+            raise too_large("GETRANGE to read a part of the bitmap, and SETBIT or BITFIELD to change one")
+        return self.store.open(partition, key).string()
 
     def string_read(self, key: bytes) -> bytes | None:
         """Return the value of a string or None, and count a hit or a miss."""

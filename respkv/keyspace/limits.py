@@ -15,7 +15,19 @@ BUDGET_BYTES_MIN: Final = 64 << 20
 WRITTEN_BYTES_MAX: Final = 256 << 20
 """All that a script or a transaction writes and publishes waits in memory until it has ended."""
 TOO_MUCH: Final = "the reply or result would take more memory than client-output-buffer-limit allows; nothing was done"
+GATHERED_BYTES_MIN: Final = 16 << 20
+"""A command may gather this much of a collection however low `maxmemory` is."""
+FEW_ELEMENTS_MAX: Final = 256
+FEW_ELEMENTS_BYTES: Final = 65 << 20
+"""A command may also gather this many elements of this length together, like a long string."""
+TOO_LARGE: Final = "the command needs more of a collection at once than fits in maxmemory"
+IN_PARTS: Final = "HSCAN, SSCAN, ZSCAN, LRANGE, XRANGE, GETRANGE or BF.SCANDUMP to copy it in parts"
 TOO_LONG: Final = "string exceeds maximum allowed size (proto-max-bulk-len)"
+
+
+def too_large(instead: str, *, reason: str = "") -> RefusalError:
+    """Return the error for a command whose elements do not fit. `instead` is what the client can use."""
+    return RefusalError(f"{TOO_LARGE}{reason}: use {instead or IN_PARTS}")
 
 
 class Limits:
@@ -26,12 +38,21 @@ class Limits:
         """The maximum length of a string (proto-max-bulk-len)."""
         self.reply_bytes_max = sys.maxsize
         """The length of a reply that no client could get, because it would be closed."""
+        self.gathered_bytes_max = 0
+        """How many packed bytes of collections one command may read or remove. 0 is no limit."""
 
     def apply_settings(self, settings: Settings) -> None:
         self.bulk_bytes_max = settings.proto_max_bulk_len
         self.reply_bytes_max = (
             settings.client_output_buffer_limit.normal.hard_bytes or settings.clients_bytes_max or sys.maxsize
         )
+        self.gathered_bytes_max = max(settings.maxmemory, GATHERED_BYTES_MIN) if settings.maxmemory else 0
+
+    def fits(self, size: int, *, count: int) -> bool:
+        """Return whether one command may gather `count` elements that have `size` bytes together."""
+        if size <= self.gathered_bytes_max or not self.gathered_bytes_max or count <= 1:
+            return True
+        return count <= FEW_ELEMENTS_MAX and size <= FEW_ELEMENTS_BYTES
 
     def check_length(self, size: int, error: str = TOO_LONG) -> None:
         """Raise a ClientError if a string would become longer than clients may send, before it takes memory.

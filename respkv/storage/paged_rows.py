@@ -86,7 +86,7 @@ def open_root(root: bytes, cache: SectionCache) -> Collection:
         _restore(part.cells, listings[0], cache)
     collection.link_parts()
     for kind, (listings, state) in parts.items():
-        if len(listings) > 1:
+        if len(listings) > 1 or state:
             collection.parts[kind].restore_orders(state)
             for order, listing in zip(collection.parts[kind].directories()[1:], listings[1:], strict=True):
                 _restore(order, listing, cache)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from respkv import formats
+from respkv.commands.shared.gathering import check_whole
 from respkv.commands.shared.options import options_in
 from respkv.datatypes.dumps import dumped_string, restored
 from respkv.datatypes.elements.cells import NO_VERSION
@@ -14,6 +15,7 @@ from respkv.engine.spec import WRITE
 from respkv.errors import ClientError, MalformedDumpError, SyntaxProblemError
 from respkv.keyspace import hashes, strings
 from respkv.keyspace.keyspace import Keyspace
+from respkv.keyspace.limits import IN_PARTS
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import INTEGER_MAX, parse_integer
 from respkv.resp.writer import OK, bulk, integer
@@ -22,12 +24,13 @@ from respkv.versions.records import FOREVER, STRING
 FREQUENCY_MAX = 255
 
 
-@key_command("DUMP key", flags="readonly", group="generic", since="2.6.0")
+@key_command("DUMP key", flags="readonly", group="generic", since="2.6.0", instead=IN_PARTS)
 def dump(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a serialized representation of the value stored at a key."""
     code = db.kind(words[1])
     if not code:
         return db.nil
+    check_whole(db, words, words[1])
     if code == STRING:
         return bulk(dumped_string(db.string(words[1]) or b""))
     kind = KINDS.visible[code]

@@ -9,6 +9,7 @@ from collections.abc import Generator
 from typing import Any, Final
 
 from respkv import formats
+from respkv.commands.shared.gathering import check_whole
 from respkv.commands.shared.options import options_in
 from respkv.databases import DATABASES, database_of, is_linearizable, prefix_of, shown, stored
 from respkv.engine.context import Request
@@ -19,6 +20,7 @@ from respkv.engine.table import INTERNAL
 from respkv.errors import ClientError, CrossSlotError, RefusalError
 from respkv.keyspace import copying
 from respkv.keyspace.keyspace import Keyspace
+from respkv.keyspace.limits import IN_PARTS
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, ONE, ZERO
@@ -83,6 +85,7 @@ def _with_words(request: Request, words: list[bytes]) -> Request:
     access=(READ, WRITE),
     event="copy_to",
     key_flags="RO access, OW update",
+    instead=IN_PARTS,
 )
 def copy(db: Keyspace, words: list[bytes]) -> bytes:
     """Copies the value of a key to a new key."""
@@ -97,6 +100,7 @@ def copy(db: Keyspace, words: list[bytes]) -> bytes:
         raise ClientError(_SAME)
     if not db.exists(source) or (db.exists(destination) and not replaces):
         return ZERO
+    check_whole(db, words, source)
     copying.copy(db, source, destination)
     return ONE
 
@@ -117,6 +121,7 @@ def _move_across(request: Request, _: Command) -> Steps:
     across=_move_across,
     access=BOTH,
     event=NO_EVENT,
+    instead=IN_PARTS,
 )
 def move(_: Keyspace, words: list[bytes]) -> bytes:
     """Moves a key to another database."""
@@ -154,6 +159,7 @@ def swapdb(_: Request) -> bytes:
     access=(BOTH, WRITE),
     event=KeyEvents("rename_from rename_to", omits_del=True),
     key_flags="RW access delete, OW update",
+    instead=IN_PARTS,
 )
 def rename(db: Keyspace, words: list[bytes]) -> bytes:
     """Renames a key and overwrites the destination."""
@@ -168,6 +174,7 @@ def rename(db: Keyspace, words: list[bytes]) -> bytes:
     access=(BOTH, WRITE),
     event=KeyEvents("rename_from rename_to", omits_del=True),
     key_flags="RW access delete, OW insert",
+    instead=IN_PARTS,
 )
 def renamenx(db: Keyspace, words: list[bytes]) -> bytes:
     """Renames a key only when the target key name doesn't exist."""
@@ -182,5 +189,6 @@ def _rename(db: Keyspace, words: list[bytes]) -> None:
     if not db.exists(source):
         raise ClientError("no such key")
     if source != destination:
+        check_whole(db, words, source)
         copying.copy(db, source, destination)
         db.delete(source)

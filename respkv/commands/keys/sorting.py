@@ -11,6 +11,7 @@ from itertools import product
 from typing import Final
 
 from respkv.commands.shared.elements import elements_of
+from respkv.commands.shared.gathering import check_whole
 from respkv.commands.shared.options import options_in
 from respkv.databases import is_together, prefix_of, stored
 from respkv.datatypes.kinds.hashes import HASH_KIND
@@ -30,10 +31,11 @@ from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import parse_double, parse_integer
 from respkv.resp.writer import bulks, integer
 from respkv.transport.steps import Lead, Steps
-from respkv.versions.records import HASH, LIST, SET, STRING
+from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STRING
 
 _LIMIT = "[LIMIT (offset:integer count:integer)]"
 _SORT = f"key [BY pattern:pattern] {_LIMIT} [GET pattern:pattern ...] [ASC | DESC] [ALPHA]"
+_IN_PARTS: Final = "LRANGE, SSCAN or ZRANGE to read it in parts"
 _OPTIONS: Final = {b"ASC": 0, b"DESC": 0, b"ALPHA": 0, b"LIMIT": 2, b"BY": 1, b"GET": 1}
 
 
@@ -100,7 +102,7 @@ def _further_keys(db: Keyspace, words: list[bytes]) -> list[bytes]:
     patterns = [pattern for pattern in (options.by or b"", *options.patterns) if b"*" in pattern]
     if not patterns:
         return []
-    elements, prefix = list(dict.fromkeys(_elements(db, words[1]))), prefix_of(words[1])
+    elements, prefix = list(dict.fromkeys(_elements(db, words))), prefix_of(words[1])
     _spend_on_names(db.limits.budget(), patterns, elements)
     return [_key_and_field(prefix, pattern, element)[0] for pattern in patterns for element in elements]
 
@@ -130,12 +132,13 @@ def _require_further_keys(db: Keyspace, words: list[bytes]) -> None:
     categories="dangerous set sortedset list -keyspace",
     has_patterns=True,
     key_flags="RO access, OW update",
+    instead=_IN_PARTS,
 )
 def sort(db: Keyspace, words: list[bytes]) -> bytes:
     """Sorts the elements in a list, a set, or a sorted set, optionally storing the result."""
     options = _Options(words[2:], can_store=True)
     _require_further_keys(db, words)
-    found = _found(db, words[1], options)
+    found = _found(db, words, options)
     if options.destination is None:
         return bulks(found, db.resp)
     if found:
@@ -156,17 +159,19 @@ def sort(db: Keyspace, words: list[bytes]) -> bytes:
     further_keys=_further_keys,
     categories="dangerous set sortedset list -keyspace",
     has_patterns=True,
+    instead=_IN_PARTS,
 )
 def sort_ro(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the sorted elements of a list, a set, or a sorted set."""
     options = _Options(words[2:], can_store=False)
     _require_further_keys(db, words)
-    return bulks(_found(db, words[1], options), db.resp)
+    return bulks(_found(db, words, options), db.resp)
 
 
-def _found(db: Keyspace, key: bytes, options: _Options) -> list[bytes | None]:
+def _found(db: Keyspace, words: list[bytes], options: _Options) -> list[bytes | None]:
     """Return the sorted elements, or what GET asks for in their place."""
-    elements, prefix = _elements(db, key), prefix_of(key)
+    key = words[1]
+    elements, prefix = _elements(db, words), prefix_of(key)
     if options.by is None or b"*" in options.by:
         elements = _sorted(db, prefix, elements, options)
     elif options.destination is not None and db.kind(key) == SET:
@@ -191,8 +196,11 @@ def _spend_on_names(budget: Budget, patterns: list[bytes], elements: list[bytes]
         budget.spend(sum(map(len, starred)) * len(elements) + sum(map(len, elements)) * len(starred))
 
 
-def _elements(db: Keyspace, key: bytes) -> list[bytes]:
+def _elements(db: Keyspace, words: list[bytes]) -> list[bytes]:
+    key = words[1]
     kind = db.kind(key)
+    if kind in {LIST, SET, SORTED_SET}:
+        check_whole(db, words, key)
     if kind == LIST:
         values = elements_of(db, key, LIST_KIND)
         return values.slice(0, len(values))

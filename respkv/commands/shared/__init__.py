@@ -2,6 +2,7 @@
 
 `options` parses options, `expiry` times to live, and `scan_options` those of SCAN and its like.
 `elements` reads and removes the elements of collections. `version` has the version of Redis that clients are told.
+`gathering` refuses commands that need more of a collection than fits in memory.
 `modules` has the modules that they are told.
 `ports` knows which nodes have the ports with one mode, and which stand in for the others.
 """

@@ -9,9 +9,11 @@ from collections.abc import Container
 from typing import Any
 
 from respkv import formats
+from respkv.commands.shared.gathering import check_scattered, check_size
 from respkv.commands.shared.options import parse_mode
 from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST
-from respkv.datatypes.elements.names import sample
+from respkv.datatypes.elements.names import lists_all, sample
+from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import E, Kind
 from respkv.errors import ClientError
 from respkv.keyspace.keyspace import Keyspace
@@ -75,4 +77,13 @@ def random_names(db: Keyspace, words: list[bytes], kind: Kind[E, Any], *, option
     if len(words) == 4 and abs(count) > INTEGER_MAX // 2:
         raise ClientError("value is out of range")
     part = elements_of(db, words[1], kind)
-    return part, sample(part.cells, db.rng, count) if len(part.cells) else []
+    return part, checked_sample(db, words, part.cells, count) if len(part.cells) else []
+
+
+def checked_sample(db: Keyspace, words: list[bytes], cells: Cells, count: int) -> list[bytes]:
+    """Return what `sample` does, unless that needs too many sections."""
+    if lists_all(cells, count):
+        check_size(db, words, cells.size_bytes, count=cells.count)
+    else:
+        check_scattered(db, words, cells, abs(count))
+    return sample(cells, db.rng, count)

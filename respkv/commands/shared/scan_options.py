@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from respkv.commands.shared.elements import elements_of
+from respkv.commands.shared.gathering import reach
 from respkv.commands.shared.options import Options, Parsers, parse_options
 from respkv.datatypes.elements.names import CURSOR_BITS, position_of, scan
 from respkv.datatypes.kinds.base import E, Kind
@@ -65,7 +66,7 @@ def scan_names(db: Keyspace, words: list[bytes], kind: Kind[E, Any]) -> tuple[E,
     options = _parse_options(words[3:] if part else [], _NAMES_ONLY.get(kind.code, {}))
     pattern, count = options.get(b"MATCH"), options.get(b"COUNT", COUNT_DEFAULT)
     if kind.encoding(part) not in _COMPACT_ENCODINGS:
-        cursor, names = scan(part.cells, cursor, count)
+        cursor, names = scan(part.cells, cursor, min(count, reach(db, part.cells)))
     elif cursor and not cursor >> CURSOR_BITS:
         # The collection has shrunk during this scan. Its last page does not repeat the earlier ones.
         cursor, names = 0, [name for name in part.cells if position_of(name) >= cursor]

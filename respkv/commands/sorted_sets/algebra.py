@@ -9,10 +9,13 @@ from collections.abc import Callable
 from typing import Final
 
 from respkv.commands.shared.elements import elements_of
+from respkv.commands.shared.gathering import check_several
 from respkv.commands.shared.options import options_in, parse_choice
 from respkv.commands.sorted_sets.basic import Scored, scored, store
+from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.kinds.sets import SET_KIND
 from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
+from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
@@ -24,6 +27,7 @@ from respkv.resp.writer import bulks, integer
 from respkv.versions.records import SET
 
 _WEIGHTS = "[WEIGHTS weight:integer ...] [AGGREGATE <SUM | MIN | MAX>]"
+_IN_PARTS: Final = "ZSCAN on one sorted set, and ZMSCORE or ZADD on the others"
 Scores = dict[bytes, float]
 
 
@@ -52,7 +56,7 @@ class _Sources:
         place = start + 1 + count
         if place > len(words):
             raise SyntaxProblemError
-        self.scores = _read_all(db, words[start + 1 : place])
+        self.scores = _read_all(db, words, words[start + 1 : place])
         self.aggregate = _AGGREGATES[b"SUM"]
         self.is_scored = False
         self.limit = 0
@@ -73,24 +77,23 @@ class _Sources:
             self.scores[number] = {name: score * weight for name, score in self.scores[number].items()}
 
 
-def _read_all(db: Keyspace, names: list[bytes]) -> list[Scores]:
+def _read_all(db: Keyspace, words: list[bytes], names: list[bytes]) -> list[Scores]:
     """Return the scores of each key. A repeated key counts as a copy, because it can have another weight."""
+    parts = {key: _part_of(db, key) for key in dict.fromkeys(names)}
+    check_several(db, words, [part.cells for part in parts.values()])
     budget = db.limits.budget()
     scores: dict[bytes, Scores] = {}
     for key in names:
         if key in scores:
             budget.spend(len(scores[key]) * PART_BYTES)
         else:
-            scores[key] = _read(db, key)
+            part = parts[key]
+            scores[key] = part.scores() if isinstance(part, SortedSet) else dict.fromkeys(part.cells, 1.0)
     return [scores[key] for key in names]
 
 
-def _read(db: Keyspace, key: bytes) -> Scores:
-    return (
-        dict.fromkeys(elements_of(db, key, SET_KIND).cells, 1.0)
-        if db.kind(key) == SET
-        else elements_of(db, key, SORTED_SET_KIND).scores()
-    )
+def _part_of(db: Keyspace, key: bytes) -> Part:
+    return elements_of(db, key, SET_KIND) if db.kind(key) == SET else elements_of(db, key, SORTED_SET_KIND)
 
 
 def _union(sources: _Sources) -> Scores:
@@ -127,12 +130,22 @@ def _combined(sources: _Sources) -> list[Scored]:
     return sorted([(score, name) for name, score in _COMBINE[sources.operation](sources).items()])
 
 
-@key_command("ZDIFF numkeys:integer key ... [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0")
 @key_command(
-    f"ZINTER numkeys:integer key ... {_WEIGHTS} [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0"
+    "ZDIFF numkeys:integer key ... [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0", instead=_IN_PARTS
 )
 @key_command(
-    f"ZUNION numkeys:integer key ... {_WEIGHTS} [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0"
+    f"ZINTER numkeys:integer key ... {_WEIGHTS} [WITHSCORES]",
+    flags="readonly",
+    group="sorted-set",
+    since="6.2.0",
+    instead=_IN_PARTS,
+)
+@key_command(
+    f"ZUNION numkeys:integer key ... {_WEIGHTS} [WITHSCORES]",
+    flags="readonly",
+    group="sorted-set",
+    since="6.2.0",
+    instead=_IN_PARTS,
 )
 def zunion(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the union, the intersection or the difference of sorted sets."""
@@ -149,6 +162,7 @@ def zunion(db: Keyspace, words: list[bytes]) -> bytes:
     access=(WRITE, READ),
     event=KeyEvents("zdiffstore", only_del=True),
     key_flags="OW update, RO access",
+    instead=_IN_PARTS,
 )
 @write_command(
     f"ZINTERSTORE destination:key numkeys:integer key ... {_WEIGHTS}",
@@ -158,6 +172,7 @@ def zunion(db: Keyspace, words: list[bytes]) -> bytes:
     access=(WRITE, READ),
     event=KeyEvents("zinterstore", only_del=True),
     key_flags="OW update, RO access",
+    instead=_IN_PARTS,
 )
 @write_command(
     f"ZUNIONSTORE destination:key numkeys:integer key ... {_WEIGHTS}",
@@ -167,6 +182,7 @@ def zunion(db: Keyspace, words: list[bytes]) -> bytes:
     access=(WRITE, READ),
     event=KeyEvents("zunionstore", only_del=True),
     key_flags="OW update, RO access",
+    instead=_IN_PARTS,
 )
 def zunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sorted sets in a key."""
@@ -174,7 +190,11 @@ def zunionstore(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command(
-    "ZINTERCARD numkeys:integer key ... [LIMIT limit:integer]", flags="readonly", group="sorted-set", since="7.0.0"
+    "ZINTERCARD numkeys:integer key ... [LIMIT limit:integer]",
+    flags="readonly",
+    group="sorted-set",
+    since="7.0.0",
+    instead=_IN_PARTS,
 )
 def zintercard(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members of the intersect of multiple sorted sets."""

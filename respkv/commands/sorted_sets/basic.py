@@ -13,6 +13,7 @@ from respkv.commands.shared.elements import (
     random_names,
     remove_named,
 )
+from respkv.commands.shared.gathering import check_scattered
 from respkv.commands.shared.options import leading_flags, parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.databases import shown
@@ -219,6 +220,7 @@ def zrank(db: Keyspace, words: list[bytes]) -> bytes:
     access=BOTH,
     event="zpopmax",
     key_flags="RW access delete",
+    instead="ZPOPMAX with a smaller count",
 )
 @write_command(
     "ZPOPMIN key [count:integer]",
@@ -228,6 +230,7 @@ def zrank(db: Keyspace, words: list[bytes]) -> bytes:
     access=BOTH,
     event="zpopmin",
     key_flags="RW access delete",
+    instead="ZPOPMIN with a smaller count",
 )
 def zpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the highest- or lowest-scoring members from a sorted set after removing them. \
@@ -238,6 +241,8 @@ def zpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     if not count:
         db.read(words[1], SORTED_SET_KIND)  # It raises an error if the type is wrong.
         return EMPTY_ARRAY
+    if count > 1 and not db.fits_whole(words[1]):
+        check_scattered(db, words, elements_of(db, words[1], SORTED_SET_KIND).cells, count)
     members, is_last = db.write_existing(words[1], SORTED_SET_KIND), words[0].upper() == b"ZPOPMAX"
     return (
         EMPTY_ARRAY
@@ -290,6 +295,7 @@ def _pop_event(words: list[bytes]) -> str:
     access=BOTH,
     event=KeyEvents(_pop_event),
     key_flags="RW access delete",
+    instead="BZMPOP with a smaller count",
 )
 @write_command(
     "ZMPOP numkeys:integer key ... <MIN | MAX> [COUNT count:integer]",
@@ -300,12 +306,15 @@ def _pop_event(words: list[bytes]) -> str:
     access=BOTH,
     event=KeyEvents(_pop_event),
     key_flags="RW access delete",
+    instead="ZMPOP with a smaller count",
 )
 def zmpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the highest- or lowest-scoring members from one of several sorted sets after removing them."""
     names, is_last, count = parse_pop(words, b"MIN", b"MAX")
     for key in names:
-        if db.read(key, SORTED_SET_KIND) is not None:
+        members = db.read(key, SORTED_SET_KIND)
+        if members is not None:
+            check_scattered(db, words, members.cells, count)
             found = db.write(key, SORTED_SET_KIND).pop(count, is_last=is_last)
             return array(
                 [bulk(shown(key)), array([array([bulk(name), double(score, db.resp)]) for score, name in found])]
@@ -316,7 +325,13 @@ def zmpop(db: Keyspace, words: list[bytes]) -> bytes:
 # --- random members, and all of them
 
 
-@key_command("ZRANDMEMBER key [count:integer [WITHSCORES]]", flags="readonly", group="sorted-set", since="6.2.0")
+@key_command(
+    "ZRANDMEMBER key [count:integer [WITHSCORES]]",
+    flags="readonly",
+    group="sorted-set",
+    since="6.2.0",
+    instead="ZRANDMEMBER with a smaller count",
+)
 def zrandmember(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns one or more random members from a sorted set."""
     if len(words) == 2:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
 from respkv.commands.shared.elements import elements_of
+from respkv.commands.shared.gathering import check_count
 from respkv.commands.shared.options import options_in
 from respkv.commands.sorted_sets.basic import store
 from respkv.commands.sorted_sets.geo import encode_distance, encode_place, parse_place, parse_unit, place_of
@@ -35,6 +36,7 @@ _SHAPES: Final = frozenset((b"BYRADIUS", b"BYBOX"))
 _OPTIONS: Final = {**dict.fromkeys(_FIELDS, 0), b"ASC": 0, b"DESC": 0, b"COUNT": 1, b"ANY": 0}
 _SEARCH_OPTIONS: Final = _OPTIONS | {b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3}
 _TARGETS: Final = {b"STORE": 1, b"STOREDIST": 1}
+_NEARER: Final = "GEOSEARCH with a smaller area, or with ASC and COUNT"
 _SCANNED_MAX: Final = 32
 """Cells with more members are divided, because most of them may be outside the area."""
 _CANDIDATES_PER_RESULT: Final = 32
@@ -131,22 +133,24 @@ class _Search:
         if b"ANY" in self.given and not self._count:
             raise ClientError("the ANY argument requires COUNT argument")
 
-    def found(self) -> list[_Found]:
+    def found(self, db: Keyspace, words: list[bytes]) -> list[_Found]:
+        """Raises RefusalError if the members that it has to look at do not fit in memory."""
         if not self._members:
             return []
         area = Area(self._center, self._half_width_m, self._half_height_m, is_box=b"BYBOX" in self.given)
-        is_any = b"ANY" in self.given
+        is_any, check = b"ANY" in self.given, partial(check_count, db, words, self._members.cells)
         if self._count and not is_any and self._order != b"DESC":
-            found = _nearest_in(area, self._members, self._count)
+            found = _nearest_in(area, self._members, self._count, check=check)
         else:
-            found = _members_in(area, self._members, self._count if is_any else 0)
+            found = _members_in(area, self._members, self._count if is_any else 0, check=check)
         if self._order or (self._count and not is_any):
             found.sort(key=lambda member: member.distance_m, reverse=self._order == b"DESC")
         return found[: self._count] if self._count else found
 
 
-def _members_in(area: Area, members: SortedSet, limit: int) -> list[_Found]:
-    ranking = members.ranking()
+def _members_in(area: Area, members: SortedSet, limit: int, *, check: Callable[[int], None]) -> list[_Found]:
+    """`check` is told how many members were looked at, including the next ones."""
+    ranking, seen_count = members.ranking(), 0
     found: list[_Found] = []
     ranges = area.scores()[::-1]
     while ranges:
@@ -155,6 +159,8 @@ def _members_in(area: Area, members: SortedSet, limit: int) -> list[_Found]:
         if stop - start > _SCANNED_MAX and high - low > 1:
             ranges += area.quarters(low, high)[::-1]
             continue
+        seen_count += stop - start
+        check(seen_count)
         for score, name in ranking.slice(start, stop):
             place = decode(score)
             distance_m = area.distance_to(place)
@@ -165,7 +171,7 @@ def _members_in(area: Area, members: SortedSet, limit: int) -> list[_Found]:
     return found
 
 
-def _nearest_in(area: Area, members: SortedSet, count: int) -> list[_Found]:
+def _nearest_in(area: Area, members: SortedSet, count: int, *, check: Callable[[int], None]) -> list[_Found]:
     """Return the nearest members in an area, and some others.
 
     If it has many, look only as far from the center as necessary.
@@ -180,18 +186,18 @@ def _nearest_in(area: Area, members: SortedSet, count: int) -> list[_Found]:
         radius_m /= 2
         circle = area.circle(radius_m)
     while radius_m < area.reach_m():
-        found = _members_in(area.circle(radius_m), members, 0)
+        found = _members_in(area.circle(radius_m), members, 0, check=check)
         if area.is_box:
             found = [member for member in found if area.distance_to(member.place) is not None]
         if len(found) >= count:
             return found
         radius_m *= 2
-    return _members_in(area, members, 0)
+    return _members_in(area, members, 0, check=check)
 
 
-def _reply(db: Keyspace, search: _Search) -> bytes:
+def _reply(db: Keyspace, words: list[bytes], search: _Search) -> bytes:
     """Run a search. Store the result if it has a destination, or return it."""
-    found = search.found()
+    found = search.found(db, words)
     if search.destination is not None:
         scored = [
             (each.distance_m / search.unit_m if search.stores_distances else each.score, each.name) for each in found
@@ -213,13 +219,15 @@ def _encode(member: _Found, search: _Search, resp: int) -> bytes:
     return array(parts)
 
 
-@key_command(f"GEOSEARCH key {_CENTER} {_AREA} {_NEAREST} {_WITH}", flags="readonly", group="geo", since="6.2.0")
+@key_command(
+    f"GEOSEARCH key {_CENTER} {_AREA} {_NEAREST} {_WITH}", flags="readonly", group="geo", since="6.2.0", instead=_NEARER
+)
 def geosearch(db: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members inside an area of a box or a circle."""
     search = _Search(elements_of(db, words[1], SORTED_SET_KIND))
     search.set_options(words[2:], _SEARCH_OPTIONS)
     search.check(words[0], storing="")
-    return _reply(db, search)
+    return _reply(db, words, search)
 
 
 @write_command(
@@ -230,6 +238,7 @@ def geosearch(db: Keyspace, words: list[bytes]) -> bytes:
     access=(WRITE, READ),
     event=KeyEvents("geosearchstore", only_del=True),
     key_flags="OW update, RO access",
+    instead=f"{_NEARER}, and GEOADD",
 )
 def geosearchstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members inside an area of a box or a circle, and stores the result."""
@@ -237,7 +246,7 @@ def geosearchstore(db: Keyspace, words: list[bytes]) -> bytes:
     search.destination = words[1]
     search.set_options(words[3:], _SEARCH_OPTIONS | {b"STOREDIST": 0})
     search.check(words[0], storing="GEOSEARCHSTORE")
-    return _reply(db, search)
+    return _reply(db, words, search)
 
 
 # --- the older forms
@@ -269,12 +278,14 @@ _storing = partial(
     access=(READ, WRITE),
     event=KeyEvents("georadiusstore", only_del=True),
     key_flags="RO access, OW update",
+    instead=_NEARER,
 )
 @_storing(
     f"GEORADIUS key longitude:double latitude:double {_RADIUS} {_STORE}",
     access=(READ, WRITE),
     event=KeyEvents("georadiusstore", only_del=True),
     key_flags="RO access, OW update",
+    instead=_NEARER,
 )
 def georadius(db: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members within a distance from a coordinate or a member."""
@@ -288,12 +299,18 @@ def georadius(db: Keyspace, words: list[bytes]) -> bytes:
         search.set_shape(words[start : start + 2])
     search.set_options(words[start + 2 :], _OPTIONS if name.endswith(b"_RO") else _OPTIONS | _TARGETS)
     search.check(words[0], storing="STORE option in GEORADIUS")
-    return _reply(db, search)
+    return _reply(db, words, search)
 
 
-@key_command(f"GEORADIUSBYMEMBER_RO key member {_RADIUS}", flags="readonly", group="geo", since="3.2.10")
 @key_command(
-    f"GEORADIUS_RO key longitude:double latitude:double {_RADIUS}", flags="readonly", group="geo", since="3.2.10"
+    f"GEORADIUSBYMEMBER_RO key member {_RADIUS}", flags="readonly", group="geo", since="3.2.10", instead=_NEARER
+)
+@key_command(
+    f"GEORADIUS_RO key longitude:double latitude:double {_RADIUS}",
+    flags="readonly",
+    group="geo",
+    since="3.2.10",
+    instead=_NEARER,
 )
 def georadius_ro(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns members from a geospatial index that are within a distance from a coordinate or a member."""

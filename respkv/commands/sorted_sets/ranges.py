@@ -6,9 +6,11 @@ import math
 from typing import Final
 
 from respkv.commands.shared.elements import elements_of, index_range, remove
+from respkv.commands.shared.gathering import check_scattered, check_size, is_huge
 from respkv.commands.shared.options import options_in
 from respkv.commands.sorted_sets.basic import Scored, scored, store
 from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
+from respkv.datatypes.types.ranking import MEMBER_BYTES
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import READ, WRITE
@@ -19,6 +21,7 @@ from respkv.resp.numbers import parse_bound, parse_integer
 from respkv.resp.writer import bulks, integer
 
 _LIMIT = "[LIMIT (offset:integer count:integer)]"
+_IN_STEPS: Final = "ZCOUNT or ZLEXCOUNT, and ZREMRANGEBYRANK in steps of 1000 members"
 Bound = float | bytes | None
 """The score or the name before which a range begins or ends. None is the end of the sorted set."""
 
@@ -118,16 +121,25 @@ class Range:
             end += 1
         return start, end
 
-    def of(self, members: SortedSet) -> list[Scored]:
+    def ranks(self, members: SortedSet) -> tuple[int, int]:
+        """Return `span` with the count of LIMIT."""
         if self._offset < 0:
-            return []
+            return 0, 0
         start, end = self.span(members)
         if self._limit >= 0 and self._is_reversed:
             start = max(start, end - self._limit)
         elif self._limit >= 0:
             end = min(end, start + self._limit)
-        if start >= end:
+        return (start, end) if start < end else (0, 0)
+
+    def of(self, db: Keyspace, words: list[bytes], members: SortedSet) -> list[Scored]:
+        """Return the members. Raises RefusalError if they do not fit in memory."""
+        start, end = self.ranks(members)
+        if start == end:
             return []
+        if is_huge(db, members.cells):
+            size = members.ranking().bytes_in_ranks(start, end) + (end - start) * MEMBER_BYTES
+            check_size(db, words, size, count=end - start)
         found: list[Scored] = members.ranking().slice(start, end)
         if self._is_reversed:
             found.reverse()
@@ -172,33 +184,52 @@ def _rank_of(members: SortedSet, bound: Bound) -> int:
     return ranking.rank(bound)
 
 
-@key_command(f"ZREVRANGEBYLEX key max min {_LIMIT}", flags="readonly", group="sorted-set", since="2.8.9")
-@key_command(f"ZRANGEBYLEX key min max {_LIMIT}", flags="readonly", group="sorted-set", since="2.8.9")
+@key_command(
+    f"ZREVRANGEBYLEX key max min {_LIMIT}",
+    flags="readonly",
+    group="sorted-set",
+    since="2.8.9",
+    instead="ZREVRANGEBYLEX with a smaller LIMIT",
+)
+@key_command(
+    f"ZRANGEBYLEX key min max {_LIMIT}",
+    flags="readonly",
+    group="sorted-set",
+    since="2.8.9",
+    instead="ZRANGEBYLEX with a smaller LIMIT",
+)
 @key_command(
     f"ZREVRANGEBYSCORE key max:double min:double [WITHSCORES] {_LIMIT}",
     flags="readonly",
     group="sorted-set",
     since="2.2.0",
+    instead="ZREVRANGEBYSCORE with a smaller LIMIT",
 )
 @key_command(
     f"ZRANGEBYSCORE key min:double max:double [WITHSCORES] {_LIMIT}",
     flags="readonly",
     group="sorted-set",
     since="1.0.5",
+    instead="ZRANGEBYSCORE with a smaller LIMIT",
 )
 @key_command(
-    "ZREVRANGE key start:integer stop:integer [WITHSCORES]", flags="readonly", group="sorted-set", since="1.2.0"
+    "ZREVRANGE key start:integer stop:integer [WITHSCORES]",
+    flags="readonly",
+    group="sorted-set",
+    since="1.2.0",
+    instead="ZREVRANGE with a shorter range, or ZSCAN",
 )
 @key_command(
     f"ZRANGE key start stop [BYSCORE | BYLEX] [REV] {_LIMIT} [WITHSCORES]",
     flags="readonly",
     group="sorted-set",
     since="1.2.0",
+    instead="ZRANGE with a shorter range or a smaller LIMIT, or ZSCAN",
 )
 def zrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the members of a sorted set within a range of indexes, scores or names."""
     asked = Range(words[0], words[2:])
-    found = asked.of(elements_of(db, words[1], SORTED_SET_KIND))
+    found = asked.of(db, words, elements_of(db, words[1], SORTED_SET_KIND))
     return scored(found, db.resp) if asked.is_scored else bulks([name for _, name in found])
 
 
@@ -210,10 +241,11 @@ def zrange(db: Keyspace, words: list[bytes]) -> bytes:
     access=(WRITE, READ),
     event=KeyEvents("zrangestore", only_del=True),
     key_flags="OW update, RO access",
+    instead="ZRANGE with short ranges, and ZADD",
 )
 def zrangestore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores a range of members from a sorted set in a key."""
-    return store(db, words[1], Range(words[0], words[3:]).of(elements_of(db, words[2], SORTED_SET_KIND)))
+    return store(db, words[1], Range(words[0], words[3:]).of(db, words, elements_of(db, words[2], SORTED_SET_KIND)))
 
 
 @key_command("ZLEXCOUNT key min max", flags="readonly fast", group="sorted-set", since="2.8.9")
@@ -232,6 +264,7 @@ def zcount(db: Keyspace, words: list[bytes]) -> bytes:
     access=WRITE,
     event="zremrangebylex",
     key_flags="RW delete",
+    instead=_IN_STEPS,
 )
 @write_command(
     "ZREMRANGEBYSCORE key min:double max:double",
@@ -241,6 +274,7 @@ def zcount(db: Keyspace, words: list[bytes]) -> bytes:
     access=WRITE,
     event="zremrangebyscore",
     key_flags="RW delete",
+    instead=_IN_STEPS,
 )
 @write_command(
     "ZREMRANGEBYRANK key start:integer stop:integer",
@@ -250,11 +284,13 @@ def zcount(db: Keyspace, words: list[bytes]) -> bytes:
     access=WRITE,
     event="zremrangebyrank",
     key_flags="RW delete",
+    instead=_IN_STEPS,
 )
 def zremrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes members in a sorted set within a range of indexes, scores or names. \
     Deletes the sorted set if all members were removed."""
     asked = Range(words[0], words[2:])
-    return remove(
-        db, words[1], SORTED_SET_KIND, [name for _, name in asked.of(elements_of(db, words[1], SORTED_SET_KIND))]
-    )
+    members = elements_of(db, words[1], SORTED_SET_KIND)
+    start, end = asked.ranks(members)
+    check_scattered(db, words, members.cells, end - start)
+    return remove(db, words[1], SORTED_SET_KIND, [name for _, name in asked.of(db, words, members)])

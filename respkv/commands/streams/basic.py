@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
+from respkv.commands.shared.gathering import check_ranks, is_huge, reach, within_reach
 from respkv.commands.shared.options import options_in, parse_options
-from respkv.commands.streams.references import KEEPREF, MODE_SYNTAX, MODES, References
+from respkv.commands.streams.references import ACKED, KEEPREF, MODE_SYNTAX, MODES, References
 from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.rdb.streams import NODE_ENTRIES
+from respkv.datatypes.types.consumer_groups import Group, Pending
 from respkv.datatypes.types.entry_ids import (
     FIRST_ID,
     LAST_ID,
@@ -34,6 +37,7 @@ from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, intege
 _TRIM = "<MAXLEN | MINID> [= | ~] threshold [LIMIT count:integer]"
 TRIMMED_MAX: Final = 100 * NODE_ENTRIES
 """An inexact trim removes no more than this, unless LIMIT says otherwise."""
+ACKNOWLEDGING: Final = "XPENDING with a count, and XACK, until fewer entries are pending"
 ID_BYTES_MAX: Final = 127
 _INVALID_ID: Final = "Invalid stream ID specified as stream command argument"
 
@@ -44,6 +48,37 @@ def existing_stream(db: Keyspace, key: bytes, text: str = "no such key") -> Stre
     if entries is None:
         raise ClientError(text)
     return entries
+
+
+# --- what fits in memory
+
+
+def check_entries(
+    db: Keyspace, words: list[bytes], stream: Stream, *, first: bytes, last: bytes, count: int, left: bool = True
+) -> None:
+    """Refuse the command if what `Stream.entries` would return does not fit in memory."""
+    if is_huge(db, stream.cells):
+        start, stop = stream.ranks(first, last, count=count, left=left)
+        check_ranks(db, words, stream.cells, start=start, stop=stop)
+
+
+def check_pending(db: Keyspace, words: list[bytes], group: Group) -> None:
+    """Refuse the command if the pending entries of a group do not fit in memory."""
+    if is_huge(db, group.stream.cells):
+        start, stop = group.pending_ranks()
+        check_ranks(db, words, group.stream.cells, start=start, stop=stop)
+
+
+def searched_pending(db: Keyspace, words: list[bytes], group: Group, *, first: bytes, last: bytes) -> Iterator[Pending]:
+    """Yield pending entries, and refuse the command once it has looked at more than fit in memory."""
+    cells, pending = group.stream.cells, group.pending(first, last)
+    if not is_huge(db, cells):
+        return pending
+    start, stop = group.pending_ranks()
+    size = cells.bytes_in_ranks(start, stop)
+    if db.fits(size, count=stop - start):
+        return pending
+    return within_reach(words, pending, (stop - start) * db.limits.gathered_bytes_max // size)
 
 
 # --- IDs
@@ -164,11 +199,18 @@ def _parse_positive(word: bytes, name: str) -> int:
     return number
 
 
-def _trim(entries: Stream, trim: Trim, count: int) -> int:
+def _check_trim(db: Keyspace, words: list[bytes], entries: Stream, trim: Trim) -> None:
+    """Refuse an exact trim whose entries do not fit in memory. Any other one removes fewer then."""
+    if trim.is_exact and trim.mode != ACKED and is_huge(db, entries.cells) and (count := trim.count(entries)):
+        check_entries(db, words, entries, first=FIRST_ID, last=LAST_ID, count=count)
+
+
+def _trim(db: Keyspace, entries: Stream, trim: Trim, count: int) -> int:
     """Remove up to `count` entries from the beginning, and return how many were removed."""
     references = References(entries, trim.mode or KEEPREF)
     below = LAST_ID + b"\0" if trim.first_id is None else trim.first_id
-    ids = list(islice(references.removable(below=below), count))
+    seen_max = entries.cells.count if trim.is_exact and trim.mode != ACKED else reach(db, entries.cells)
+    ids = list(islice(references.removable(below=below, seen_max=seen_max), count))
     if ids:
         references.forget(ids)
         entries.remove_entries(ids)
@@ -182,6 +224,7 @@ def _trim(entries: Stream, trim: Trim, count: int) -> int:
     since="5.0.0",
     access=WRITE,
     event="xadd",
+    instead="XADD with MAXLEN ~ or MINID ~, which trims in steps",
 )
 def xadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Appends a new message to a stream. Creates the key if it doesn't exist."""
@@ -208,10 +251,12 @@ def xadd(db: Keyspace, words: list[bytes]) -> bytes:
         entry_id = _next_id(db, words[1], last_id, milliseconds)
     if entry_id is None or entry_id <= last_id:
         raise ClientError("The ID specified in XADD is equal or smaller than the target stream top item")
+    if found is not None:
+        _check_trim(db, words, found, trim)
     entries = db.write(words[1], STREAM_KIND)
     entries.put(entry_id, bulks(fields))
     count = trim.count(entries)
-    if count and _trim(entries, trim, count) and db.observer is not None:
+    if count and _trim(db, entries, trim, count) and db.observer is not None:
         db.add_event(("xtrim", words[1]))
     return bulk(format_id(entry_id))
 
@@ -237,6 +282,7 @@ def _next_id(db: Keyspace, key: bytes, last_id: bytes, milliseconds: int | None)
     access=WRITE,
     event=KeyEvents("xtrim", unless_reply=ZERO),
     key_flags="RW delete",
+    instead="XTRIM with ~, and repeat it",
 )
 def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes messages from the beginning of a stream."""
@@ -248,7 +294,10 @@ def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
     trim.check()
     entries = db.read(words[1], STREAM_KIND)
     count = 0 if entries is None else trim.count(entries)
-    return integer(_trim(db.write(words[1], STREAM_KIND), trim, count)) if count else ZERO
+    if entries is None or not count:
+        return ZERO
+    _check_trim(db, words, entries, trim)
+    return integer(_trim(db, db.write(words[1], STREAM_KIND), trim, count))
 
 
 @write_command(
@@ -320,8 +369,20 @@ def xlen(db: Keyspace, words: list[bytes]) -> bytes:
     return ZERO if entries is None else integer(entries.length())
 
 
-@key_command("XREVRANGE key end start [COUNT count:integer]", flags="readonly", group="stream", since="5.0.0")
-@key_command("XRANGE key start end [COUNT count:integer]", flags="readonly", group="stream", since="5.0.0")
+@key_command(
+    "XREVRANGE key end start [COUNT count:integer]",
+    flags="readonly",
+    group="stream",
+    since="5.0.0",
+    instead="XREVRANGE with a smaller COUNT",
+)
+@key_command(
+    "XRANGE key start end [COUNT count:integer]",
+    flags="readonly",
+    group="stream",
+    since="5.0.0",
+    instead="XRANGE with a smaller COUNT",
+)
 def xrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the messages from a stream within a range of IDs, from its beginning or from its end."""
     left = words[0].upper() == b"XRANGE"
@@ -333,4 +394,5 @@ def xrange(db: Keyspace, words: list[bytes]) -> bytes:
         return EMPTY_ARRAY
     if count is not None and count <= 0:
         return null_array(db.resp)
+    check_entries(db, words, entries, first=first, last=last, count=count or 0, left=left)
     return array(encode_entries(entries.entries(first, last, count=count or 0, left=left)))

@@ -7,18 +7,22 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from respkv.commands.shared.gathering import check_count
 from respkv.commands.shared.options import Parsers, parse_options
 from respkv.commands.streams.basic import (
+    ACKNOWLEDGING,
+    check_pending,
     encode_entries,
     existing_stream,
     parse_id,
     parse_range_id,
+    searched_pending,
 )
 from respkv.commands.streams.reads import find_group, note_consumer
 from respkv.databases import shown
 from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, Pending
-from respkv.datatypes.types.entry_ids import NO_ID, format_id
+from respkv.datatypes.types.entry_ids import LAST_ID, NO_ID, format_id
 from respkv.datatypes.types.streams import Stream
 from respkv.engine.declare import container, key_command, write_command
 from respkv.engine.spec import WRITE
@@ -121,11 +125,14 @@ def setid(db: Keyspace, words: list[bytes]) -> bytes:
     access=WRITE,
     event="xgroup-destroy",
     key_flags="RW delete",
+    instead=ACKNOWLEDGING,
 )
 def destroy(db: Keyspace, words: list[bytes]) -> bytes:
     """Destroys a consumer group."""
-    if not Group(existing_stream(db, words[2], _NO_KEY), words[3]).exists():
+    group = Group(existing_stream(db, words[2], _NO_KEY), words[3])
+    if not group.exists():
         return ZERO
+    check_pending(db, words, group)
     Group(db.write(words[2], STREAM_KIND), words[3]).destroy()
     return ONE
 
@@ -153,11 +160,14 @@ def createconsumer(db: Keyspace, words: list[bytes]) -> bytes:
     access=WRITE,
     event="xgroup-delconsumer",
     key_flags="RW delete",
+    instead=ACKNOWLEDGING,
 )
 def delconsumer(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes a consumer from a consumer group."""
-    if group_of(existing_stream(db, words[2], _NO_KEY), words).consumer(words[4]) is None:
+    group = group_of(existing_stream(db, words[2], _NO_KEY), words)
+    if group.consumer(words[4]) is None:
         return ZERO
+    check_pending(db, words, group)
     return integer(Group(db.write(words[2], STREAM_KIND), words[3]).remove_consumer(words[4]))
 
 
@@ -190,11 +200,14 @@ def xack(db: Keyspace, words: list[bytes]) -> bytes:
     flags="readonly",
     group="stream",
     since="5.0.0",
+    instead="XPENDING with a shorter range or a smaller count",
 )
 def xpending(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the information and entries from a stream consumer group's pending entries list."""
     if len(words) == 3:
-        return _summary(db, find_group(db, words[1], words[2]))
+        group = find_group(db, words[1], words[2])
+        check_pending(db, words, group)
+        return _summary(db, group)
     if not 6 <= len(words) <= 9:
         raise SyntaxProblemError
     idle_ms, place = 0, 3
@@ -208,7 +221,7 @@ def xpending(db: Keyspace, words: list[bytes]) -> bytes:
     consumer = words[place + 3] if place + 3 < len(words) else None
     found = (
         pending
-        for pending in group.pending(first, last)
+        for pending in searched_pending(db, words, group, first=first, last=last)
         if consumer in {None, pending.consumer} and (not idle_ms or db.now_ms - pending.delivered_ms >= idle_ms)
     )
     return array([_describe(pending, db.now_ms) for pending in islice(found, count)])
@@ -311,6 +324,7 @@ def _parse_count(word: bytes) -> int:
     access=WRITE,
     event=NO_EVENT,
     key_flags="RW delete",
+    instead="XAUTOCLAIM with a smaller COUNT",
 )
 def xautoclaim(db: Keyspace, words: list[bytes]) -> bytes:
     """Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to \
@@ -318,7 +332,9 @@ def xautoclaim(db: Keyspace, words: list[bytes]) -> bytes:
     idle_ms, start = _parse_idle(words[4], "XAUTOCLAIM"), parse_range_id(words[5])
     options = parse_options(words[6:], {b"COUNT": _parse_count, b"JUSTID": None})
     count, wants_ids = options.get(b"COUNT", 100), b"JUSTID" in options
-    candidates = list(islice(find_group(db, words[1], words[2]).pending(start), LOOKED_AT * count + 1))
+    found = find_group(db, words[1], words[2])
+    candidates = list(islice(searched_pending(db, words, found, first=start, last=LAST_ID), LOOKED_AT * count + 1))
+    check_count(db, words, found.stream.cells, min(count, len(candidates)))
     db.limits.budget().spend(min(count, len(candidates)) * len(words[3]))
     group = Group(db.write(words[1], STREAM_KIND), words[2])
     replies: list[bytes] = []

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from itertools import islice
 
-from respkv.commands.streams.basic import encode_entries, existing_stream
+from respkv.commands.streams.basic import check_entries, check_pending, encode_entries, existing_stream
 from respkv.commands.streams.groups import group_of
 from respkv.datatypes.rdb.streams import NODE_ENTRIES
-from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, groups_of
+from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, Pending, groups_of
 from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID, NO_ID, format_id
 from respkv.engine.declare import container, key_command
 from respkv.engine.table import wrong_subcommand
@@ -31,7 +31,12 @@ def _positions(group: Group) -> dict[str, object]:
     }
 
 
-@key_command("XINFO|STREAM key [FULL [COUNT count:integer]]", flags="readonly", since="5.0.0")
+@key_command(
+    "XINFO|STREAM key [FULL [COUNT count:integer]]",
+    flags="readonly",
+    since="5.0.0",
+    instead="XINFO STREAM without FULL, and XRANGE or XPENDING with a count",
+)
 def stream(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns information about a stream."""
     entries = existing_stream(db, words[2])
@@ -54,6 +59,9 @@ def stream(db: Keyspace, words: list[bytes]) -> bytes:
     }
     groups = groups_of(entries)
     if options:
+        check_entries(db, words, entries, first=FIRST_ID, last=LAST_ID, count=count)
+        for group in groups:
+            check_pending(db, words, group)
         fields["entries"] = Encoded(array(encode_entries(entries.entries(FIRST_ID, LAST_ID, count=count))))
         fields["groups"] = [_describe_fully(group, count or None) for group in groups]
     else:
@@ -65,6 +73,9 @@ def stream(db: Keyspace, words: list[bytes]) -> bytes:
 def _describe_fully(group: Group, count: int | None) -> dict[str, object]:
     """Return a group's part of XINFO STREAM FULL, with `count` pending entries, or all of them if it is None."""
     shown = islice(group.pending(), count)
+    by_consumer: dict[bytes, list[Pending]] = {}
+    for each in group.pending():
+        by_consumer.setdefault(each.consumer, []).append(each)
     return {
         "name": group.name,
         **_positions(group),
@@ -72,12 +83,11 @@ def _describe_fully(group: Group, count: int | None) -> dict[str, object]:
         "pending": [
             [format_id(each.entry_id), each.consumer, each.delivered_ms, each.deliveries_count] for each in shown
         ],
-        "consumers": [_describe_consumer(group, consumer, count) for consumer in group.consumers()],
+        "consumers": [_describe_consumer(each, by_consumer.get(each.name, []), count) for each in group.consumers()],
     }
 
 
-def _describe_consumer(group: Group, consumer: Consumer, count: int | None) -> dict[str, object]:
-    pending = [each for each in group.pending() if each.consumer == consumer.name]
+def _describe_consumer(consumer: Consumer, pending: list[Pending], count: int | None) -> dict[str, object]:
     return {
         "name": consumer.name,
         "seen-time": consumer.seen_ms,
@@ -97,10 +107,13 @@ def groups(db: Keyspace, words: list[bytes]) -> bytes:
     return encode(described, db.resp)
 
 
-@key_command("XINFO|CONSUMERS key group", flags="readonly", since="5.0.0")
+@key_command(
+    "XINFO|CONSUMERS key group", flags="readonly", since="5.0.0", instead="XINFO GROUPS, or XPENDING with a count"
+)
 def consumers(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a list of the consumers in a consumer group."""
     group = group_of(existing_stream(db, words[2]), words)
+    check_pending(db, words, group)
     counts = Counter(pending.consumer for pending in group.pending())
     described = [
         {

@@ -10,8 +10,9 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
+from respkv.commands.shared.gathering import check_count, is_huge
 from respkv.commands.shared.options import options_in
-from respkv.commands.streams.basic import encode_entries, parse_id
+from respkv.commands.streams.basic import check_entries, check_pending, encode_entries, parse_id, searched_pending
 from respkv.databases import shown
 from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, Pending
@@ -227,7 +228,11 @@ _reading = partial(
 )
 
 
-@_reading(f"XREAD {_COUNT_AND_BLOCK} STREAMS (key ... id ...)", flags="readonly blocking")
+@_reading(
+    f"XREAD {_COUNT_AND_BLOCK} STREAMS (key ... id ...)",
+    flags="readonly blocking",
+    instead="XREAD with a smaller COUNT",
+)
 def xread(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns messages from multiple streams with IDs greater than the ones requested. \
     Blocks until a message is available otherwise."""
@@ -242,6 +247,7 @@ def xread(db: Keyspace, words: list[bytes]) -> bytes:
         if word == b"+":
             new = entries.entries(FIRST_ID, LAST_ID, count=1, left=False)
         else:
+            check_entries(db, words, entries, first=start + b"\0", last=LAST_ID, count=reading.count)
             new = entries.entries(start + b"\0", LAST_ID, count=reading.count)
         if new:
             found.append((bulk(shown(key)), array(_encoded(new, budget))))
@@ -281,6 +287,7 @@ def encode_streams(found: list[tuple[bytes, bytes]], resp: int) -> bytes:
     access=READ,
     event=NO_EVENT,
     only_takes=True,
+    instead="XREADGROUP with a smaller COUNT, or XAUTOCLAIM for pending entries",
 )
 def xreadgroup(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns new or historical messages from a stream for a consumer in a group. \
@@ -288,8 +295,10 @@ def xreadgroup(db: Keyspace, words: list[bytes]) -> bytes:
     reading = parse_reading(words)
     name = reading.group or b""
     for key, word in reading.streams:
-        find_group_to_read(db, key, name)
+        group = find_group_to_read(db, key, name)
         check_start_in_group(word)
+        if is_huge(db, group.stream.cells):
+            _check_reading(db, words, group, reading, start=word)
     if not reading.has_repeats() and len(reading.consumer) <= PART_BYTES:
         return _read_as_group(db, reading, None)
     # Only the delivery tells how many entries there are.
@@ -302,6 +311,20 @@ def xreadgroup(db: Keyspace, words: list[bytes]) -> bytes:
         db.end()
         undo.run()
         raise
+
+
+def _check_reading(db: Keyspace, words: list[bytes], group: Group, reading: Reading, *, start: bytes) -> None:
+    """Refuse XREADGROUP if what it would deliver or look at does not fit in memory."""
+    stream = group.stream
+    if start != b">":
+        pending = searched_pending(db, words, group, first=parse_id(start) + b"\0", last=LAST_ID)
+        mine = (each for each in pending if each.consumer == reading.consumer)
+        check_count(db, words, stream.cells, sum(1 for _ in islice(mine, reading.count or None)))
+        return
+    if reading.claim_ms is not None and reading.claim_ms <= db.now_ms:
+        check_pending(db, words, group)
+        check_count(db, words, stream.cells, min(group.pending_count(), reading.count or INTEGER_MAX))
+    check_entries(db, words, stream, first=group.position().last_id + b"\0", last=LAST_ID, count=reading.count)
 
 
 def _read_as_group(db: Keyspace, reading: Reading, budget: Budget | None) -> bytes:
@@ -345,7 +368,9 @@ def _claimable(group: Group, delivered_by_ms: int) -> Iterator[Pending]:
 @internal(OLDEST, flags="readonly")
 def oldest(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the longest idle time among the pending entries of a group that can still be claimed."""
-    times = [pending.delivered_ms for pending in _claimable(find_group_to_read(db, words[1], words[2]), db.now_ms)]
+    group = find_group_to_read(db, words[1], words[2])
+    check_pending(db, [b"XREADGROUP"], group)
+    times = [pending.delivered_ms for pending in _claimable(group, db.now_ms)]
     return bulk(b"%d" % (db.now_ms - min(times, default=db.now_ms)))
 
 

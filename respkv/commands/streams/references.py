@@ -7,6 +7,7 @@ the group. ACKED must keep it.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain, islice
 from typing import Final
 
 from respkv.datatypes.types.consumer_groups import groups_of
@@ -33,11 +34,12 @@ class References:
         """Return whether ACKED protects an entry, because a group has not got it or has not acknowledged it."""
         return entry_id > self._delivered_id or any(group.is_outstanding(entry_id) for group in self._guarding)
 
-    def removable(self, *, below: bytes) -> Iterator[bytes]:
-        """Yield the IDs of the entries that need not stay, in ascending order."""
+    def removable(self, *, below: bytes, seen_max: int) -> Iterator[bytes]:
+        """Return the IDs of the entries that need not stay, in ascending order, among the first `seen_max`."""
         end = min(below, self._delivered_id + b"\0")
-        for ids, _ in self._stream.cells.walk(left=True, start=FIRST_ID, end=max(end, FIRST_ID)):
-            yield from (entry_id for entry_id in ids if not self.must_stay(entry_id)) if self._guarding else ids
+        walk = self._stream.cells.walk(left=True, start=FIRST_ID, end=max(end, FIRST_ID))
+        ids = islice(chain.from_iterable(names for names, _ in walk), seen_max)
+        return (entry_id for entry_id in ids if not self.must_stay(entry_id)) if self._guarding else ids
 
     def forget(self, ids: list[bytes]) -> None:
         """Remove entries from the pending ones of all groups, if the mode is DELREF. The IDs are in ascending order."""

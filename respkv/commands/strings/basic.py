@@ -18,6 +18,7 @@ from respkv.commands.shared.expiry import (
     moment_in,
     parse_expiring,
 )
+from respkv.commands.strings.bitmaps import check_bytes
 from respkv.commands.strings.compare_and_set import COMPARISON_SYNTAX, holds
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command, read_command, write_command
@@ -322,9 +323,20 @@ def strlen(db: Keyspace, words: list[bytes]) -> bytes:
     return ZERO if view is None else integer(view.length)
 
 
-@read_command("SUBSTR key start:integer end:integer", flags="readonly", group="string", shows_values=True)
 @read_command(
-    "GETRANGE key start:integer end:integer", flags="readonly", group="string", since="2.4.0", shows_values=True
+    "SUBSTR key start:integer end:integer",
+    flags="readonly",
+    group="string",
+    shows_values=True,
+    instead="SUBSTR with a shorter range",
+)
+@read_command(
+    "GETRANGE key start:integer end:integer",
+    flags="readonly",
+    group="string",
+    since="2.4.0",
+    shows_values=True,
+    instead="GETRANGE with a shorter range",
 )
 def getrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a substring of the string stored at a key."""
@@ -334,6 +346,8 @@ def getrange(db: Keyspace, words: list[bytes]) -> bytes:
         return EMPTY_BULK
     # As in Redis, a position before the beginning counts as the first one, even as the end.
     first, last = (max(place + view.length if place < 0 else place, 0) for place in (start, end))
+    if view.is_union:
+        check_bytes(db, words, view, start=first, end=last + 1)
     return bulk(view.read(first, last + 1))
 
 

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from respkv.commands.shared.gathering import check_size
 from respkv.commands.shared.options import options_in, parse_choice
 from respkv.datatypes.types.bitmaps import (
     COMBINE,
@@ -31,6 +32,7 @@ from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import ONE, ZERO, array, integer
+from respkv.versions.records import STRING
 
 _FIELD = "encoding offset:integer"
 _CHANGE = f"SET ({_FIELD} value:integer) | INCRBY ({_FIELD} increment:integer)"
@@ -103,11 +105,25 @@ def _chunks(view: StringView, first: int, last: int) -> Iterator[tuple[int, byte
         yield start, view.read(start >> 3, (end >> 3) + 1), max(first - start, 0), end - start
 
 
-def _count(view: StringView, first: int, last: int) -> int:
+def check_bytes(db: Keyspace, words: list[bytes], view: StringView, *, start: int, end: int) -> None:
+    """Refuse the command if a range of the bitmap in its key does not fit in memory."""
+    if not db.fits_whole(words[1]):
+        size, count = view.pieces_in(start, end)
+        check_size(db, words, size, count=count)
+
+
+def _count(db: Keyspace, words: list[bytes], view: StringView, *, first: int, last: int) -> int:
+    check_bytes(db, words, view, start=first >> 3, end=(last >> 3) + 1)
     return sum(bits_between(chunk, low, high).bit_count() for _, chunk, low, high in _chunks(view, first, last))
 
 
-@key_command("BITCOUNT key [start:integer end:integer [BYTE | BIT]]", flags="readonly", group="bitmap", since="2.6.0")
+@key_command(
+    "BITCOUNT key [start:integer end:integer [BYTE | BIT]]",
+    flags="readonly",
+    group="bitmap",
+    since="2.6.0",
+    instead="BITCOUNT with a shorter range",
+)
 def bitcount(db: Keyspace, words: list[bytes]) -> bytes:
     """Counts the number of set bits (population counting) in a string."""
     view = strings.view_read(db, words[1])
@@ -115,7 +131,7 @@ def bitcount(db: Keyspace, words: list[bytes]) -> bytes:
         # Like Redis, do not check the range if the key does not exist.
         return ZERO
     if len(words) == 2:
-        return integer(_count(view, 0, view.length * 8 - 1))
+        return integer(_count(db, words, view, first=0, last=view.length * 8 - 1))
     if len(words) not in {4, 5}:
         raise SyntaxProblemError
     start, end = parse_integer(words[2]), parse_integer(words[3])
@@ -124,11 +140,17 @@ def bitcount(db: Keyspace, words: list[bytes]) -> bytes:
         return ZERO
     unit = _unit(words[4]) if len(words) == 5 else 8
     first, last = _span(start, end, view.length * 8 // unit)
-    return integer(_count(view, first * unit, last * unit + unit - 1)) if first <= last else ZERO
+    if first > last:
+        return ZERO
+    return integer(_count(db, words, view, first=first * unit, last=last * unit + unit - 1))
 
 
 @key_command(
-    "BITPOS key bit:integer [start:integer [end:integer [BYTE | BIT]]]", flags="readonly", group="bitmap", since="2.8.7"
+    "BITPOS key bit:integer [start:integer [end:integer [BYTE | BIT]]]",
+    flags="readonly",
+    group="bitmap",
+    since="2.8.7",
+    instead="BITPOS with a shorter range",
 )
 def bitpos(db: Keyspace, words: list[bytes]) -> bytes:
     """Finds the first set (1) or clear (0) bit in a string."""
@@ -149,6 +171,7 @@ def bitpos(db: Keyspace, words: list[bytes]) -> bytes:
     for position, chunk, low, high in _chunks(view, first * unit, last * unit + unit - 1):
         if (found := find_bit(chunk, bit, low, high)) >= 0:
             return integer(position + found)
+        check_bytes(db, words, view, start=first * unit >> 3, end=position >> 3)
     # Without an end, the string counts as if zeros followed it.
     return integer(view.length * 8 if not bit and len(words) < 5 else -1)
 
@@ -161,6 +184,7 @@ def bitpos(db: Keyspace, words: list[bytes]) -> bytes:
     access=(WRITE, READ),
     event=KeyEvents("set", only_del=True),
     key_flags="OW update, RO access",
+    instead="GETRANGE to read the bitmaps in parts",
 )
 def bitop(db: Keyspace, words: list[bytes]) -> bytes:
     """Performs bitwise operations on multiple strings, and stores the result."""
@@ -250,16 +274,43 @@ def bitfield(db: Keyspace, words: list[bytes]) -> bytes:
     ends = [operation.offset + operation.kind.size for operation in operations if operation.name != b"GET"]
     if not ends:
         return _read_fields(db, words[1], operations)
+    if not db.fits_whole(words[1]) and db.kind(words[1]) == STRING and strings.unites(db, words[1]):
+        return _change_pieces(db, words[1], operations)
     old = db.string(words[1])
     buffer = bytearray((old or b"").ljust((max(ends) + 7) >> 3, b"\0"))
     replies = [_change(buffer, operation) for operation in operations]
     if (new := bytes(buffer)) != old:
         db.set_string(words[1], new, db.expire_at_ms(words[1]))
-        # The string grows even if all writes overflow. Redis has no event for that.
-        if db.observer is not None and any(
-            reply is not None and operation.name != b"GET" for operation, reply in zip(operations, replies, strict=True)
-        ):
-            db.add_event(("setbit", words[1]))
+        _note_change(db, words[1], operations, replies)
+    return array([db.nil if reply is None else integer(reply) for reply in replies])
+
+
+def _note_change(db: Keyspace, key: bytes, operations: list[_Operation], replies: list[int | None]) -> None:
+    # The string grows even if all writes overflow. Redis has no event for that.
+    if db.observer is not None and any(
+        reply is not None and operation.name != b"GET" for operation, reply in zip(operations, replies, strict=True)
+    ):
+        db.add_event(("setbit", key))
+
+
+def _change_pieces(db: Keyspace, key: bytes, operations: list[_Operation]) -> bytes:
+    """Run BITFIELD on a bitmap that does not fit in memory. It writes the changed bits as SETBIT would."""
+    replies: list[int | None] = []
+    has_changed = False
+    for operation in operations:
+        view = strings.view(db, key) or _EMPTY
+        start, end = operation.offset >> 3, (operation.offset + operation.kind.size + 7) >> 3
+        old = view.read(start, end).ljust(end - start, b"\0")
+        buffer = bytearray(old)
+        replies.append(_change(buffer, operation._replace(offset=operation.offset & 7)))
+        places = [at for at in range(8 * len(old)) if bits_between(old, at, at) != bits_between(buffer, at, at)]
+        if end > view.length and operation.name != b"GET":
+            places.append(8 * len(old) - 1)
+        for at in places:
+            strings.set_bit(db, key, 8 * start + at, bits_between(buffer, at, at))
+            has_changed = True
+    if has_changed:
+        _note_change(db, key, operations, replies)
     return array([db.nil if reply is None else integer(reply) for reply in replies])
 
 

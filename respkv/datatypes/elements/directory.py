@@ -145,6 +145,25 @@ class Directory:
                 before += unit.count
         return found
 
+    def bytes_in_ranks(self, start: int, stop: int) -> int:
+        """Return about how long the elements from rank `start` to before `stop` are. It reads two pages at most."""
+        return max(self._bytes_before(stop) - self._bytes_before(start), 0)
+
+    def _bytes_before(self, rank: int) -> int:
+        if rank >= self.count:
+            return self.size_bytes
+        if self.only is not None:
+            return self.size_bytes * rank // self.count
+        size = 0
+        for page in self._pages:
+            if rank < page.count:
+                for unit in page.open():
+                    if rank < unit.count:
+                        return size + unit.packed_bytes * rank // unit.count
+                    size, rank = size + unit.packed_bytes, rank - unit.count
+            size, rank = size + page.packed_bytes, rank - page.count
+        return size
+
     # --- changing
 
     def own(self, place: bytes) -> Unit:

@@ -27,7 +27,7 @@ def sample(cells: Cells, rng: random.Random, count: int) -> list[bytes]:
     """
     if count < -REPEATED_MAX:
         raise RefusalError(f"value is out of range: at most {REPEATED_MAX} elements may be repeated")
-    if abs(count) * LISTED_PER_NAME > len(cells):
+    if lists_all(cells, count):
         names = list(cells)
         if count < 0:
             return _short_enough(rng.choices(names, k=-count))
@@ -38,6 +38,11 @@ def sample(cells: Cells, rng: random.Random, count: int) -> list[bytes]:
     while len(found) < count:
         found[cells.choose(rng)] = None
     return list(found)
+
+
+def lists_all(cells: Cells, count: int) -> bool:
+    """Return whether `sample` reads all names."""
+    return abs(count) * LISTED_PER_NAME > len(cells)
 
 
 def budget_of_repeated() -> Budget:

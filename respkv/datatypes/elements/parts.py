@@ -141,7 +141,7 @@ class Part:
         return any(directory.is_divided for directory in self.directories())
 
     def pack_order_state(self) -> bytes:
-        """Return what has to be stored with the orders, besides their members."""
+        """Return what has to be stored with the orders besides their members, or else what only this copy knows."""
         return b""
 
     def restore_orders(self, state: bytes) -> None:

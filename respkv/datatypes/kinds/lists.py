@@ -47,8 +47,12 @@ class ListKind(Kind[List, list[bytes]]):
     def encoding(self, part: List) -> bytes:
         if len(part) * ELEMENT_OVERHEAD_BYTES > LISTPACK_BYTES_MAX:
             return b"quicklist"
-        size = sum([len(element) + ELEMENT_OVERHEAD_BYTES for element in part.slice(0, len(part))])
-        return b"listpack" if size <= LISTPACK_BYTES_MAX else b"quicklist"
+        size = 0
+        for names, _ in part.cells.walk(left=True):
+            size += sum([len(part.get(name) or b"") + ELEMENT_OVERHEAD_BYTES for name in names])
+            if size > LISTPACK_BYTES_MAX:
+                return b"quicklist"
+        return b"listpack"
 
     def dump(self, part: List, seen: CausalContext) -> bytes:
         return _dump(part.slice(0, len(part)))

@@ -12,8 +12,8 @@ before it.
 Rule 1: A group gets every entry. Entries of another region, or of the other side of a network cut, may have lower IDs
 than the last one that was delivered. An entry is late if the leader had not seen the write of it at that delivery. Late
 entries are delivered first.
-Rule 2: A search for late entries begins at the lowest ID that has arrived since the last search. Only an open stream
-remembers that ID. Without it, as after a restart, the search covers all entries.
+Rule 2: A search for late entries begins at the lowest ID that has arrived since the last search. An open stream and its
+root in the tables remember that ID. Without it, as on a new leader, the search covers all sections with unseen stamps.
 Rule 3: A short search that finds nothing writes nothing. Otherwise the blocked consumers of two regions would wake each
 other for ever.
 Rule 4: A group has not read more entries than were added, or its lag would be negative. XSETID, a wrong ENTRIESREAD
@@ -159,7 +159,7 @@ class Group:
         if not self._may_have_missed(stream.context):
             return
         is_long = not stream.was_searched(cell_name) and stream.length() > SHORT_SEARCH_MAX
-        missed, position = list(self._missed_ids()), self.position()
+        missed, position = list(self._missed_ids(stream.context)), self.position()
         for entry_id in missed:
             self.put_late(entry_id)
         if missed or is_long:
@@ -175,12 +175,15 @@ class Group:
             return _without(seen, writer) != _without(known, writer)
         return True
 
-    def _missed_ids(self) -> Iterator[bytes]:
+    def _missed_ids(self, known: CausalContext) -> Iterator[bytes]:
         """Yield the late entries that `note_late` has not found yet."""
         stream, positions = self.stream, self._positions()
         first_id = stream.first_unsearched(GROUP + self.name)
-        for entry_id, _ in stream.entries(first_id, positions[-1].last_id, count=SEARCHED_MAX, left=False):
-            version = max(versions_in(stream.cells[entry_id]))
+        if first_id > positions[-1].last_id:
+            return
+        start, stop = stream.ranks(first_id, positions[-1].last_id, count=SEARCHED_MAX, left=False)
+        for entry_id, cell in stream.written_after(known.common_stamp(positions[-1].seen), start=start, stop=stop):
+            version = max(versions_in(cell))
             if not any(entry_id <= position.last_id and position.seen.has_seen(version) for position in positions):
                 yield entry_id
 
@@ -190,7 +193,7 @@ class Group:
     def late_ids(self, known: CausalContext) -> list[bytes]:
         """Return all late entries, and change nothing. `known` is what this copy of the stream has seen."""
         noted = {name[-ID_BYTES:] for name, _ in self._cells(LATE) if name[-ID_BYTES:] in self.stream.cells}
-        return sorted(noted.union(self._missed_ids() if self._may_have_missed(known) else ()))
+        return sorted(noted.union(self._missed_ids(known) if self._may_have_missed(known) else ()))
 
     def has_new(self) -> bool:
         self.note_late()
@@ -285,9 +288,14 @@ class Group:
         for name, value in self._cells(PENDING, first, last):
             yield _unpack_pending(name[-ID_BYTES:], value)
 
-    def pending_count(self) -> int:
+    def pending_ranks(self) -> tuple[int, int]:
+        """Return the ranks of the cells at which the pending entries begin and end."""
         cells, prefix = self.stream.cells, self._name(PENDING)
-        return cells.rank(prefix + LAST_ID + b"\0") - cells.rank(prefix)
+        return cells.rank(prefix), cells.rank(prefix + LAST_ID + b"\0")
+
+    def pending_count(self) -> int:
+        start, stop = self.pending_ranks()
+        return stop - start
 
     def find_pending(self, entry_id: bytes) -> Pending | None:
         value = self.stream.get(self._name(PENDING, entry_id))

@@ -34,6 +34,7 @@ class UnexpiredCells(Cells):
 
     def __init__(self, cells: Cells, deadlines: Deadlines, now_ms: int) -> None:
         super().__init__()
+        self.count, self.size_bytes = cells.count, cells.size_bytes  # A walk passes the expired cells, too.
         self._all = cells
         self._deadlines = deadlines
         self._now_ms = now_ms
@@ -61,8 +62,18 @@ class UnexpiredCells(Cells):
                 name = self._all.choose(rng)
                 if name in self:
                     return name
+            if self._all.is_divided:
+                return self._next_after(rng.randbytes(8), rng)
             self._listed = list(self)
         return rng.choice(self._listed)
+
+    def _next_after(self, place: bytes, rng: random.Random) -> bytes:
+        """Return a random name of the next section that has any. Listing all names would read all sections."""
+        for start in (place, b""):
+            for names in self.names_from(start):
+                if found := list(names):
+                    return rng.choice(found)
+        raise AssertionError("all fields have expired")
 
     def names_from(self, place: bytes) -> Iterator[Iterable[bytes]]:
         for names in self._all.names_from(place):

@@ -117,7 +117,7 @@ class SortedSet(Part):
         return [self.cells] if self._ranking is None else [self.cells, self._ranking]
 
     def pack_order_state(self) -> bytes:
-        return _encode(self._reduced)
+        return b"" if self._ranking is None else _encode(self._reduced)
 
     def restore_orders(self, state: bytes) -> None:
         self._ranking, self._reduced = Ranking([]), _decode_reduced(state)

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+import msgspec
+
+from respkv.datatypes.elements.causal_context import STAMP_MAX
 from respkv.datatypes.elements.cells import Cell, value_of
 from respkv.datatypes.elements.parts import Part
-from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.elements.sections import Cells, as_section
 from respkv.datatypes.types.entry_ids import FIRST_ID, ID_BYTES, NO_ID
 from respkv.versions.records import VERSION_BYTES
 
@@ -24,6 +28,8 @@ SEARCHES_PRUNED_EVERY: Final = 256
 """After this many new groups, a stream forgets its searches for those that were destroyed."""
 _STATE: Final = struct.Struct(">16s16sQ")
 STATE_BYTES: Final = _STATE.size
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_searches: Final = msgspec.msgpack.Decoder(tuple[dict[bytes, bytes], bytes]).decode
 
 
 class StreamState(NamedTuple):
@@ -79,6 +85,13 @@ class Stream(Part):
         first = self._unsearched[group] = max(last_id + b"\0", FIRST_ID)
         self._searched_below = max(self._searched_below, first)
 
+    def pack_order_state(self) -> bytes:
+        """Return how far the groups have searched, so that they need not do it again after the key has left memory."""
+        return _encode((self._unsearched, self._searched_below)) if self._unsearched else b""
+
+    def restore_orders(self, state: bytes) -> None:
+        self._unsearched, self._searched_below = _decode_searches(state)
+
     def after_undo(self) -> None:
         self._unsearched, self._searched_below = {}, NO_ID
 
@@ -128,6 +141,22 @@ class Stream(Part):
             if count and len(found) == count:
                 break
         return found
+
+    def ranks(self, first: bytes, last: bytes, *, count: int = 0, left: bool = True) -> tuple[int, int]:
+        """Return the ranks of the cells at which `entries` would begin and end."""
+        start = self.cells.rank(max(first, FIRST_ID))
+        stop = max(self.cells.rank(last + b"\0"), start)
+        if not 0 < count < stop - start:
+            return start, stop
+        return (start, start + count) if left else (stop - count, stop)
+
+    def written_after(self, stamp: int, *, start: int, stop: int) -> Iterator[tuple[bytes, Cell]]:
+        """Yield at least those cells between two ranks that were written after a stamp. Older sections are not read."""
+        for before, unit in self.cells.units_in_ranks(start, stop):
+            if unit.may_have_stamps(after=stamp, last=STAMP_MAX):
+                cells = as_section(unit).view()
+                for name in sorted(cells)[max(start - before, 0) : stop - before]:
+                    yield name, cells[name]
 
     def group_names(self) -> list[bytes]:
         """Return the names of the cells with positions of groups."""

@@ -81,6 +81,14 @@ class StringView:
         chunks.append(base[done - start :].ljust(end - done, b"\0"))
         return b"".join(chunks)
 
+    def pieces_in(self, start: int, end: int) -> tuple[int, int]:
+        """Return about how many bytes the pieces have that `read` needs for this range, and how many they are."""
+        cells, end = self._cells, min(end, self.length)
+        if cells is None or start >= end:
+            return 0, 0
+        first, stop = cells.rank(_name_at(start)), cells.rank(_name_at(end - 1) + b"\0")
+        return cells.bytes_in_ranks(first, stop), stop - first
+
     def bit(self, offset: int) -> int:
         """Return one bit. Those behind the end are 0."""
         place, cells = offset >> 3, self._cells

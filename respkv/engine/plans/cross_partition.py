@@ -21,6 +21,7 @@ from respkv.coordinator.rpc import TIMED_OUT
 from respkv.databases import prefix_of
 from respkv.engine.plans.scratch import Scratch, check_words
 from respkv.errors import ClientError, QuorumTimeoutError, error_from
+from respkv.keyspace.limits import TOO_LARGE, too_large
 from respkv.leader.internal_names import FETCH, INSIDE, MOVE, NOTHING, PUT, RELEASE, REMOVE, RESERVE, TAKE
 from respkv.resp.budget import Budget
 from respkv.resp.replies import blobs_in
@@ -36,7 +37,7 @@ RESERVED_TIMEOUTS: Final = 5
 """How long a reservation lasts at most, as a multiple of `request-timeout`. Two more commands follow, which take twice
 that each."""
 UNCOUNTED_KEYS_MAX: Final = 2
-"""The copies of this many keys need no budget, so that RENAME and COPY work on keys of any size."""
+"""The copies of this many keys need no budget, so that RENAME and COPY work on any key that fits in memory."""
 
 
 def run_across(request: Request, command: Command) -> Steps:
@@ -53,7 +54,7 @@ def run_across(request: Request, command: Command) -> Steps:
     try:
         fetching = {key: _fetching(command, key) for key in keys}
         fetching[first] = [*reserving(request, first, token), FETCH, first]
-        yield from _fetch(request, records, fetching)
+        yield from _fetch(request, records, fetching, instead=command.instead)
         while True:
             reply, scratch = yield from _run_on_copies(request, command, records)
             _check_room(request, command, scratch)
@@ -77,7 +78,8 @@ def _run_on_copies(
     keys = command.keys.of(request.words)
     wanted: Iterable[bytes] = keys
     while True:
-        yield from _fetch(request, records, {key: _fetching(command, key) for key in wanted if key not in records})
+        fetching = {key: _fetching(command, key) for key in wanted if key not in records}
+        yield from _fetch(request, records, fetching, instead=command.instead)
         scratch = Scratch(request, records)
         missing: set[bytes] = set()
         scratch.db.begin(None, resp=request.resp, missing=missing)
@@ -103,14 +105,22 @@ def _fetching(command: Command, key: bytes) -> list[bytes]:
 
 
 def _fetch(
-    request: Request, records: dict[bytes, bytes], commands: dict[bytes, list[bytes]]
+    request: Request, records: dict[bytes, bytes], commands: dict[bytes, list[bytes]], *, instead: str
 ) -> Generator[Step, Any, None]:
-    """Run the command for each key, and add the record in its reply to `records`."""
+    """Run the command for each key, and add the record in its reply to `records`.
+
+    `instead` is what the error recommends if a key does not fit in memory.
+    """
     budget = None
     if commands and len(records) + len(commands) > UNCOUNTED_KEYS_MAX:
         budget = request.context.limits.budget()
         budget.spend(sum(map(len, records.values())))
-    replies = yield from lead_or_raise(list(commands.values()), budget=budget)
+    try:
+        replies = yield from lead_or_raise(list(commands.values()), budget=budget)
+    except ClientError as error:
+        if str(error).startswith(TOO_LARGE):
+            raise too_large(instead, reason=", because it copies each of its keys, also a destination") from None
+        raise
     for key, reply in zip(commands, replies, strict=True):
         (records[key],) = blobs_in(reply)
 

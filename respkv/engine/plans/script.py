@@ -178,6 +178,18 @@ def _check_written(size: int) -> None:
         raise ScriptEndedError(f"it has written more than {WRITTEN_BYTES_MAX >> 20} MiB")
 
 
+def why_not_copied(db: Keyspace, keys: list[bytes]) -> str:
+    """Return the end of a sentence if the keys of a long script are too large to be copied, or nothing."""
+    elements = scripts_in(db).node.elements
+    large = [db.collection(key) for key in set(keys) if elements.is_divided(key)]
+    size = sum([each.packed_bytes() for each in large])
+    if size > COPIED_BYTES_MAX:
+        return f", and its collections have more than {COPIED_BYTES_MAX >> 20} MiB"
+    if not db.fits(size, count=sum([each.count() for each in large])):
+        return ", and a copy of its collections does not fit in maxmemory"
+    return ""
+
+
 class ScriptRun(Caller):
     """One run of a script."""
 
@@ -253,10 +265,9 @@ class ScriptRun(Caller):
     def _obstacle_to_copies(self) -> str:
         """Return why the keys cannot be copied for a thread, as the end of a sentence, or nothing."""
         node = self._scripts.node
-        large = [self._db.collection(key) for key in set(self._ready) if node.elements.is_divided(key)]
-        if sum([part.cells.packed_bytes() for each in large for part in each.parts.values()]) > COPIED_BYTES_MAX:
-            return f", and its collections have more than {COPIED_BYTES_MAX >> 20} MiB"
-        if large and not node.want_patches():
+        if obstacle := why_not_copied(self._db, self._ready):
+            return obstacle
+        if any(map(node.elements.is_divided, self._ready)) and not node.want_patches():
             return f", and on a large collection {formats.PATCHES.needs('more time')} (see respkv status)"
         return ""
 

@@ -1,0 +1,94 @@
+"""Refuses a command that needs more of a collection at once than fits in memory (see `Limits.fits`).
+
+Rule 1: A command that may read or remove any number of elements calls one of these checks before it changes anything.
+Its declaration says what to use `instead`. `tests/commands/test_huge_keys.py` tries that for all commands.
+Rule 2: A command that only walks through elements has the same limit, because it holds up its node meanwhile.
+Rule 3: No check refuses a command on a collection that fits as a whole.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TypeVar
+
+from respkv.datatypes.elements import sections
+from respkv.datatypes.elements.directory import Directory
+from respkv.datatypes.elements.sections import Cells
+from respkv.engine.table import find_with_subcommand
+from respkv.errors import RefusalError
+from respkv.keyspace.keyspace import Keyspace
+from respkv.keyspace.limits import FEW_ELEMENTS_MAX, too_large
+
+Element = TypeVar("Element")
+
+
+def refusal(words: list[bytes]) -> RefusalError:
+    command = find_with_subcommand(words)
+    return too_large("" if command is None else command.instead)
+
+
+def is_huge(db: Keyspace, cells: Directory) -> bool:
+    return not db.fits(cells.size_bytes, count=cells.count)
+
+
+def reach(db: Keyspace, cells: Cells) -> int:
+    """Return how many elements of average length a command may walk through."""
+    if not is_huge(db, cells):
+        return cells.count
+    return max(cells.count * db.limits.gathered_bytes_max // cells.size_bytes, 1)
+
+
+def check_size(db: Keyspace, words: list[bytes], size: int, *, count: int) -> None:
+    """Check `count` elements that have `size` bytes together."""
+    if not db.fits(size, count=count):
+        raise refusal(words)
+
+
+def check_whole(db: Keyspace, words: list[bytes], key: bytes, *, kind: int = 0) -> None:
+    """Check all elements of a key. With `kind`, a key of another type passes, so that the command gets WRONGTYPE."""
+    if not db.fits_whole(key):
+        found = db.kind(key)
+        if found and (found == kind or not kind):
+            raise refusal(words)
+
+
+def check_several(db: Keyspace, words: list[bytes], parts: list[Cells], *, looked_up: int = -1) -> None:
+    """Check all elements of several collections, or the sections that `looked_up` names need in each of them."""
+    size = count = 0
+    for cells in parts:
+        part_bytes = cells.size_bytes if looked_up < 0 else _scattered_bytes(cells, looked_up)
+        check_size(db, words, part_bytes, count=cells.count)
+        if cells.count > FEW_ELEMENTS_MAX:
+            size, count = size + part_bytes, count + cells.count
+    check_size(db, words, size, count=count)
+
+
+def check_ranks(db: Keyspace, words: list[bytes], cells: Cells, *, start: int, stop: int) -> None:
+    """Check the elements of a list or a stream from the rank `start` to before `stop`."""
+    if is_huge(db, cells):
+        check_size(db, words, cells.bytes_in_ranks(start, stop), count=min(stop, cells.count) - start)
+
+
+def check_count(db: Keyspace, words: list[bytes], cells: Cells, count: int) -> None:
+    """Check some elements of average length."""
+    if is_huge(db, cells):
+        count = min(count, cells.count)
+        check_size(db, words, cells.size_bytes * count // cells.count, count=count)
+
+
+def check_scattered(db: Keyspace, words: list[bytes], cells: Cells, count: int) -> None:
+    """Check elements of a hash, a set or a sorted set. Each may need a whole section of its own."""
+    if is_huge(db, cells):
+        check_size(db, words, _scattered_bytes(cells, count), count=min(count, cells.count))
+
+
+def _scattered_bytes(cells: Cells, count: int) -> int:
+    return min(count * max(sections.SECTION_BYTES_MAX, cells.size_bytes // max(cells.count, 1)), cells.size_bytes)
+
+
+def within_reach(words: list[bytes], elements: Iterable[Element], count_max: int) -> Iterator[Element]:
+    """Yield the elements for a search, and refuse the command if it asks for more than `count_max`."""
+    for number, element in enumerate(elements):
+        if number == count_max:
+            raise refusal(words)
+        yield element

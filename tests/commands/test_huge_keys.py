@@ -1,0 +1,309 @@
+"""Every command on a key that does not fit in memory either reads a few sections, or is refused and changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+
+import pytest
+
+from respkv.config.settings import Settings
+from respkv.datatypes.elements import sections
+from respkv.engine.table import COMMANDS, find_with_subcommand
+from respkv.keyspace import limits
+from respkv.keyspace.limits import TOO_LARGE, Limits
+from tests.support.harness import World
+from tests.support.slow_scripts import with_slow_scripts
+
+pytestmark = pytest.mark.slow
+
+COUNT = 2000
+"""The elements of each key. They fill more than 200 sections."""
+GATHERED_BYTES = 12_000
+READS_MAX = 45
+"""Sections, blocks and pages."""
+PIECE_BITS = 8 * 4096
+
+USUAL = """
+OBJECT ENCODING L
+LPUSH L a | RPUSH L a | LPUSHX L a | RPUSHX L a | LPOP L | RPOP L 20 | LPOP L 20 | BLPOP L 0 | BRPOP L 0
+LMPOP 1 L LEFT COUNT 5 | BLMPOP 0 1 L RIGHT | LMOVE L L LEFT RIGHT | RPOPLPUSH L {k}new | BLMOVE L L RIGHT LEFT 0
+BRPOPLPUSH L L 0 | LLEN L | LRANGE L 900 920 | LRANGE L -10 -1 | LINDEX L 1000 | LSET L 1000 a | LTRIM L 10 -10
+LPOS L e90 | LPOS L x MAXLEN 50 | LINSERT L AFTER e90 a | LREM L -1 e1950
+HSET H a 1 | HMSET H a 1 b 2 | HSETNX H c 1 | HGET H e5 | HMGET H e5 e6 | HLEN H | HEXISTS H e5 | HSTRLEN H e5
+HDEL H e5 | HINCRBY H a 1 | HINCRBYFLOAT H b 1 | HRANDFIELD H | HRANDFIELD H 3 WITHVALUES | HSCAN H 0
+HGETDEL H FIELDS 1 e6 | HEXPIRE H 9000 FIELDS 1 e7 | HPEXPIRE H 9000000 FIELDS 1 e7 | HPERSIST H FIELDS 1 e7
+HEXPIREAT H 9000000000 FIELDS 1 e8 | HPEXPIREAT H 9000000000000 FIELDS 1 e8 | HTTL H FIELDS 1 e8 | HPTTL H FIELDS 1 e8
+HEXPIRETIME H FIELDS 1 e8 | HPEXPIRETIME H FIELDS 1 e8 | HGETEX H EX 9000 FIELDS 1 e9 | HSETEX H EX 9000 FIELDS 1 d 1
+OBJECT ENCODING H
+SADD S a | SREM S e5 | SISMEMBER S e6 | SMISMEMBER S e6 e7 | SCARD S | SPOP S | SPOP S 3 | SRANDMEMBER S -3
+SMOVE S {k}few e8 | SSCAN S 0 | SINTER S {k}few | SDIFF {k}few S | SINTERCARD 2 {k}few S | OBJECT ENCODING S
+SINTERSTORE {k}out S {k}few | SDIFFSTORE {k}out {k}few S
+ZADD Z 5 a | ZINCRBY Z 900 e5 | ZREM Z e6 | ZSCORE Z e7 | ZMSCORE Z e7 e8 | ZCARD Z | ZRANK Z e900 | ZREVRANK Z e900
+ZPOPMIN Z | ZPOPMAX Z 3 | BZPOPMIN Z 0 | BZPOPMAX Z 0 | ZMPOP 1 Z MIN COUNT 2 | BZMPOP 0 1 Z MAX | ZRANDMEMBER Z 3
+ZSCAN Z 0 | ZRANGE Z 900 920 WITHSCORES | ZREVRANGE Z 0 9 | ZRANGEBYSCORE Z -inf +inf LIMIT 900 10
+ZREVRANGEBYSCORE Z +inf -inf LIMIT 0 10 | ZRANGEBYLEX Z - + LIMIT 900 10 | ZREVRANGEBYLEX Z + - LIMIT 0 10
+ZRANGESTORE {k}out Z 0 9 | ZCOUNT Z 100 1900 | ZLEXCOUNT Z - + | ZREMRANGEBYRANK Z 0 2 | ZREMRANGEBYSCORE Z 500 502
+ZREMRANGEBYLEX Z [a [b | OBJECT ENCODING Z
+GEOADD G 1 1 a | GEOPOS G e5 | GEOHASH G e5 | GEODIST G e5 e6 | GEOSEARCH G FROMMEMBER e900 BYRADIUS 3 km
+GEOSEARCH G FROMMEMBER e900 BYRADIUS 9000 km ASC COUNT 1 | GEOSEARCHSTORE {k}out G FROMMEMBER e900 BYRADIUS 3 km
+XREADGROUP GROUP g c COUNT 5 STREAMS X > | XREADGROUP GROUP g c COUNT 5 STREAMS X 0 | XADD X * a 1
+XADD X MAXLEN 1990 * a 1 | XTRIM X MINID 20 | XDEL X 900 | XLEN X | XRANGE X 800 + COUNT 10 | XRANGE X 800 810
+XREVRANGE X + - COUNT 10 | XREAD COUNT 10 STREAMS X 800 | XACK X g 500 | XPENDING X g - + 10 | XCLAIM X g d 0 600
+XAUTOCLAIM X g d 0 700 COUNT 5 | XDELEX X ACKED IDS 1 501 | XACKDEL X g IDS 1 502 | XINFO STREAM X | XINFO GROUPS X
+XGROUP CREATE X h $ | XGROUP SETID X h 0 | XGROUP CREATECONSUMER X h c | XINFO CONSUMERS X h | XPENDING X h
+XGROUP DELCONSUMER X h c | XGROUP DESTROY X h | XSETID X 9000000000000
+MEMORY USAGE Z | TYPE L | EXISTS L H | TOUCH L | EXPIRE Z 9000 | PEXPIRE H 9000000 | EXPIREAT L 9000000000
+PEXPIREAT X 9000000000000 | TTL Z | PTTL Z | EXPIRETIME Z | PEXPIRETIME Z | PERSIST Z | OBJECT REFCOUNT L
+OBJECT IDLETIME L | SETNX L a | MSETNX L a | MGET L
+BF.ADD F a | BF.MADD F b c | BF.INSERT F ITEMS d | BF.EXISTS F e5 | BF.MEXISTS F e5 e6 | BF.CARD F | BF.INFO F
+BF.SCANDUMP F 0 | BF.LOADCHUNK F 1001 a
+"""
+USUAL_ON_BITMAPS = """
+SETBIT B 3276801 1 | GETBIT B 3276801 | BITCOUNT B 0 9000 | BITPOS B 1 | STRLEN B | GETRANGE B 409600 409700
+SUBSTR B 0 9 | BITFIELD B INCRBY u16 3276790 7 | BITFIELD_RO B GET u8 99 | OBJECT ENCODING B
+"""
+"""In a linearizable database, a bitmap is a single record."""
+REPLACING = """
+DEL L | UNLINK H | SET S a | SETEX Z 9 a | PSETEX G 9000 a | MSET X a | MSETEX 1 F a | SUNIONSTORE B {k}few
+"""
+REFUSED = """
+LRANGE L 0 -1 | LPOP L 1900 | RPOP L 1900 | LMPOP 1 L LEFT COUNT 1900 | BLMPOP 0 1 L LEFT COUNT 1900 | LTRIM L 0 900
+LPOS L x | LPOS L e90 COUNT 0 | LINSERT L BEFORE x a | LREM L 0 e90 | LREM L 1 x | SORT L ALPHA | SORT_RO S ALPHA
+SORT Z | HGETALL H | HKEYS H | HVALS H | HRANDFIELD H 1900 | SMEMBERS S | SPOP S 1900 | SRANDMEMBER S -1900
+SUNION S {k}few | SINTER S S | SDIFF S {k}few | SUNIONSTORE {k}out S | SINTERSTORE {k}out S | SDIFFSTORE {k}out S
+SINTERCARD 1 S | ZRANGE Z 0 -1 | ZREVRANGE Z 0 -1 | ZRANGEBYSCORE Z -inf +inf | ZREVRANGEBYSCORE Z +inf -inf
+ZRANGEBYLEX Z - + | ZREVRANGEBYLEX Z + - | ZRANGESTORE {k}out Z 0 -1 | ZPOPMIN Z 1900 | ZPOPMAX Z 1900
+ZMPOP 1 Z MIN COUNT 1900 | BZMPOP 0 1 Z MIN COUNT 1900 | ZRANDMEMBER Z 1900 | ZREMRANGEBYRANK Z 0 900
+ZREMRANGEBYSCORE Z 0 900 | ZREMRANGEBYLEX Z [e3 + | ZUNION 1 Z | ZINTER 2 Z S | ZDIFF 1 Z | ZINTERCARD 1 Z
+ZUNIONSTORE {k}out 1 Z | ZINTERSTORE {k}out 1 Z | ZDIFFSTORE {k}out 1 S | GEOSEARCH G FROMMEMBER e9 BYRADIUS 9000 km
+GEOSEARCHSTORE {k}out G FROMMEMBER e9 BYRADIUS 9000 km | GEORADIUS G 1 1 9000 km | GEORADIUS_RO G 1 1 9000 km
+GEORADIUSBYMEMBER G e9 9000 km | GEORADIUSBYMEMBER_RO G e9 9000 km | XRANGE X - + | XREVRANGE X + - COUNT 1900
+XREAD STREAMS X 0 | XREADGROUP GROUP g c STREAMS X > | XREADGROUP GROUP g new COUNT 1 STREAMS X 0
+XREADGROUP GROUP g c COUNT 1 CLAIM 5 STREAMS X > | XADD X MAXLEN 900 * a 1 | XTRIM X MAXLEN 900 | XPENDING X g
+XPENDING X g - + 1 nobody | XAUTOCLAIM X g d 0 0 COUNT 1900 | XINFO STREAM X FULL | XINFO CONSUMERS X g
+XGROUP DESTROY X g | XGROUP DELCONSUMER X g c | RENAME L {k}out | RENAMENX H {k}free | COPY Z {k}free | DUMP X | DUMP F
+"""
+REFUSED_ON_BITMAPS = """
+GET B | MGET B | GETSET B a | GETDEL B | GETEX B | SET B a GET | APPEND B a | SETRANGE B 0 a | GETRANGE B 0 -1
+SUBSTR B 0 -1 | BITCOUNT B | BITPOS B 0 | BITOP NOT {k}out B | INCR B | DECR B | INCRBY B 1 | DECRBY B 1 | DIGEST B
+INCRBYFLOAT B 1 | DELEX B IFEQ a | DELIFEQ B a | LCS B B | PFADD B a | PFCOUNT B | PFMERGE {k}free B | DUMP B
+"""
+REFUSED_ACROSS = """
+RENAME L other | COPY H other | MOVE Z 1 | SINTER other S | SUNIONSTORE S other | BITOP OR other B | SORT Z BY w*
+"""
+WITHOUT_ELEMENTS = {"BF.RESERVE", "OBJECT|FREQ", "RESTORE", "WATCH"}
+"""Commands that the tables above lack, because they read no element of an existing key."""
+
+
+def commands_in(*tables: str) -> list[list[str]]:
+    """Return the words of each command. A single capital letter stands for a huge key."""
+    lines = [line.split() for table in tables for line in table.replace("\n", "|").split("|")]
+    return [["{k}" + word if len(word) == 1 and word.isupper() else word for word in line] for line in lines if line]
+
+
+class Cold:
+    """A node with a huge key of each type, which runs each command while all sections are only in the tables."""
+
+    def __init__(self, world: World, keys: str, *, database: int = 0) -> None:
+        self.process = process = world.processes[0]
+        self.elements = process.node.store.elements
+        self.elements.cache.connect(lambda partition, key: process.tables[partition].get(key))
+        self.elements.begin_paging()
+        self.client = world.connect()
+        self.client("SELECT", database)
+        for letter in keys:
+            lines = [
+                [word if isinstance(word, bytes) else str(word).encode() for word in each] for each in filling(letter)
+            ]
+            assert b"-ERR" not in self.client.ask(*lines)
+        process.node.executor.limits.gathered_bytes_max = GATHERED_BYTES
+
+    def run(self, *commands: list[str]) -> tuple[object, int]:
+        """Return the last reply, and how many rows of large collections were read."""
+        self.process.flush_to_tables()
+        self.elements.cache.unload(1 << 40)
+        assert not self.elements.cache.used_bytes
+        assert not self.elements.unstored_bytes
+        before = self.elements.cache.reads_total
+        replies = [self.client(*words) for words in commands]
+        return replies[-1], self.elements.cache.reads_total - before
+
+    def versions(self) -> list[object]:
+        keys = [words[0] for words in commands_in("L|H|S|Z|G|X|F|B|{k}out|{k}free|other")]
+        found = [self.client("RESPKV", "VERSION", key) for key in keys]
+        assert "ReplyError" not in repr(found)
+        return found
+
+
+def filling(letter: str) -> list[list[object]]:
+    """Return the commands that make a huge key."""
+    key, names = "{k}" + letter, [f"e{number}" for number in range(COUNT)]
+    pieces = [(b"p" + number.to_bytes(4, "big"), b"\xff" * 4096) for number in range(300)]
+    places = [(at % 50 / 9, at // 50 / 9, name) for at, name in enumerate(names)]
+    return {
+        "L": [["RPUSH", key, "long" * 2100, *names[1:]]],
+        "S": [["SADD", key, *names], ["SADD", "{k}few", "e10", "a"]],
+        "H": [
+            ["HSET", key, *chain(*zip(names, names, strict=True))],
+            ["HEXPIRE", key, 90000, "FIELDS", 1100, *names[-1100:]],
+        ],
+        "Z": [["ZADD", key, *chain(*enumerate(names))]],
+        "G": [["GEOADD", key, *chain(*places)]],
+        "F": [["BF.RESERVE", key, "0.1", 200_000], ["BF.MADD", key, *names]],
+        "B": [["RESPKV", "PIECE", key, "string", *chain(*pieces)]],
+        "X": [
+            *[["XADD", key, number + 1, "a", 1] for number in range(COUNT)],
+            ["XGROUP", "CREATE", key, "g", 0],
+            ["XREADGROUP", "GROUP", "g", "c", "COUNT", COUNT // 2, "STREAMS", key, ">"],
+        ],
+    }[letter]
+
+
+@pytest.fixture(autouse=True)
+def small_sizes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sections, "CELLS_MAX", 8)
+    monkeypatch.setattr(sections, "BYTES_MAX", 1000)
+    monkeypatch.setattr(sections, "SECTION_BYTES_MAX", 1000)
+    monkeypatch.setattr(limits, "FEW_ELEMENTS_BYTES", 32 << 10)
+
+
+def in_each_way(words: list[str], way: str) -> Iterator[list[str]]:
+    if way == "transaction":
+        yield from (["WATCH", "{k}L"], ["MULTI"], words, ["EXEC"])
+    elif way == "script":
+        yield ["EVAL", "return redis.call(unpack(ARGV))", "1", "{k}few", *words]
+    else:
+        yield words
+
+
+def wrong_refusals(node: Cold, commands: list[list[str]], way: str) -> dict[str, object]:
+    wrong: dict[str, object] = {}
+    for words in commands:
+        reply, reads_count = node.run(*in_each_way(words, way))
+        command = find_with_subcommand([word.encode() for word in words])
+        assert command is not None
+        advice = "GETRANGE" if "{k}B" in words and command.group != "bitmap" else f"use {command.instead or '?'}"
+        is_named = advice in str(reply) or words[0] in {"BITOP", "SUBSTR"}
+        # A search may read as much as fits before it is refused.
+        if reads_count > 2 * READS_MAX or TOO_LARGE not in str(reply) or not is_named:
+            wrong[" ".join(words)] = reads_count, str(reply)[:200]
+    return wrong
+
+
+def wrong_replies(node: Cold, commands: list[list[str]], way: str) -> dict[str, object]:
+    wrong: dict[str, object] = {}
+    for words in commands:
+        reply, reads_count = node.run(*in_each_way(words, way))
+        if reads_count > READS_MAX or "ReplyError" in repr(reply):
+            wrong[" ".join(words)] = reads_count, reply
+    return wrong
+
+
+@pytest.mark.parametrize("way", ["alone", "transaction", "script", "linearizable"])
+def test_each_command_reads_a_few_sections_or_is_refused_and_says_what_to_use(way: str) -> None:
+    if way == "linearizable":
+        node = Cold(World(1, db1_consistency="linearizable"), "LSHZGFX", database=1)
+        refused, usual = commands_in(REFUSED), commands_in(USUAL, REPLACING)
+    else:
+        node = Cold(World(1, notify_keyspace_events="KEA" if way == "transaction" else ""), "LSHZGFXB")
+        refused = commands_in(REFUSED, REFUSED_ON_BITMAPS, REFUSED_ACROSS if way == "alone" else "")
+        usual = commands_in(USUAL, USUAL_ON_BITMAPS, REPLACING)
+    versions = node.versions()
+    assert wrong_refusals(node, refused, way) == {}
+    assert node.versions() == versions
+    reads_count = node.elements.cache.reads_total
+    assert wrong_replies(node, usual, way) == {}
+    assert node.elements.cache.reads_total > reads_count + len(usual)
+
+
+def test_the_tables_have_every_command_on_collections() -> None:
+    tables = USUAL, USUAL_ON_BITMAPS, REPLACING, REFUSED, REFUSED_ON_BITMAPS, REFUSED_ACROSS
+    tried, refused = (
+        {find_with_subcommand([word.encode() for word in words]) for words in commands_in(*some)}
+        for some in (tables, tables[3:])
+    )
+    entries = [entry for each in COMMANDS.values() for entry in (each, *each.subcommands.values()) if entry.keys]
+    left = {
+        each.name
+        for each in entries
+        if each not in tried and each.group not in {"cluster", "json", "pubsub", "scripting"}
+    }
+    assert left == WITHOUT_ELEMENTS
+    assert [each.name for each in entries if each.instead and each not in refused] == []
+
+
+def test_scans_and_inexact_trims_do_as_much_as_fits() -> None:
+    node = Cold(World(1), "SX")
+    (cursor, names), reads_count = node.run(["SSCAN", "{k}S", "0", "COUNT", "1000000"])
+    assert cursor != b"0"
+    assert 100 < len(names) < COUNT // 2
+    for options in (["~", "0", "LIMIT", "0"], ["0", "ACKED"]):
+        node.client("XACK", "{k}X", "g", *range(COUNT // 2))
+        removed_count, reads_count = node.run(["XTRIM", "{k}X", "MAXLEN", *options])
+        assert 100 < removed_count < COUNT // 4
+        assert reads_count < 3 * READS_MAX
+
+
+def test_a_key_of_another_type_and_an_expired_one_are_not_refused() -> None:
+    node = Cold(World(1), "LS")
+    assert str(node.client("HGETALL", "{k}L")).startswith("WRONGTYPE")
+    node.client("PEXPIRE", "{k}S", 1)
+    node.process.skew_ms += 5
+    assert node.client("SMEMBERS", "{k}S") == node.client("SUNION", "{k}S", "other") == []
+
+
+def test_a_long_script_does_not_copy_a_huge_key() -> None:
+    node = Cold(with_slow_scripts(1), "L")
+    script = "for _ = 1, 6000 do redis.call('PING') end return redis.call('LPOP', '{k}L')"
+    for key in ("{k}L", "{k}few"):
+        reply, reads_count = node.run(["EVAL", script, "1", key])
+        assert "does not fit in maxmemory" in str(reply)
+        assert reads_count < READS_MAX
+    assert node.client("LLEN", "{k}L") == COUNT
+
+
+def test_bitfield_changes_a_huge_bitmap_as_it_does_a_string() -> None:
+    client = Cold(World(1), "B").client
+    client("SET", "plain", b"\xff" * 300 * 4096)
+    end = 300 * PIECE_BITS
+    fields = f"INCRBY i13 {PIECE_BITS - 5} 77 SET u8 {end + 70} 0 GET u9 {end + 900} OVERFLOW FAIL INCRBY u2 {end} 9"
+    for line in (f"BITFIELD % {fields} SET i64 {end - 9} -99", "STRLEN %", "GETRANGE % 4000 4200", "GETRANGE % -50 -1"):
+        assert client(*line.replace("%", "{k}B").split()) == client(*line.replace("%", "plain").split())
+
+
+@pytest.mark.parametrize("change", ["new leader", "settled"])
+def test_a_group_does_not_search_old_sections_for_late_entries(change: str) -> None:
+    node = Cold(World(1), "X")
+    if change == "settled":
+        store = node.process.node.store
+        collection = store.open(store.partition(b"{k}X"), b"{k}X")
+        collection.settle()
+        store.update(store.partition(b"{k}X"), b"{k}X", collection)
+    else:
+        collection = node.process.node.executor.keyspace.collection(b"{k}X")
+        collection.parts[collection.kind()].after_undo()
+        node.process.node.executor.keyspace.local_actor.renew_actor()
+    reply, reads_count = node.run(["XREADGROUP", "GROUP", "g", "c", "COUNT", "1", "STREAMS", "{k}X", ">"])
+    assert reply[0][1][0][0] == b"%d-0" % (COUNT // 2 + 1)
+    assert reads_count < READS_MAX
+
+
+@pytest.mark.parametrize(
+    ("maxmemory", "size", "count", "fits"),
+    [
+        ("0", 1 << 40, 10**9, True),
+        ("1mb", 16 << 20, 10**6, True),
+        ("1mb", 17 << 20, 257, False),
+        ("1mb", 64 << 20, 256, True),
+        ("1mb", 500 << 20, 1, True),
+        ("100mb", 100 << 20, 10**6, True),
+        ("100mb", 101 << 20, 2, False),
+    ],
+)
+def test_the_limit_follows_maxmemory(maxmemory, size, count, fits, monkeypatch) -> None:
+    monkeypatch.undo()
+    settings, node_limits = Settings(), Limits()
+    settings.update({"maxmemory": maxmemory})
+    node_limits.apply_settings(settings)
+    assert node_limits.fits(size, count=count) == fits
