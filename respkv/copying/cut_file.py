@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,7 +19,11 @@ def write_cut(cut: ConsistentCut, path: Path, tally: Tally, reporter: Reporter, 
 
     For SAVE, `saved_by` is the id of the node. Raises OSError, and what reading the cut raises.
     """
-    with reporter.progress_bar("saving", total=len(cut.ring.partitions)) as show:
+    # The scratch file is beside the result, because the folder for temporary files may be in memory.
+    with (
+        tempfile.TemporaryFile(dir=path.parent) as scratch,
+        reporter.progress_bar("saving", total=len(cut.ring.partitions)) as show,
+    ):
 
         def records() -> Iterator[bytes]:
             if saved_by:
@@ -28,13 +33,13 @@ def write_cut(cut: ConsistentCut, path: Path, tally: Tally, reporter: Reporter, 
             for entry in cut.config.indexes.defined():
                 yield files.packed_index(files.Index(entry.name, entry.words, entry.database))
             database = None
-            for entries in entries_of(cut):
+            for entries in entries_of(cut, scratch):
                 if entries.database != database:
                     database = entries.database
                     tally.enter(database)
                     yield files.packed_database(database)
-                yield b"".join(entries.records)
-                tally.count += len(entries.records)
+                yield from entries.records
+                tally.count += entries.count
                 for key in entries.with_siblings:
                     tally.fail_in_part(key, ONLY_NEWEST)
                 show(completed=entries.partition, said=f"{tally.count} keys")

@@ -5,8 +5,8 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
-from respkv.moments.replay import Log, Place, rows_at
-from respkv.moments.shares import write_share
+from respkv.moments.replay import Log, Place
+from respkv.moments.shares import write_share_at
 from respkv.storage.tables import Tables, TablesOptions
 
 _OPTIONS = TablesOptions(block_cache_bytes=4 << 20)
@@ -17,6 +17,6 @@ def build_share(path: Path, place: Place, *, log: Log, tables: Path) -> None:
     base = Tables(tables, _OPTIONS, is_read_only=True)
     try:
         with tempfile.TemporaryFile(dir=path.parent) as scratch, path.open("wb") as file:
-            write_share(file, place, rows_at(place, log=log, base=base, scratch=scratch))
+            write_share_at(file, place, log=log, base=base, scratch=scratch)
     finally:
         base.close()

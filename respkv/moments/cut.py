@@ -16,14 +16,14 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import reduce
 from statistics import median_low
-from typing import Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple
 
 from respkv.config import shared_config
 from respkv.consensus.ballots import proposal_key, writes_in
-from respkv.datatypes.collection import without_flushed
 from respkv.errors import DamageError
 from respkv.ids import NodeId
 from respkv.moments.coverage import coverage_of
+from respkv.moments.large_rows import LargeRows, in_file
 from respkv.moments.rows import Block, Run, merge_runs, run_of, unpack_block
 from respkv.moments.shares import TRAILER_BYTES, Summary, read_summary, summary_bytes
 from respkv.placement.decoding import decode_ring
@@ -45,7 +45,10 @@ class ShareRange(NamedTuple):
 
 
 ReadPieces = Callable[[Sequence[ShareRange]], list[bytes]]
-"""Returns the bytes of some ranges of shares, which may be in local files or on nodes."""
+"""Returns the bytes of some ranges of shares, which may be in local files or on nodes.
+
+During long work on a scratch file it is called without ranges, so that it can keep the nodes from deleting the shares.
+"""
 
 
 def summary_of(node: NodeId, *, size: int, read: ReadPieces) -> Summary:
@@ -87,15 +90,24 @@ class ConsistentCut:
         """Return the text of each library, or None if no share has it."""
         return {name: self._texts.get(sha1) for name, sha1 in shared_config.libraries_in(self.config).items()}
 
-    def blocks(self) -> Iterator[tuple[int, Block]]:
+    def large_rows(self, scratch: BinaryIO) -> LargeRows:
+        """Return what `blocks` needs. `scratch` gets the large collections whose copies differ."""
+        nodes = list(self._summaries)
+
+        def read_range(number: int, offset: int, size: int) -> bytes:
+            return self._read([ShareRange(nodes[number - 1], offset, size)])[0]
+
+        return LargeRows(scratch, read_range=read_range, on_work=lambda: self._read([]))
+
+    def blocks(self, large: LargeRows) -> Iterator[tuple[int, Block]]:
         """Yield the merged rows with their partitions, in order. Raises DamageError, and what `read` raises."""
         flush_stamps = self._new_store().flush_stamps
         copies = [self._copies_of(partition) for partition in range(self.ring.layout.count)]
         first_blocks = self._read_ahead([copy[0] for each in copies for copy in each])
         proposed: dict[int, dict[bytes, bytes]] = {}
         for partition, found in enumerate(copies):
-            runs = [self._run(next(first_blocks), copy[1:], flush_stamps[partition]) for copy in found]
-            for block in merge_runs([*runs, run_of(proposed.pop(partition, {}))]):
+            runs = [self._run(next(first_blocks), copy, flush_stamps[partition], large) for copy in found]
+            for block in merge_runs([*runs, run_of(proposed.pop(partition, {}))], large.merge):
                 if self.ring.layout.is_hidden(partition):
                     proposed |= self._proposed_in(partition, block)
                 else:
@@ -123,14 +135,19 @@ class ConsistentCut:
             size += piece.size
         yield from self._read(batch)
 
-    def _run(self, first: bytes, further: list[ShareRange], flush_stamp: bytes) -> Run:
-        for piece in [None, *further]:
+    def _run(self, first: bytes, copy: list[ShareRange], flush_stamp: bytes, large: LargeRows) -> Run:
+        """`first` is the first block of `copy`, which was read ahead."""
+        node = copy[0].node
+        for piece in [None, *copy[1:]]:
             names, records = unpack_block(first if piece is None else self._read([piece])[0])
+            if self._summaries[node].has_ranges:
+                number = list(self._summaries).index(node) + 1
+                records = [in_file(record, number) for record in records]
             if flush_stamp:
                 kept = [
                     (name, left)
                     for name, record in zip(names, records, strict=True)
-                    if (left := without_flushed(record, flush_stamp))
+                    if (left := large.without_flushed(record, flush_stamp))
                 ]
                 names, records = [name for name, _ in kept], [record for _, record in kept]
             if names:

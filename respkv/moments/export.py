@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Iterable, Iterator
+from io import BytesIO
+from itertools import chain
+from typing import BinaryIO, Final
 
 from respkv.databases import linearizable_prefix, prefix_for, prefix_of, shown
-from respkv.datatypes.collection import open_record
+from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.kinds.strings import dump_string
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb import files
-from respkv.datatypes.types.unions import has_only_pieces
+from respkv.datatypes.types.unions import has_only_pieces, view_of
 from respkv.moments.cut import ConsistentCut
+from respkv.moments.large_rows import LargeRows, large_among
 from respkv.moments.rows import Block
 from respkv.storage.row_keys import KEY_AT
 from respkv.versions import records
@@ -22,50 +25,72 @@ command."""
 
 
 class Entries:
-    """The keys of one block."""
+    """The ordinary keys of one block, or one large key."""
 
     def __init__(self, partition: int, database: int) -> None:
         self.partition = partition
         self.database = database
-        self.records: list[bytes] = []
-        """One RDB record for each key."""
+        self.count = 0
+        self.records: Iterable[bytes] = ()
+        """The RDB records of the keys, in pieces. Those of a large key are made while they are read, and only once."""
         self.with_siblings: list[bytes] = []
         """The keys that have concurrent values (siblings), of which only the newest was exported."""
 
 
-def entries_of(cut: ConsistentCut) -> Iterator[Entries]:
-    """Yield the keys of all databases, one database after the other."""
-    ring = cut.ring
-    for partition, block in cut.blocks():
+def entries_of(cut: ConsistentCut, scratch: BinaryIO | None = None) -> Iterator[Entries]:
+    """Yield the keys of all databases, one database after the other. Without a scratch file, memory is used."""
+    ring, large = cut.ring, cut.large_rows(BytesIO() if scratch is None else scratch)
+    for partition, block in cut.blocks(large):
         database = ring.layout.database(partition)
         is_linearizable = database in ring.linearizable
         prefix = linearizable_prefix(database) if is_linearizable else prefix_for(database, is_spread=ring.is_spread)
+        indexes = set(large_among(block[1]))
         entries = Entries(partition, database)
-        _add_block(entries, block, prefix=prefix, now_ms=cut.wall_ms)
-        if entries.records:
+        _add_block(entries, block, skipped=indexes, prefix=prefix, now_ms=cut.wall_ms)
+        if entries.count:
             yield entries
+        for index in sorted(indexes):
+            stored, outline = block[0][index][KEY_AT:], block[1][index]
+            if records.is_visible(outline, cut.wall_ms) and prefix_of(stored) == prefix:
+                entries = Entries(partition, database)
+                _add_large(entries, shown(stored), outline, large, now_ms=cut.wall_ms)
+                if entries.count:
+                    yield entries
 
 
-def _add_block(entries: Entries, block: Block, *, prefix: bytes, now_ms: int) -> None:
+def _add_block(entries: Entries, block: Block, *, skipped: set[int], prefix: bytes, now_ms: int) -> None:
     names = block[0]
+    found: list[bytes] = []
     for index, record in enumerate(block[1]):
         stored = names[index][KEY_AT:]
-        if not records.is_visible(record, now_ms) or prefix_of(stored) != prefix:
+        if index in skipped or not records.is_visible(record, now_ms) or prefix_of(stored) != prefix:
             continue
         key, body = shown(stored), _dumped(record, now_ms)
         if not body:
             continue
         packed = files.packed_body(key, records.expiry_of(record, now_ms) or 0, body)
-        is_marked = len(body) >= MARKED_BYTES_MIN and _is_bitmap(record)
-        entries.records.append(files.packed_bitmap_mark() + packed if is_marked else packed)
+        is_marked = len(body) >= MARKED_BYTES_MIN and records.is_collection(record) and _is_marked(open_record(record))
+        found.append(files.packed_bitmap_mark() + packed if is_marked else packed)
         if record[records.FORM_AT] == records.SIBLINGS and _values_count(record, now_ms) > 1:
             entries.with_siblings.append(key)
+    entries.records, entries.count = [b"".join(found)], len(found)
 
 
-def _is_bitmap(record: bytes) -> bool:
-    if not records.is_collection_of(record, records.STRING):
+def _add_large(entries: Entries, key: bytes, outline: bytes, large: LargeRows, *, now_ms: int) -> None:
+    collection = large.open(outline)
+    pieces = KINDS.visible[records.kind_of(outline)].dump_in_steps(collection, now_ms)
+    if first := next(pieces, b""):
+        mark = files.packed_bitmap_mark() if _is_marked(collection) else b""
+        head = files.packed_body(key, records.expiry_of(outline, now_ms) or 0, first)
+        entries.records, entries.count = chain([mark + head], pieces), 1
+
+
+def _is_marked(collection: Collection) -> bool:
+    """Return whether it is a long bitmap."""
+    if collection.kind() != records.STRING:
         return False
-    return has_only_pieces(open_record(record).parts[records.STRING].cells)
+    part = collection.parts[records.STRING]
+    return has_only_pieces(part.cells) and view_of(part).length >= MARKED_BYTES_MIN
 
 
 def _values_count(record: bytes, now_ms: int) -> int:

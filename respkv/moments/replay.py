@@ -2,7 +2,7 @@
 
 This is an external merge sort. Each stretch of the log is replayed into an empty store, as when a node starts, and
 written to a scratch file as a sorted run. Then the runs are merged with the base. So memory holds one stretch of the
-log, or one block of each run, and one whole key.
+log, or one block of each run. Large collections stay in files (see `large_rows`).
 
 Rule 1: The log is replayed up to the first clock note after the moment. Without that note, records may be missing.
 Rule 2: The flush stamps come from the log at the moment. The node's small files may have later ones.
@@ -16,15 +16,16 @@ from typing import BinaryIO, Final, NamedTuple, Protocol
 
 import msgspec
 
+from respkv import formats
 from respkv.config import shared_config
-from respkv.datatypes.collection import without_flushed
 from respkv.errors import DamageError
+from respkv.moments.large_rows import LargeRows, append
 from respkv.moments.notes import NodeState, check_state, clocks_in, state_in
 from respkv.moments.rows import Run, in_blocks, merge_runs, pack_block, run_of, unpack_block
 from respkv.placement.decoding import decode_ring
 from respkv.storage.freeze import SECTIONS_PARTITION, in_tables
 from respkv.storage.log_format import LOG_HINTS, LOG_KEYS_DROPPED, LOG_WRITES
-from respkv.storage.paged_rows import is_root, whole_record
+from respkv.storage.paged_rows import is_root
 from respkv.storage.row_keys import KEY_AT, row_key
 from respkv.storage.section_rows import read_sections, refers_to_rows, section_key, section_numbers
 from respkv.storage.store import Store
@@ -74,18 +75,24 @@ def find_place(log: Log, moment: int) -> Place:
     raise DamageError("the log ends before the moment")
 
 
-def rows_at(place: Place, *, log: Log, base: Base, scratch: BinaryIO) -> Run:
-    """Return the rows of all partitions, with each large collection in one row. Iterating can raise DamageError."""
+def large_rows_for(place: Place, *, base: Base, scratch: BinaryIO) -> LargeRows:
+    """Before format 8, a share has only whole rows, because its reader may be of an earlier release."""
+    keeps_whole = not formats.PAGES.is_in(decode_ring(place.state.ring).format)
+    return LargeRows(scratch, read_row=lambda number, key: base.get_raw(row_key(number, key)), keeps_whole=keeps_whole)
+
+
+def rows_at(place: Place, *, log: Log, base: Base, large: LargeRows) -> Run:
+    """Return the rows of all partitions. Iterating can raise DamageError. `large` is from `large_rows_for`."""
     ring_size = decode_ring(place.state.ring).size
     flush_stamps = shared_config.flush_stamps_in(shared_config.decode(place.state.config))
-    runs = [in_blocks(_rows_of_base(base, Store(ring_size=ring_size, flush_stamps=flush_stamps).flush_stamps))]
+    runs = [in_blocks(_rows_of_base(base, Store(ring_size=ring_size, flush_stamps=flush_stamps).flush_stamps, large))]
     records = islice(log(), place.records_count)
     is_over = False
     while not is_over:
         store, dropped = Store(ring_size=ring_size, flush_stamps=flush_stamps), dict[bytes, bytes]()
         is_over = _replay_stretch(records, store, dropped)
-        runs += [_set_aside(run_of(dropped), scratch), _set_aside(run_of(_rows_of_store(store)), scratch)]
-    return merge_runs(runs)
+        runs += [_set_aside(run_of(rows), large.scratch) for rows in (dropped, _rows_of_store(store, large))]
+    return merge_runs(runs, large.merge)
 
 
 def _replay_stretch(records: Iterator[tuple[int, bytes]], store: Store, dropped: dict[bytes, bytes]) -> bool:
@@ -106,19 +113,27 @@ def _replay_stretch(records: Iterator[tuple[int, bytes]], store: Store, dropped:
     return True
 
 
-def _rows_of_store(store: Store) -> dict[bytes, bytes]:
+def _rows_of_store(store: Store, large: LargeRows) -> dict[bytes, bytes]:
     rows: dict[bytes, bytes] = {}
     for partition in range(store.layout.count):
         number = in_tables(partition)
         for key, record in list(store.records(partition).items()):
-            if whole := store.get_whole(key) if record and record[FORM_AT] == COLLECTION else record:
-                rows[row_key(number, key)] = whole
+            row = _row_of_collection(store, key, large) if record and record[FORM_AT] == COLLECTION else record
+            if row:
+                rows[row_key(number, key)] = row
     return rows
+
+
+def _row_of_collection(store: Store, key: bytes, large: LargeRows) -> bytes:
+    record = store.held(store.partition(key), key)
+    if not record or not (store.elements.is_open(key) or large.is_long(len(record))):
+        return record
+    return large.from_collection(store.open(store.partition(key), key))
 
 
 def _set_aside(run: Run, scratch: BinaryIO) -> Run:
     """Append a run to the scratch file, and return a run that reads it back from there."""
-    ranges = [(scratch.seek(0, 2), scratch.write(pack_block(block))) for block in run]
+    ranges = [append(scratch, pack_block(block)) for block in run]
     return _read_back(ranges, scratch)
 
 
@@ -128,7 +143,7 @@ def _read_back(ranges: list[tuple[int, int]], scratch: BinaryIO) -> Run:
         yield unpack_block(scratch.read(size))
 
 
-def _rows_of_base(base: Base, flush_stamps: list[bytes]) -> Iterator[tuple[bytes, bytes]]:
+def _rows_of_base(base: Base, flush_stamps: list[bytes], large: LargeRows) -> Iterator[tuple[bytes, bytes]]:
     for partition, flush_stamp in enumerate(flush_stamps):
         for name, row in base.raw_rows(in_tables(partition), backwards=False):
             # The sections of a collection that was flushed may be purged already.
@@ -137,9 +152,9 @@ def _rows_of_base(base: Base, flush_stamps: list[bytes]) -> Iterator[tuple[bytes
             is_divided = row[FORM_AT] == COLLECTION and refers_to_rows(row)
             record = _with_sections(base, partition, name[KEY_AT:], row) if is_divided else row
             if is_root(row):
-                record = whole_record(row, lambda number, key: base.get_raw(row_key(number, key)))
+                record = large.from_root(row)
             if flush_stamp:
-                record = without_flushed(record, flush_stamp)
+                record = large.without_flushed(record, flush_stamp)
             if record:
                 yield name, record
 

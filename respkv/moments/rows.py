@@ -8,7 +8,7 @@ hides that key's rows in earlier runs.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -22,27 +22,42 @@ from respkv.versions.records import FORM_AT, PLAIN_FORM_MAX, identity, is_collec
 Block = tuple[list[bytes], list[bytes]]
 """The names of some rows, and their records. A block is never empty."""
 Run = Iterator[Block]
+Merge = Callable[[bytes, list[bytes]], bytes]
+"""Merges the records of one key: `merge_records`, or `LargeRows.merge`."""
 
 BLOCK_BYTES: Final = 256 << 10
 _LEVEL: Final = 1
 _decode: Final = msgspec.msgpack.Decoder(Block).decode
 
 
-def pack_block(block: Block) -> bytes:
-    """Return a block compressed, and with a checksum."""
-    return zstandard.ZstdCompressor(level=_LEVEL, write_checksum=True).compress(msgspec.msgpack.encode(block))
+def compressed(data: bytes) -> bytes:
+    """Return some bytes compressed, and with a checksum."""
+    return zstandard.ZstdCompressor(level=_LEVEL, write_checksum=True).compress(data)
 
 
-def unpack_block(data: bytes) -> Block:
+def decompressed(data: bytes) -> bytes:
     """Raises DamageError."""
     # `zstandard.decompress` would allocate as much memory as a damaged header says.
     stream = zstandard.ZstdDecompressor().decompressobj(write_size=BLOCK_BYTES)
     try:
-        block: Block = _decode(stream.decompress(data))
-    except (zstandard.ZstdError, msgspec.DecodeError) as error:
+        content = stream.decompress(data)
+    except zstandard.ZstdError as error:
         raise DamageError(f"a block of rows cannot be read: {error}") from None
     if not stream.eof:
         raise DamageError("a block of rows lacks its checksum")
+    return content
+
+
+def pack_block(block: Block) -> bytes:
+    return compressed(msgspec.msgpack.encode(block))
+
+
+def unpack_block(data: bytes) -> Block:
+    """Raises DamageError."""
+    try:
+        block: Block = _decode(decompressed(data))
+    except msgspec.DecodeError as error:
+        raise DamageError(f"a block of rows cannot be read: {error}") from None
     return block
 
 
@@ -91,17 +106,17 @@ class _Cursor:
         return taken
 
 
-def merge_runs(runs: Sequence[Run]) -> Run:
+def merge_runs(runs: Sequence[Run], merge: Merge) -> Run:
     """Merge runs, which are given with the earliest first. Memory holds one block of each run."""
     cursors = [_Cursor(run) for run in runs]
     while cursors := [cursor for cursor in cursors if cursor.names]:
         last = min([cursor.names[-1] for cursor in cursors])
-        block = _merge_blocks([taken for cursor in cursors if (taken := cursor.take(last))[0]])
+        block = _merge_blocks([taken for cursor in cursors if (taken := cursor.take(last))[0]], merge)
         if block[0]:
             yield block
 
 
-def _merge_blocks(blocks: list[Block]) -> Block:
+def _merge_blocks(blocks: list[Block], merge: Merge) -> Block:
     if all(blocks[0][1]) and all(block == blocks[0] for block in blocks[1:]):
         return blocks[0]
     found: dict[bytes, bytes] = {}
@@ -115,7 +130,7 @@ def _merge_blocks(blocks: list[Block]) -> Block:
             elif found.setdefault(name, record) != record:
                 further.setdefault(name, []).append(record)
     for name, others in further.items():
-        found[name] = merge_records(found[name], others)
+        found[name] = merge(found[name], others)
     names = sorted([name for name, record in found.items() if record])
     return names, [found[name] for name in names]
 

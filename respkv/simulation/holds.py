@@ -11,7 +11,7 @@ from typing import Final
 
 from respkv.errors import ClientError, DamageError
 from respkv.moments import replay
-from respkv.moments.shares import write_share
+from respkv.moments.shares import write_share_at
 from respkv.moments.taking import Build, Drop, MakeBase, OnResult, Order, Read
 from respkv.node import turns
 from respkv.simulation.disk import Disk, Hold, RowKey
@@ -42,8 +42,7 @@ class Base:
 def build_share(hold: Hold, place: replay.Place) -> bytes:
     """Return the file of a share. Raises DamageError."""
     file = io.BytesIO()
-    rows = replay.rows_at(place, log=lambda: hold.log, base=Base(hold.tables), scratch=io.BytesIO())
-    write_share(file, place, rows)
+    write_share_at(file, place, log=lambda: hold.log, base=Base(hold.tables), scratch=io.BytesIO())
     return file.getvalue()
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import time
 
 import msgspec
@@ -108,7 +109,8 @@ def moment_of(folder, at):
 
 def keys_in(moment):
     with moment.merged() as (cut, _):
-        return sorted(int(name[KEY_AT:]) for _, (names, _) in cut.blocks() for name in names)
+        blocks = cut.blocks(cut.large_rows(io.BytesIO()))
+        return sorted(int(name[KEY_AT:]) for _, (names, _) in blocks for name in names)
 
 
 def keys_at(folder, at):

@@ -8,14 +8,16 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from respkv import formats
 from respkv.datatypes.elements import sections
 from respkv.errors import DamageError
-from respkv.moments import replay, rows
+from respkv.moments import large_rows, range_merge, replay, rows
 from respkv.moments.notes import clock_note, state_in, state_note
 from respkv.simulation.archives import Archive
 from respkv.simulation.copies import all_keys, comparable, held_record
-from respkv.simulation.holds import Base
-from respkv.storage.freeze import SECTIONS_PARTITION
+from respkv.simulation.cuts import Snapshot, cut_of
+from respkv.simulation.holds import Base, build_share
+from respkv.storage.freeze import SECTIONS_PARTITION, UNITS_PARTITION
 from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.row_keys import KEY_AT
 from tests.simulation.scene import Scene
@@ -61,10 +63,10 @@ def test_a_state_that_this_release_cannot_read_is_named(state, part):
         replay.find_place(lambda: log, 10)
 
 
-def written_scene(monkeypatch):
+def written_scene(monkeypatch, first_format=formats.NEWEST):
     """Return a node that has written all types, often to its tables, and has reaped tombstones in between."""
     monkeypatch.setattr(sections, "CELLS_MAX", 2)
-    scene, rng = Scene(nodes=1, memtable_bytes=1 << 12, directives=REAPING), random.Random(1)
+    scene, rng = Scene(nodes=1, memtable_bytes=1 << 12, directives=REAPING, first_format=first_format), random.Random(1)
     archive, process = Archive(scene.world, rng), scene.process(0)
     for _ in range(3):
         archive.add_base(process)
@@ -77,26 +79,52 @@ def written_scene(monkeypatch):
     return scene, moment
 
 
+def whole_rows(hold, moment):
+    place, base = replay.find_place(hold.log.copy, moment), Base(hold.tables)
+    large = replay.large_rows_for(place, base=base, scratch=io.BytesIO())
+    run = replay.rows_at(place, log=hold.log.copy, base=base, large=large)
+    found = [row for block in run for row in zip(*block, strict=True)]
+    return [(name, large.whole(record) if large_rows.is_large(record) else record) for name, record in found]
+
+
 @pytest.mark.parametrize(("stretch_bytes", "block_bytes"), [(1, 1), (700, 300), (1 << 24, 1 << 18)])
 @pytest.mark.slow
 def test_each_base_and_its_log_give_what_the_node_holds(monkeypatch, stretch_bytes, block_bytes):
     scene, moment = written_scene(monkeypatch)
     monkeypatch.setattr(replay, "STRETCH_BYTES", stretch_bytes)
     monkeypatch.setattr(rows, "BLOCK_BYTES", block_bytes)
+    monkeypatch.setattr(large_rows, "WHOLE_BYTES_MAX", block_bytes // 4)
+    monkeypatch.setattr(range_merge, "RANGE_BYTES", block_bytes // 8)
     world, process = scene.world, scene.process(0)
     held = {key: comparable(record, world) for key in all_keys(world) if (record := held_record(process, key))}
     for hold in process.disk.holds:
-        place = replay.find_place(hold.log.copy, moment)
-        run = replay.rows_at(place, log=hold.log.copy, base=Base(hold.tables), scratch=io.BytesIO())
-        found = [row for block in run for row in zip(*block, strict=True)]
+        found = whole_rows(hold, moment)
         assert found == sorted(found)
         assert {name[KEY_AT:]: comparable(record, world) for name, record in found} == held
 
 
-def test_a_base_without_a_section_of_a_large_collection_is_damaged(monkeypatch):
-    scene, moment = written_scene(monkeypatch)
+@pytest.mark.slow
+@pytest.mark.parametrize("first_format", [7, formats.NEWEST])
+def test_a_base_without_the_sections_of_large_collections_is_damaged(monkeypatch, first_format):
+    scene, moment = written_scene(monkeypatch, first_format)
     hold = scene.process(0).disk.holds[-1]
-    del hold.tables[next(place for place in hold.tables if SECTIONS_PARTITION <= place[0] < 2 * SECTIONS_PARTITION)]
-    place = replay.find_place(hold.log.copy, moment)
-    with pytest.raises(DamageError, match="a part of a large collection"):
-        list(replay.rows_at(place, log=hold.log.copy, base=Base(hold.tables), scratch=io.BytesIO()))
+    for place in list(hold.tables):
+        if place[0] == UNITS_PARTITION or SECTIONS_PARTITION <= place[0] < 2 * SECTIONS_PARTITION:
+            del hold.tables[place]
+    with pytest.raises(DamageError, match=r"the tables lack .* of a large collection"):
+        whole_rows(hold, moment)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("first_format", "magic"), [(7, b"respkvs1"), (formats.NEWEST, b"respkvs2")])
+def test_a_share_has_ranges_only_in_a_format_whose_readers_know_them(monkeypatch, first_format, magic):
+    scene, moment = written_scene(monkeypatch, first_format)
+    hold = scene.process(0).disk.holds[-1]
+
+    def values():
+        share = build_share(hold, replay.find_place(hold.log.copy, moment))
+        return share[-8:], Snapshot(cut_of({scene.process(0).me: share}), name="", began=0, ended=0).values
+
+    usual_magic, expected = values()
+    monkeypatch.setattr(large_rows, "WHOLE_BYTES_MAX", 0)
+    assert (usual_magic, values()) == (b"respkvs1", (magic, expected))

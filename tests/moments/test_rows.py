@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.moments.rows import merge_runs, pack_block, unpack_block
+from respkv.moments.rows import merge_records, merge_runs, pack_block, unpack_block
 from respkv.versions import records
 
 DROPPED = 0
@@ -27,5 +27,6 @@ def test_the_newest_record_since_the_last_drop_wins_however_the_runs_are_divided
     expected = {}
     for stamps, _ in runs:
         expected |= {name: stamp and max(stamp, expected.get(name, DROPPED)) for name, stamp in stamps.items()}
-    merged = [row for block in merge_runs([blocks_of(*run) for run in runs]) for row in zip(*block, strict=True)]
+    blocks = merge_runs([blocks_of(*run) for run in runs], merge_records)
+    merged = [row for block in blocks for row in zip(*block, strict=True)]
     assert merged == [(name, record_of(stamp)) for name, stamp in sorted(expected.items()) if stamp != DROPPED]

@@ -13,6 +13,7 @@ from respkv.config import shared_config
 from respkv.errors import DamageError
 from respkv.moments import shares
 from respkv.moments.cut import summary_of
+from respkv.moments.large_rows import LargeRows
 from respkv.moments.notes import NodeState
 from respkv.moments.replay import Place
 from respkv.moments.rows import unpack_block
@@ -31,7 +32,7 @@ def state():
 def written(state, rows, *, size=100):
     file, named = io.BytesIO(), sorted((row_key(*place), record) for place, record in rows.items())
     blocks = (tuple(map(list, zip(*named[at : at + size], strict=True))) for at in range(0, len(named), size))
-    shares.write_share(file, Place(0, state, 7), blocks)
+    shares.write_share(file, Place(0, state, 7), blocks, LargeRows(io.BytesIO()))
     return file.getvalue()
 
 

@@ -11,7 +11,7 @@ receipts; and the code that serves blocked commands, each of which waits for one
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sized
+from collections.abc import Callable, Iterable, Iterator, Sized
 from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
 
 from respkv.datatypes.elements import sections
@@ -19,7 +19,7 @@ from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import NO_VERSION, Cell
 from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.parts import Part, Parts
-from respkv.datatypes.elements.sections import Cells
+from respkv.datatypes.elements.sections import Cells, as_section
 from respkv.datatypes.rdb.encoding import Reader
 from respkv.formats import Feature
 
@@ -225,6 +225,15 @@ class Kind(PartKind, Generic[P, V]):
     def dump(self, part: P, seen: CausalContext) -> bytes:
         """Return a payload that one of the `readers` reads, without its footer. `seen` is the key's context."""
 
+    def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
+        """Yield the result of `dump` in short pieces, or nothing if the key has no visible contents.
+
+        Only a few sections are needed at a time, and no order is built. The default yields a single piece.
+        """
+        part = self.for_reading(parts, now_ms)
+        if part is not None:
+            yield self.dump(part, parts.context)
+
     @abstractmethod
     def restore(self, value: V, part: P) -> None:
         """Write what one of the `readers` has returned into an empty key."""
@@ -232,6 +241,12 @@ class Kind(PartKind, Generic[P, V]):
     @abstractmethod
     def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
         """Copy the elements of a key, with new versions, into an empty key on whose part a change has begun."""
+
+
+def by_section(cells: Cells) -> Iterator[dict[bytes, Cell]]:
+    """Yield the cells of each section. The section is left open, so that looking up one of them reads nothing."""
+    for _, _, unit in cells.spans():
+        yield as_section(unit).open()
 
 
 def have_short_names(cells: Cells, *, count_max: int) -> bool:

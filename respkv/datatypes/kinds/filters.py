@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from respkv import formats
@@ -12,7 +12,9 @@ from respkv.datatypes.elements.numbers import DECIMALS
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import Kind
+from respkv.datatypes.rdb.encoding import STEP_BYTES
 from respkv.datatypes.rdb.filters import MODULE_NAME, SavedLayer, packed_filter, read_filter, read_header
+from respkv.datatypes.types.filter_layers import Layer
 from respkv.datatypes.types.filters import COUNT_MAX, FILTER_PIECE_BYTES, Filter, is_of_filter, pieces_of
 
 
@@ -41,8 +43,10 @@ class FilterKind(Kind[Filter, list[SavedLayer]]):
         return b"raw"
 
     def dump(self, part: Filter, seen: CausalContext) -> bytes:
-        layers = part.layers()
-        return packed_filter(layers, [part.read_bits(layer, 0, layer.size_bytes) for layer in layers])
+        return b"".join(_packed(part))
+
+    def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
+        yield from _packed(self.part_in(parts))
 
     def dump_in_chunks(self, key: bytes, ask: Callable[..., Any]) -> bytes | None:
         """Read a filter with BF.SCANDUMP.
@@ -63,7 +67,7 @@ class FilterKind(Kind[Filter, list[SavedLayer]]):
             bitmaps.append(b"".join(chunks))
         # A merge can insert a layer between the others, which shifts the offsets of the chunks.
         is_unmoved = list(read_header(ask(b"BF.SCANDUMP", key, 0)[1]))[: len(layers)] == list(layers)
-        return packed_filter(layers, bitmaps) if is_unmoved else None
+        return b"".join(packed_filter(layers, [[bitmap] for bitmap in bitmaps])) if is_unmoved else None
 
     def restore(self, value: list[SavedLayer], part: Filter) -> None:
         for name, cell in self.cells_of(value):
@@ -84,6 +88,16 @@ class FilterKind(Kind[Filter, list[SavedLayer]]):
 
     def copy(self, source: Parts, target: Parts, now_ms: int) -> None:
         self.part_in(target).copy_from(self.part_in(source))
+
+
+def _packed(part: Filter) -> Iterator[bytes]:
+    layers = part.layers()
+    return packed_filter(layers, [_bits_of(part, layer) for layer in layers])
+
+
+def _bits_of(part: Filter, layer: Layer) -> Iterator[bytes]:
+    for start in range(0, layer.size_bytes, STEP_BYTES):
+        yield part.read_bits(layer, start, min(start + STEP_BYTES, layer.size_bytes))
 
 
 def _united(one: SavedLayer, other: SavedLayer) -> SavedLayer:

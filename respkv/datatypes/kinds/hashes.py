@@ -5,7 +5,7 @@ If any field has a deadline, commands get `Fields` in place of the part. For wri
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from respkv.datatypes.elements.causal_context import CausalContext
@@ -13,14 +13,14 @@ from respkv.datatypes.elements.cells import Cell
 from respkv.datatypes.elements.numbers import DECIMALS
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.kinds.base import LISTPACK_ELEMENT_BYTES_MAX, Kind, Pieces, have_short_names
+from respkv.datatypes.kinds.base import LISTPACK_ELEMENT_BYTES_MAX, Kind, Pieces, by_section, have_short_names
 from respkv.datatypes.rdb.encoding import Reader, length, string
 from respkv.datatypes.rdb.listpacks import listpack_elements, ziplist_elements, zipmap_elements
-from respkv.datatypes.rdb.values import ExpiringFields, counted_payload, named, paired, with_expiries
-from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX, Hash, has_deadlines
+from respkv.datatypes.rdb.values import ExpiringFields, counted_head, named, paired, with_expiries
+from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX, Deadlines, Hash, deadlines_of, has_deadlines
 from respkv.datatypes.types.fields import Fields
 from respkv.errors import MalformedDumpError
-from respkv.versions.records import HASH
+from respkv.versions.records import FOREVER, HASH
 
 LISTPACK_FIELDS_MAX: Final = 512
 _DEADLINE_COST: Final = 3
@@ -73,6 +73,20 @@ class HashKind(Kind[Part, dict[bytes, bytes]]):
     def dump(self, part: Part, seen: CausalContext) -> bytes:
         return _dump(part.values(), part.expiries() if isinstance(part, Fields) else {})
 
+    def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
+        part, deadlines = self.part_in(parts), deadlines_of(parts)
+        expired_count, first_ms = (0, FOREVER) if deadlines is None else _survey(deadlines, now_ms)
+        if expired_count == len(part):
+            return
+        yield _head(len(part) - expired_count, first_ms)
+        for cells in by_section(part.cells):
+            packed: list[bytes] = []
+            for name in cells:
+                at_ms = FOREVER if deadlines is None else deadlines.time_of(name)
+                if at_ms > now_ms:
+                    packed.append(_packed_field(name, part.get(name) or b"", at_ms=at_ms, first_ms=first_ms))
+            yield b"".join(packed)
+
     def restore(self, value: dict[bytes, bytes], part: Part) -> None:
         """Write the fields. If `value` is `ExpiringFields`, `part` must be `Fields`."""
         for name, text in value.items():
@@ -111,13 +125,38 @@ class HashPieces(Pieces[dict[bytes, bytes]]):
 
 def _dump(values: dict[bytes, bytes], expiries: dict[bytes, int]) -> bytes:
     if not expiries:
-        return counted_payload(4, [string(name) + string(value) for name, value in values.items()])
+        return _head(len(values), FOREVER) + b"".join([string(name) + string(value) for name, value in values.items()])
     first_ms = min(expiries.values())
     packed = [
-        length(expiries.get(name, first_ms - 1) - first_ms + 1) + string(name) + string(value)
+        _packed_field(name, value, at_ms=expiries.get(name, FOREVER), first_ms=first_ms)
         for name, value in values.items()
     ]
-    return _EXPIRING_HASH + first_ms.to_bytes(8, "little") + length(len(values)) + b"".join(packed)
+    return _head(len(values), first_ms) + b"".join(packed)
+
+
+def _head(count: int, first_ms: int) -> bytes:
+    """Return the start of a payload. `first_ms` is the earliest expiry of a field, or FOREVER."""
+    if first_ms == FOREVER:
+        return counted_head(4, count)
+    return _EXPIRING_HASH + first_ms.to_bytes(8, "little") + length(count)
+
+
+def _packed_field(name: bytes, value: bytes, *, at_ms: int, first_ms: int) -> bytes:
+    packed = string(name) + string(value)
+    return packed if first_ms == FOREVER else length(0 if at_ms == FOREVER else at_ms - first_ms + 1) + packed
+
+
+def _survey(deadlines: Deadlines, now_ms: int) -> tuple[int, int]:
+    """Return how many fields have expired, and when the first of the others expires."""
+    expired_count, first_ms = 0, FOREVER
+    for cells in by_section(deadlines.cells):
+        for name in cells:
+            at_ms = deadlines.time_of(name)
+            if at_ms <= now_ms:
+                expired_count += 1
+            else:
+                first_ms = min(first_ms, at_ms)
+    return expired_count, first_ms
 
 
 def _strings(reader: Reader) -> dict[bytes, bytes]:

@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from respkv.datatypes.elements.causal_context import CausalContext
-from respkv.datatypes.elements.cells import Cell
+from respkv.datatypes.elements.cells import Cell, value_of
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import Kind, Pieces
 from respkv.datatypes.rdb.encoding import Reader, string
 from respkv.datatypes.rdb.listpacks import listpack_elements, ziplist_elements
-from respkv.datatypes.rdb.values import counted_payload, read_strings
+from respkv.datatypes.rdb.values import counted_head, counted_payload, read_strings
 from respkv.datatypes.types.lists import List
 from respkv.versions.records import LIST
 
 LISTPACK_BYTES_MAX: Final = 8192
 ELEMENT_OVERHEAD_BYTES: Final = 2
 """What a short element of a listpack takes in addition to its text."""
+_WRITTEN: Final = 1
+"""The RDB type that respkv writes."""
 _PLAIN_NODE: Final = 1
 """A node of a list that is a single long element, rather than a listpack."""
 
@@ -57,6 +59,12 @@ class ListKind(Kind[List, list[bytes]]):
     def dump(self, part: List, seen: CausalContext) -> bytes:
         return _dump(part.slice(0, len(part)))
 
+    def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
+        part = self.part_in(parts)
+        yield counted_head(_WRITTEN, len(part))
+        for names, cells in part.cells.walk(left=True):
+            yield b"".join([string(value_of(cells[name])) for name in names])
+
     def restore(self, value: list[bytes], part: List) -> None:
         part.push(value, left=False)
 
@@ -76,7 +84,7 @@ class ListPieces(Pieces[list[bytes]]):
 
 
 def _dump(elements: list[bytes]) -> bytes:
-    return counted_payload(1, [string(element) for element in elements])
+    return counted_payload(_WRITTEN, [string(element) for element in elements])
 
 
 def _ziplist(reader: Reader) -> list[bytes]:

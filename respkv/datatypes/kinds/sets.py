@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import Cell
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.kinds.base import Kind, Pieces, have_short_names
+from respkv.datatypes.kinds.base import Kind, Pieces, by_section, have_short_names
 from respkv.datatypes.rdb.encoding import Reader, string
 from respkv.datatypes.rdb.listpacks import intset_elements, listpack_elements
-from respkv.datatypes.rdb.values import counted_payload, named, read_strings
+from respkv.datatypes.rdb.values import counted_head, counted_payload, named, read_strings
 from respkv.errors import NotAnIntegerError
 from respkv.resp.numbers import parse_integer
 from respkv.versions.records import SET, VERSION_BYTES
 
 LISTPACK_MEMBERS_MAX: Final = 128
 INTSET_MEMBERS_MAX: Final = 512
+_WRITTEN: Final = 2
+"""The RDB type that respkv writes."""
 
 
 class SetKind(Kind[Part, dict[bytes, bytes]]):
@@ -56,6 +58,12 @@ class SetKind(Kind[Part, dict[bytes, bytes]]):
     def dump(self, part: Part, seen: CausalContext) -> bytes:
         return _dump(list(part.cells))
 
+    def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
+        part = self.part_in(parts)
+        yield counted_head(_WRITTEN, len(part))
+        for cells in by_section(part.cells):
+            yield b"".join([string(member) for member in cells])
+
     def restore(self, value: dict[bytes, bytes], part: Part) -> None:
         for member in value:
             part.put(member, b"")
@@ -88,7 +96,7 @@ def is_intset(members: Cells | list[bytes]) -> bool:
 
 
 def _dump(members: list[bytes]) -> bytes:
-    return counted_payload(2, [string(member) for member in members])
+    return counted_payload(_WRITTEN, [string(member) for member in members])
 
 
 def _strings(reader: Reader) -> dict[bytes, bytes]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from math import isnan
 from typing import Final
 
@@ -10,15 +10,17 @@ from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST, Cell
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.kinds.base import Kind, Pieces, have_short_names
+from respkv.datatypes.kinds.base import Kind, Pieces, by_section, have_short_names
 from respkv.datatypes.rdb.encoding import Reader, string
 from respkv.datatypes.rdb.listpacks import listpack_elements, ziplist_elements
-from respkv.datatypes.rdb.values import counted_payload, named, paired
+from respkv.datatypes.rdb.values import counted_head, counted_payload, named, paired
 from respkv.datatypes.types.sorted_sets import DOUBLES, SCORE_END, SortedSet, is_score_at, pack_score, unpack_score
 from respkv.errors import MalformedDumpError
 from respkv.versions.records import SORTED_SET, VERSION_BYTES
 
 LISTPACK_MEMBERS_MAX: Final = 128
+_WRITTEN: Final = 5
+"""The RDB type that respkv writes."""
 _TEXTS_OF_SCORES: Final = {253: "nan", 254: "inf", 255: "-inf"}
 
 
@@ -52,6 +54,12 @@ class SortedSetKind(Kind[SortedSet, dict[bytes, bytes]]):
     def dump(self, part: SortedSet, seen: CausalContext) -> bytes:
         return _dump(part.values())
 
+    def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
+        part = self.part_in(parts)
+        yield counted_head(_WRITTEN, len(part))
+        for cells in by_section(part.cells):
+            yield b"".join([_packed_member(member, part.get(member) or b"") for member in cells])
+
     def restore(self, value: dict[bytes, bytes], part: SortedSet) -> None:
         for member, score in value.items():
             part.put(member, score)
@@ -81,8 +89,12 @@ def _has_score(entry: bytes) -> bool:
 
 
 def _dump(scores: dict[bytes, bytes]) -> bytes:
+    return counted_payload(_WRITTEN, [_packed_member(member, score) for member, score in scores.items()])
+
+
+def _packed_member(member: bytes, score: bytes) -> bytes:
     # The number is the same as in a cell, but little-endian.
-    return counted_payload(5, [string(member) + score[::-1] for member, score in scores.items()])
+    return string(member) + score[::-1]
 
 
 def _texts(reader: Reader) -> dict[bytes, bytes]:

@@ -8,7 +8,7 @@ longer names, see `consumer_groups`    consumer groups
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Final
 
@@ -62,7 +62,11 @@ class StreamKind(Kind[Stream, Stream]):
         return b"stream"
 
     def dump(self, part: Stream, seen: CausalContext) -> bytes:
-        return _WRITTEN + packed_stream(part, seen)
+        return _WRITTEN + b"".join(packed_stream(part, seen))
+
+    def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
+        yield _WRITTEN
+        yield from packed_stream(self.part_in(parts), parts.context)
 
     def restore(self, value: Stream, part: Stream) -> None:
         part.copy_from(value)

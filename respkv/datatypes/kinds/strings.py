@@ -5,7 +5,7 @@ Most strings are plain records, which have no part. So commands reach all string
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from respkv.datatypes.elements.causal_context import CausalContext
@@ -14,7 +14,7 @@ from respkv.datatypes.elements.numbers import DECIMALS
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import Kind
-from respkv.datatypes.rdb.encoding import Reader, string
+from respkv.datatypes.rdb.encoding import STEP_BYTES, Reader, length, string
 from respkv.datatypes.types.unions import (
     BASE,
     PACKED_BYTES_MAX,
@@ -73,6 +73,12 @@ class StringKind(Kind[Part, list[bytes]]):
 
     def dump(self, part: Part, seen: CausalContext) -> bytes:
         return dump_string(string_of(part) or b"")
+
+    def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
+        view = view_of(self.part_in(parts))
+        yield b"\x00" + length(view.length)
+        for start in range(0, view.length, STEP_BYTES):
+            yield view.read(start, start + STEP_BYTES)
 
     def restore(self, value: list[bytes], part: Part) -> None:
         part.put(BASE, value[0])

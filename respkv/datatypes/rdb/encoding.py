@@ -36,6 +36,8 @@ UNPACKED_BYTES_MAX: Final = 512 << 20
 """The most that the compressed strings of a payload may take in memory."""
 UNPACKED_ELEMENTS_MAX: Final = UNPACKED_BYTES_MAX // PART_BYTES
 """How many more elements than bytes a payload may have. Only compression makes that possible."""
+STEP_BYTES: Final = 256 << 10
+"""How much of a long string is written or read at once."""
 
 _TOO_MUCH: Final = "the value would take too much memory"
 _LZF_RATIO_MAX: Final = 88

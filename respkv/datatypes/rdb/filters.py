@@ -10,7 +10,7 @@ Filters of RedisBloom before 2.2, and those with hashes of 32 bits, are refused 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from respkv.datatypes.rdb.encoding import Reader, length
@@ -82,13 +82,15 @@ def _fields(*values: float) -> bytes:
     )
 
 
-def packed_filter(layers: dict[Layer, int], bitmaps: Iterable[bytes]) -> bytes:
-    """Return a payload without its footer, given the layers with their counts, and the bytes of each."""
-    parts = [bytes((MODULE_VALUE,)), length(_MODULE_ID), _fields(*_chain_fields(layers))]
-    for (layer, count), bitmap in zip(layers.items(), bitmaps, strict=True):
-        parts.append(_fields(layer.capacity, layer.error_rate, layer.hashes, layer.bits_per_item, layer.bits, 0))
-        parts += (length(_STRING), length(len(bitmap)), bitmap, _fields(count))
-    return b"".join([*parts, length(_END)])
+def packed_filter(layers: dict[Layer, int], bitmaps: Iterable[Iterable[bytes]]) -> Iterator[bytes]:
+    """Yield a payload without its footer, given the layers with their counts, and the bytes of each in chunks."""
+    yield bytes((MODULE_VALUE,)) + length(_MODULE_ID) + _fields(*_chain_fields(layers))
+    for (layer, count), chunks in zip(layers.items(), bitmaps, strict=True):
+        yield _fields(layer.capacity, layer.error_rate, layer.hashes, layer.bits_per_item, layer.bits, 0)
+        yield length(_STRING) + length(layer.size_bytes)
+        yield from chunks
+        yield _fields(count)
+    yield length(_END)
 
 
 def _at(reader: Reader, tag: int) -> Reader:

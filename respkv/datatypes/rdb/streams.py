@@ -16,14 +16,16 @@ The format has no place for late entries (see `groups`). They are written as pen
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from heapq import merge
 from itertools import islice
 from typing import Final
 
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import NO_VERSION
 from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.rdb.encoding import Reader, length, string
+from respkv.datatypes.rdb.encoding import STEP_BYTES, Reader, length, string
 from respkv.datatypes.rdb.listpacks import listpack, listpack_elements
 from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, Pending, groups_of
 from respkv.datatypes.types.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID, pack_id, unpack_id
@@ -36,6 +38,9 @@ from respkv.resp.writer import bulks
 
 NODE_ENTRIES: Final = 100
 """How many entries Redis keeps in one node of a stream."""
+HELD_IDS_MAX = 1 << 19
+"""How many IDs are held while pending entries are sorted by consumer: 8 MB. More take further passes."""
+_PENDING_PER_STEP: Final = 4096
 _DELETED, _HAS_COMMON_NAMES = 1, 2
 _WITH_COUNTERS: Final = 2
 _WITH_ACTIVE_TIMES: Final = 3
@@ -48,15 +53,20 @@ _MODULUS: Final = 1 << 64
 """Added to negative numbers: if it is not known how many entries a group has read, Redis writes -1."""
 
 
-def packed_stream(stream: Stream, known: CausalContext) -> bytes:
-    """Return a stream in the second version of the format, which Redis 7.0 and later versions read."""
-    entries, state = stream.entries(FIRST_ID, LAST_ID), stream.state()
-    nodes = [entries[start : start + NODE_ENTRIES] for start in range(0, len(entries), NODE_ENTRIES)]
-    packed = [length(len(nodes)), *map(_pack_node, nodes), length(len(entries)), _pack_numbers(stream.last_id())]
-    packed += [_pack_numbers(entries[0][0] if entries else NO_ID), _pack_numbers(state.deleted_id)]
-    packed.append(length(len(entries) + state.removed_count))
+def packed_stream(stream: Stream, known: CausalContext) -> Iterator[bytes]:
+    """Yield a stream piece by piece, in the second version of the format, which Redis 7.0 and later versions read."""
+    count, state = stream.length(), stream.state()
+    yield length(-(-count // NODE_ENTRIES))
+    first_id, start = NO_ID, FIRST_ID
+    for _ in range(0, count, NODE_ENTRIES):
+        entries = stream.entries(start, LAST_ID, count=NODE_ENTRIES)
+        first_id, start = entries[0][0] if first_id == NO_ID else first_id, entries[-1][0] + b"\0"
+        yield _pack_node(entries)
     groups = groups_of(stream)
-    return b"".join([*packed, length(len(groups)), *[_pack_group(group, known) for group in groups]])
+    ids = b"".join(map(_pack_numbers, (stream.last_id(), first_id, state.deleted_id)))
+    yield length(count) + ids + length(count + state.removed_count) + length(len(groups))
+    for group in groups:
+        yield from _pack_group(group, known)
 
 
 def _pack_numbers(entry_id: bytes) -> bytes:
@@ -81,29 +91,54 @@ def _signed(difference: int) -> int:
     return (difference + _MODULUS // 2) % _MODULUS - _MODULUS // 2
 
 
-def _pack_group(group: Group, known: CausalContext) -> bytes:
+def _pack_group(group: Group, known: CausalContext) -> Iterator[bytes]:
     late = [
         Pending(entry_id, _LATE.name, 0, 0)
         for entry_id in group.late_ids(known)
         if group.find_pending(entry_id) is None
     ]
-    pending, position = sorted([*group.pending(), *late]), group.position()
-    packed = [
-        string(group.name),
-        _pack_numbers(position.last_id),
-        length(group.read_count() % _MODULUS),
-        length(len(pending)),
-    ]
-    packed += [each.entry_id + _pack_time(each.delivered_ms) + length(each.deliveries_count) for each in pending]
+    yield string(group.name) + _pack_numbers(group.position().last_id) + length(group.read_count() % _MODULUS)
+    yield length(group.pending_count() + len(late))
+    counts: Counter[bytes] = Counter()
+    for some in _in_steps(iter(merge(group.pending(), late))):
+        counts.update([each.consumer for each in some])
+        yield b"".join([each.entry_id + _pack_time(each.delivered_ms) + length(each.deliveries_count) for each in some])
     consumers = group.consumers() + ([_LATE] if late and group.consumer(_LATE.name) is None else [])
-    packed.append(length(len(consumers)))
-    ids_by_consumer: dict[bytes, list[bytes]] = {}
+    yield length(len(consumers))
+    for batch in _batches_of(consumers, counts):
+        yield from _pack_consumers(batch, counts, merge(group.pending(), late))
+
+
+def _in_steps(pending: Iterator[Pending]) -> Iterator[list[Pending]]:
+    while some := list(islice(pending, _PENDING_PER_STEP)):
+        yield some
+
+
+def _batches_of(consumers: list[Consumer], counts: Counter[bytes]) -> Iterator[list[Consumer]]:
+    """Divide consumers so that those of a batch, apart from its first one, have at most `HELD_IDS_MAX` entries."""
+    start = held_count = 0
+    for index in range(1, len(consumers)):
+        held_count += counts[consumers[index].name]
+        if held_count > HELD_IDS_MAX:
+            yield consumers[start:index]
+            start, held_count = index, 0
+    if consumers:
+        yield consumers[start:]
+
+
+def _pack_consumers(batch: list[Consumer], counts: Counter[bytes], pending: Iterable[Pending]) -> Iterator[bytes]:
+    """Yield consumers with their IDs, in one pass over all pending entries. The IDs of the first one are not held."""
+    packed = {
+        each.name: bytearray(string(each.name) + _pack_time(each.seen_ms) + length(counts[each.name])) for each in batch
+    }
+    first = packed[batch[0].name]
     for each in pending:
-        ids_by_consumer.setdefault(each.consumer, []).append(each.entry_id)
-    for consumer in consumers:
-        ids = ids_by_consumer.get(consumer.name, [])
-        packed += [string(consumer.name), _pack_time(consumer.seen_ms), length(len(ids)), *ids]
-    return b"".join(packed)
+        if each.consumer in packed:
+            packed[each.consumer] += each.entry_id
+            if len(first) >= STEP_BYTES:
+                yield bytes(first)
+                first.clear()
+    yield from map(bytes, packed.values())
 
 
 def _pack_time(milliseconds: int) -> bytes:

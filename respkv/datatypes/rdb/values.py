@@ -25,9 +25,14 @@ def with_expiries(values: dict[bytes, bytes], expiries: dict[bytes, int]) -> dic
     return ExpiringFields(values, expiries) if expiries else values
 
 
+def counted_head(number: int, count: int) -> bytes:
+    """Return the number of a type, and a count."""
+    return bytes((number,)) + length(count)
+
+
 def counted_payload(number: int, elements: list[bytes]) -> bytes:
     """Return the number of a type, a count, and this many elements, which are packed already."""
-    return bytes((number,)) + length(len(elements)) + b"".join(elements)
+    return counted_head(number, len(elements)) + b"".join(elements)
 
 
 def read_strings(reader: Reader) -> list[bytes]:
