@@ -107,6 +107,8 @@ class LocalNode:
     upgrades: Upgrades
     syncing: set[tuple[NodeId, bytes]] = field(default_factory=set)
     """(peer, key) of the syncs that this node runs. Only `collection_sync` changes it."""
+    long_takes: dict[bytes, float] = field(default_factory=dict)
+    """The keys of which a sync takes much, each with how far it has come, from 0 to 1. It has the same owner."""
 
     @property
     def table(self) -> RouteTable:

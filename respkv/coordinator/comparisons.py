@@ -17,11 +17,15 @@ from respkv.versions.records import ABSENT, is_identity
 class Inequality:
     """How the other copies of a collection differ from that of this node."""
 
-    __slots__ = ("ahead", "behind", "lacking_count")
+    __slots__ = ("ahead", "behind", "dispensable", "diverged", "lacking_count")
 
     def __init__(self) -> None:
         self.ahead: set[NodeId] = set()
         """Nodes that have seen writes that this one has not."""
+        self.diverged: set[NodeId] = set()
+        """Those of them that also lack writes."""
+        self.dispensable: set[NodeId] = set()
+        """Those of them that are not alone with any acknowledged write, because a read quorum equals this node."""
         self.behind: set[NodeId] = set()
         """Replicas that only lack something."""
         self.lacking_count = 0
@@ -45,6 +49,8 @@ def completed(
     if unequal:
         for key in unequal.keys() & batch.keys:
             unequal[key].ahead.discard(peer)
+            unequal[key].diverged.discard(peer)
+            unequal[key].dispensable.discard(peer)
             unequal[key].behind.discard(peer)
     for index, record in enumerate(records):
         if record == frames.SAME:
@@ -53,6 +59,8 @@ def completed(
         if is_identity(record) or travels_in_pieces(store, key):
             if not context_of(record).is_within(context_of(own[index])):
                 unequal.setdefault(key, Inequality()).ahead.add(peer)
+                if not context_of(own[index]).is_within(context_of(record)):
+                    unequal[key].diverged.add(peer)
             elif peer in batch.route.primary_set:
                 # A fallback has only what it took in for others, so it usually knows less.
                 unequal.setdefault(key, Inequality()).behind.add(peer)
@@ -68,19 +76,19 @@ def completed(
 
 
 def _count_lacking(batch: ReadBatch, peer: NodeId, found: list[Inequality]) -> None:
-    """Find out whether the replicas that are not behind are a quorum.
+    """Find out whether the replicas that are not behind are a quorum, and whether those that are equal are one.
 
     If not, ask one more, which is faster than waiting for a repair.
     """
     route = batch.route
     answered = route.primary_set & {peer, *[node for node, _ in batch.answers]}
     needed = min(max(batch.quorum.r, batch.quorum.pr), len(answered))
+    quorum, wants_more = batch.quorum, False
     for each in found:
         each.lacking_count = max(needed - len(answered - each.behind), 0)
+        is_quorum = len(answered - each.behind - each.ahead) >= max(quorum.r, quorum.pr, quorum.n - quorum.w + 1)
+        each.dispensable = each.ahead & answered if is_quorum else set()
+        wants_more = wants_more or each.lacking_count > 0 or (len(each.diverged) > 0 and not is_quorum)
     is_last = batch.need == 1
-    if (
-        is_last
-        and any(each.lacking_count for each in found)
-        and route.primary_set.intersection(route.read_peers) - answered
-    ):
+    if is_last and wants_more and route.primary_set.intersection(route.read_peers) - answered:
         batch.need, batch.asks_all = 2, True

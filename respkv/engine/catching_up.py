@@ -8,6 +8,11 @@ Rule 1: The partition runs nothing else until the deputy has replied. Then the n
 Rule 2: Nothing waits at the deputy, because later commands may run here. A wait that finds nothing there waits here,
 and a command that reserves a key waits until this node has caught up.
 Rule 3: Commands wait for a replica that is behind only if there is no read quorum without it.
+Rule 4: A replica that is far behind can also be ahead: by a write that it had sent to no other before a crash, or by
+the removals of its own sync. Finding these takes as long as comparing all. So if there is a read quorum without this
+replica, commands wait only briefly, and then run as they did while it was down.
+Rule 5: A sync that commands have waited for goes on without them. It takes nothing before it has compared all, so one
+that ended with their patience would never take anything.
 """
 
 from __future__ import annotations
@@ -26,12 +31,15 @@ from respkv.leader.internal_names import INSIDE, ISOLATE, MOVE, RELEASE, RESERVE
 from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.wait_list import decode_wait
 from respkv.repair.collection_sync import CollectionSyncs
-from respkv.transport.steps import Pause, Steps
+from respkv.resp.writer import OK
+from respkv.transport.steps import Pause, Steps, Until
 
 PATIENCE_S: Final = 0.1
 """How long commands wait for this node to catch up, if a deputy could run them."""
 FAR_BEHIND_S: Final = 5.0
 """If that was not enough, commands on the partition go to the deputy at once for so long."""
+DISPENSABLE_SHARE: Final = 4
+"""Commands wait for this part of `request-timeout` under rule 4."""
 _RESERVING: Final = frozenset((RESERVE, MOVE, ISOLATE, INSIDE, RELEASE))
 _NOT_SENT: Final = "a replica did not send what it knows of a large collection; nothing was done"
 
@@ -61,10 +69,25 @@ class CatchingUp:
                 for peer in sorted(found.ahead)[:1] or sorted(found.behind):
                     self._collection_syncs.repair(peer, key)
 
+    def must_wait(self, key: bytes, found: Inequality) -> bool:
+        """Return whether commands on a key cannot run yet (rules 3 and 4)."""
+        return found.lacking_count > 0 or len(self._awaited(key, found)) > 0
+
+    def _awaited(self, key: bytes, found: Inequality) -> set[NodeId]:
+        """Return the nodes whose writes this one has to take first."""
+        return found.ahead - {peer for peer in found.dispensable if not self._collection_syncs.is_awaited(peer, key)}
+
     def hold(self, batch: CommandBatch, unequal: dict[bytes, Inequality]) -> None:
         """Take over a batch on a single partition that cannot run yet."""
+        for key, found in unequal.items():
+            found.ahead = self._awaited(key, found)
         ahead = {key: found for key, found in unequal.items() if found.ahead}
-        self._local.operations.start(self._take(batch, ahead) if ahead else self._give(batch, unequal))
+        if not ahead:
+            self._local.operations.start(self._give(batch, unequal))
+        elif all(found.ahead <= found.dispensable & found.diverged for found in ahead.values()):
+            self._local.operations.start(self._take_briefly(batch, ahead))
+        else:
+            self._local.operations.start(self._take(batch, ahead))
 
     def _in_order(self, batch: CommandBatch, nodes: set[NodeId]) -> list[NodeId]:
         """Return those of some nodes that are replicas, first those that lack no hinted writes."""
@@ -74,9 +97,32 @@ class CatchingUp:
     def _give(self, batch: CommandBatch, unequal: dict[bytes, Inequality]) -> Steps:
         until = self._turn.now + self._local.coordinator.request_timeout_s
         for key, found in unequal.items():
-            for peer in self._in_order(batch, found.behind)[: found.lacking_count]:
-                if not (yield from self._collection_syncs.sync_collection(peer, key, gives=True, until=until)):
-                    self.repair({key: found})
+            if found.lacking_count:
+                yield from self._give_key(key, found, self._in_order(batch, found.behind), until=until)
+        self._executor.load_and_ask(batch)
+        return b""
+
+    def _give_key(self, key: bytes, found: Inequality, peers: list[NodeId], *, until: float) -> Steps:
+        """Wait for the first replicas that catch up. Only a sync can tell whether one lacks a write or millions."""
+        replies: list[bytes] = []
+        for peer in peers:
+            self._local.operations.start(self._give_to(peer, key, found, until=until), on_done=replies.append)
+        yield Until(lambda: replies.count(OK) >= found.lacking_count or len(replies) == len(peers), until)
+        return b""
+
+    def _give_to(self, peer: NodeId, key: bytes, found: Inequality, *, until: float) -> Steps:
+        if (yield from self._collection_syncs.sync_collection(peer, key, gives=True, until=until)):
+            return OK
+        self.repair({key: found})
+        return b""
+
+    def _take_briefly(self, batch: CommandBatch, ahead: dict[bytes, Inequality]) -> Steps:
+        """Keep rule 4."""
+        until = self._turn.now + self._local.coordinator.request_timeout_s / DISPENSABLE_SHARE
+        for key, found in ahead.items():
+            for peer in sorted(found.ahead):
+                if not (yield from self._collection_syncs.take(peer, key, until=until)):
+                    self._collection_syncs.stop_waiting(peer, key)
         self._executor.load_and_ask(batch)
         return b""
 
@@ -86,7 +132,7 @@ class CatchingUp:
         if not has_deputy or now >= self._far_behind_until.get(partition, 0.0):
             until = now + (PATIENCE_S if has_deputy else self._local.coordinator.request_timeout_s)
             for key, peer in [(key, peer) for key, found in ahead.items() for peer in sorted(found.ahead)]:
-                if not (yield from self._collection_syncs.sync_collection(peer, key, gives=False, until=until)):
+                if not (yield from self._collection_syncs.take(peer, key, until=until)):
                     break
             else:
                 # Replicas that agreed with this node before may lack what it has just got.

@@ -96,6 +96,7 @@ class OtherWays:
         decide: Callable[[CommandBatch], None],
         hold: Callable[[CommandBatch, dict[bytes, Inequality]], None],
         repair: Callable[[dict[bytes, Inequality]], None],
+        must_wait: Callable[[bytes, Inequality], bool],
     ) -> None:
         self.redirect = redirect
         """Brings commands to another leader."""
@@ -105,6 +106,8 @@ class OtherWays:
         """Keeps a batch that cannot run because copies of large collections differ (see `engine.catching_up`)."""
         self.repair = repair
         """Makes such copies equal while commands go on."""
+        self.must_wait = must_wait
+        """Returns whether the commands on a key have to be held, given how its copies differ."""
 
 
 class Executor:
@@ -497,7 +500,7 @@ class Executor:
         reads = self._reads
         if reads.unequal and not reads.unequal.keys().isdisjoint(batch.keys):
             unequal = {key: reads.unequal.pop(key) for key in batch.keys if key in reads.unequal}
-            if batch.syncs_count < SYNCS_MAX and any(each.ahead or each.lacking_count for each in unequal.values()):
+            if batch.syncs_count < SYNCS_MAX and any(self.others.must_wait(key, unequal[key]) for key in unequal):
                 if len(batch.queues) > 1:
                     self._ask_alone(batch)
                 else:

@@ -630,6 +630,7 @@ class Wiring:
             decide=self.linearizable.leaderships.begin,
             hold=catching_up.hold,
             repair=catching_up.repair,
+            must_wait=catching_up.must_wait,
         )
         # The executor reads and writes through the replica.
         self.replica.on_repaired = self._waking.wake

@@ -30,13 +30,15 @@ meanwhile. So no delta may be merged after an ignored one: the copies are compar
 Rule 4: Adopting a floor removes nothing. So it must not cover a write that has arrived since the comparison, unless the
 deltas cover it, too.
 Rule 5: Whoever reads a `Snapshot` pins its key. Otherwise a freeze would delete sections that have changed since.
+Rule 6: Only one sync at a time takes much of a key. Others wait for it, and then compare again. Otherwise a new replica
+would fetch and sort the whole collection from each of its sources.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Container, Generator, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, islice
@@ -60,7 +62,7 @@ from respkv.resp.writer import OK
 from respkv.storage.log_format import LOG_HINTS
 from respkv.transport.bounds import transfer_s
 from respkv.transport.rpc_methods import RAW, Answer, Argument, RpcHandler, RpcMethod, packed
-from respkv.transport.steps import Pause, Rest, Rpc, RpcRequest, Step, Steps, Until
+from respkv.transport.steps import Pause, Rest, Result, Rpc, RpcRequest, Step, Steps, Until
 from respkv.versions.records import ABSENT, VERSION_BYTES, is_identity
 
 ANSWER_S: Final = 5.0
@@ -128,6 +130,10 @@ END: Final = RpcMethod("large-equal", argument=packed(tuple[bytes, bytes]), answ
 TAKE: Final = RpcMethod("large-take", argument=RAW, answer=RAW)
 
 
+class _TakenElsewhereError(Exception):
+    """Another sync takes much of the same key (rule 6)."""
+
+
 def sync_collection(
     local: LocalNode,
     peer: NodeId,
@@ -163,7 +169,11 @@ def _sync_alone(source: _Peer, key: bytes, **options: bool) -> Generator[Any, An
             raise RpcFailedError(TOO_LONG)
     syncing.add(place)
     try:
-        return (yield from _sync(source, key, **options))
+        while True:
+            with suppress(_TakenElsewhereError):
+                return (yield from _sync(source, key, **options))
+            if not (yield Until(lambda: key not in source.local.long_takes, source.until)):
+                raise RpcFailedError(TOO_LONG)
     finally:
         syncing.discard(place)
 
@@ -189,15 +199,17 @@ def _sync(
                 mine = Snapshot(open_record(ABSENT))
             comparison = Comparison(mine, other, theirs.kinds)
             kinds = [kind for kind in KINDS.all if kind in theirs.kinds or kind in mine.kinds()]
-            incoming = _Pending(local, comparison.incoming, stack, keeps_all=True)
+            incoming = _Incoming(local, key, comparison.incoming, stack)
             outgoing = _Pending(local, comparison.outgoing, stack, keeps_all=gives and not lets_take)
             has_all = gives and lets_take and other.context.is_within(mine.context)
             if not (yield from _compare(source, key, comparison, [incoming, outgoing], kinds=kinds, has_all=has_all)):
                 return None
             if gives_way:
                 yield from local.when_loaded([key], partial(_give_way, local, key, other))
-            deltas = yield from incoming.deltas(kinds)
-            if not (yield from _take_deltas(local, key, deltas, other=other, compared=mine.context)):
+            deltas = incoming.counted((yield from incoming.deltas(kinds)))
+            is_taken = yield from _take_deltas(local, key, deltas, other=other, compared=mine.context)
+            incoming.end()
+            if not is_taken:
                 continue
             if not gives:
                 return False
@@ -237,6 +249,12 @@ class _Pending:
         stack.callback(self._removals.release)
         self.is_incomplete = False
 
+    def note_compared(self, share: float) -> None:
+        """Note which share of the collection was compared."""
+
+    def _is_full(self) -> bool:
+        return self._lack.writes_bytes + self._lack.removals_bytes > HELD_BYTES_MAX
+
     @property
     def has_new_actor(self) -> bool:
         """Whether the copy gets writes that the other one has not seen (rule 2 of `comparison`)."""
@@ -244,7 +262,7 @@ class _Pending:
 
     def make_room(self) -> Generator[Step, Any, None]:
         lack = self._lack
-        if lack.writes_bytes + lack.removals_bytes <= HELD_BYTES_MAX:
+        if not self._is_full():
             return
         if not self._keeps_all:
             self.is_incomplete = True
@@ -268,6 +286,40 @@ class _Pending:
         return chain(removals, self._lack.deltas(self._writes.readers(), entries_max=entries_max))
 
 
+class _Incoming(_Pending):
+    """What this node lacks. If that is much, it keeps rule 6, and notes its progress: half of that is comparing."""
+
+    def __init__(self, local: LocalNode, key: bytes, lack: Lack, stack: ExitStack) -> None:
+        super().__init__(local, lack, stack, keeps_all=True)
+        self._key = key
+        self._is_long = False
+        stack.callback(self.end)
+
+    def make_room(self) -> Generator[Step, Any, None]:
+        if self._is_full() and not self._is_long:
+            if self._key in self._local.long_takes:
+                raise _TakenElsewhereError
+            self._is_long, self._local.long_takes[self._key] = True, 0.0
+        yield from super().make_room()
+
+    def note_compared(self, share: float) -> None:
+        if self._is_long:
+            self._local.long_takes[self._key] = share / 2
+
+    def counted(self, deltas: Iterator[bytes]) -> Iterator[bytes]:
+        """Pass on the deltas, and note the progress."""
+        writes, removals = self._writes, self._removals
+        for delta in deltas:
+            if rows_count := writes.rows_count + removals.rows_count:
+                self._local.long_takes[self._key] = (1 + (writes.read_count + removals.read_count) / rows_count) / 2
+            yield delta
+
+    def end(self) -> None:
+        if self._is_long:
+            self._is_long = False
+            del self._local.long_takes[self._key]
+
+
 def _compare(
     source: _Peer, key: bytes, comparison: Comparison, pending: list[_Pending], *, kinds: list[int], has_all: bool
 ) -> Generator[Any, Any, bool]:
@@ -278,23 +330,31 @@ def _compare(
     local, mine, cache = source.local, comparison.mine, source.local.store.elements.cache
     for _ in mine.prepare():
         yield Rest(local.turn.now)
-    ranges = [_range(mine, kind, b"", b"") for kind in kinds]
-    work = 0
+    # Each range has its share of the work.
+    ranges = [(_range(mine, kind, b"", b""), 1 / len(kinds)) for kind in kinds]
+    work, done = 0, 0.0
     while ranges:
-        asked = ranges[: RANGES_PER_RPC * local.pace_for(source.node)]
-        divisions = yield from source.ask(DIVIDE, (key, asked))
+        asked, asked_at = ranges[: RANGES_PER_RPC * local.pace_for(source.node)], local.turn.now
+        divisions = yield from source.ask(DIVIDE, (key, [each for each, _ in asked]))
         if not 0 < len(divisions) <= len(asked):
             raise PeerProtocolError("other ranges than it was asked for")
-        parts: list[Range] = []
-        for each, division in zip(asked, divisions, strict=False):
+        parts: list[tuple[Range, float]] = []
+        for (each, share), division in zip(asked, divisions, strict=False):
             if division.starts:
-                parts += _unequal_parts(mine, each, division)
+                unequal = _unequal_parts(mine, each, division)
+                parts += [(part, share / len(unequal)) for part in unequal]
                 yield Rest(local.turn.now)
                 continue
             if any(isinstance(cell, list) and len(cell) != 2 for cell in division.cells.values()):
                 raise PeerProtocolError("a malformed cell")
+            done += share
             for count in comparison.add(each.kind, each.start, each.end, division.cells):
+                # A range that is empty at the peer may have millions of cells here. The peer has to keep its copy.
+                if local.turn.now > asked_at + KEPT_S / 3:
+                    asked_at = local.turn.now
+                    yield from source.ask(DIVIDE, (key, []))
                 for lack in pending:
+                    lack.note_compared(done)
                     yield from lack.make_room()
                     if has_all and lack.is_incomplete:
                         return False
@@ -461,6 +521,8 @@ class CollectionSyncs:
         self._local = local
         self._repairing: set[tuple[NodeId, bytes]] = set()
         self._taking: set[bytes] = set()
+        self._awaited: dict[tuple[NodeId, bytes], bool] = {}
+        """The syncs that `take` has started, and whether commands have to wait for them."""
 
     def sync_collection(
         self, peer: NodeId, key: bytes, *, gives: bool, until: float = math.inf
@@ -473,6 +535,33 @@ class CollectionSyncs:
             return (yield from sync_collection(self._local, peer, key, gives=gives, until=until)) or not gives
         except (RpcFailedError, PeerProtocolError):
             return False
+
+    def take(self, peer: NodeId, key: bytes, *, until: float) -> Generator[Any, Any, bool]:
+        """Take what a peer has, and return whether that was done by the time `until`. If not, the sync goes on."""
+        place, turn = (peer, key), self._local.turn
+        # A sync that has begun earlier may not get all that the peer has now.
+        while place in self._awaited:
+            if not (yield Until(lambda: place not in self._awaited, until)):
+                return False
+        result: Result[bytes] = Result(timeout_s=max(until - turn.now, 0.0))
+
+        def run() -> Steps:
+            try:
+                return OK if (yield from self.sync_collection(peer, key, gives=False)) else b""
+            finally:
+                del self._awaited[place]
+
+        self._awaited[place] = True
+        self._local.operations.start(run(), on_done=result.set)
+        return bool((yield result)) and result.value == OK
+
+    def stop_waiting(self, peer: NodeId, key: bytes) -> None:
+        """Note that commands need not wait for the sync that `take` has started. The note ends with that sync."""
+        if (peer, key) in self._awaited:
+            self._awaited[peer, key] = False
+
+    def is_awaited(self, peer: NodeId, key: bytes) -> bool:
+        return self._awaited.get((peer, key), True)
 
     def repair(self, peer: NodeId, key: bytes, then: Callable[[bool], None] = lambda _: None) -> None:
         """Sync a key with a peer in the background. `then` is told whether the peer has all that this node has now."""

@@ -70,8 +70,11 @@ class CopyProgress:
 
     def percent(self) -> int:
         """Return how much is copied. Partitions count alike while the number of keys is unknown."""
-        done, total = self.keys() or (0, 0)
-        return 100 * done // total if total else int(100 * self._shares_total / max(len(self._shares), 1))
+        total = self.total()
+        if not total:
+            return int(100 * self._shares_total / max(len(self._shares), 1))
+        # A part of a key counts, too. Rounding removes the errors of the sum.
+        return int(round(100 * self._keys_done / total, 3))
 
 
 class _Saved(msgspec.Struct):

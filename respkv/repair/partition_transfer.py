@@ -60,6 +60,8 @@ PIECE_S = 2.0
 """An answer is sent after this time even if it is not full."""
 WEIGH_INTERVAL_S = 10.0
 """How often a source is asked for the sizes of its partitions. One that has just started can only estimate them."""
+LARGE_SHARE_MAX = 0.99
+"""A partition is complete only when enough sources have sent it to its end."""
 PEEK_SHARE = 4
 """If more than this part of a step's keys exist here, they are probably equal, and are compared before a merge."""
 
@@ -153,12 +155,18 @@ class PartitionTransfer:
         self._assigned_by: tuple[RouteTable, frozenset[NodeId]] | None = None
         """The routes and the lost nodes when partitions were last assigned to sources. None after a source was read, or
         has failed."""
+        self._large: dict[NodeId, bytes] = {}
+        """The large collection that each source has begun to send last."""
+        self._large_counts: Counter[tuple[NodeId, int]] = Counter()
+        """How many large collections each source has sent of each partition."""
         self.keys_total = 0
         self.is_over = False
         """Set by the owner to cancel the transfer."""
 
     def tick(self) -> bool:
         """Every 0.1 s or so: start to read from sources that can be reached. Return whether everything is copied."""
+        for source, key in self._large.items():
+            self._note_large(source, key)
         state = self._local.table, self._local.live.lost
         if self._left and self._assigned_by != state:
             self._assigned_by = state
@@ -317,11 +325,22 @@ class PartitionTransfer:
         return not self.is_over
 
     def _copy_large(self, source: NodeId, key: bytes) -> Steps:
+        self._large[source] = key
         try:
             yield from sync_collection(self._local, source, key, gives=False, may_lack_data=True)
         except (RpcFailedError, PeerProtocolError):
             return b""
+        finally:
+            self._large.pop(source, None)
+        self._large_counts[source, self._local.store.partition(key)] += 1
+        self._note_large(source, key)
         return OK
+
+    def _note_large(self, source: NodeId, key: bytes) -> None:
+        """Note the progress within a piece. Its large collections may take minutes, and so may a single one."""
+        partition = self._local.store.partition(key)
+        count = self._large_counts[source, partition] + self._local.long_takes.get(key, 0.0)
+        self.progress.advance(partition, min(count / max(self.progress.size(partition), 1), LARGE_SHARE_MAX))
 
     def _check(self, wanted: Wanted, piece: RowsAnswer) -> None:
         """Check an answer. Each one has to make progress, or copying would never end."""

@@ -40,6 +40,8 @@ class SpilledRuns:
         self._local = local
         self._dropped_rows = local.store.elements.dropped_rows
         self._runs: list[Run] = []
+        self.rows_count = self.read_count = 0
+        """How many rows the `readers` have, and how many they have read."""
 
     def __len__(self) -> int:
         return len(self._runs)
@@ -81,6 +83,7 @@ class SpilledRuns:
 
     def readers(self) -> list[Iterator[Entry]]:
         """Return the entries of each run. They are read when they are needed."""
+        self.rows_count, self.read_count = sum(count for run in self._runs for _, count in run), 0
         return [self._read(run) for run in self._runs]
 
     def _read(self, run: Run) -> Iterator[Entry]:
@@ -89,6 +92,7 @@ class SpilledRuns:
                 packed = self._local.store.elements.cache.row(UNITS_PARTITION, number_key(row))
                 assert packed is not None
                 yield from _decode(packed)
+                self.read_count += 1
 
     def release(self) -> None:
         """Let the next freeze delete all rows."""

@@ -222,7 +222,11 @@ class Bench:
             internal_error=lambda _: None,
         )
         self.executor.others = OtherWays(
-            redirect=pytest.fail, decide=pytest.fail, hold=pytest.fail, repair=lambda _: None
+            redirect=pytest.fail,
+            decide=pytest.fail,
+            hold=pytest.fail,
+            repair=lambda _: None,
+            must_wait=lambda _, found: bool(found.ahead or found.lacking_count),
         )
 
     def use_routes(self, table: RouteTable) -> None:

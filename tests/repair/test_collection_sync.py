@@ -80,6 +80,7 @@ class Replica:
             is_far=lambda _: False,
             pace_for=lambda _: 1,
             syncing=set(),
+            long_takes={},
             direct_rows=SimpleNamespace(write_scratch=self.tables.write),
             cluster=SimpleNamespace(actor=b"%d" % id(self)),
             wait_for_room=lambda: iter(()),

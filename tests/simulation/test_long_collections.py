@@ -110,6 +110,7 @@ def far_behind(monkeypatch: pytest.MonkeyPatch, *, away: int, nodes: int = 3, **
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
     monkeypatch.setattr("respkv.datatypes.comparison.ENTRIES_PER_DELTA", 4)
     monkeypatch.setattr("respkv.repair.collection_sync.RANGES_PER_RPC", 1)
+    monkeypatch.setattr("respkv.repair.collection_sync.CELLS_LISTED_TO_EMPTY", 4)
     scene = Scene(nodes=nodes, directives=QUIET | directives, delay_s=(0.01, 0.01))
     key = scene.key_of(primary=0)
     scene.process(away).kill()
