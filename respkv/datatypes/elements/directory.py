@@ -14,7 +14,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from respkv.datatypes.elements.units import NO_PLACES, UNIT_BYTES, Account, Page, Summary, Unit
+from respkv.datatypes.elements.units import NO_PLACES, UNIT_BYTES, Account, Page, Summary, Unit, index_of, prefixes_of
 
 UNITS_MAX = 64
 """With more units a page is split. It is not `Final`, because the simulator changes it in compiled files, too."""
@@ -24,17 +24,14 @@ Span = tuple[bytes, bytes, Unit]
 """A unit with the place at which it begins, and that at which the next one does. That is empty for the last one."""
 
 
-def _index(bounds: list[bytes], place: bytes) -> int:
-    """Return how many bounds are not above a place. Nearly all changes of lists and streams are at their ends."""
-    if not bounds or place < bounds[0]:
-        return 0
-    return len(bounds) if place >= bounds[-1] else bisect_right(bounds, place)
+def _without_prefix(prefixes: bytes, at: int) -> bytes:
+    return prefixes[: 8 * at] + prefixes[8 * at + 8 :]
 
 
 class Directory:
     """Units in the order of their places."""
 
-    __slots__ = ("_account", "_at", "_bounds", "_page_at", "_pages", "count", "only", "size_bytes")
+    __slots__ = ("_account", "_at", "_bounds", "_page_at", "_pages", "_prefixes", "count", "only", "size_bytes")
 
     def __init__(self, only: Unit) -> None:
         self.only: Unit | None = only
@@ -45,9 +42,10 @@ class Directory:
         self._pages = _NO_PAGES
         self._bounds = NO_PLACES
         """The place at which each page but the first begins."""
+        self._prefixes = b""
         self._account: Account | None = None
         self._page_at = self._at = 0
-        """Where the unit is that `own` has returned."""
+        """Where the unit is that `own` or `unit_at` has returned."""
 
     def unit_class(self) -> Callable[[], Unit]:
         raise NotImplementedError
@@ -61,19 +59,25 @@ class Directory:
     def unit_at(self, place: bytes) -> Unit:
         if self.only is not None:
             return self.only
-        page = self._pages[_index(self._bounds, place)]
+        self._page_at = index_of(self._bounds, self._prefixes, place)
+        page = self._pages[self._page_at]
         units = page.open()
-        return units[_index(page.bounds, place)]
+        self._at = page.index_of(place)
+        return units[self._at]
 
     def span_at(self, place: bytes, *, is_before: bool = False) -> Span:
         """Return the unit that has a place, or else the last one that begins before it. Before b"" is the last one."""
         if self.only is not None:
             return b"", b"", self.only
         outer = self._bounds
-        number = (bisect_left(outer, place) if place else len(outer)) if is_before else _index(outer, place)
+        number = (
+            (bisect_left(outer, place) if place else len(outer))
+            if is_before
+            else index_of(outer, self._prefixes, place)
+        )
         page = self._pages[number]
         units, inner = page.open(), page.bounds
-        at = (bisect_left(inner, place) if place else len(inner)) if is_before else _index(inner, place)
+        at = (bisect_left(inner, place) if place else len(inner)) if is_before else page.index_of(place)
         low = inner[at - 1] if at else outer[number - 1] if number else b""
         high = inner[at] if at < len(inner) else outer[number] if number < len(outer) else b""
         return low, high, units[at]
@@ -107,7 +111,7 @@ class Directory:
         """Return how many elements the units before that of a place have."""
         if self.only is not None:
             return 0
-        pages, number, count = self._pages, _index(self._bounds, place), 0
+        pages, number, count = self._pages, index_of(self._bounds, self._prefixes, place), 0
         if number <= len(pages) // 2:
             for index in range(number):
                 count += pages[index].count
@@ -116,7 +120,7 @@ class Directory:
             for index in range(number, len(pages)):
                 count -= pages[index].count
         units = pages[number].open()
-        for index in range(_index(pages[number].bounds, place)):
+        for index in range(pages[number].index_of(place)):
             count += units[index].count
         return count
 
@@ -170,10 +174,14 @@ class Directory:
         """Return the unit of a place, to change it."""
         if self.only is not None:
             return self._own_only(self.only)
-        self._page_at = _index(self._bounds, place)
+        self._page_at = index_of(self._bounds, self._prefixes, place)
         page = self._own_page()
-        self._at = _index(page.bounds, place)
+        self._at = page.index_of(place)
         return self._own_unit(page)
+
+    def own_found(self) -> Unit:
+        """Return the unit that `unit_at` has just returned, to change it."""
+        return self._own_unit(self._own_page()) if self.only is None else self._own_only(self.only)
 
     def own_edge(self, *, is_last: bool) -> Unit:
         """Return the first or the last unit, to change it."""
@@ -249,7 +257,10 @@ class Directory:
             self._adopt(unit)
         self.count -= page.count
         self.size_bytes -= page.packed_bytes
+        prefixes = page.prefixes
         page.fill(page.bounds, page.units)
+        if prefixes:
+            page.prefixes = prefixes[: 8 * at] + prefixes_of(bounds) + prefixes[8 * at :]
         self.count += page.count
         self.size_bytes += page.packed_bytes
         page.recount()
@@ -258,6 +269,8 @@ class Directory:
             page.drop()
             self._pages[self._page_at : self._page_at + 1] = pages
             self._bounds[self._page_at : self._page_at] = outer
+            at = 8 * self._page_at
+            self._prefixes = self._prefixes[:at] + prefixes_of(outer) + self._prefixes[at:]
 
     def _paged(self, bounds: list[bytes], units: list[Unit]) -> tuple[list[bytes], list[Page]]:
         """Put units into pages that are about half full. Also returns the bounds of these."""
@@ -277,11 +290,15 @@ class Directory:
         self.grow(unit, -unit.count, -unit.packed_bytes)
         unit.drop()
         if page.units:
-            del page.bounds[max(at - 1, 0)]
+            at = max(at - 1, 0)
+            del page.bounds[at]
+            page.prefixes = _without_prefix(page.prefixes, at)
             page.recount()
         else:
             del self._pages[self._page_at]
-            del self._bounds[max(self._page_at - 1, 0)]
+            at = max(self._page_at - 1, 0)
+            del self._bounds[at]
+            self._prefixes = _without_prefix(self._prefixes, at)
             page.drop()
         if len(self._pages) == 1 and len(self._pages[0].open()) == 1:
             # Rule 2: the row of the last unit is deleted by the next freeze.
@@ -299,11 +316,12 @@ class Directory:
         for unit in units:
             self._adopt(unit)
         self._bounds, self._pages = self._paged(bounds, units)
+        self._prefixes = prefixes_of(self._bounds)
 
     def refer_to(self, bounds: list[bytes], summaries: list[Summary], stored: Account) -> None:
         """Let an empty directory stand for pages that were not read yet."""
         self.only, self._account, self._bounds, self._pages = None, Account(), bounds, []
-        new_unit = self.unit_class()
+        self._prefixes, new_unit = prefixes_of(bounds), self.unit_class()
         for summary in summaries:
             page = Page(new_unit)
             page.refer_to(summary, stored)

@@ -204,10 +204,9 @@ class Cells(Directory):
         return count > CELLS_MAX or (size > bytes_max and count > 1)
 
     def remove(self, name: bytes) -> Cell | None:
-        place = self._place(name)
-        if name not in as_section(self.unit_at(place)).open():
+        if name not in as_section(self.unit_at(self._place(name))).open():
             return None
-        section = as_section(self.own(place))
+        section = as_section(self.own_found())
         cell = section.open().pop(name)
         self.grow(section, -1, -len(name) - size_of(cell) - FRAMING_BYTES)
         names = section.names

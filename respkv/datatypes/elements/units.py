@@ -11,10 +11,12 @@ one leave, while the caller still uses them.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable
 from typing import Final
 
 import msgspec
+from librt.strings import read_u64_be
 
 UNIT_BYTES: Final = 260
 """What a unit takes in the list of its page or its directory, with the place at which it begins."""
@@ -30,6 +32,29 @@ NO_PLACES: Final[list[bytes]] = []
 """Stands for a list that is not in memory, and is never changed."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_page: Final = msgspec.msgpack.Decoder(tuple[list[bytes], list[Summary]]).decode
+
+
+def prefixes_of(bounds: list[bytes]) -> bytes:
+    """Return the first 8 bytes of each bound, joined. Searching a single object causes far fewer cache misses."""
+    return b"".join([bound if len(bound) == 8 else bound[:8].ljust(8, b"\0") for bound in bounds])
+
+
+def index_of(bounds: list[bytes], prefixes: bytes, place: bytes) -> int:
+    """Return how many bounds are not above a place."""
+    number = read_u64_be(place if len(place) >= 8 else place.ljust(8, b"\0"), 0)
+    low, high = 0, len(bounds)
+    # Nearly all changes of lists and streams are at their ends.
+    if not high or number < read_u64_be(prefixes, 0):
+        return 0
+    if number > read_u64_be(prefixes, 8 * high - 8):
+        return high
+    while low < high:
+        middle = (low + high) >> 1
+        if read_u64_be(prefixes, 8 * middle) < number:
+            low = middle + 1
+        else:
+            high = middle
+    return bisect_right(bounds, place, low) if read_u64_be(prefixes, 8 * low) == number else low
 
 
 class Account:
@@ -160,7 +185,7 @@ NO_UNITS: Final[list[Unit]] = []
 class Page(Unit):
     """Some sections or blocks that follow one another."""
 
-    __slots__ = ("bounds", "new_unit", "units")
+    __slots__ = ("bounds", "new_unit", "prefixes", "units")
 
     def __init__(self, new_unit: Callable[[], Unit]) -> None:
         super().__init__()
@@ -168,9 +193,17 @@ class Page(Unit):
         self.units = NO_UNITS
         self.bounds = NO_PLACES
         """The place at which each unit but the first begins."""
+        self.prefixes = b""
+        """Those of the bounds, if they were needed since these have changed."""
+
+    def index_of(self, place: bytes) -> int:
+        """Return which unit has a place. The page is open."""
+        if not self.prefixes and self.bounds:
+            self.prefixes = prefixes_of(self.bounds)
+        return index_of(self.bounds, self.prefixes, place)
 
     def fill(self, bounds: list[bytes], units: list[Unit]) -> None:
-        self.bounds, self.units = bounds, units
+        self.bounds, self.units, self.prefixes = bounds, units, b""
         self.count = self.packed_bytes = 0
         for unit in units:
             self.count += unit.count
@@ -211,12 +244,12 @@ class Page(Unit):
         for unit in units:
             unit.is_shared = True
         copied = Page(self.new_unit)
-        copied.bounds, copied.units = bounds.copy(), units.copy()
+        copied.bounds, copied.units, copied.prefixes = bounds.copy(), units.copy(), self.prefixes
         copied.count, copied.packed_bytes = self.count, self.packed_bytes
         return copied
 
     def leave(self) -> None:
-        self.bounds, self.units = NO_PLACES, NO_UNITS
+        self.bounds, self.units, self.prefixes = NO_PLACES, NO_UNITS, b""
 
     def summarize(self) -> None:
         if self.digest or not self.units:
