@@ -31,6 +31,7 @@ import struct
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from operator import itemgetter
 from pathlib import Path
 from typing import Final, cast
 
@@ -158,9 +159,10 @@ class Tables:
     def write(self, batch: Sequence[Row]) -> bool:
         """Write or delete rows in one step. Returns False if RocksDB takes no writes now; then nothing was written.
 
-        The rows are sorted, because that saves a sixth of the time in RocksDB's memtable.
+        The rows are sorted, because that saves a sixth of the time in RocksDB's memtable. Of several rows with
+        one key, the last one counts.
         """
-        return self.write_raw(sorted(_raw(batch) + _raw(self.newest.rows_with(batch))))
+        return self.write_raw(sorted(_raw(batch) + _raw(self.newest.rows_with(batch)), key=itemgetter(0)))
 
     def write_out(self) -> None:
         """Make everything durable that was written. Call it in a thread."""

@@ -136,6 +136,13 @@ def test_a_scan_is_limited_by_bytes(tables: Tables) -> None:
     assert [len(page) for page in read_pages(tables, 2, limit=100)] == [1, 1]
 
 
+def test_the_last_row_of_a_key_in_a_batch_counts(tables: Tables) -> None:
+    assert tables.write(
+        [(1, b"a", b"2"), (1, b"b", None), (1, b"c", b"2"), (1, b"a", None), (1, b"b", b"1"), (1, b"c", b"1")]
+    )
+    assert tables.get_many([(1, b"a"), (1, b"b"), (1, b"c")]) == [None, b"1", b"1"]
+
+
 def test_the_upper_bound_of_a_scan_outlives_its_bytes(tables: Tables) -> None:
     """Rocksdict keeps a pointer to the bytes of the bound, but no reference."""
     write_all(tables, [(partition, b"%d" % number, b"x") for partition in range(20) for number in range(50)])
