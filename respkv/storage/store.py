@@ -130,6 +130,9 @@ class Store:
         self._partitions_dropped: set[int] = set()
         self.unswept: dict[int, None] = {}
         """The partitions that were flushed, and wait for `sweep`."""
+        self.may_have_flushed_roots = False
+        """Whether the tables may have large collections that a flush has removed, and that the purge has yet to find.
+        The store must not become resident then, because it would overwrite their roots unread."""
 
     def partition(self, key: bytes) -> int:
         return self.layout.partition(key)
@@ -511,6 +514,11 @@ class Store:
         self.elements.note_root(key, is_dropped=True)
         self.dirty.add(partition, key)
 
+    def note_reloaded(self) -> None:
+        """Note that all records are in memory again, and that `drop_root` was called for all flushed roots."""
+        self.may_have_flushed_roots = False
+        self.residency.note_resident()
+
     def _add_unchanged(self, partition: int, key: bytes, record: bytes) -> None:
         """Add a record to memory that the tables and the trees have already."""
         shard = self.shards[partition]
@@ -791,13 +799,11 @@ class Store:
         for key in sorted(self.elements.roots):
             if self.partition(key) in flushed:
                 self.drop_root(self.partition(key), key)
-        # An empty store would overwrite such a root unread, and leave its sections behind.
-        has_cold_roots = any(self.elements.cold_bytes) or (
-            self.elements.dropped_rows.next_number > 1 and len(self.residency.unread) > 0
-        )
+        if any(self.elements.cold_bytes) or (self.elements.dropped_rows.next_number > 1 and self.residency.unread):
+            self.may_have_flushed_roots = True
         for partition in flushed:
             self.elements.cold_bytes[partition] = 0
-        if has_cold_roots or not all(
+        if self.may_have_flushed_roots or not all(
             highest < flush_stamp or self.is_unused(partition)
             for partition, flush_stamp in enumerate(self.flush_stamps)
         ):

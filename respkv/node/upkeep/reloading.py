@@ -13,6 +13,7 @@ from typing import Final
 from respkv.background.local_node import LocalNode
 from respkv.metrics import NodeStatistics
 from respkv.resp.writer import OK
+from respkv.storage.paged_rows import is_root
 from respkv.transport.steps import Steps
 
 ROWS_PER_STEP: Final = 500
@@ -23,19 +24,20 @@ def reload(local: LocalNode, statistics: NodeStatistics) -> Steps:
     store, unloaded_total = local.store, statistics.unloaded_records_total
     for partition in range(store.layout.count):
         # `is_unused` relies on the hash trees. They cover all unloaded records, because unloading updates them.
-        next_hash = None if store.residency.resident or store.is_unused(partition) else 0
+        is_unused = store.is_unused(partition) and not store.may_have_flushed_roots
+        next_hash = None if store.residency.resident or is_unused else 0
         while next_hash is not None:
             rows, next_hash = yield from local.rows.fetch_tables(partition, next_hash, ROWS_PER_STEP)
             flush_stamp, records = store.flush_stamps[partition], store.records(partition)
-            yield from local.when_loaded(
-                [key for key, row in rows if key not in records and row >= flush_stamp], _nothing
-            )
+            # Loading a large collection that a flush has removed lets the next freeze delete its rows.
+            keys = [key for key, row in rows if key not in records and (row >= flush_stamp or is_root(row))]
+            yield from local.when_loaded(keys, _nothing)
             yield from local.background.step()
             if statistics.unloaded_records_total != unloaded_total or store.residency.unread:
                 return b""
     if store.residency.unread:
         return b""
-    store.residency.note_resident()
+    store.note_reloaded()
     # A scan that is under way still relies on the entries of deleted keys.
     yield from local.rows.await_scans()
     return OK if store.residency.resident else b""
