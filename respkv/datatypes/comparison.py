@@ -45,8 +45,10 @@ RANGES_MAX: Final = 32
 RANGES_OF_SECTION: Final = 16
 CELLS_PER_STEP: Final = 1500
 """Computing their digests takes half a millisecond."""
-ENTRIES_PER_DELTA: Final = 500
+ENTRIES_PER_DELTA = 500
 BYTES_PER_DELTA: Final = 128 << 10
+REMOVER_PREFIX: Final = b"\xfe\xfe"
+"""The actors of rule 2 begin with this, so that checks can tell them from leaders."""
 ENTRY_BYTES: Final = 250
 """What an entry takes in memory besides its name and its bytes."""
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -216,9 +218,11 @@ class Lack:
 
     def removal_deltas(self, removals: Iterator[Entry], *, actor: bytes, entries_max: int = 0) -> Iterator[bytes]:
         """Yield deltas that remove entries in the name of an actor that nobody has seen (rule 2)."""
-        stamp = max(stamp_at(self._reader.context.newest(), 0), stamp_at(self._writer.context.newest(), 0))
+        actor = REMOVER_PREFIX + actor[len(REMOVER_PREFIX) :]
         # With an earlier expiry than its own, the reader could take them for writes after its end.
         expiry = max(self._reader.expiry, self._writer.expiry)
+        # The stamps are as early as they can be. Listings of keys believe the copy with the latest one.
+        stamp = max(stamp_at(self._reader.context.newest(), 0), stamp_at(expiry, 0))
         while some := list(islice(removals, entries_max or ENTRIES_PER_DELTA)):
             context = CausalContext()
             context.intervals[actor] = [stamp, stamp + 1]
