@@ -6,6 +6,7 @@ python tools/simulate.py --seeds 1:200 --with operators   # every seed with a ra
 python tools/simulate.py --seeds 1:200 --linearizable     # short seeds with a linearizable database
 python tools/simulate.py --seeds 1:200 --regions          # short seeds with two or three regions
 python tools/simulate.py --seeds 1:200 --mixed            # seeds that draw all features, and how often pairs met
+python tools/simulate.py --seeds 1:200 --mixed --paged    # seeds of any kind, with mostly large collections
 python tools/simulate.py --planted                        # check that planted bugs are found
 python tools/simulate.py --planted --regions              # show how soon seeds find those that concern regions
 python tools/simulate.py --planted --mixed                # the same for those that need two features
@@ -35,6 +36,7 @@ if "--planted" not in sys.argv:
 from respkv.simulation.features import PAIRS, Encounter, Feature, Pair
 from respkv.simulation.linearizable_scenario import draw_linearizable
 from respkv.simulation.mixed_scenario import draw_mixed
+from respkv.simulation.paging_scenario import mostly_collections
 from respkv.simulation.region_scenario import draw_regions
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE, draw
@@ -71,6 +73,7 @@ def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = Fals
         scenario = draw_mixed(seed)
     else:
         scenario = draw(seed, nodes=options.nodes, forced=options.forced)
+    scenario = mostly_collections(scenario) if options.paged else scenario
     verdict = play(scenario.without_backups() if options.no_backups else scenario, keep_trace=keep_trace)
     return verdict, time.process_time() - started
 
@@ -208,6 +211,9 @@ def main(arguments: list[str]) -> int:
     )
     parser.add_argument(
         "--processes", type=int, default=2, metavar="N", help="play this many seeds at the same time (default: 2)"
+    )
+    parser.add_argument(
+        "--paged", action="store_true", help="let clients use mostly large collections, whose sections leave memory"
     )
     parser.add_argument("--no-backups", action="store_true", help="take no backups, whatever the seed says")
     parser.add_argument("--planted", nargs="*", metavar="BUG", help="check that planted bugs are found: these, or all")

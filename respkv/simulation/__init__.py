@@ -56,6 +56,13 @@ Mixed seeds:
 `edits`           files are edited, and the check that the last change of a directive stays
 `observer`        notes the effects of features from the counters of the nodes
 
+Large collections:
+
+`paging_scenario`   how seeds draw tiny sections and their faults, and what a seed means with `--paged`
+`section_faults`    sections leave memory after each turn, and their reads take time or fail
+`stored_units`      reads collections for the checks, without changing what a node has in memory
+`sections_at_rest`  the checks of rows, orders and accounts of memory at rest
+
 Backups and restores:
 
 `holds`         what a process does for a backup: bases and shares

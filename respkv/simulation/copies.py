@@ -18,6 +18,7 @@ from respkv.node.node import Node
 from respkv.repair.tombstones import KEEP, SETTLE, plan
 from respkv.simulation.clients import Reader
 from respkv.simulation.process import Process
+from respkv.simulation.stored_units import record_of
 from respkv.simulation.world import World
 from respkv.storage.hash_trees import item_hash
 from respkv.storage.section_rows import refers_to_rows
@@ -50,7 +51,10 @@ def held_record(process: Process, key: bytes) -> bytes:
     assert node is not None
     partition = node.store.partition(key)
     record = node.store.records(partition).get(key)
-    if record is not None:
+    collection = node.store.elements.view().get(key)
+    if record and collection is not None and any(part.is_divided() for part in collection.parts.values()):
+        record = open_record(record_of(collection, process.disk), is_divisible=False).pack()
+    elif record is not None:
         record = node.store.elements.whole(key, record)
     else:
         # The key was removed from memory, and will be removed from the tables with the next flush.

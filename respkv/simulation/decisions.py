@@ -13,6 +13,8 @@ import msgspec
 
 from respkv.consensus.ballots import proposal_key, writes_in
 from respkv.databases import linearizable_prefix, shown
+from respkv.datatypes.comparison import REMOVER_PREFIX
+from respkv.datatypes.elements.causal_context import CausalContext, context_of
 from respkv.ids import NodeId
 from respkv.node.turns import Departures
 from respkv.placement.layout import Layout
@@ -21,7 +23,7 @@ from respkv.simulation.linearizable_workload import KEYS
 from respkv.simulation.process import Process
 from respkv.simulation.world import World
 from respkv.storage.log_format import LOG_WRITES
-from respkv.versions.records import ABSENT, STAMP_BYTES, describe, newest_stamp_of
+from respkv.versions.records import ABSENT, STAMP_BYTES, describe, is_collection, newest_stamp_of
 
 SYNCED_S = 3.0
 """A proposal that was logged this long before a power cut may be lost, on a slow disk."""
@@ -40,6 +42,7 @@ class Decisions:
         self._holders: defaultdict[bytes, set[int]] = defaultdict(set)
         self._decided: set[tuple[bytes, int]] = set()
         """The key and the stamp of each record in a decided write."""
+        self._decided_contexts: defaultdict[bytes, CausalContext] = defaultdict(CausalContext)
         self._checked: set[bytes] = set()
         self._owed: dict[NodeId, tuple[bytes, float]] = {}
         """The last decided proposal that each node has logged, and when it was decided."""
@@ -69,11 +72,24 @@ class Decisions:
             record = shards[partition].get(key)
             if record and record not in self._checked:
                 self._checked.add(record)
-                if (key, newest_stamp_of(record)) not in self._decided:
+                if (key, newest_stamp_of(record)) not in self._decided and not self._is_being_synced(key, record):
                     self._world.trace.problems.append(
                         f"n{process.index} at {self._world.schedule.now:.4f} s holds a write of {shown(key)!r} that "
                         f"is not decided: {describe(record)}"
                     )
+
+    def _is_being_synced(self, key: bytes, record: bytes) -> bool:
+        """Return whether a copy has only decided writes, although it is no state that a proposal has ended with.
+
+        A sync brings a long write in pieces, and tells many removals in the name of an actor that writes nothing.
+        """
+        if self._world.scenario.paging is None or not is_collection(record):
+            return False
+        context = context_of(record)
+        context.intervals = {
+            actor: stamps for actor, stamps in context.intervals.items() if not actor.startswith(REMOVER_PREFIX)
+        }
+        return context.is_within(self._decided_contexts[key])
 
     def _check_memory(self, process: Process) -> None:
         world = self._world
@@ -99,3 +115,5 @@ class Decisions:
                 self._owed[node] = max(self._owed.get(node, (ABSENT, 0.0)), (proposal, self._world.schedule.now))
             write = writes_in(proposal).proposed
             self._decided.update(zip(write[::2], map(newest_stamp_of, write[1::2]), strict=True))
+            for key, record in zip(write[::2], write[1::2], strict=True):
+                self._decided_contexts[key].add(context_of(record))

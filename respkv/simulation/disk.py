@@ -22,7 +22,7 @@ from respkv.simulation.scenario import Scenario
 from respkv.simulation.schedule import Schedule
 from respkv.storage import copies
 from respkv.storage.copies import DirectoryIdentity
-from respkv.storage.freeze import META_PARTITION, PARTITIONS_MAX, Row
+from respkv.storage.freeze import META_PARTITION, PARTITIONS_MAX, UNITS_PARTITION, Row, has_records
 from respkv.storage.newest_stamp import NEWEST_KEY, NewestStamp
 from respkv.storage.paged_rows import is_root, whole_record
 from respkv.storage.small_files import COPIED_NAME, COPY
@@ -35,6 +35,12 @@ BATCH_ROWS = 16
 """Batches are small, so that commands change a collection while its sections are being written."""
 REFUSAL_RATIO = 0.2
 """How often the tables refuse rows that a node writes within a turn, as RocksDB does while compactions lag."""
+STALL_S = 0.1
+PURGE_S = (0.0, 1.0)
+
+
+class ProcessDied(BaseException):
+    """The process has ended in the middle of a turn or of a freeze. No handler of the node may catch this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,9 +77,16 @@ class Disk:
     """The log, tables and small files of one node."""
 
     def __init__(
-        self, scenario: Scenario, schedule: Schedule, rng: random.Random, *, report: Callable[[turns.Arrival], None]
+        self,
+        scenario: Scenario,
+        schedule: Schedule,
+        rng: random.Random,
+        *,
+        report: Callable[[turns.Arrival], None],
+        on_violation: Callable[[str], None],
     ) -> None:
         """`report` receives the arrivals."""
+        self._on_violation = on_violation
         self._report = report
         self._schedule = schedule
         self._rng = rng
@@ -85,6 +98,18 @@ class Disk:
         """Returns whether a scan is one of the survey."""
         self.slowness = 1.0
         self.refusal_ratio = REFUSAL_RATIO
+        self.stall_ratio = scenario.paging.stall_ratio if scenario.paging else 0.0
+        self.stall_s = STALL_S
+        """How often, and for how long, the tables take no writes after a batch of a freeze was built."""
+        self.purge_s = PURGE_S if self.stall_ratio else self.read_s
+        """How long a purge takes to find the roots of large collections."""
+        self._batch_rows = scenario.paging.batch_rows if scenario.paging else BATCH_ROWS
+        self.after_units: Callable[[], None] = lambda: None
+        """Called when a freeze has written or deleted some units."""
+        self.scratch_count = 0
+        """How many batches of scratch rows were written."""
+        self._numbers: set[bytes] = set()
+        """The numbers under which units were written, except in writes that a crash has lost."""
         self.log: list[tuple[int, bytes]] = []
         self.log_start = 0
         """The position of the first record that is kept. Positions count records."""
@@ -134,6 +159,7 @@ class Disk:
         self._saves.clear()
         self._sync_wanted, self._is_syncing = 0, False
         self._write_out(self._rng.randint(0, len(self._unwritten)))
+        self._numbers -= {key for (partition, key), row in self._unwritten if partition == UNITS_PARTITION and row}
         self._unwritten.clear()
         self._visible = dict(self.tables)
         if power_lost:
@@ -158,6 +184,7 @@ class Disk:
         self.log_start = self.synced = 0
         self.tables.clear()
         self._visible.clear()
+        self._numbers.clear()
         for name in names:
             self.files.pop(name, None)
 
@@ -176,6 +203,7 @@ class Disk:
         self.holds.clear()
         self.log, self.log_start, self.damages = list(copy.log), copy.log_start, list(copy.damages)
         self.tables, self._visible, self.files = dict(copy.tables), dict(copy.tables), dict(copy.files)
+        self._numbers = {key for partition, key in self.tables if partition == UNITS_PARTITION}
         self.synced = self.end
         self._incarnation += 1
         self._saves.clear()
@@ -228,7 +256,7 @@ class Disk:
         if departures.purge_below is not None:
             self._purge(departures.purge_below)
         if departures.freeze is not None:
-            self._after(BATCH_PAUSE_S, self._write_batch, departures.freeze.batches(BATCH_ROWS), self.end)
+            self._after(BATCH_PAUSE_S, self._write_batch, departures.freeze.batches(self._batch_rows), self.end)
 
     def _later(self, bounds: tuple[float, float], action: Callable[..., None], *arguments: object) -> None:
         self._after(self._rng.uniform(*bounds) * self.slowness, action, *arguments)
@@ -269,6 +297,9 @@ class Disk:
         record = self.row(partition, key) or ABSENT
         return whole_record(record, self.row) if is_root(record) else record
 
+    def roots(self) -> dict[RowKey, bytes]:
+        return {place: row for place, row in self._visible.items() if has_records(place[0]) and is_root(row)}
+
     def row_keys(self) -> set[bytes]:
         """Return the keys that reads find, or would find after a crash."""
         return {key for partition, key in self.tables.keys() | self._visible.keys() if partition < PARTITIONS_MAX}
@@ -286,6 +317,7 @@ class Disk:
         """Write or refuse like `Tables.write`."""
         if self._rng.random() < self.refusal_ratio:
             return False
+        self.scratch_count += batch[-1][0] == UNITS_PARTITION
         self._write_rows(batch)
         return True
 
@@ -311,6 +343,10 @@ class Disk:
             self._write((partition, key), record)
 
     def _write(self, key: RowKey, record: bytes | None) -> None:
+        if key[0] == UNITS_PARTITION and record is not None:
+            if key[1] in self._numbers:
+                self._on_violation(f"number {int.from_bytes(key[1])} is used for a second row")
+            self._numbers.add(key[1])
         self._unwritten.append((key, record))
         _put(self._visible, key, record)
 
@@ -326,16 +362,26 @@ class Disk:
                 else:
                     self._write(key, None)
         if roots:
-            self._later(self.read_s, self._report, (turns.FLUSHED_ROOTS, roots))
+            self._later(self.purge_s, self._report, (turns.FLUSHED_ROOTS, roots))
 
     def _write_batch(self, batches: Iterator[list[Row]], end: int) -> None:
-        batch = next(batches, None)
+        try:
+            batch = next(batches, None)
+        except ProcessDied:
+            return
         if batch is None:
             self._write_rows(self.newest.rows_with_watermark(b""))
             self._later(self.sync_s, self._end_freeze, len(self._unwritten), end)
-            return
+        elif self.stall_ratio and self._rng.random() < self.stall_ratio:
+            self._after(self.stall_s, self._take_batch, batch, batches, end)
+        else:
+            self._take_batch(batch, batches, end)
+
+    def _take_batch(self, batch: list[Row], batches: Iterator[list[Row]], end: int) -> None:
         self._write_rows(batch)
         self._after(BATCH_PAUSE_S * self.slowness, self._write_batch, batches, end)
+        if any(row[0] == UNITS_PARTITION for row in batch):
+            self.after_units()
 
     def _end_freeze(self, count: int, end: int) -> None:
         """Make the rows of a freeze durable, and delete the log before it."""

@@ -61,11 +61,34 @@ class Encounters:
         self._watch_survey(process, process.node, departures)
         if process.node.statistics.unloaded_records_total:
             self._world.effects.encounters.add(Encounter.UNLOADING)
+        if process.section_faults:
+            self._watch_sections(process.node)
         for peer, frame in departures.frames:
             if any(name in frame for name in WATCHED_RPCS):
                 for kind, _, body in frames.messages(frame):
                     if kind == frames.REQUEST:
                         self._on_rpc(process, self._world.processes[self._world.index_of[peer]], body)
+
+    def _watch_sections(self, node: Node) -> None:
+        elements = node.store.elements
+        figures = {
+            Encounter.SECTION_READ: elements.cache.reads_total,
+            Encounter.COLD_ROOT: any(elements.cold_bytes),
+            Encounter.PINNED_ROWS: elements.dropped_rows.waiting_count() and not elements.dropped_rows.has_work(),
+            Encounter.LAGGING: elements.lagging,
+        }
+        self._world.effects.encounters.update(each for each, figure in figures.items() if figure)
+
+    def note_sections(self) -> None:
+        """Count what has happened outside the turns that ended. Call it at the end of a run."""
+        for process in self._world.processes:
+            if faults := process.section_faults:
+                counts = {
+                    Encounter.FAILED_READ: faults.failures_count,
+                    Encounter.SECTIONS_CRASH: faults.crashes_count,
+                    Encounter.SPILL: process.disk.scratch_count,
+                }
+                self._world.effects.encounters.update(each for each, count in counts.items() if count)
 
     def _watch_survey(self, process: Process, node: Node, departures: Departures) -> None:
         now, encounters = self._world.schedule.now, self._world.effects.encounters

@@ -35,10 +35,24 @@ class Faults:
     def start(self) -> None:
         if self._world.scenario.random_faults:
             self._pause()
+        if paging := self._world.scenario.paging:
+            self._arm_sections(is_armed=True)
+            self._world.schedule.after(paging.switch_s, self._want_pages)
+
+    def _arm_sections(self, *, is_armed: bool) -> None:
+        for process in self._exposed:
+            if process.section_faults:
+                process.section_faults.is_armed = is_armed
+
+    def _want_pages(self) -> None:
+        for process in self._world.processes:
+            if process.section_faults:
+                process.section_faults.wants_pages = True
 
     def end(self) -> None:
         """Heal all faults and cause no more."""
         self._is_over = True
+        self._arm_sections(is_armed=False)
         for heal in list(self._healings):
             heal()
         for process in self._world.processes:

@@ -50,6 +50,13 @@ class Encounter(enum.StrEnum):
     SOURCE_CRASH = "a crash of the source of a copy"
     RECEIVER_CRASH = "a crash of the receiver of a copy"
     CLEANUP_CRASH = "a crash during a cleanup"
+    SECTION_READ = "the read of a section"
+    FAILED_READ = "a failed read"
+    SECTIONS_CRASH = "a crash while sections are written"
+    COLD_ROOT = "a large collection that has left memory"
+    PINNED_ROWS = "rows that wait for a reader"
+    SPILL = "a sync whose differences go to the tables"
+    LAGGING = "a copy that refuses deltas"
 
 
 Pair = tuple[Feature, Feature]

@@ -13,10 +13,9 @@ from collections.abc import Callable, Iterator
 from operator import attrgetter
 from typing import Any, Final
 
-import msgspec
-
-from respkv.datatypes.collection import Collection, identity_of, open_record, without_flushed
+from respkv.datatypes.collection import Collection, open_record, without_flushed
 from respkv.simulation.disk import Disk
+from respkv.simulation.stored_units import contents, record_of
 from respkv.storage.changes import Change
 from respkv.storage.store import Store
 from respkv.versions.records import ABSENT, describe, is_collection
@@ -24,7 +23,6 @@ from respkv.versions.records import ABSENT, describe, is_collection
 CHECKS_PER_AUDIT: Final = 200
 """The keys that are not in memory are compared with the tables once in this many checks."""
 
-_encode: Final = msgspec.msgpack.Encoder().encode
 _head_of: Final = attrgetter("expiry", "context.floor", "context.intervals")
 
 
@@ -61,7 +59,7 @@ class FeedCopy:
         for partition, key, record in changes:
             whole = self._shards[partition][key] = record
             if record and key in opened:
-                whole, self._open[key] = _packed(opened[key]), _snapshot(opened[key])
+                whole, self._open[key] = record_of(opened[key], self._disk), _snapshot(opened[key], self._disk)
             self._records[key] = without_flushed(whole, self._store.flush_stamps[partition])
 
     # --- The check.
@@ -73,7 +71,7 @@ class FeedCopy:
         opened = store.elements.view()
         if opened or self._open:
             # Commands change open collections in place.
-            self._compare([key for key, each in opened.items() if self._open.get(key) != _state(each)])
+            self._compare([key for key, each in opened.items() if self._open.get(key) != _state(each, self._disk)])
             if len(self._open) > len(opened):
                 self._open = {key: self._open[key] for key in opened}
         if not self._checks_count % CHECKS_PER_AUDIT:
@@ -104,7 +102,7 @@ class FeedCopy:
             if not held and not copied:
                 self._records.pop(key, None)
             if key in opened:
-                self._open[key] = _snapshot(opened[key])
+                self._open[key] = _snapshot(opened[key], self._disk)
 
     def _stored(self, partition: int, key: bytes) -> bytes:
         """Return the whole record of a key, from memory or from the tables."""
@@ -112,26 +110,20 @@ class FeedCopy:
         if not store.residency.resident and key not in store.shards[partition]:
             return self._disk.whole_row(partition, key)
         record, collection = store.held(partition, key), store.elements.view().get(key)
-        return _packed(collection) if record and collection is not None else record
+        return record_of(collection, self._disk) if record and collection is not None else record
 
 
-def _state(collection: Collection) -> tuple[Any, ...]:
+def _state(collection: Collection, disk: Disk) -> tuple[Any, ...]:
     """Return all that an open collection holds, without copying it."""
-    cells = [each.cells or each.pack() for part in collection.parts.values() for _, each in part.cells.sections()]
+    cells = [each for part in collection.parts.values() for each in contents(part.cells, disk)]
     return _head_of(collection), cells
 
 
-def _snapshot(collection: Collection) -> tuple[Any, ...]:
+def _snapshot(collection: Collection, disk: Disk) -> tuple[Any, ...]:
     """Return a deep copy of the `_state` of a collection, to compare with later."""
-    (expiry, floor, intervals), cells = _state(collection)
+    (expiry, floor, intervals), cells = _state(collection, disk)
     head = expiry, floor, {actor: list(stamps) for actor, stamps in intervals.items()}
-    return head, [each if isinstance(each, bytes) else dict(each) for each in cells]
-
-
-def _packed(collection: Collection) -> bytes:
-    """Return the record of an open collection, without its timer, which follows from the elements."""
-    cells = {kind: part.cells.together() for kind, part in collection.parts.items() if part.cells}
-    return identity_of(collection.context, collection.expiry, collection.kind()) + _encode((cells, []))
+    return head, [dict(each) if isinstance(each, dict) else each for each in cells]
 
 
 def _content(record: bytes) -> object:
@@ -139,6 +131,7 @@ def _content(record: bytes) -> object:
     if not is_collection(record):
         return record
     collection = open_record(record, is_divisible=False)
+    collection.gone = {}
     plain = collection.plain()
     cells = {kind: part.cells.together() for kind, part in collection.parts.items() if part.cells}
     return (_head_of(collection), cells) if plain is None else plain

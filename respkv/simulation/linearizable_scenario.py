@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
+from respkv.simulation.paging_scenario import with_paging
 from respkv.simulation.scenario import BUSY_TURN_S, TURN_S, Scenario
 from respkv.simulation.seeds import (
     FAULTS,
@@ -24,6 +25,10 @@ EXTREMES = ("one", "quorum", "all")
 
 
 def draw_linearizable(seed: int, *, nodes: int | None = None) -> Scenario:
+    return with_paging(_draw(seed, nodes=nodes))
+
+
+def _draw(seed: int, *, nodes: int | None) -> Scenario:
     rng = random.Random(f"linearizable scenario {seed}")
     if rng.random() < ORDINARY_RATIO:
         return draw(seed, nodes=nodes, forced=["linearizable"])

@@ -9,6 +9,7 @@ from typing import Final
 
 from respkv import formats
 from respkv.simulation.features import Feature
+from respkv.simulation.paging_scenario import with_paging
 from respkv.simulation.region_scenario import KINDS, NAMES, WIDE
 from respkv.simulation.scenario import BUSY_TURN_S, STOCKED, TURN_S, Scenario
 from respkv.simulation.seeds import QUORUMS, draw_cached_ratio, with_backups, with_surveys
@@ -51,7 +52,7 @@ def draw_features(seed: int, *, forced: Collection[Feature] = ()) -> frozenset[F
 
 
 def draw_mixed(seed: int, *, forced: Collection[Feature] = ()) -> Scenario:
-    return _beyond_memory(draw_without_stock(seed, forced=forced), random.Random(f"mixed memory {seed}"))
+    return with_paging(_beyond_memory(draw_without_stock(seed, forced=forced), random.Random(f"mixed memory {seed}")))
 
 
 def draw_without_stock(seed: int, *, forced: Collection[Feature] = (), without: Collection[Feature] = ()) -> Scenario:

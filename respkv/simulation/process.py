@@ -19,11 +19,12 @@ from respkv.config.last_start import changed_in
 from respkv.ids import NodeId
 from respkv.node import turns
 from respkv.node.node import Node
+from respkv.node.restore import Restoration
 from respkv.node.startup import Startup
 from respkv.node.upkeep.table_survey import ROWS_PER_STEP, SPARING_ROWS_PER_STEP
 from respkv.repair.moving import MOVED_FILE
 from respkv.repair.rebuild import REBUILT_FILE
-from respkv.simulation.disk import Disk
+from respkv.simulation.disk import Disk, ProcessDied
 from respkv.simulation.features import Feature
 from respkv.simulation.feed_copy import FeedCopy
 from respkv.simulation.holds import ShareFiles
@@ -31,6 +32,7 @@ from respkv.simulation.long_scripts import ticking_clock
 from respkv.simulation.network import Machine, Network
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.schedule import Schedule, Trace
+from respkv.simulation.section_faults import SectionFaults
 from respkv.storage.small_files import COMPLETE_NAME, DAMAGE_KNOWN_NAME
 
 EPOCH_MS: Final = 1_700_000_000_000
@@ -40,6 +42,8 @@ SOON_S: Final = 0.01
 """Timers that are due earlier than this are on time."""
 THREAD_S: Final = (0.05, 0.15, 0.3, 0.6)
 """How long a script runs in its thread, if the scenario has long scripts."""
+DOWN_S: Final = (0.02, 0.5)
+"""How soon a process is started again that has died of a failed read, or during a freeze."""
 
 
 def id_of(address: MemberAddress, *, disk: int) -> NodeId:
@@ -99,7 +103,13 @@ class Process(Machine):
         self._listed = listed
         self.ids = [self.me]
         """The ids of this machine. It takes a new one with each new disk."""
-        self.disk = Disk(scenario, schedule, random.Random(rng.random()), report=self.deliver)
+        self.disk = Disk(
+            scenario, schedule, random.Random(rng.random()), report=self.deliver, on_violation=self._report
+        )
+        self.section_faults: SectionFaults | None = None
+        if scenario.paging is not None:
+            own = random.Random(f"section faults {scenario.seed} {index}")
+            self.section_faults = SectionFaults(scenario.paging, self.disk, own, die=self._die, report=self._report)
         self._rng = random.Random(rng.random())
         self.monotonic_offset = self._rng.uniform(0.0, 1e5)
         self.clock = WallClock(
@@ -185,7 +195,7 @@ class Process(Machine):
             self.wipes.append(self._schedule.now)
             disk.set_aside(*startup.obsolete_files)
         disk.files.update(startup.new_files)
-        restoration = startup.restore(disk.records(), now=now, connect=lambda each: each.connect(disk))
+        restoration = startup.restore(disk.records(), now=now, connect=self._connect)
         disk.read_newest()
         restoration.read_tables(disk, rows_max=scenario.rows_before_serving)
         self._feed_copy = FeedCopy(restoration.store, disk, report=self._report)
@@ -196,6 +206,8 @@ class Process(Machine):
         node = startup.build_node(
             restoration, files=disk.files, damages=damages, listed=self._listed, rng=self._rng, now=now, wall_ms=wall_ms
         )
+        if self.section_faults is not None:
+            self.section_faults.guard(node.store)
         node.store.cached_rows.connect(disk.cached_row)
         node.direct_rows.connect(read=disk.cached_row, write=disk.write_rows)
         disk.is_survey = lambda partition, first_hash, limit: (
@@ -205,6 +217,17 @@ class Process(Machine):
         if Feature.LONG_SCRIPTS in self._scenario.features:
             node.scripts.clock = ticking_clock()
         return node
+
+    def _connect(self, restoration: Restoration) -> None:
+        if self.section_faults is None:
+            restoration.connect(self.disk)
+        else:
+            self.section_faults.connect(restoration)
+
+    def _die(self) -> None:
+        if self.node is not None:
+            self.kill()
+            self._schedule.after(self._rng.uniform(*DOWN_S), self._restart, self.incarnation)
 
     def _report(self, problem: str) -> None:
         self._trace.problems.append(f"n{self.index} at {self._schedule.now:.3f} s: {problem}")
@@ -346,8 +369,16 @@ class Process(Machine):
         now = self._schedule.now
         mail = self._mail
         arrivals, self._mail = mail[:MAIL_PER_TURN_MAX], mail[MAIL_PER_TURN_MAX:]
-        departures = node.turn(now + self.monotonic_offset, self.clock.read(now), arrivals)
+        faults, incarnation = self.section_faults, self.incarnation
+        taken = arrivals + faults.arrivals(node) if faults is not None and arrivals else arrivals
+        try:
+            departures = node.turn(now + self.monotonic_offset, self.clock.read(now), taken)
+        except ProcessDied:
+            return
+        assert self.is_running(incarnation), "the node has caught the end of its process"
         self._busy_until = now + self._rng.uniform(*self._scenario.turn_s)
+        if faults is not None:
+            self._busy_until += faults.end_turn(node)
         assert self._feed_copy is not None
         self._feed_copy.check()
         self.on_turn(departures)

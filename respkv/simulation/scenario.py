@@ -30,6 +30,38 @@ SIBLINGS_PREFIXES = "s siblings u siblings o siblings"
 
 
 @dataclass(frozen=True, kw_only=True)
+class Paging:
+    """How large collections are stored, leave memory and are repaired. `small_steps` sets the sizes."""
+
+    section_bytes: int = 8 << 10
+    page_units: int = 2
+    reads_per_turn: int = 128
+    held_bytes: int = 4 << 20
+    run_row_bytes: int = 100
+    runs_merged: int = 2
+    entries_per_delta: int = 100
+    removals: int = 20_000
+    kept_s: float = 3.0
+    freeze_ratio: float = 0.0
+    """How often a turn that has changed a large collection is followed by a freeze."""
+    unloads_units: bool = False
+    unloads_keys: bool = False
+    """Whether all sections and pages, and all large collections, leave memory after each turn if they can."""
+    is_behind: bool = False
+    """Whether requests for changed collections wait during each freeze, as they do when it is behind."""
+    batch_rows: int = 16
+    stall_ratio: float = 0.0
+    """How often the tables take a batch of a freeze long after it was built."""
+    read_s: float = 0.0
+    failure_ratio: float = 0.0
+    """How long the read of a section takes, and how often it fails."""
+    crash_ratio: float = 0.0
+    """How often a process dies after a batch with sections."""
+    switch_s: float = 0.0
+    """After this much of the load, a cluster in an old format switches to the one in which sections can leave."""
+
+
+@dataclass(frozen=True, kw_only=True)
 class Scenario:
     """Everything that is decided before the first event."""
 
@@ -111,6 +143,7 @@ class Scenario:
     """The kinds of commands that clients send (see `workload`). An empty tuple means the usual mix."""
     section_cells: int = 256
     """Collections with more elements are stored and repaired as large ones."""
+    paging: Paging | None = None
     zones: int = 0
     memtable_bytes: int = 1 << 26
     flushes: bool = False
@@ -362,6 +395,7 @@ class Scenario:
                 "groups",
                 "moves",
                 "operates",
+                "paging",
                 "reaps",
                 "rules",
             )

@@ -1,4 +1,4 @@
-"""Shrinks constants, so that a few documents or rows take as many turns and pieces as a large index or move."""
+"""Shrinks constants, so that a few documents, rows or elements take as many turns and pieces as millions do."""
 
 from __future__ import annotations
 
@@ -8,11 +8,14 @@ from contextlib import contextmanager
 from typing import Final
 
 from respkv.background import pace
+from respkv.datatypes import comparison
+from respkv.datatypes.elements import directory, sections
 from respkv.indexing import building, local_index, queries, slices
-from respkv.repair import partition_transfer
+from respkv.repair import collection_sync, partition_transfer, spilled_runs
 from respkv.search import effort, index, segments
 from respkv.simulation.features import Feature
 from respkv.simulation.scenario import Scenario
+from respkv.storage import open_collections, section_cache
 
 SMALL: Final = (
     (local_index, "SLICE_US", 1),
@@ -28,13 +31,32 @@ SMALL: Final = (
 inlines those."""
 SMALL_MOVES: Final = ((pace, "MOVE_ROWS", 4), (pace, "SPARING_MOVE_ROWS", 2), (partition_transfer, "NEAR_ROWS", 6))
 """Those of most seeds with a stock."""
+PAGING: Final = (
+    (sections, "SECTION_BYTES_MAX", "section_bytes"),
+    (directory, "UNITS_MAX", "page_units"),
+    (section_cache, "READS_PER_TURN", "reads_per_turn"),
+    (collection_sync, "HELD_BYTES_MAX", "held_bytes"),
+    (collection_sync, "SCATTERED_ENTRIES_PER_DELTA", "entries_per_delta"),
+    (collection_sync, "KEPT_S", "kept_s"),
+    (comparison, "ENTRIES_PER_DELTA", "entries_per_delta"),
+    (spilled_runs, "ROW_BYTES", "run_row_bytes"),
+    (spilled_runs, "RUNS_MERGED_MAX", "runs_merged"),
+    (open_collections, "REMOVALS_MIN", "removals"),
+)
+"""(module, name of a constant, the field of `Paging` that replaces it)."""
 
 
 @contextmanager
 def drawn_sizes(scenario: Scenario) -> Iterator[None]:
+    """Set the constants that a scenario has drawn."""
     rng = random.Random(f"search sizes {scenario.seed}")
     drawn = [each for each in SMALL if Feature.INDEXES in scenario.features and rng.random() < 0.5]
     drawn += SMALL_MOVES if scenario.stocked and rng.random() < 0.8 else ()
+    drawn.append((sections, "CELLS_MAX", scenario.section_cells))
+    if scenario.paging is not None:
+        drawn += [(module, name, getattr(scenario.paging, field)) for module, name, field in PAGING]
+        # So `REMOVALS_MIN` is the limit, whatever `maxmemory` is.
+        drawn.append((open_collections, "REMOVALS_SHARE", 1 << 30))
     usual = [(module, name, getattr(module, name)) for module, name, _ in drawn]
     try:
         for module, name, value in drawn:

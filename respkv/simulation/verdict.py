@@ -11,7 +11,6 @@ from dataclasses import dataclass
 import msgspec
 
 from respkv.databases import database_of, shown
-from respkv.datatypes.elements import sections
 from respkv.ids import NodeId
 from respkv.placement.layout import Layout
 from respkv.simulation import caches, copies, cut_promises, elements, field_deadlines, groups, promises
@@ -23,6 +22,7 @@ from respkv.simulation.features import Encounter, Pair
 from respkv.simulation.forgetting import Forgetting
 from respkv.simulation.linearizable_load import LinearizableLoad
 from respkv.simulation.scenario import Scenario
+from respkv.simulation.sections_at_rest import check_sections
 from respkv.simulation.short_run import ShortRun
 from respkv.simulation.small_steps import drawn_sizes
 from respkv.simulation.workload import Workload
@@ -89,25 +89,26 @@ class Verdict:
 
 
 def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
-    usual = sections.CELLS_MAX
-    sections.CELLS_MAX = scenario.section_cells
+    with drawn_sizes(scenario):
+        return _judge(scenario, keep_trace=keep_trace)
+
+
+def _judge(scenario: Scenario, *, keep_trace: bool) -> Verdict:
     world = World(scenario, keep_trace=keep_trace)
     load = None if scenario.linearizable is None else LinearizableLoad(world, scenario.linearizable)
     backups, encounters = Backups(world), Encounters(world)
     try:
         if scenario.regions or scenario.features:
-            with drawn_sizes(scenario):
-                found = _play_short(world, load, backups, encounters)
+            found = _play_short(world, load, backups, encounters)
         elif scenario.clients or load is None:
             found = _play(world, load, backups)
         else:
             found = list(_play_alone(world, load, backups))
+        encounters.note_sections()
         found += load.check_history(backups.snapshots) if load else ()
         found += encounters.check_loading([*world.history.requests, *(load.history.requests if load else ())])
     except Exception:
         found = [traceback.format_exc()]
-    finally:
-        sections.CELLS_MAX = usual
     found += world.trace.problems
     if len(found) > VIOLATIONS_MAX:
         found[VIOLATIONS_MAX:] = [f"... and {len(found) - VIOLATIONS_MAX} more"]
@@ -137,7 +138,7 @@ def _play_short(world: World, load: LinearizableLoad | None, backups: Backups, e
     run = ShortRun(world, load, backups, encounters)
     if obstacle := run.play():
         return [obstacle]
-    return [*_check_at_rest(world, backups), *run.check()]
+    return [*_check_at_rest(world, backups), *run.check(), *check_sections(world)]
 
 
 def _check_at_rest(world: World, backups: Backups) -> Iterator[str]:
@@ -170,6 +171,8 @@ def _play_alone(world: World, load: LinearizableLoad, backups: Backups) -> Itera
         yield from load.check_cut_link()
     elif scenario.reaps:
         yield from load.check_reaping()
+    if scenario.paging and not world.wait(world.unrest, REST_S):
+        yield from check_sections(world)
 
 
 def _play(world: World, load: LinearizableLoad | None, backups: Backups) -> list[str]:
@@ -213,7 +216,7 @@ def _play(world: World, load: LinearizableLoad | None, backups: Backups) -> list
     # Wait again: a tombstone that is removed right now is still on some of the replicas.
     if unrest := world.wait(world.unrest, REST_S):
         return [f"not at rest {REST_S} s after the last value expired: {unrest}"]
-    return [*unanswered(clients), *_check_at_rest(world, backups), *forgetting.check()]
+    return [*unanswered(clients), *_check_at_rest(world, backups), *forgetting.check(), *check_sections(world)]
 
 
 def _wait_for_exchanges(world: World) -> str:

@@ -139,9 +139,9 @@ class Workload:
         if scenario.fields:
             choices[self._field] = 16
         if scenario.flushes:
-            choices[lambda: [b"FLUSHALL"]] = RARE
+            choices[lambda: [b"FLUSHALL"]] = RARE * (10 if scenario.paging else 1)
         if scenario.flushes and len(scenario.databases) > 1:
-            choices[lambda: [b"FLUSHDB"]] = 3 * RARE
+            choices[lambda: [b"FLUSHDB"]] = 3 * RARE * (10 if scenario.paging else 1)
         if scenario.rules:
             choices[self._reconfigure] = RARE
         if scenario.factors:

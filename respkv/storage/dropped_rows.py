@@ -84,6 +84,9 @@ class DroppedRows:
         """Return whether the next freeze would delete rows."""
         return any(not self._is_pinned(key, number) for number, key in self._waiting.items())
 
+    def pins_count(self) -> int:
+        return len(self._pins)
+
     def waiting_count(self) -> int:
         return len(self._waiting)
 

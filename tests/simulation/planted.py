@@ -21,6 +21,7 @@ from respkv.leader import internal_names
 from respkv.placement.decoding import decode_ring
 from respkv.simulation.features import Feature
 from respkv.simulation.mixed_scenario import draw_mixed, draw_without_stock
+from respkv.simulation.paging_scenario import mostly_collections
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE
 from respkv.simulation.verdict import Verdict, play
@@ -63,6 +64,7 @@ from tests.simulation import (
 )
 from tests.simulation import test_direct_rows as direct
 from tests.simulation import test_rare_ring_changes as rare_rings
+from tests.simulation import test_sections as paged
 from tests.simulation import test_table_survey as survey
 from tests.simulation.bug import BUGS, Bug
 from tests.simulation.bugs import (
@@ -85,6 +87,7 @@ from tests.simulation.bugs import (
     rings,
     seams,
     searches,
+    sections,
     shortcuts,
     siblings,
     storage,
@@ -113,6 +116,7 @@ FILES = (
     rings,
     seams,
     searches,
+    sections,
     shortcuts,
     siblings,
     storage,
@@ -327,6 +331,13 @@ SCENES: dict[str, Callable[[], None]] = {
     "loaded key counted twice": survey.test_keys_that_pass_through_memory_during_the_survey_are_counted_once,
     "unloaded key counted twice": survey.test_keys_that_pass_through_memory_during_the_survey_are_counted_once,
     "newest stamp not read": survey.test_a_write_replaces_an_unread_row_after_a_power_cut_and_with_a_slow_clock,
+    # Large collections that leave memory.
+    "start merges the log before the root": paged.test_a_start_reads_only_the_sections_that_the_log_changes,
+    "undone change is not stored": paged.test_sections_that_an_undone_command_has_copied_can_leave_memory,
+    "roots written before old entries": paged.test_a_crash_after_any_row_of_two_freezes_leaves_no_orphan,
+    "page deleted before its units": paged.test_a_crash_after_any_row_of_a_deletion_leaves_no_orphan,
+    "start skips no numbers": paged.test_no_number_is_used_again_although_an_older_counter_was_written_last,
+    "removals follow the writes": paged.test_a_sync_that_breaks_off_leaves_no_removed_element_behind,
     # Bugs that need two features, and that few mixed seeds show.
     "copies never vote": partial(
         test_copied_directories.test_the_ring_changes_again_however_many_directories_are_copies, "", 1, 1
@@ -365,6 +376,8 @@ def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     if scenario.features:
         scenario = draw_without_stock(scenario.seed, without={Feature.INDEXES} - bug.features)
     scenario = scenario.without_backups()
+    if getmodule(bug.patches) is sections:
+        return mostly_collections(scenario)
     if scenario.regions or scenario.features:
         return scenario
     if bug.rare:
