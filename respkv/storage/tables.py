@@ -67,8 +67,9 @@ _OPEN_FILES_MAX: Final = 16384
 # A freeze fills one buffer while two others are being written.
 _WRITE_BUFFERS_MAX: Final = 3
 _LOG_FILE_BYTES_MAX: Final = 1 << 20
-# A file with this share of deletions is compacted, which frees its space.
-_DELETIONS_RATIO: Final = 0.5
+# A file with this share of deletions is compacted, which frees its space. Changes of large collections delete one row
+# for each that they write, and must stay below it.
+_DELETIONS_RATIO: Final = 0.6
 # RocksDB's default: 25 files of a level.
 _COMPACTION_BYTES_MAX: Final = 25 * (64 << 20)
 
