@@ -257,9 +257,7 @@ class DataDirectory:
                 saved = salvage(source, target)
                 source.close()
                 target.close()
-                self._lose(
-                    f"{saved.rows_count} rows were saved, {len(saved.damaged_partitions)} partitions lost some; {left}"
-                )
+                self._lose(f"{saved.describe()}; {left}")
             _rename(path, aside)
         if fresh.exists():
             _rename(fresh, path)
