@@ -31,11 +31,13 @@ from respkv.copying.archived import ArchivedMoment
 from respkv.copying.cut_file import write_cut
 from respkv.copying.redis_databases import check_target, find_linearizable, show_databases
 from respkv.copying.redis_masters import Masters
-from respkv.copying.redis_source import BATCH_BYTES_MAX, Item
+from respkv.copying.redis_source import BATCH_BYTES_MAX, READ_PIECE_BYTES, Item, LongItem
 from respkv.copying.redis_target import Bitmap, Writer
 from respkv.copying.tally import Tally
+from respkv.datatypes.dumps import long_elements, why_incomplete
 from respkv.datatypes.rdb import files
 from respkv.errors import INDEXES_TAKE, ClientError, RefusedError
+from respkv.versions.records import STRING
 
 
 def run_restore(
@@ -135,7 +137,8 @@ def _restore_file(
         if not path.stat().st_size:
             raise RefusedError(f"{name}: the file is empty")
         with path.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
-            file = files.File(cast("bytes", data))
+            release = partial(data.madvise, mmap.MADV_DONTNEED)
+            file = files.File(cast("bytes", data), whole_bytes_max=READ_PIECE_BYTES, release=release)
             counts = _count_keys(file)
             targets = _choose_targets(counts, database=database, into=into)
             check_target(cluster, targets.values(), advice="`--database N --into M` restores one database into another")
@@ -160,8 +163,8 @@ def _count_keys(file: files.File) -> dict[int, int]:
     """Return the number of keys in each database that has keys or indexes."""
     counts: Counter[int] = Counter()
     for record in file.records():
-        if isinstance(record, files.Entry | files.Index):
-            counts[record.database] += isinstance(record, files.Entry)
+        if isinstance(record, files.Entry | files.LongEntry | files.Index):
+            counts[record.database] += not isinstance(record, files.Index)
     return counts
 
 
@@ -231,16 +234,20 @@ def _write(wanted: Iterable[files.Record], cluster: RedisNode, targets: dict[int
         tally.enter(number or 0)
         if number is None or number in targets:
             writer = writers[0 if number is None else targets[number]]
-            for items in batched(_items(records, writer, tally), lambda item: len(item.payload), BATCH_BYTES_MAX):
+            for items in batched(_items(records, writer, tally), _size_of, BATCH_BYTES_MAX):
                 writer.write(items)
                 yield
 
 
+def _size_of(item: Item | LongItem) -> int:
+    return len(item.payload) if isinstance(item, Item) else BATCH_BYTES_MAX
+
+
 def _database_of(record: files.Record) -> int | None:
-    return record.database if isinstance(record, files.Entry | files.Index) else None
+    return record.database if isinstance(record, files.Entry | files.LongEntry | files.Index) else None
 
 
-def _items(records: Iterable[files.Record], writer: Writer, tally: Tally) -> Iterator[Item]:
+def _items(records: Iterable[files.Record], writer: Writer, tally: Tally) -> Iterator[Item | LongItem]:
     """Yield the keys. Libraries and indexes are written at once, and everything else is noted as not restored."""
     for record in records:
         if isinstance(record, files.Library):
@@ -249,5 +256,16 @@ def _items(records: Iterable[files.Record], writer: Writer, tally: Tally) -> Ite
             writer.write_index(record)
         elif isinstance(record, files.Omission):
             tally.fail(record.name, record.reason)
+        elif isinstance(record, files.LongEntry):
+            yield _long_item(record)
         else:
             yield (Bitmap if record.is_bitmap else Item)(record.key, record.expire_at_ms, record.payload)
+
+
+def _long_item(entry: files.LongEntry) -> Item | LongItem:
+    """Leave a value in the file, unless it has to be written with one command, like a plain string."""
+    key, expiry, value = entry.key, entry.expire_at_ms, entry.value
+    elements = long_elements(value)
+    if elements is None or (elements.kind.code == STRING and not entry.is_bitmap):
+        return Item(key, expiry, value.payload())
+    return LongItem(key, expiry, elements.kind, elements, value.payload, why_incomplete(value))

@@ -12,7 +12,7 @@ from respkv.copying.moments import NoMomentError, ShareLostError, shares_of_now,
 from respkv.copying.redis_databases import find_databases, find_linearizable
 from respkv.copying.redis_indexes import find_indexes, read_indexes
 from respkv.copying.redis_masters import Masters
-from respkv.copying.redis_source import Item, Large, LeftOutError
+from respkv.copying.redis_source import AnyItem, Item, LeftOutError, LongItem
 from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
 from respkv.datatypes.rdb import files
@@ -98,17 +98,19 @@ def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, reporter: Repor
             raise RefusedError(f"cannot write {path}: {error.strerror}") from None
 
 
-def _packed(items: list[Item | Large], tally: Tally) -> bytes:
+def _packed(items: list[AnyItem], tally: Tally) -> bytes:
     """Return the records of a batch of keys, and count them."""
     records = [files.packed_entry(*whole) for item in items if (whole := _whole(item, tally))]
     tally.count += len(records)
     return b"".join(records)
 
 
-def _whole(item: Item | Large, tally: Tally) -> Item | None:
+def _whole(item: AnyItem, tally: Tally) -> Item | None:
     """Return a key with its whole DUMP payload, or None for a collection that is gone or cannot be read."""
     if isinstance(item, Item):
         return item
+    if isinstance(item, LongItem):
+        return item.whole()
     try:
         body = item.pieces.dump(item.elements)
         expiry = item.expiry()

@@ -18,8 +18,9 @@ from respkv.client.redis_node import Command, RedisNode, batched
 from respkv.copying.interruptions import deferred_signals
 from respkv.copying.redis_source import MISSING, Large, LeftOutError
 from respkv.copying.reporter import Reporter
+from respkv.copying.spools import Element
 from respkv.copying.tally import Tally, show_keys
-from respkv.datatypes.dumps import Value
+from respkv.datatypes.kinds.base import Kind
 from respkv.errors import NO_PIECES, NOTHING_DONE
 
 WORK_MAX: Final = 1 << 20
@@ -43,8 +44,6 @@ _NOT_OFFERED: Final = re.compile(
     rf"has no permissions to run|{NO_PIECES}|unknown (sub)?command|does not know the command"
 )
 """The last alternative is what a leader of an earlier release answers."""
-
-Element = tuple[bytes, ...]
 
 
 class NotOfferedError(LeftOutError):
@@ -72,15 +71,14 @@ class LargeKeys:
         """Write a collection while it is read. Returns False if it has gone from the source meanwhile."""
         return self._replace(value.key, self._add_elements(value), value.expiry)
 
-    def write_value(self, key: bytes, value: Value, expiry: int) -> None:
-        """Write a decoded payload. The value has to be a bitmap, or of a divisible type."""
-        kind = value.kind
+    def write_elements(self, key: bytes, kind: Kind[Any, Any], elements: Iterable[Element], expiry: int) -> None:
+        """Write the elements of a type with `pieces`, or else the cells of a bitmap or of a divisible type."""
         if self._has_passed(expiry):
             self._need([b"DEL", key])
         elif kind.pieces is None:
-            self._replace(key, self._add_cells(key, value), lambda: expiry)
+            self._replace(key, self._add_cells(key, kind, elements), lambda: expiry)
         else:
-            self.write_scanned(Large(key, kind.pieces, kind.pieces.divide(value.elements), lambda: expiry))
+            self.write_scanned(Large(key, kind.pieces, elements, lambda: expiry))
 
     def _has_passed(self, expiry: int) -> bool:
         if not (expiry and self._is_expiry_absolute):
@@ -126,13 +124,13 @@ class LargeKeys:
 
     # --- cells
 
-    def _add_cells(self, key: bytes, value: Value) -> Iterator[None]:
+    def _add_cells(self, key: bytes, kind: Kind[Any, Any], cells: Iterable[Element]) -> Iterator[None]:
         """A cell has the same name each time, so a piece that has timed out can be sent again."""
         count = 0
-        for piece in self._pieces(value.kind.cells_of(value.elements)):
+        for piece in self._pieces(cells):
             count += len(piece)
             words = [word for cell in piece for word in cell]
-            if self._need([b"RESPKV", b"PIECE", key, value.kind.name.encode(), *words])[0] < count:
+            if self._need([b"RESPKV", b"PIECE", key, kind.name.encode(), *words])[0] < count:
                 raise LeftOutError(_EVICTED)
             yield
 

@@ -17,7 +17,7 @@ from redis.exceptions import NoPermissionError
 
 from respkv.client.connection import UnreachableError, pairs_of
 from respkv.client.redis_node import RedisNode
-from respkv.copying.redis_source import Item, KeyReader, Large
+from respkv.copying.redis_source import AnyItem, KeyReader
 from respkv.copying.tally import Tally
 from respkv.errors import RefusedError
 from respkv.placement.slots import SLOT_COUNT
@@ -86,7 +86,7 @@ class Masters:
     def count(self) -> int:
         return sum(int(node.demand(b"DBSIZE")) for node in self.nodes)
 
-    def read(self, match: str | None, tally: Tally, *, expiry: bytes) -> Iterator[list[Item | Large]]:
+    def read(self, match: str | None, tally: Tally, *, expiry: bytes) -> Iterator[list[AnyItem]]:
         """Yield all keys in batches. If some may be missing, the tally says so afterwards."""
         for node in self.nodes:
             yield from KeyReader(node, tally, expiry=expiry).read(

@@ -1,4 +1,4 @@
-"""Reads large lists and strings with short replies, and chooses how many elements to ask for. Pure.
+"""Reads large lists and strings with short replies, and chooses how many elements to ask for.
 
 Rule: Nothing here writes to the source or needs a transaction, so a user with `+@read` can run all of it.
 """
@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from respkv.client.redis_node import COUNT_MAX
+from respkv.copying.spools import Spool
 
 CAREFUL_COUNT: Final = 8
 """The most elements in the first piece, and in each piece while the unread elements are larger on average."""
@@ -66,17 +67,17 @@ def string_pieces(ask: Ask, key: bytes, *, piece_bytes: int) -> Iterator[bytes]:
         yield ask(b"GETRANGE", key, start, start + piece_bytes - 1)
 
 
-def list_by_index(ask: Ask, key: bytes, pace: Pace) -> list[bytes]:
+def list_by_index(ask: Ask, key: bytes, pace: Pace) -> Spool:
     """Return the elements of a list. If it changes meanwhile, any of them may be missing or repeated."""
-    elements: list[bytes] = []
+    elements = Spool()
     length = ask(b"LLEN", key)
     while len(elements) < length and (piece := ask(b"LRANGE", key, len(elements), len(elements) + pace.count - 1)):
-        elements += piece
+        elements.extend(zip(piece))
         pace.note(count=len(piece), size_bytes=sum(map(len, piece)))
     return elements
 
 
-def list_by_overlap(ask: Ask, key: bytes, pace: Pace) -> tuple[list[bytes], bool] | None:
+def list_by_overlap(ask: Ask, key: bytes, pace: Pace) -> tuple[Spool, bool] | None:
     """Return the elements of a list that may be in use, and whether each overlap matched in only one place.
 
     A push or a pop at the head shifts all indexes. So each piece begins with the last elements that were read, wherever
@@ -84,11 +85,11 @@ def list_by_overlap(ask: Ask, key: bytes, pace: Pace) -> tuple[list[bytes], bool
     matched in several places. None means that the last elements were removed, or have moved too far.
     """
     length = ask(b"LLEN", key)
-    elements: list[bytes] = []
+    elements, last = Spool(), list[bytes]()
     index, is_certain = 0, True
     # Producers may be faster than this reader.
     while len(elements) <= 2 * length:
-        overlap = elements[-min(OVERLAP_COUNT, pace.count) :]
+        overlap = last[-min(OVERLAP_COUNT, pace.count) :]
         for start, stop in _windows(index - len(overlap), count=pace.count, overlap_count=len(overlap)):
             window = ask(b"LRANGE", key, start, stop)
             if ends := _ends_of(overlap, window) if overlap else [0]:
@@ -97,7 +98,8 @@ def list_by_overlap(ask: Ask, key: bytes, pace: Pace) -> tuple[list[bytes], bool
             return None
         is_certain &= len(ends) == 1
         piece = window[index - start if index - start in ends else ends[0] :]
-        elements += piece
+        elements.extend(zip(piece))
+        last = (last + piece)[-OVERLAP_COUNT:]
         index = start + len(window)
         if index <= stop:
             break

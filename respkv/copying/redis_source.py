@@ -11,7 +11,7 @@ longer ones make it evict keys or refuse writes. What cannot be divided is only 
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -24,15 +24,17 @@ from respkv.config.quoting import printable
 from respkv.copying import redis_streams
 from respkv.copying.redis_pieces import Pace, list_by_index, list_by_overlap, string_pieces
 from respkv.copying.redis_sizes import Sizes
+from respkv.copying.spools import Spool
 from respkv.copying.tally import ONLY_NEWEST, Tally
 from respkv.datatypes.dumps import WITHOUT_PRODUCERS, rereading_for
 from respkv.datatypes.kinds.base import Kind, Pieces, Rereading
 from respkv.datatypes.kinds.streams import STREAM_KIND
-from respkv.datatypes.kinds.strings import STRING_KIND, dump_string
+from respkv.datatypes.kinds.strings import STRING_KIND, bitmap_cells, dump_string
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb.encoding import sealed
 from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
 from respkv.errors import ClientError, RespkvError
+from respkv.keyspace.limits import TOO_LARGE
 from respkv.placement.slots import key_slot
 
 SCAN_COUNT: Final = 500
@@ -53,6 +55,10 @@ NO_EXPIRY, MISSING = -1, -2
 """What PTTL and similar commands return instead of a time."""
 _SCRIPT: Final = b"return {redis.call(ARGV[1], KEYS[1]), redis.call('DUMP', KEYS[1])}"
 _EXACT_IN_LUA: Final = range(MISSING, 1 << 53)
+_WITHOUT_LATE: Final = (
+    "its late entries, if it has any, because it is too large for DUMP. Its groups will not get them. "
+    "`respkv backup` and `respkv restore` keep them"
+)
 _KEEPS_CHANGING: Final = (
     "it changed whenever it was read in pieces, and reading it at once would harm the source. "
     "Pause its writers, or use `import --follow`"
@@ -84,6 +90,25 @@ class Large(NamedTuple):
     """To be called after the last element. None means that the key is gone, so the elements are only a part of it."""
 
 
+class LongItem(NamedTuple):
+    """A key whose value is in a file: the one that is restored, or a temporary one."""
+
+    key: bytes
+    expiry: int
+    kind: Kind[Any, Any]
+    elements: Iterable[tuple[bytes, ...]]
+    """Those of `Kind.read_in_steps`. They can be read more than once."""
+    read_payload: Callable[[], bytes]
+    lack: str = ""
+    """What the elements lack of the value, or nothing."""
+
+    def whole(self) -> Item:
+        return Item(self.key, self.expiry, self.read_payload())
+
+
+AnyItem = Item | LongItem | Large
+
+
 class KeyReader:
     """Reads the keys of a server, and notes those that it cannot read."""
 
@@ -104,12 +129,12 @@ class KeyReader:
         self._piece_bytes = min(READ_PIECE_BYTES, self._batch_bytes)
         self._sizes = Sizes(node, is_respkv=self._is_respkv, batch_bytes=self._batch_bytes)
 
-    def read(self, match: str | None, slots: Container[int] | None) -> Iterator[list[Item | Large]]:
+    def read(self, match: str | None, slots: Container[int] | None) -> Iterator[list[AnyItem]]:
         """Yield the keys in batches that fit into memory: all, or those of some slots."""
         for found in scan_names(self._node, (match or "*").encode("utf-8", "surrogateescape")):
             yield from self.read_keys(found if slots is None else [key for key in found if key_slot(key) in slots])
 
-    def read_keys(self, keys: list[bytes]) -> Iterator[list[Item | Large]]:
+    def read_keys(self, keys: list[bytes]) -> Iterator[list[AnyItem]]:
         """Yield those of some keys that exist, in batches that fit into memory."""
         sizes = dict(zip(keys, self._sizes.of(keys), strict=True))
         for key in [key for key, size in sizes.items() if size > self._batch_bytes]:
@@ -128,9 +153,28 @@ class KeyReader:
         """Return a collection of any size, or None if the key is missing or has another type."""
         return self._large(key, max(*self._sizes.of([key]), 1))
 
+    def read_cells(self, key: bytes, kind: Kind[Any, Any]) -> Spool | None:
+        """Return the cells of a stream, a filter or a bitmap. None means that short commands cannot read the key."""
+        size = max(*self._sizes.of([key]), 1)
+        # If the commands of its type fail, the caller tries DUMP, which also says why.
+        with _spooling(), suppress(LeftOutError, ClientError):
+            if kind is STRING_KIND:
+                chunks = string_pieces(self._need, key, piece_bytes=self._piece_bytes)
+                return Spool(bitmap_cells(self._need(b"STRLEN", key), chunks))
+            if kind is STREAM_KIND:
+                self._need_room(redis_streams.summary_bytes(self._need, key))
+                spool, has_producers = redis_streams.read_stream(self._need, key, self._pace(key, size, b"XLEN"))
+                if has_producers:
+                    self._tally.fail_in_part(key, WITHOUT_PRODUCERS)
+                return spool
+            self._need_room(min(size, CHUNK_BYTES_MAX))
+            cells = kind.cells_in_chunks(key, self._need)
+            return None if cells is None else Spool(cells)
+        return None
+
     # --- whole values
 
-    def _read_whole(self, keys: list[bytes], *, small: list[bytes]) -> list[Item | Large]:
+    def _read_whole(self, keys: list[bytes], *, small: list[bytes]) -> list[AnyItem]:
         """Read each key with DUMP. Only the `small` keys use a script, because Lua makes another copy of each value."""
         items = self._dump_in_scripts(small) if self._runs_scripts else {}
         others = self._between_expiries([key for key in keys if key not in items], b"DUMP")
@@ -157,9 +201,9 @@ class KeyReader:
                 )
         return items
 
-    def _readable(self, items: list[Item]) -> list[Item | Large]:
+    def _readable(self, items: list[Item]) -> list[AnyItem]:
         """If respkv does not know the version of a payload, read the value with its type's own command, if any."""
-        found: list[Item | Large] = []
+        found: list[AnyItem] = []
         again: dict[Rereading, list[bytes]] = {}
         for item in items:
             if (way := rereading_for(item.payload)) is None:
@@ -211,7 +255,7 @@ class KeyReader:
         (name,) = self._node.ask([b"TYPE", key])
         return KINDS.visible.get(KINDS.named(name)) if isinstance(name, bytes) else None
 
-    def _read_large(self, key: bytes, size: int) -> list[Item | Large]:
+    def _read_large(self, key: bytes, size: int) -> list[AnyItem]:
         """Return a key that is too large for a batch, unless it is gone. Raises LeftOutError."""
         if (large := self._large(key, size)) is not None:
             return [large]
@@ -220,33 +264,45 @@ class KeyReader:
         kind = KINDS.visible.get(KINDS.named(name))
         if kind is None:
             raise LeftOutError(f"respkv cannot hold values of this type ({printable(name)})")
-        body = None
-        # If the commands of its type fail, DUMP is tried, which also says why.
-        with suppress(LeftOutError, ClientError):
-            body = self._in_chunks(key, size, kind)
-        if body is not None:
+        found = self._in_chunks(key, kind)
+        if isinstance(found, bytes):
             expiry = self._last_expiry(key)
-            return [] if expiry is None else [Item(key, expiry, sealed(body))]
+            return [] if expiry is None else [Item(key, expiry, found)]
+        if found is not None:
+            return self._with_cells(key, kind, found)
         if kind is STRING_KIND and not self._is_respkv and not self._may_read_changing(size):
             raise LeftOutError(_KEEPS_CHANGING)
         self._need_room(size)
         return self._read_whole([key], small=[])
 
-    def _in_chunks(self, key: bytes, size: int, kind: Kind[Any, Any]) -> bytes | None:
-        """Return the payload of a value without its footer, or None if it has to be read with DUMP.
+    def _in_chunks(self, key: bytes, kind: Kind[Any, Any]) -> bytes | Spool | None:
+        """Return the payload or the cells of a value, or None if `_read_whole` has to read it.
 
-        On respkv a string is one record, and only DUMP shows the late entries of a stream.
+        On respkv a plain string is one record, and only DUMP shows the late entries of a stream. But respkv refuses
+        DUMP for a bitmap or a stream that is larger than `maxmemory`.
         """
         if kind is STRING_KIND and not self._is_respkv:
-            return self._string(key)
-        if kind is STREAM_KIND and not self._is_respkv:
-            self._need_room(redis_streams.summary_bytes(self._need, key))
-            body, has_producers = redis_streams.read_stream(self._need, key, self._pace(key, size, b"XLEN"))
-            if has_producers:
-                self._tally.fail_in_part(key, WITHOUT_PRODUCERS)
-            return body
-        self._need_room(min(size, CHUNK_BYTES_MAX))
-        return kind.dump_in_chunks(key, self._need)
+            # If GETRANGE fails, DUMP is tried, which also says why.
+            with suppress(LeftOutError):
+                body = self._string(key)
+                return None if body is None else sealed(body)
+            return None
+        if self._is_respkv and kind in {STRING_KIND, STREAM_KIND} and not self._is_too_large_to_dump(key):
+            return None
+        return self.read_cells(key, kind)
+
+    def _is_too_large_to_dump(self, key: bytes) -> bool:
+        (reply,) = self._node.ask([b"DUMP", key])
+        return isinstance(reply, Exception) and TOO_LARGE in str(reply)
+
+    def _with_cells(self, key: bytes, kind: Kind[Any, Any], cells: Spool) -> list[AnyItem]:
+        expiry = self._last_expiry(key)
+        if expiry is None:
+            return []
+        if self._is_respkv and kind is STREAM_KIND and self._need(b"XINFO", b"GROUPS", key):
+            self._tally.fail_in_part(key, _WITHOUT_LATE)
+        item = LongItem(key, expiry, kind, cells, lambda: sealed(kind.dump_cells(cells)))
+        return [item if cells.size_bytes > READ_PIECE_BYTES else item.whole()]
 
     def _string(self, key: bytes) -> bytes | None:
         """Read a string until two passes agree. None means that it keeps changing."""
@@ -280,7 +336,8 @@ class KeyReader:
     def _elements(self, key: bytes, size: int, pieces: Pieces[Any]) -> Iterator[tuple[bytes, ...]]:
         with suppress(AskError):  # The key has moved on, and `_last_expiry` will say that it is gone.
             if pieces.scan == b"LRANGE":
-                yield from zip(self._list_of_respkv(key, size) if self._is_respkv else self._list(key, size))
+                with _spooling():
+                    yield from self._list_of_respkv(key, size) if self._is_respkv else self._list(key, size)
                 return
             pace = self._pace(key, size, pieces.measure)
             cursor: bytes | int = 0
@@ -314,7 +371,7 @@ class KeyReader:
             names = changed
         raise LeftOutError("the expiry of a field changed whenever it was read")
 
-    def _list(self, key: bytes, size: int) -> list[bytes]:
+    def _list(self, key: bytes, size: int) -> Spool:
         """Return at least the elements that stay in a list while it is read, in their order."""
         if self._is_followed:
             return list_by_index(self._need, key, self._pace(key, size, b"LLEN"))
@@ -325,14 +382,14 @@ class KeyReader:
             pace.hurry(8**number)
             found = list_by_overlap(self._need, key, pace)
             # Pieces of repeated elements fit in several places, so only a second pass can confirm them.
-            if found is not None and (found[1] or found == before):
+            if found is not None and (found[1] or found[0].digest() == before):
                 return found[0]
-            before = found
+            before = None if found is None else found[0].digest()
         if not self._may_read_changing(size):
             raise LeftOutError(_KEEPS_CHANGING)
-        return list(self._need(b"LRANGE", key, 0, -1))
+        return Spool(zip(self._need(b"LRANGE", key, 0, -1)))
 
-    def _list_of_respkv(self, key: bytes, size: int) -> list[bytes]:
+    def _list_of_respkv(self, key: bytes, size: int) -> Spool:
         """Return a list as it was at one moment, as a backup needs it. One that changes meanwhile is read at once."""
         try:
             with suppress(redis.RedisError), self._node.client.pipeline() as watcher:
@@ -341,7 +398,7 @@ class KeyReader:
                 # This raises WatchError if the list has changed.
                 watcher.execute()
                 return words
-            return list(self._need(b"LRANGE", key, 0, -1))
+            return Spool(zip(self._need(b"LRANGE", key, 0, -1)))
         except (UnreachableError, LeftOutError) as error:
             advice = (
                 "A long list that is in use is read at once, "
@@ -366,6 +423,14 @@ class KeyReader:
 
     def _answered(self, error: Exception) -> str:
         return f"{self._node.address} answered: {error}"
+
+
+@contextmanager
+def _spooling() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise LeftOutError(f"cannot hold it in a temporary file: {error.strerror}. TMPDIR chooses the folder") from None
 
 
 def scan_names(node: RedisNode, pattern: bytes) -> Iterator[list[bytes]]:

@@ -7,6 +7,7 @@ depends on the number of elements, and a short payload can have thousands. So ea
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final
@@ -17,11 +18,12 @@ from respkv.config.settings import Settings
 from respkv.copying import large_keys
 from respkv.copying.large_keys import CELL_WORK, COMMAND_WORK, TOO_LONG, LargeKeys, NotOfferedError, is_not_offered
 from respkv.copying.redis_indexes import write_index
-from respkv.copying.redis_source import Item, Large, LeftOutError
+from respkv.copying.redis_source import AnyItem, Item, Large, LeftOutError, LongItem
 from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
-from respkv.datatypes.dumps import Value, restored_with_size, why_incomplete, why_refused
+from respkv.datatypes.dumps import DAMAGED, Value, restored_with_size, why_incomplete, why_refused
 from respkv.datatypes.rdb.files import Index, dumped_library
+from respkv.datatypes.types.unions import end_of
 from respkv.errors import ClientError, MalformedDumpError
 from respkv.versions.records import STRING
 
@@ -55,7 +57,7 @@ class Writer:
             cluster, tally, reporter, is_expiry_absolute=is_expiry_absolute, word_bytes_max=self._payload_bytes_max
         )
 
-    def write(self, items: Iterable[Item | Large]) -> None:
+    def write(self, items: Iterable[AnyItem]) -> None:
         """Write some keys. Small ones share their round trips, and large ones take several."""
         batch: list[Item] = []
         batch_work = 0
@@ -63,6 +65,9 @@ class Writer:
             try:
                 if isinstance(item, Large):
                     self._tally.count += self._large.write_scanned(item)
+                    continue
+                if isinstance(item, LongItem):
+                    self._write_long(item)
                     continue
                 value, work = _weighed(item.payload)
                 if work > large_keys.WORK_MAX:
@@ -92,14 +97,35 @@ class Writer:
     def write_index(self, index: Index) -> None:
         write_index(self._cluster, index, self._tally)
 
+    def _write_long(self, item: LongItem) -> None:
+        """The value is read twice, so that one that is damaged or too long does not replace the key."""
+        try:
+            last = deque(item.elements, maxlen=1)
+        except ClientError as error:
+            raise LeftOutError(DAMAGED if isinstance(error, MalformedDumpError) else str(error)) from None
+        if not last:
+            raise LeftOutError(DAMAGED)
+        if item.kind.code == STRING and end_of(*last[0]) > self._payload_bytes_max:
+            raise LeftOutError(TOO_LONG)
+        try:
+            self._large.write_elements(item.key, item.kind, item.elements, item.expiry)
+        except NotOfferedError:
+            self.write([item.whole()])
+            return
+        self._tally.count += 1
+        if item.lack:
+            self._tally.fail_in_part(item.key, item.lack)
+
     def _write_large(self, item: Item, value: Value) -> None:
         """Write in pieces if possible. Fall back to one command for earlier releases, and for users without rights."""
         is_string = value.kind.code == STRING
         if is_string and len(value.elements[0]) > self._payload_bytes_max:
             raise LeftOutError(TOO_LONG)
         if value.kind.is_divisible or (is_string and isinstance(item, Bitmap)):
+            kind = value.kind
+            elements = kind.cells_of(value.elements) if kind.pieces is None else kind.pieces.divide(value.elements)
             with suppress(NotOfferedError):
-                self._large.write_value(item.key, value, item.expiry)
+                self._large.write_elements(item.key, kind, elements, item.expiry)
                 self._note(item, None)
                 return
         if is_string:

@@ -7,6 +7,7 @@ them. It writes the oldest one that can hold the value, so that as many versions
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -14,13 +15,19 @@ from respkv.datatypes.kinds.base import Kind, Rereading
 from respkv.datatypes.kinds.strings import dump_string
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb.encoding import Reader, opened, sealed
+from respkv.datatypes.rdb.files import LongValue
 from respkv.datatypes.rdb.layouts import MODULE_VALUE, module_name, remembers_producers
-from respkv.errors import MalformedDumpError
+from respkv.errors import ClientError, MalformedDumpError
 from respkv.resp.budget import Budget
 
+DAMAGED: Final = "the value is damaged or too large, or a node is too old to read it"
 WITHOUT_PRODUCERS: Final = (
     "what XADD IDMP remembers of its producers, because respkv has no such option. Entries and groups have arrived"
 )
+
+_MODULE_ID_BYTES: Final = 9
+_DAMAGE: Final = (KeyError, IndexError, ValueError, struct.error)
+"""What damaged values raise besides MalformedDumpError."""
 
 
 class Value(NamedTuple):
@@ -49,11 +56,35 @@ def restored_with_size(payload: bytes, budget: Budget | None = None) -> tuple[Va
         number = _type_in(body)
         kind = KINDS.by_reader[number]
         elements = kind.readers[number](reader)
-    except (KeyError, IndexError, ValueError, struct.error):
+    except _DAMAGE:
         raise MalformedDumpError from None
     if not elements:
         raise MalformedDumpError
     return Value(kind, elements), len(body) + reader.unpacked_bytes
+
+
+class LongElements:
+    """The result of `Kind.read_in_steps`. Each iteration reads the value again, and may raise ClientError."""
+
+    def __init__(self, kind: Kind[Any, Any], value: LongValue) -> None:
+        self.kind = kind
+        self._value = value
+
+    def __iter__(self) -> Iterator[tuple[bytes, ...]]:
+        try:
+            yield from self.kind.read_in_steps(self._value.number, self._value.reader()) or ()
+        except _DAMAGE:
+            raise MalformedDumpError from None
+
+
+def long_elements(value: LongValue) -> LongElements | None:
+    """Return the elements of a value in a file, or None if only `restored` can read or refuse it."""
+    start = bytes((value.number,)) + value.reader().take(min(value.size_bytes, _MODULE_ID_BYTES))
+    kind = KINDS.by_reader.get(_type_in(start))
+    with suppress(ClientError, *_DAMAGE):
+        if kind is not None and kind.read_in_steps(value.number, value.reader()) is not None:
+            return LongElements(kind, value)
+    return None
 
 
 def _type_in(payload: bytes) -> int | str:
@@ -76,18 +107,19 @@ def why_refused(payload: bytes) -> str:
     if rereading_for(payload) is not None:
         return f"respkv cannot read this version of module {number}. `respkv import` copies it from a running server"
     if number in KINDS.by_reader:
-        return "the value is damaged or too large, or a node is too old to read it"
+        return DAMAGED
     what = f"module {number}" if isinstance(number, str) else f"type {number} of the RDB format"
     return f"respkv cannot hold values of this type ({what})"
 
 
-def why_incomplete(payload: bytes) -> str:
+def why_incomplete(value: bytes | LongValue) -> str:
     """Explain what `restored` leaves out of a payload that it has accepted.
 
     Returns an empty string if nothing is left out.
     """
+    number, reader = (value[0], Reader(value, 1)) if isinstance(value, bytes) else (value.number, value.reader())
     try:
-        is_complete = not remembers_producers(Reader(payload))
+        is_complete = not remembers_producers(number, reader)
     except MalformedDumpError:
         # The damage is in a trailing part of the payload, which `restored` does not read.
         is_complete = False

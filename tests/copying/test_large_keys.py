@@ -11,14 +11,16 @@ import lzf  # type: ignore[import-not-found]
 import pytest
 import redis
 
+from respkv.cli import restoring
 from respkv.cli.copy_commands import TERMINAL
 from respkv.client import redis_node
 from respkv.client.connection import UnreachableError
 from respkv.copying import large_keys
-from respkv.copying.redis_source import Item
+from respkv.copying.redis_source import Item, LongItem
 from respkv.copying.redis_target import Bitmap, Writer
 from respkv.copying.tally import Tally
 from respkv.datatypes.dumps import dumped_string, restored
+from respkv.datatypes.rdb import files
 from respkv.datatypes.rdb.encoding import length, sealed
 from respkv.datatypes.rdb.listpacks import listpack
 from respkv.datatypes.types.consumer_groups import Group, Pending
@@ -62,7 +64,7 @@ class Target(SimulatedNode):
         is_third = commands[0][0] in WRITES and sum(trip[0][0] in WRITES for trip in self.trips) == 3
         return self.at_third_piece(replies) if is_third else replies
 
-    def restore(self, *items: Item) -> list[str]:
+    def restore(self, *items: Item | LongItem) -> list[str]:
         """Return the failures."""
         self.trips.clear()
         Writer(self, self.tally, TERMINAL, is_expiry_absolute=True).write(items)
@@ -249,3 +251,39 @@ def test_a_piece_that_no_stream_could_have_is_refused() -> None:
         (reply,) = target.ask([b"RESPKV", b"PIECE", b"new", *words])
         assert str(reply).startswith("ERR ")
     assert target.demand(b"EXISTS", b"new") == 0
+
+
+def item_in_file(payload: bytes, *, is_bitmap: bool = False) -> Any:
+    """Return the key `copy` as a restore finds it in a file, if its value counts as long."""
+    records = [files.packed_bitmap_mark() * is_bitmap, files.packed_entry(b"copy", LATE_MS, payload)]
+    (entry,) = files.File(b"".join(files.packed_file(records)), whole_bytes_max=0).records()
+    assert isinstance(entry, files.LongEntry)
+    return restoring._long_item(entry)
+
+
+@pytest.mark.parametrize("may_divide", [True, False])
+@pytest.mark.slow_cases
+def test_a_value_that_stays_in_its_file_arrives_as_with_one_restore(*, may_divide: bool) -> None:
+    scene = Scene(nodes=1)
+    target, reader = Target(scene), Target(scene)
+    if not may_divide:
+        target.demand(b"ACL", b"SETUSER", b"mover", b"on", b"nopass", b"~*", b"+restore", b"+config|get")
+        target.demand(b"AUTH", b"mover", b"any")
+    for name in LINES:
+        payload = reader.fill(name)
+        reader.demand(b"RESTORE", b"whole", LATE_MS, payload, b"REPLACE", b"ABSTTL")
+        item = item_in_file(payload)
+        assert (type(item), target.restore(item)) == (LongItem, [])
+        assert any(trip[0][0] == b"RESTORE" for trip in target.trips) != may_divide
+        assert reader.value_of(b"copy") == reader.value_of(b"whole")
+    assert target.tally.count == len(LINES)
+
+
+def test_a_long_value_that_is_damaged_or_too_long_leaves_the_key_as_it_was() -> None:
+    target = Target(Scene(nodes=1, directives={"proto-max-bulk-len": "1mb"}))
+    target.demand(b"SET", b"copy", b"old")
+    no_number = sealed(b"\x05\x02\x01a" + bytes(8) + b"\x01b" + b"\xff" * 8)
+    too_long = dumped_string(bytes(1 << 20) + b"\x01")
+    damaged, refused = target.restore(item_in_file(no_number), item_in_file(too_long, is_bitmap=True))
+    assert ("damaged" in damaged, "proto-max-bulk-len" in refused) == (True, True)
+    assert target.demand(b"GET", b"copy") == b"old"

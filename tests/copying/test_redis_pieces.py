@@ -48,7 +48,7 @@ def test_elements_that_stay_in_a_busy_list_are_read_once_and_in_order(seed: int)
     found, is_certain = next(filter(None, passes))
     stayed = {*first} & {*elements}
     assert is_certain
-    assert [each for each in found if each in stayed] == [each for each in first if each in stayed]
+    assert [each for (each,) in found if each in stayed] == [each for each in first if each in stayed]
 
 
 @pytest.mark.parametrize(("overhead_bytes", "looks_ahead"), [(4, True), (200, False)])

@@ -8,23 +8,25 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from respkv.copying.redis_source import Item
+from respkv.copying.redis_source import AnyItem, Item, LongItem
 from respkv.datatypes.dumps import restored
-from respkv.datatypes.kinds.base import Pieces
+from respkv.datatypes.kinds.base import Kind, Pieces
 from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.kinds.table import KINDS
 from respkv.datatypes.rdb.encoding import FOOTER_BYTES
-from respkv.datatypes.types.consumer_groups import groups_of
-from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID
-from respkv.datatypes.types.streams import Stream
+from respkv.datatypes.types.consumer_groups import CONSUMER, groups_of
+from respkv.datatypes.types.entry_ids import FIRST_ID, ID_BYTES, LAST_ID
+from respkv.datatypes.types.streams import GROUP, STATE, Stream
 from respkv.errors import ClientError
 
 EXPIRY_SLACK_MS: Final = 2000
 """A copy gets the remaining time of its key, so it expires later by as long as the copy took."""
 
 
-def is_stream(item: Item) -> bool:
-    return KINDS.by_reader.get(item.payload[0]) is STREAM_KIND
+def is_stream(item: AnyItem) -> bool:
+    if isinstance(item, LongItem):
+        return item.kind is STREAM_KIND
+    return isinstance(item, Item) and KINDS.by_reader.get(item.payload[0]) is STREAM_KIND
 
 
 def are_expiries_equal(first: int | None, second: int | None, *, between_ms: int) -> bool:
@@ -41,6 +43,22 @@ def are_payloads_equal(first: bytes, second: bytes, *, now_ms: int) -> bool:
         return content_of(first, now_ms=now_ms) == content_of(second, now_ms=now_ms)
     except ClientError:
         return False
+
+
+def are_cells_equal(
+    kind: Kind[Any, Any], first: Iterable[tuple[bytes, ...]], second: Iterable[tuple[bytes, ...]]
+) -> bool:
+    """Compare the cells of two keys, in any order, by the sums of their hashes."""
+    compared = _compared_of_stream if kind is STREAM_KIND else tuple
+    return sum(map(hash, map(compared, first))) == sum(map(hash, map(compared, second)))
+
+
+def _compared_of_stream(cell: tuple[bytes, ...]) -> tuple[bytes, ...]:
+    """Return what `_content_of_stream` has of a cell. The state and the position of a group begin with a last ID."""
+    name, value = cell
+    if name == STATE or name.startswith(GROUP):
+        return name, value[:ID_BYTES]
+    return (name,) if name.startswith(STATE + CONSUMER) else cell
 
 
 def content_of(payload: bytes, *, now_ms: int) -> object:

@@ -17,10 +17,12 @@ from respkv.copying.follow.source import LiveSource, Places, Selection
 from respkv.copying.redis_source import (
     MISSING,
     READ_PIECE_BYTES,
+    AnyItem,
     Item,
     KeyReader,
     Large,
     LeftOutError,
+    LongItem,
     expiry_of,
     scan_names,
 )
@@ -106,7 +108,7 @@ class Mirror:
         self.failed |= failed
         return written
 
-    def _write(self, items: list[Item | Large]) -> None:
+    def _write(self, items: list[AnyItem]) -> None:
         """Write a batch. Short strings use SET. If that fails, the `Writer` tries again and reports the reason."""
         texts = _short_strings(items)
         strings = [item for item in items if isinstance(item, Item) and item.key in texts]
@@ -116,7 +118,7 @@ class Mirror:
         self._writer.write(item for item in items if item.key not in done)
         self.target.check_serving()
 
-    def _read(self, places: Places) -> Iterator[list[Item | Large]]:
+    def _read(self, places: Places) -> Iterator[list[AnyItem]]:
         """Yield the keys that are still there. The source will report those that have gone meanwhile."""
         self._unread.take()
         self.streams.difference_update(places.absent)
@@ -128,11 +130,11 @@ class Mirror:
                 self._unread.fail(name, reason)
             yield from self._read_at(places)
 
-    def _read_at(self, places: Places) -> Iterator[list[Item | Large]]:
+    def _read_at(self, places: Places) -> Iterator[list[AnyItem]]:
         for node, names in places.present.items():
             for items in self._reader_of(node).read_keys(names):
                 node.check_serving()
-                self._note_streams([item.key for item in items if isinstance(item, Item) and equality.is_stream(item)])
+                self._note_streams([item.key for item in items if equality.is_stream(item)])
                 yield items
 
     def _note_streams(self, names: list[bytes]) -> None:
@@ -152,6 +154,7 @@ class Mirror:
         for items in self._read(places):
             found += self._differing_items([item for item in items if isinstance(item, Item)], began)
             found += [item.key for item in items if isinstance(item, Large) and not self._is_large_equal(item)]
+            found += [item.key for item in items if isinstance(item, LongItem) and not self._is_long_equal(item)]
             began = time.monotonic()
         return [*found, *self._unread.take()]
 
@@ -202,6 +205,20 @@ class Mirror:
         ours, theirs = (each and each.content(now_ms) for each in contents)
         return _is_expiry_equal(expiry, left, began) and (is_gone or ours == theirs)
 
+    def _is_long_equal(self, item: LongItem) -> bool:
+        """Compare cells, because the cluster refuses DUMP for a key that is larger than its memory."""
+        began = time.monotonic()
+        (left,) = self._ask_cluster(b"PTTL", [item.key])
+        is_equal = _is_expiry_equal(item.expiry, left, began)
+        if left == MISSING or not is_equal:
+            return is_equal
+        reader = KeyReader(self.target, _Failures(), expiry=b"PTTL")
+        try:
+            copy = reader.read_cells(self._selection.prefix + item.key, item.kind)
+        except LeftOutError:
+            return False
+        return copy is not None and equality.are_cells_equal(item.kind, item.elements, copy)
+
     def _ask_cluster(self, verb: bytes, names: list[bytes]) -> list[Any]:
         return self._read_back(*[[verb, self._selection.prefix + name] for name in names])
 
@@ -214,7 +231,7 @@ class Mirror:
         return replies
 
 
-def _short_strings(items: Iterable[Item | Large]) -> dict[bytes, bytes]:
+def _short_strings(items: Iterable[AnyItem]) -> dict[bytes, bytes]:
     """Return the short strings, by key. SET costs a cluster a quarter of RESTORE, and MGET a tenth of DUMP."""
     texts: dict[bytes, bytes] = {}
     for item in items:
@@ -230,8 +247,8 @@ def _setting(item: Item, text: bytes) -> Command:
     return [b"SET", item.key, text, b"PX", item.expiry] if item.expiry else [b"SET", item.key, text]
 
 
-def _is_large(item: Item | Large) -> bool:
-    return isinstance(item, Large) or len(item.payload) > LARGE_BYTES
+def _is_large(item: AnyItem) -> bool:
+    return not isinstance(item, Item) or len(item.payload) > LARGE_BYTES
 
 
 def _is_expiry_equal(expiry: int | None, reply: Any, began: float) -> bool:

@@ -20,7 +20,7 @@ from respkv.datatypes.elements.cells import NO_VERSION, Cell
 from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells, as_section
-from respkv.datatypes.rdb.encoding import Reader
+from respkv.datatypes.rdb.encoding import FileReader, Reader
 from respkv.formats import Feature
 
 P = TypeVar("P")
@@ -176,12 +176,29 @@ class Kind(PartKind, Generic[P, V]):
         self.restore(value, cast("P", part))
         return part.values().items()
 
-    def dump_in_chunks(self, key: bytes, ask: Callable[..., Any]) -> bytes | None:
-        """Return the payload of a large key on another server, read with short commands that `ask` runs there.
+    def read_in_steps(self, number: int, reader: FileReader) -> Iterator[tuple[bytes, ...]] | None:
+        """Read a long value of a file, given the number of its type, with only a few elements in memory.
 
-        None means that the key has to be read with DUMP. This is called only for a type without `pieces`.
+        The elements are those of `pieces`, or else of `cells_of`. None means that one of the `readers` has to read the
+        whole value. Iterating raises what they do.
         """
         return None
+
+    def cells_in_chunks(self, key: bytes, ask: Callable[..., Any]) -> Iterator[tuple[bytes, bytes]] | None:
+        """Return the cells of a large key on another server, read with short commands that `ask` runs there.
+
+        None, or ClientError while iterating, means that the key has to be read with DUMP. This is called only for a
+        type without `pieces`.
+        """
+        return None
+
+    def dump_cells(self, cells: Iterable[tuple[bytes, ...]]) -> bytes:
+        """Return what `dump` would for a key with these names and values of cells."""
+        part = self.empty_part()
+        part.version, part.context = NO_VERSION, CausalContext()
+        for cell in cells:
+            part.replace(cell[0], NO_VERSION + cell[1])
+        return self.dump(cast("P", part), part.context)
 
     def rereading_for(self, payload: bytes) -> Rereading | None:
         """Return another way to get a value from its server, if the `readers` do not know the version of a payload."""

@@ -12,10 +12,11 @@ from respkv.datatypes.elements.numbers import DECIMALS
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import Kind
-from respkv.datatypes.rdb.encoding import STEP_BYTES
-from respkv.datatypes.rdb.filters import MODULE_NAME, SavedLayer, packed_filter, read_filter, read_header
+from respkv.datatypes.rdb.encoding import STEP_BYTES, FileReader, aligned
+from respkv.datatypes.rdb.filters import MODULE_NAME, SavedLayer, packed_filter, read_chunks, read_filter, read_header
 from respkv.datatypes.types.filter_layers import Layer
 from respkv.datatypes.types.filters import COUNT_MAX, FILTER_PIECE_BYTES, Filter, is_of_filter, pieces_of
+from respkv.errors import MalformedDumpError
 
 
 class FilterKind(Kind[Filter, list[SavedLayer]]):
@@ -48,26 +49,13 @@ class FilterKind(Kind[Filter, list[SavedLayer]]):
     def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
         yield from _packed(self.part_in(parts))
 
-    def dump_in_chunks(self, key: bytes, ask: Callable[..., Any]) -> bytes | None:
-        """Read a filter with BF.SCANDUMP.
+    def read_in_steps(self, number: int, reader: FileReader) -> Iterator[tuple[bytes, ...]] | None:
+        layers = read_chunks(reader)
+        # Layers of the same shape have to be united, which `cells_of` does.
+        return _cells_in(layers) if len({layer.shape for layer, _, _ in layers}) == len(layers) else None
 
-        Bits are never cleared, so the chunks contain at least the items that the filter had when its header was read.
-        """
-        cursor, header = ask(b"BF.SCANDUMP", key, 0)
-        layers = read_header(header)
-        bitmaps: list[bytes] = []
-        for layer in layers:
-            chunks: list[bytes] = []
-            end = cursor + layer.size_bytes
-            while 0 < cursor < end:
-                cursor, chunk = ask(b"BF.SCANDUMP", key, cursor)
-                chunks.append(chunk)
-            if cursor != end:
-                return None
-            bitmaps.append(b"".join(chunks))
-        # A merge can insert a layer between the others, which shifts the offsets of the chunks.
-        is_unmoved = list(read_header(ask(b"BF.SCANDUMP", key, 0)[1]))[: len(layers)] == list(layers)
-        return b"".join(packed_filter(layers, [[bitmap] for bitmap in bitmaps])) if is_unmoved else None
+    def cells_in_chunks(self, key: bytes, ask: Callable[..., Any]) -> Iterator[tuple[bytes, bytes]] | None:
+        return _scanned_cells(key, ask)
 
     def restore(self, value: list[SavedLayer], part: Filter) -> None:
         for name, cell in self.cells_of(value):
@@ -98,6 +86,39 @@ def _packed(part: Filter) -> Iterator[bytes]:
 def _bits_of(part: Filter, layer: Layer) -> Iterator[bytes]:
     for start in range(0, layer.size_bytes, STEP_BYTES):
         yield part.read_bits(layer, start, min(start + STEP_BYTES, layer.size_bytes))
+
+
+def _cells_in(layers: list[tuple[Layer, int, Iterator[bytes]]]) -> Iterator[tuple[bytes, bytes]]:
+    for layer, count, _ in layers:
+        yield layer.name, b"%d" % count
+    for layer, _, chunks in layers:
+        for offset, chunk in aligned(chunks, FILTER_PIECE_BYTES):
+            yield from pieces_of(layer, offset, chunk)
+
+
+def _scanned_cells(key: bytes, ask: Callable[..., Any]) -> Iterator[tuple[bytes, bytes]]:
+    """Read a filter with BF.SCANDUMP.
+
+    Bits are never cleared, so the chunks contain at least the items that the filter had when its header was read.
+    """
+    cursor, header = ask(b"BF.SCANDUMP", key, 0)
+    layers = read_header(header)
+    scans: list[tuple[Layer, int, Iterator[bytes]]] = []
+    for layer, count in layers.items():
+        scans.append((layer, count, _scanned_chunks(key, ask, cursor=cursor, end=cursor + layer.size_bytes)))
+        cursor += layer.size_bytes
+    yield from _cells_in(scans)
+    # A merge can insert a layer between the others, which shifts the offsets of the chunks.
+    if list(read_header(ask(b"BF.SCANDUMP", key, 0)[1]))[: len(layers)] != list(layers):
+        raise MalformedDumpError
+
+
+def _scanned_chunks(key: bytes, ask: Callable[..., Any], *, cursor: int, end: int) -> Iterator[bytes]:
+    while 0 < cursor < end:
+        cursor, chunk = ask(b"BF.SCANDUMP", key, cursor)
+        yield chunk
+    if cursor != end:
+        raise MalformedDumpError
 
 
 def _united(one: SavedLayer, other: SavedLayer) -> SavedLayer:

@@ -14,7 +14,7 @@ from respkv.datatypes.elements.numbers import DECIMALS
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import LISTPACK_ELEMENT_BYTES_MAX, Kind, Pieces, by_section, have_short_names
-from respkv.datatypes.rdb.encoding import Reader, length, string
+from respkv.datatypes.rdb.encoding import FileReader, Reader, length, string
 from respkv.datatypes.rdb.listpacks import listpack_elements, ziplist_elements, zipmap_elements
 from respkv.datatypes.rdb.values import ExpiringFields, counted_head, named, paired, with_expiries
 from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX, Deadlines, Hash, deadlines_of, has_deadlines
@@ -86,6 +86,9 @@ class HashKind(Kind[Part, dict[bytes, bytes]]):
                 if at_ms > now_ms:
                     packed.append(_packed_field(name, part.get(name) or b"", at_ms=at_ms, first_ms=first_ms))
             yield b"".join(packed)
+
+    def read_in_steps(self, number: int, reader: FileReader) -> Iterator[tuple[bytes, ...]] | None:
+        return _in_steps(number, reader) if number in {4, 22, 24} else None
 
     def restore(self, value: dict[bytes, bytes], part: Part) -> None:
         """Write the fields. If `value` is `ExpiringFields`, `part` must be `Fields`."""
@@ -176,13 +179,18 @@ def _listpack(reader: Reader) -> dict[bytes, bytes]:
 
 
 def _expiring_strings(reader: Reader) -> dict[bytes, bytes]:
+    return _expiring(list(_expiring_fields(reader)))
+
+
+def _expiring_fields(reader: Reader) -> Iterator[tuple[bytes, bytes, int | None]]:
     """Read the earliest expiry, and then each field preceded by its own expiry.
 
     A field's expiry is 0 for none, and otherwise its distance from the earliest expiry plus 1.
     """
     first_ms = int.from_bytes(reader.take(8), "little")
-    fields = [(reader.length(), reader.string(), reader.string()) for _ in range(reader.length())]
-    return _expiring([(name, value, first_ms + later - 1 if later else None) for later, name, value in fields])
+    for _ in range(reader.length()):
+        later = reader.length()
+        yield reader.string(), reader.string(), first_ms + later - 1 if later else None
 
 
 def _expiring_listpack(reader: Reader) -> dict[bytes, bytes]:
@@ -194,12 +202,28 @@ def _expiring_listpack(reader: Reader) -> dict[bytes, bytes]:
 
 
 def _expiring_strings_of_valkey(reader: Reader) -> dict[bytes, bytes]:
+    return _expiring(list(_expiring_fields_of_valkey(reader)))
+
+
+def _expiring_fields_of_valkey(reader: Reader) -> Iterator[tuple[bytes, bytes, int | None]]:
     """Read a hash that has an expiry after each value, or -1."""
-    fields: list[tuple[bytes, bytes, int | None]] = []
     for _ in range(reader.length()):
         name, value, at_ms = reader.string(), reader.string(), int.from_bytes(reader.take(8), "little", signed=True)
-        fields.append((name, value, None if at_ms == -1 else at_ms))
-    return _expiring(fields)
+        yield name, value, None if at_ms == -1 else at_ms
+
+
+def _in_steps(number: int, reader: Reader) -> Iterator[tuple[bytes, ...]]:
+    if number == 4:
+        for _ in range(reader.length()):
+            yield reader.string(), reader.string()
+        return
+    for name, value, at_ms in _expiring_fields(reader) if number == 24 else _expiring_fields_of_valkey(reader):
+        if at_ms is None:
+            yield name, value
+        elif at_ms < 0:
+            raise MalformedDumpError
+        else:
+            yield name, value, b"%d" % min(at_ms, DEADLINE_MS_MAX)
 
 
 def _expiring(fields: list[tuple[bytes, bytes, int | None]]) -> dict[bytes, bytes]:

@@ -10,7 +10,7 @@ from respkv.datatypes.elements.cells import Cell, value_of
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import Kind, Pieces
-from respkv.datatypes.rdb.encoding import Reader, string
+from respkv.datatypes.rdb.encoding import FileReader, Reader, string
 from respkv.datatypes.rdb.listpacks import listpack_elements, ziplist_elements
 from respkv.datatypes.rdb.values import counted_head, counted_payload, read_strings
 from respkv.datatypes.types.lists import List
@@ -65,6 +65,9 @@ class ListKind(Kind[List, list[bytes]]):
         for names, cells in part.cells.walk(left=True):
             yield b"".join([string(value_of(cells[name])) for name in names])
 
+    def read_in_steps(self, number: int, reader: FileReader) -> Iterator[tuple[bytes, ...]] | None:
+        return _in_steps(number, reader) if number in {_WRITTEN, 14, 18} else None
+
     def restore(self, value: list[bytes], part: List) -> None:
         part.push(value, left=False)
 
@@ -96,10 +99,20 @@ def _ziplist_nodes(reader: Reader) -> list[bytes]:
 
 
 def _listpack_nodes(reader: Reader) -> list[bytes]:
-    elements: list[bytes] = []
+    return [element for _ in range(reader.length()) for element in _listpack_node(reader)]
+
+
+def _listpack_node(reader: Reader) -> list[bytes]:
+    return [reader.string()] if reader.length() == _PLAIN_NODE else reader.elements(listpack_elements)
+
+
+def _in_steps(number: int, reader: Reader) -> Iterator[tuple[bytes, ...]]:
     for _ in range(reader.length()):
-        elements += [reader.string()] if reader.length() == _PLAIN_NODE else reader.elements(listpack_elements)
-    return elements
+        if number == _WRITTEN:
+            yield (reader.string(),)
+        else:
+            for element in _ziplist(reader) if number == 14 else _listpack_node(reader):
+                yield (element,)
 
 
 LIST_KIND: Final = ListKind()

@@ -10,7 +10,7 @@ from respkv.datatypes.elements.cells import Cell
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import Kind, Pieces, by_section, have_short_names
-from respkv.datatypes.rdb.encoding import Reader, string
+from respkv.datatypes.rdb.encoding import FileReader, Reader, string
 from respkv.datatypes.rdb.listpacks import intset_elements, listpack_elements
 from respkv.datatypes.rdb.values import counted_head, counted_payload, named, read_strings
 from respkv.errors import NotAnIntegerError
@@ -64,6 +64,9 @@ class SetKind(Kind[Part, dict[bytes, bytes]]):
         for cells in by_section(part.cells):
             yield b"".join([string(member) for member in cells])
 
+    def read_in_steps(self, number: int, reader: FileReader) -> Iterator[tuple[bytes, ...]] | None:
+        return _in_steps(reader) if number == _WRITTEN else None
+
     def restore(self, value: dict[bytes, bytes], part: Part) -> None:
         for member in value:
             part.put(member, b"")
@@ -101,6 +104,11 @@ def _dump(members: list[bytes]) -> bytes:
 
 def _strings(reader: Reader) -> dict[bytes, bytes]:
     return _set(read_strings(reader))
+
+
+def _in_steps(reader: Reader) -> Iterator[tuple[bytes, ...]]:
+    for _ in range(reader.length()):
+        yield (reader.string(),)
 
 
 def _intset(reader: Reader) -> dict[bytes, bytes]:

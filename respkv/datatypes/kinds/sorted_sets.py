@@ -11,7 +11,7 @@ from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST, Cell
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import Kind, Pieces, by_section, have_short_names
-from respkv.datatypes.rdb.encoding import Reader, string
+from respkv.datatypes.rdb.encoding import FileReader, Reader, string
 from respkv.datatypes.rdb.listpacks import listpack_elements, ziplist_elements
 from respkv.datatypes.rdb.values import counted_head, counted_payload, named, paired
 from respkv.datatypes.types.sorted_sets import DOUBLES, SCORE_END, SortedSet, is_score_at, pack_score, unpack_score
@@ -60,6 +60,9 @@ class SortedSetKind(Kind[SortedSet, dict[bytes, bytes]]):
         for cells in by_section(part.cells):
             yield b"".join([_packed_member(member, part.get(member) or b"") for member in cells])
 
+    def read_in_steps(self, number: int, reader: FileReader) -> Iterator[tuple[bytes, ...]] | None:
+        return _in_steps(number, reader) if number in {3, _WRITTEN} else None
+
     def restore(self, value: dict[bytes, bytes], part: SortedSet) -> None:
         for member, score in value.items():
             part.put(member, score)
@@ -73,7 +76,7 @@ class SortedSetPieces(Pieces[dict[bytes, bytes]]):
 
     def divide(self, value: dict[bytes, bytes]) -> Iterable[tuple[bytes, ...]]:
         for member, score in value.items():
-            yield member, repr(unpack_score(score)).encode()
+            yield member, _text_of(score)
 
     def dump(self, elements: Iterable[tuple[bytes, ...]]) -> bytes | None:
         scores = {element[0]: pack_score(float(element[1])) for element in elements}
@@ -103,6 +106,16 @@ def _texts(reader: Reader) -> dict[bytes, bytes]:
 
 def _doubles(reader: Reader) -> dict[bytes, bytes]:
     return named([(reader.string(), _packed(reader.double())) for _ in range(reader.length())])
+
+
+def _in_steps(number: int, reader: Reader) -> Iterator[tuple[bytes, ...]]:
+    for _ in range(reader.length()):
+        member = reader.string()
+        yield member, _text_of(_packed(reader.double() if number == _WRITTEN else _score_in_text(reader)))
+
+
+def _text_of(score: bytes) -> bytes:
+    return repr(unpack_score(score)).encode()
 
 
 def _ziplist(reader: Reader) -> dict[bytes, bytes]:

@@ -17,7 +17,8 @@ from respkv.datatypes.elements.cells import Cell, entries_of
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import Kind
-from respkv.datatypes.rdb.streams import packed_stream, read_stream
+from respkv.datatypes.rdb.encoding import FileReader
+from respkv.datatypes.rdb.streams import packed_stream, read_cells, read_stream
 from respkv.datatypes.types.consumer_groups import is_of_group, keep_late_entries
 from respkv.datatypes.types.entry_ids import FIRST_ID, LAST_ID
 from respkv.datatypes.types.streams import GROUP, STATE, STATE_BYTES, Stream
@@ -67,6 +68,9 @@ class StreamKind(Kind[Stream, Stream]):
     def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
         yield _WRITTEN
         yield from packed_stream(self.part_in(parts), parts.context)
+
+    def read_in_steps(self, number: int, reader: FileReader) -> Iterator[tuple[bytes, ...]] | None:
+        return read_cells(reader, _VERSIONS[number])
 
     def restore(self, value: Stream, part: Stream) -> None:
         part.copy_from(value)

@@ -14,10 +14,12 @@ from respkv.datatypes.elements.numbers import DECIMALS
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import Kind
-from respkv.datatypes.rdb.encoding import STEP_BYTES, Reader, length, string
+from respkv.datatypes.rdb.encoding import STEP_BYTES, FileReader, Reader, aligned, length, string
 from respkv.datatypes.types.unions import (
     BASE,
+    BITMAP_PIECE_BYTES,
     PACKED_BYTES_MAX,
+    PIECE,
     StringView,
     are_of_string,
     copy_union,
@@ -50,8 +52,8 @@ class StringKind(Kind[Part, list[bytes]]):
     def travels_as_cells(self) -> bool:
         """False, because a plain string has no cells.
 
-        Written as cells, a string becomes a bitmap, which can never leave memory. So a restore does that only for a
-        string that is known to be a bitmap.
+        Written as cells, a string becomes a bitmap, which merges and reads differently. So a restore does that only
+        for a string that is known to be a bitmap.
         """
         return False
 
@@ -80,6 +82,10 @@ class StringKind(Kind[Part, list[bytes]]):
         for start in range(0, view.length, STEP_BYTES):
             yield view.read(start, start + STEP_BYTES)
 
+    def read_in_steps(self, number: int, reader: FileReader) -> Iterator[tuple[bytes, ...]] | None:
+        size, chunks = reader.chunks()
+        return bitmap_cells(size, chunks)
+
     def restore(self, value: list[bytes], part: Part) -> None:
         part.put(BASE, value[0])
 
@@ -99,6 +105,17 @@ def encoding_of(view: StringView) -> bytes:
 
 def dump_string(value: bytes) -> bytes:
     return b"\x00" + string(value)
+
+
+def bitmap_cells(size: int, chunks: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield what `StringView.pieces` returns, for a string of this length that is given in chunks."""
+    for offset, chunk in aligned(chunks, BITMAP_PIECE_BYTES):
+        for at in range(0, len(chunk), BITMAP_PIECE_BYTES):
+            bits = chunk[at : at + BITMAP_PIECE_BYTES]
+            if offset + at + BITMAP_PIECE_BYTES < size:
+                bits = bits.rstrip(b"\0")
+            if bits:
+                yield PIECE + ((offset + at) // BITMAP_PIECE_BYTES).to_bytes(4, "big"), bits
 
 
 def _read(reader: Reader) -> list[bytes]:

@@ -15,8 +15,9 @@ The footer has the version of the format (2 bytes) and a checksum of everything 
 
 from __future__ import annotations
 
+import copy
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -43,6 +44,9 @@ _TOO_MUCH: Final = "the value would take too much memory"
 _LZF_RATIO_MAX: Final = 88
 _INTEGER_BYTES: Final = {0: 1, 1: 2, 2: 4}
 _LZF: Final = 3
+_LZF_WINDOW_BYTES: Final = 8 << 10
+RELEASE_BYTES: Final = 2 << 20
+"""After this many bytes of a file, its pages may leave memory."""
 checksum: Final[Callable[..., int]] = anycrc.Model("CRC64-REDIS").calc
 """Returns the checksum of some bytes. A second argument is the checksum of those before them."""
 
@@ -142,7 +146,8 @@ class Reader:
         if first < 0xC0:
             self.skip(self._length_from(first))
         elif first & 0x3F == _LZF:
-            packed_size, _ = self.length(), self.length()
+            packed_size, size = self.length(), self.length()
+            self.unpacked_bytes += size
             self.skip(packed_size)
         elif first & 0x3F in _INTEGER_BYTES:
             self.skip(_INTEGER_BYTES[first & 0x3F])
@@ -162,3 +167,90 @@ class Reader:
         if value is None or len(value) != size:
             raise MalformedDumpError
         return bytes(value)
+
+
+class FileReader(Reader):
+    """Reads from a file that is mapped into memory. Its limits apply to each string, because the caller keeps few."""
+
+    def __init__(self, data: bytes, position: int, release: Callable[[], object]) -> None:
+        """`release` is called regularly, to take the pages that were read out of memory."""
+        super().__init__(data, position)
+        self._release = release
+        self._release_at = position + RELEASE_BYTES
+
+    def fork(self) -> FileReader:
+        """Return a second reader at the same position."""
+        return copy.copy(self)
+
+    def skip(self, size: int) -> None:
+        self.position += size
+        if self.position > len(self._data):
+            raise MalformedDumpError
+        if self.position > self._release_at:
+            self._release_at = self.position + RELEASE_BYTES
+            self._release()
+
+    def elements(self, unpack: Callable[[bytes], Iterator[bytes]]) -> list[bytes]:
+        self._elements_left, self.budget = UNPACKED_ELEMENTS_MAX, Budget(UNPACKED_BYTES_MAX, _TOO_MUCH)
+        return super().elements(unpack)
+
+    def _decompressed(self) -> bytes:
+        self.unpacked_bytes = 0
+        return super()._decompressed()
+
+    def chunks(self) -> tuple[int, Iterator[bytes]]:
+        """Pass a string. Returns its length, and its bytes in chunks, which are read when they are needed."""
+        start = self.fork()
+        self.skip_string()
+        return start.chunks_until(self.position)
+
+    def chunks_until(self, end: int) -> tuple[int, Iterator[bytes]]:
+        """Return what `chunks` does, for a string that ends at a position. Reading the chunks moves this reader."""
+        first = self._data[self.position]
+        if first < 0xC0:
+            size = self.length()
+            return size, (self.take(min(STEP_BYTES, size - at)) for at in range(0, size, STEP_BYTES))
+        if first & 0x3F != _LZF:
+            number = self.string()
+            return len(number), iter([number])
+        _, _, size = self.byte(), self.length(), self.length()
+        return size, self._decompressed_chunks(end=end, size=size)
+
+    def _decompressed_chunks(self, *, end: int, size: int) -> Iterator[bytes]:
+        """Decompress LZF, for which the library needs the whole string in memory.
+
+        A first byte below 32 announces that many literal bytes, plus one. Any other has in its upper three bits the
+        length of a repetition, less two, and in the others the upper bits of its distance, less one. If the three bits
+        are all set, the next byte is added to the length. The lower byte of the distance follows.
+        """
+        found = bytearray()
+        while self.position < end:
+            first = self.byte()
+            if first < 32:
+                found += self.take(first + 1)
+            else:
+                count = (first >> 5) + (self.byte() if first >> 5 == 7 else 0) + 2
+                distance = ((first & 0x1F) << 8 | self.byte()) + 1
+                if distance > len(found):
+                    raise MalformedDumpError
+                start = len(found) - distance
+                found += (found[start : start + count] * -(-count // distance))[:count]
+            if len(found) >= STEP_BYTES + _LZF_WINDOW_BYTES:
+                size -= STEP_BYTES
+                yield bytes(found[:STEP_BYTES])
+                del found[:STEP_BYTES]
+        if self.position != end or len(found) != size:
+            raise MalformedDumpError
+        yield bytes(found)
+
+
+def aligned(chunks: Iterable[bytes], unit_bytes: int) -> Iterator[tuple[int, bytes]]:
+    """Yield (offset, bytes) for the chunks of a string, divided anew so that each offset is a multiple of a unit."""
+    offset, rest = 0, b""
+    for chunk in chunks:
+        rest += chunk
+        if size := len(rest) - len(rest) % unit_bytes:
+            yield offset, rest[:size]
+            offset, rest = offset + size, rest[size:]
+    if rest:
+        yield offset, rest

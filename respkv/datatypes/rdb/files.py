@@ -8,8 +8,9 @@ follows, which is 0 if there is none.
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -18,6 +19,7 @@ from respkv.datatypes.rdb.layouts import (
     NUMBER,
     REDIS_VALUES,
     VALKEY_VALUES,
+    Layout,
     counted,
     fixed,
     module_name,
@@ -76,6 +78,32 @@ class Entry(NamedTuple):
     """Whether the file says that respkv has held this string in pieces."""
 
 
+class LongValue(NamedTuple):
+    """A value that stays in its file."""
+
+    number: int
+    """That of its type."""
+    start: encoding.FileReader
+    size_bytes: int
+
+    def reader(self) -> encoding.FileReader:
+        return self.start.fork()
+
+    def payload(self) -> bytes:
+        """Return what DUMP would."""
+        return encoding.sealed(bytes((self.number,)) + self.reader().take(self.size_bytes))
+
+
+class LongEntry(NamedTuple):
+    """Like `Entry`, for a key with a long value."""
+
+    key: bytes
+    expire_at_ms: int
+    value: LongValue
+    database: int
+    is_bitmap: bool
+
+
 class Library(NamedTuple):
     """A library of functions."""
 
@@ -98,7 +126,7 @@ class Omission(NamedTuple):
     reason: str
 
 
-Record = Entry | Library | Index | Omission
+Record = Entry | LongEntry | Library | Index | Omission
 
 _OF_SEARCH: Final = {
     "ft_index0": Omission(
@@ -191,8 +219,13 @@ def dumped_library(source: bytes) -> bytes:
 class File:
     """Reads a file. It may be a `mmap.mmap`, so that it need not fit into memory."""
 
-    def __init__(self, data: bytes) -> None:
-        """Raises ClientError if these are not the bytes of a complete file."""
+    def __init__(
+        self, data: bytes, *, whole_bytes_max: float = math.inf, release: Callable[[], object] = lambda: None
+    ) -> None:
+        """Raises ClientError if these are not the bytes of a complete file.
+
+        A value above `whole_bytes_max` gives a `LongEntry`. `release` is that of `encoding.FileReader`.
+        """
         header = _HEADERS.fullmatch(data[: len(HEADER)])
         if not header:
             raise ClientError("this is not a file of Redis")
@@ -202,9 +235,11 @@ class File:
         size = len(data) - (MARK_BYTES if _MARK.fullmatch(data[-MARK_BYTES:]) else 0)
         self._end = size - (_CHECKSUM_BYTES if version >= _WITH_CHECKSUM else 0)
         expected = int.from_bytes(data[self._end : size], "little")
-        if data[self._end - 1] != _END or (expected and _checksum(data, self._end) != expected):
+        if data[self._end - 1] != _END or (expected and _checksum(data, self._end, release) != expected):
             raise ClientError("the file is damaged or incomplete")
         self._data = data
+        self._whole_bytes_max = whole_bytes_max
+        self._release = release
         self._is_valkey = bool(header[2])
         self.position = len(HEADER)
         self.linearizable: set[int] = set()
@@ -224,14 +259,15 @@ class File:
     def _records(self) -> Iterator[Record]:
         values = VALKEY_VALUES if self._is_valkey else REDIS_VALUES
         database, expire_at_ms, has_metadata, is_bitmap = 0, 0, False, False
+        reader = encoding.FileReader(self._data, self.position, self._release)
         while True:
-            reader = encoding.Reader(self._data, self.position)
             kind = reader.byte()
             if kind in values:
-                key, start = reader.string(), reader.position
-                values[kind](reader)
-                payload = encoding.sealed(bytes((kind,)) + self._data[start : reader.position])
-                yield Entry(key, expire_at_ms, payload, database, is_bitmap)
+                key, value = reader.string(), self._value(kind, values[kind], reader)
+                if isinstance(value, bytes):
+                    yield Entry(key, expire_at_ms, value, database, is_bitmap)
+                else:
+                    yield LongEntry(key, expire_at_ms, value, database, is_bitmap)
                 if has_metadata:
                     yield Omission(b"metadata of " + key, "it belongs to a module that respkv lacks")
                 expire_at_ms, has_metadata, is_bitmap = 0, False, False
@@ -262,6 +298,15 @@ class File:
                 raise MalformedDumpError
             self.position = reader.position
 
+    def _value(self, number: int, skip: Layout, reader: encoding.FileReader) -> bytes | LongValue:
+        """Pass a value. Returns its payload, unless it is long."""
+        start, unpacked_before = reader.position, reader.unpacked_bytes
+        skip(reader)
+        size = reader.position - start
+        if size + reader.unpacked_bytes - unpacked_before > self._whole_bytes_max:
+            return LongValue(number, encoding.FileReader(self._data, start, self._release), size)
+        return encoding.sealed(bytes((number,)) + self._data[start : reader.position])
+
     def _fact(self, name: bytes, reader: encoding.Reader) -> Iterator[Index]:
         if name == _INDEX:
             yield _index_in(reader.string())
@@ -291,7 +336,7 @@ class File:
         return Omission(b"everything from byte %d of %d on" % (self.position, len(self._data)), reason)
 
 
-def _checksum(data: bytes, end: int) -> int:
+def _checksum(data: bytes, end: int, release: Callable[[], object]) -> int:
     """Return the checksum of a file without its end.
 
     It is calculated in pieces, because the file may not fit into memory.
@@ -299,4 +344,5 @@ def _checksum(data: bytes, end: int) -> int:
     checksum = 0
     for start in range(0, end, _CHECKSUM_PIECE_BYTES):
         checksum = encoding.checksum(data[start : min(start + _CHECKSUM_PIECE_BYTES, end)], checksum)
+        release()
     return checksum

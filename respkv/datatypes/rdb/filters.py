@@ -10,10 +10,10 @@ Filters of RedisBloom before 2.2, and those with hashes of 32 bits, are refused 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, NamedTuple, TypeVar
 
-from respkv.datatypes.rdb.encoding import Reader, length
+from respkv.datatypes.rdb.encoding import FileReader, Reader, length
 from respkv.datatypes.rdb.layouts import MODULE_VALUE
 from respkv.datatypes.types.filter_layers import BYTES_MAX, DEFAULT_EXPANSION, LAYERS_MAX, MERGED_FACTOR, Layer
 from respkv.datatypes.types.filters import COUNT_MAX
@@ -31,6 +31,8 @@ _TOO_LARGE: Final = (
     f"the Bloom filter is too large: it may have {MERGED_FACTOR * LAYERS_MAX} layers of {BYTES_MAX >> 20} MB each, "
     f"and {MERGED_FACTOR * BYTES_MAX >> 20} MB in all"
 )
+
+B = TypeVar("B")
 
 
 class SavedLayer(NamedTuple):
@@ -100,20 +102,34 @@ def _at(reader: Reader, tag: int) -> Reader:
 
 
 def read_filter(reader: Reader) -> list[SavedLayer]:
+    def read_bits() -> tuple[int, bytes]:
+        bitmap = reader.string()
+        return len(bitmap), bitmap
+
+    return [SavedLayer(*each) for each in _read_layers(reader, read_bits)]
+
+
+def read_chunks(reader: FileReader) -> list[tuple[Layer, int, Iterator[bytes]]]:
+    """Return the layers, each with the number of its items and with its bytes, which are read when they are needed."""
+    return _read_layers(reader, reader.chunks)
+
+
+def _read_layers(reader: Reader, read_bits: Callable[[], tuple[int, B]]) -> list[tuple[Layer, int, B]]:
     if reader.length() != _MODULE_ID:
         raise MalformedDumpError
     _, layers_count, options, growth = (_at(reader, _UNSIGNED).length() for _ in range(4))
     expansion = _expansion_in(options, growth)
-    saved: list[SavedLayer] = []
+    saved: list[tuple[Layer, int, B]] = []
     for _ in range(min(layers_count, MERGED_FACTOR * LAYERS_MAX + 1)):
         capacity, error_rate = _at(reader, _UNSIGNED).length(), _at(reader, _DOUBLE).double()
         hashes, bits_per_item = _at(reader, _UNSIGNED).length(), _at(reader, _DOUBLE).double()
         bits, power = _at(reader, _UNSIGNED).length(), _at(reader, _UNSIGNED).length()
-        bitmap, count = _at(reader, _STRING).string(), _at(reader, _UNSIGNED).length()
+        _at(reader, _STRING)
+        (size_bytes, bitmap), count = read_bits(), _at(reader, _UNSIGNED).length()
         layer = Layer(capacity, hashes, bits, error_rate, bits_per_item, expansion)
-        _check_layer(layer, items_count=count, size_bytes=len(bitmap), power=power)
-        saved.append(SavedLayer(layer, count, bitmap))
-    _check_chain([each.layer for each in saved])
+        _check_layer(layer, items_count=count, size_bytes=size_bytes, power=power)
+        saved.append((layer, count, bitmap))
+    _check_chain([layer for layer, _, _ in saved])
     _at(reader, _END)
     return saved
 

@@ -104,9 +104,9 @@ _BEFORE_PRODUCERS: Final = {26: parts(_stream(4), NUMBER, NUMBER), 27: parts(_st
 _PRODUCERS: Final = parts(counted(STRING, counted(STRING, _ID)), NUMBER, NUMBER)
 
 
-def remembers_producers(reader: Reader) -> bool:
-    """Return whether the type and value that follow are a stream with producers of XADD IDMP."""
-    skip = _BEFORE_PRODUCERS.get(reader.byte())
+def remembers_producers(number: int, reader: Reader) -> bool:
+    """Return whether the value that follows, with this number of a type, is a stream with producers of XADD IDMP."""
+    skip = _BEFORE_PRODUCERS.get(number)
     if skip is None:
         return False
     skip(reader)

@@ -19,13 +19,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from heapq import merge
-from itertools import islice
-from typing import Final
+from itertools import islice, repeat
+from typing import Final, NamedTuple
 
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import NO_VERSION
 from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.rdb.encoding import STEP_BYTES, Reader, length, string
+from respkv.datatypes.rdb.encoding import STEP_BYTES, FileReader, Reader, length, string
 from respkv.datatypes.rdb.listpacks import listpack, listpack_elements
 from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, Pending, groups_of
 from respkv.datatypes.types.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID, pack_id, unpack_id
@@ -41,6 +41,7 @@ NODE_ENTRIES: Final = 100
 HELD_IDS_MAX = 1 << 19
 """How many IDs are held while pending entries are sorted by consumer: 8 MB. More take further passes."""
 _PENDING_PER_STEP: Final = 4096
+_MEMBERS_PER_STEP: Final = 200
 _DELETED, _HAS_COMMON_NAMES = 1, 2
 _WITH_COUNTERS: Final = 2
 _WITH_ACTIVE_TIMES: Final = 3
@@ -51,6 +52,14 @@ _LATE: Final = Consumer(b"respkv:late", 0, 0)
 """The consumer of late entries. No real one was last seen at the time 0."""
 _MODULUS: Final = 1 << 64
 """Added to negative numbers: if it is not known how many entries a group has read, Redis writes -1."""
+
+
+class GroupStart(NamedTuple):
+    """The name of a group, and where it goes on."""
+
+    group: bytes
+    last_id: bytes
+    read_count: int
 
 
 def packed_stream(stream: Stream, known: CausalContext) -> Iterator[bytes]:
@@ -145,24 +154,34 @@ def _pack_time(milliseconds: int) -> bytes:
     return milliseconds.to_bytes(8, "little", signed=True)
 
 
-def read_stream(reader: Reader, version: int) -> Stream:
-    """Return a stream, to copy it into another one."""
+def _detached() -> Stream:
     stream = Stream(Cells(is_ordered=True))
     stream.version, stream.context = NO_VERSION, CausalContext()
+    return stream
+
+
+def read_stream(reader: Reader, version: int) -> Stream:
+    """Return a stream, to copy it into another one."""
+    stream = _detached()
     for _ in range(reader.length()):
         for entry_id, fields in _entries_in(reader.string(), reader.elements(listpack_elements), reader.budget):
             stream.put(entry_id, fields)
-    count, last_id = reader.length(), _read_id(reader)
-    if count != len(stream) or (count and stream.last_id() > last_id):
+    stream.set_state(_read_state(reader, version, count=len(stream), newest_id=stream.last_id()))
+    for _ in range(reader.length()):
+        _read_group(reader, stream, version)
+    return stream
+
+
+def _read_state(reader: Reader, version: int, *, count: int, newest_id: bytes) -> StreamState:
+    """Read what follows the entries, given their number and the last ID among them."""
+    saved_count, last_id = reader.length(), _read_id(reader)
+    if saved_count != count or newest_id > last_id:
         raise MalformedDumpError
     deleted_id, added_count = NO_ID, count
     if version >= _WITH_COUNTERS:
         _read_id(reader)
         deleted_id, added_count = _read_id(reader), reader.length()
-    stream.set_state(StreamState(last_id, deleted_id, max(added_count - count, 0)))
-    for _ in range(reader.length()):
-        _read_group(reader, stream, version)
-    return stream
+    return StreamState(last_id, deleted_id, max(added_count - count, 0))
 
 
 def _read_id(reader: Reader) -> bytes:
@@ -205,24 +224,23 @@ def _take(words: Iterator[bytes], count: int) -> list[bytes]:
 
 
 def _read_group(reader: Reader, stream: Stream, version: int) -> None:
-    group, last_id = Group(stream, reader.string()), _read_id(reader)
-    read_count = reader.length() if version >= _WITH_COUNTERS else UNKNOWN
-    group.start(last_id, read_count if read_count <= INTEGER_MAX else UNKNOWN)
+    start = _read_start(reader, version)
+    group = Group(stream, start.group)
+    group.start(start.last_id, start.read_count)
     pending: dict[bytes, tuple[int, int]] = {}
     for _ in range(reader.length()):
         entry_id = reader.take(ID_BYTES)
         pending[entry_id] = _read_time(reader), reader.length()
     for _ in range(reader.length()):
-        name, seen_ms = reader.string(), _read_time(reader)
-        active_ms = _read_time(reader) if version >= _WITH_ACTIVE_TIMES else seen_ms
-        if (name, seen_ms) == (_LATE.name, _LATE.seen_ms):
+        consumer = _read_consumer(reader, version)
+        if _is_late(consumer):
             for _ in range(reader.length()):
                 group.put_late(reader.take(ID_BYTES))
             continue
-        group.put_consumer(Consumer(name, seen_ms, active_ms))
+        group.put_consumer(consumer)
         for _ in range(reader.length()):
             entry_id = reader.take(ID_BYTES)
-            group.put_pending(Pending(entry_id, reader.budget.keep(name), *pending[entry_id]))
+            group.put_pending(Pending(entry_id, reader.budget.keep(consumer.name), *pending[entry_id]))
     for _ in range(reader.length() if version >= _WITH_RELEASED else 0):
         entry_id = reader.take(ID_BYTES)
         if group.consumer(_NOBODY) is None:
@@ -230,5 +248,102 @@ def _read_group(reader: Reader, stream: Stream, version: int) -> None:
         group.put_pending(Pending(entry_id, _NOBODY, *pending[entry_id]))
 
 
+def _read_start(reader: Reader, version: int) -> GroupStart:
+    name, last_id = reader.string(), _read_id(reader)
+    read_count = reader.length() if version >= _WITH_COUNTERS else UNKNOWN
+    return GroupStart(name, last_id, read_count if read_count <= INTEGER_MAX else UNKNOWN)
+
+
+def _read_consumer(reader: Reader, version: int) -> Consumer:
+    name, seen_ms = reader.string(), _read_time(reader)
+    return Consumer(name, seen_ms, _read_time(reader) if version >= _WITH_ACTIVE_TIMES else seen_ms)
+
+
+def _is_late(consumer: Consumer) -> bool:
+    return (consumer.name, consumer.seen_ms) == (_LATE.name, _LATE.seen_ms)
+
+
 def _read_time(reader: Reader) -> int:
     return int.from_bytes(reader.take(8), "little", signed=True)
+
+
+# --- a stream of any length, as the cells that a restore writes
+
+
+def read_cells(reader: FileReader, version: int) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the cells of what `read_stream` would return. All IDs have to be in order, as Redis saves them."""
+    count, newest_id = 0, NO_ID
+    for _ in range(reader.length()):
+        for entry_id, fields in _entries_in(reader.string(), reader.elements(listpack_elements), reader.budget):
+            if entry_id <= newest_id:
+                raise MalformedDumpError
+            count, newest_id = count + 1, entry_id
+            yield entry_id, fields
+    state = _read_state(reader, version, count=count, newest_id=newest_id)
+    starts: list[GroupStart] = []
+    for _ in range(reader.length()):
+        starts.append(_read_start(reader, version))
+        yield from cells_of_group(starts[-1].group, _read_members(reader, version))
+    yield from last_cells(state, starts, entries_count=count)
+
+
+def _read_members(reader: FileReader, version: int) -> Iterator[Consumer | Pending]:
+    """Yield the consumers and the pending entries of a group.
+
+    The owner of a pending entry is found by merging the lists of IDs of all consumers, each with a reader of its own.
+    """
+    listed, owned = reader.fork(), list[Iterator[tuple[bytes, bytes]]]()
+    for _ in range(reader.length()):
+        reader.skip(ID_BYTES + 8)
+        reader.length()
+    has_nobody = False
+    for _ in range(reader.length()):
+        consumer, count = _read_consumer(reader, version), reader.length()
+        owned.append(zip(map(reader.fork().take, repeat(ID_BYTES, count)), repeat(consumer.name)))
+        reader.skip(count * ID_BYTES)
+        has_nobody |= consumer.name == _NOBODY
+        if not _is_late(consumer):
+            yield consumer
+    released_count = reader.length() if version >= _WITH_RELEASED else 0
+    reader.skip(released_count * ID_BYTES)
+    if released_count and not has_nobody:
+        yield Consumer(_NOBODY, 0, UNKNOWN)
+    owners = merge(*owned)
+    owner, previous_id = next(owners, None), b""
+    for _ in range(listed.length()):
+        entry = Pending(listed.take(ID_BYTES), _NOBODY, _read_time(listed), listed.length())
+        if entry.entry_id <= previous_id:
+            raise MalformedDumpError
+        previous_id = entry.entry_id
+        if owner is not None and owner[0] == entry.entry_id:
+            yield entry._replace(consumer=owner[1])
+            owner = next(owners, None)
+        elif released_count:
+            yield entry
+    if owner is not None:
+        raise MalformedDumpError
+
+
+def cells_of_group(name: bytes, members: Iterator[Consumer | Pending]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the cells of the consumers and the pending entries of a group."""
+    while some := list(islice(members, _MEMBERS_PER_STEP)):
+        group = Group(_detached(), name)
+        for member in some:
+            if isinstance(member, Consumer):
+                group.put_consumer(member)
+            elif member[1:] == (_LATE.name, 0, 0):
+                group.put_late(member.entry_id)
+            else:
+                group.put_pending(member)
+        yield from group.stream.values().items()
+
+
+def last_cells(state: StreamState, starts: list[GroupStart], *, entries_count: int) -> Iterable[tuple[bytes, bytes]]:
+    """Return the cells of the state, and then those that create the groups. They have to follow all others."""
+    stream = _detached()
+    # A group cannot have read more entries than were added, and this stream has none.
+    stream.set_state(state._replace(removed_count=state.removed_count + entries_count))
+    for start in starts:
+        Group(stream, start.group).start(start.last_id, start.read_count)
+    stream.set_state(state)
+    return sorted(stream.values().items())
