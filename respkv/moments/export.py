@@ -44,44 +44,43 @@ def entries_of(cut: ConsistentCut, scratch: BinaryIO | None = None) -> Iterator[
         database = ring.layout.database(partition)
         is_linearizable = database in ring.linearizable
         prefix = linearizable_prefix(database) if is_linearizable else prefix_for(database, is_spread=ring.is_spread)
-        indexes = set(large_among(block[1]))
         entries = Entries(partition, database)
-        _add_block(entries, block, skipped=indexes, prefix=prefix, now_ms=cut.wall_ms)
+        left = _add_block(entries, block, prefix=prefix, now_ms=cut.wall_ms)
         if entries.count:
             yield entries
-        for index in sorted(indexes):
-            stored, outline = block[0][index][KEY_AT:], block[1][index]
-            if records.is_visible(outline, cut.wall_ms) and prefix_of(stored) == prefix:
-                entries = Entries(partition, database)
-                _add_large(entries, shown(stored), outline, large, now_ms=cut.wall_ms)
-                if entries.count:
-                    yield entries
+        for key, record in left:
+            entries = Entries(partition, database)
+            _add_large(entries, key, record, large, now_ms=cut.wall_ms)
+            if entries.count:
+                yield entries
 
 
-def _add_block(entries: Entries, block: Block, *, skipped: set[int], prefix: bytes, now_ms: int) -> None:
-    names = block[0]
+def _add_block(entries: Entries, block: Block, *, prefix: bytes, now_ms: int) -> list[tuple[bytes, bytes]]:
+    """Add the ordinary keys. Returns the keys and the records of those that have to be dumped in steps."""
+    names, large_indexes = block[0], set(large_among(block[1]))
     found: list[bytes] = []
+    left: list[tuple[bytes, bytes]] = []
     for index, record in enumerate(block[1]):
         stored = names[index][KEY_AT:]
-        if index in skipped or not records.is_visible(record, now_ms) or prefix_of(stored) != prefix:
+        if not records.is_visible(record, now_ms) or prefix_of(stored) != prefix:
             continue
-        key, body = shown(stored), _dumped(record, now_ms)
-        if not body:
-            continue
-        packed = files.packed_body(key, records.expiry_of(record, now_ms) or 0, body)
-        is_marked = len(body) >= MARKED_BYTES_MIN and records.is_collection(record) and _is_marked(open_record(record))
-        found.append(files.packed_bitmap_mark() + packed if is_marked else packed)
-        if record[records.FORM_AT] == records.SIBLINGS and _values_count(record, now_ms) > 1:
-            entries.with_siblings.append(key)
+        key, body = shown(stored), None if index in large_indexes else _dumped(record, now_ms)
+        if body is None:
+            left.append((key, record))
+        elif body:
+            found.append(files.packed_body(key, records.expiry_of(record, now_ms) or 0, body))
+            if record[records.FORM_AT] == records.SIBLINGS and _values_count(record, now_ms) > 1:
+                entries.with_siblings.append(key)
     entries.records, entries.count = [b"".join(found)], len(found)
+    return left
 
 
-def _add_large(entries: Entries, key: bytes, outline: bytes, large: LargeRows, *, now_ms: int) -> None:
-    collection = large.open(outline)
-    pieces = KINDS.visible[records.kind_of(outline)].dump_in_steps(collection, now_ms)
+def _add_large(entries: Entries, key: bytes, record: bytes, large: LargeRows, *, now_ms: int) -> None:
+    collection = large.open(record)
+    pieces = KINDS.visible[records.kind_of(record)].dump_in_steps(collection, now_ms)
     if first := next(pieces, b""):
         mark = files.packed_bitmap_mark() if _is_marked(collection) else b""
-        head = files.packed_body(key, records.expiry_of(outline, now_ms) or 0, first)
+        head = files.packed_body(key, records.expiry_of(record, now_ms) or 0, first)
         entries.records, entries.count = chain([mark + head], pieces), 1
 
 
@@ -97,10 +96,15 @@ def _values_count(record: bytes, now_ms: int) -> int:
     return sum([records.is_visible(sibling, now_ms) for sibling in records.siblings_in(record)])
 
 
-def _dumped(record: bytes, now_ms: int) -> bytes:
-    """Return what DUMP returns of a visible record, without the footer. It is empty if all fields have expired."""
+def _dumped(record: bytes, now_ms: int) -> bytes | None:
+    """Return what DUMP returns of a visible record, without the footer.
+
+    It is empty if all fields have expired, and None for a long bitmap or filter.
+    """
     if not records.is_collection(record):
         return dump_string(records.value_of(record, now_ms) or b"")
     kind, collection = KINDS.visible[records.kind_of(record)], open_record(record)
+    if kind.bits_bytes(collection) >= MARKED_BYTES_MIN:
+        return None
     part = kind.for_reading(collection, now_ms)
     return b"" if part is None else kind.dump(part, collection.context)

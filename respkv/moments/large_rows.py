@@ -227,9 +227,9 @@ class LargeRows:
             ranges[:] = [(*each[:3], *append(share, self._read(number, each))) for each in ranges]
         return _outline(identity(record), listing)
 
-    def open(self, outline: bytes) -> Collection:
-        """Return the collection of an outline, to read it. It lacks `gone`, and reads its ranges when it needs them."""
-        return _with_parts(self._copy_in(outline))
+    def open(self, record: bytes) -> Collection:
+        """Return the collection of any row, to read it. It lacks `gone`, and reads its ranges when it needs them."""
+        return _with_parts(self._copy_in(record))
 
     def whole(self, record: bytes) -> bytes:
         """Return the ordinary record of a large row, however long that is."""

@@ -10,8 +10,10 @@ from msgspec.structs import replace
 
 from respkv import formats
 from respkv.datatypes.elements import sections
+from respkv.datatypes.rdb import files
 from respkv.errors import DamageError
 from respkv.moments import large_rows, range_merge, replay, rows
+from respkv.moments.export import entries_of
 from respkv.moments.notes import clock_note, state_in, state_note
 from respkv.simulation.archives import Archive
 from respkv.simulation.copies import all_keys, comparable, held_record
@@ -128,3 +130,18 @@ def test_a_share_has_ranges_only_in_a_format_whose_readers_know_them(monkeypatch
     usual_magic, expected = values()
     monkeypatch.setattr(large_rows, "WHOLE_BYTES_MAX", 0)
     assert (usual_magic, values()) == (b"respkvs1", (magic, expected))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("line", "is_bitmap"), [("SETBIT k 50000000 1", True), ("BF.RESERVE k 0.01 5000000", False)])
+def test_the_zeros_of_a_sparse_key_are_exported_in_short_pieces(line, is_bitmap):
+    scene = Scene(nodes=1)
+    archive, process = Archive(scene.world, random.Random(1)), scene.process(0)
+    payload = scene.ask(0, line, "DUMP k")[1]
+    moment = archive.now()
+    scene.run(1.0)
+    hold = process.disk.holds[0]
+    (entries,) = entries_of(cut_of({process.me: build_share(hold, replay.find_place(hold.log.copy, moment))}))
+    pieces = list(entries.records)
+    assert max(map(len, pieces)) < len(payload) // 10
+    assert list(files.File(b"".join(files.packed_file(pieces))).records()) == [(b"k", 0, payload, 0, is_bitmap)]

@@ -242,6 +242,10 @@ class Kind(PartKind, Generic[P, V]):
     def dump(self, part: P, seen: CausalContext) -> bytes:
         """Return a payload that one of the `readers` reads, without its footer. `seen` is the key's context."""
 
+    def bits_bytes(self, parts: Parts) -> int:
+        """Return the length of the bits that `dump` writes. Cells leave out zeros, so a short key may have many."""
+        return 0
+
     def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
         """Yield the result of `dump` in short pieces, or nothing if the key has no visible contents.
 

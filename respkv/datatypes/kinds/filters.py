@@ -46,6 +46,9 @@ class FilterKind(Kind[Filter, list[SavedLayer]]):
     def dump(self, part: Filter, seen: CausalContext) -> bytes:
         return b"".join(_packed(part))
 
+    def bits_bytes(self, parts: Parts) -> int:
+        return sum([layer.size_bytes for layer in self.part_in(parts).layers()])
+
     def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
         yield from _packed(self.part_in(parts))
 

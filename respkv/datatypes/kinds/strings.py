@@ -23,6 +23,7 @@ from respkv.datatypes.types.unions import (
     StringView,
     are_of_string,
     copy_union,
+    is_union,
     string_of,
     view_of,
 )
@@ -75,6 +76,10 @@ class StringKind(Kind[Part, list[bytes]]):
 
     def dump(self, part: Part, seen: CausalContext) -> bytes:
         return dump_string(string_of(part) or b"")
+
+    def bits_bytes(self, parts: Parts) -> int:
+        part = self.part_in(parts)
+        return view_of(part).length if is_union(part.cells) else 0
 
     def dump_in_steps(self, parts: Parts, now_ms: int) -> Iterator[bytes]:
         view = view_of(self.part_in(parts))
