@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 import re
+import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
@@ -71,14 +72,25 @@ class LargeKeys:
         """Write a collection while it is read. Returns False if it has gone from the source meanwhile."""
         return self._replace(value.key, self._add_elements(value), value.expiry)
 
-    def write_elements(self, key: bytes, kind: Kind[Any, Any], elements: Iterable[Element], expiry: int) -> None:
-        """Write the elements of a type with `pieces`, or else the cells of a bitmap or of a divisible type."""
+    def write_elements(
+        self, key: bytes, kind: Kind[Any, Any], elements: Iterable[Element], *, expiry: int, read_at: float
+    ) -> None:
+        """Write the elements of a type with `pieces`, or else the cells of a bitmap or of a divisible type.
+
+        A relative `expiry` counts from the monotonic time `read_at`, because writing may take minutes.
+        """
+
+        def last_expiry() -> int:
+            if not expiry or self._is_expiry_absolute:
+                return expiry
+            return max(expiry - int((time.monotonic() - read_at) * 1000), 1)
+
         if self._has_passed(expiry):
             self._need([b"DEL", key])
         elif kind.pieces is None:
-            self._replace(key, self._add_cells(key, kind, elements), lambda: expiry)
+            self._replace(key, self._add_cells(key, kind, elements), last_expiry)
         else:
-            self.write_scanned(Large(key, kind.pieces, elements, lambda: expiry))
+            self.write_scanned(Large(key, kind.pieces, elements, last_expiry))
 
     def _has_passed(self, expiry: int) -> bool:
         if not (expiry and self._is_expiry_absolute):
@@ -185,7 +197,7 @@ class LargeKeys:
         question: Command = [b"HPEXPIRETIME", key, b"FIELDS", len(elements), *(element[0] for element in elements)]
         times, (now_s, _) = self._need(question, [b"TIME"])
         due_ms = (int(now_s) + CLOCK_DIFFERENCE_S) * 1000
-        if any(time == MISSING and _expiry_ms_of(each) > due_ms for each, time in zip(elements, times, strict=True)):
+        if any(at_ms == MISSING and _expiry_ms_of(each) > due_ms for each, at_ms in zip(elements, times, strict=True)):
             raise LeftOutError(_EVICTED)
 
     # --- both

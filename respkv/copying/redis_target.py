@@ -7,6 +7,7 @@ depends on the number of elements, and a short payload can have thousands. So ea
 from __future__ import annotations
 
 import re
+import time
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
@@ -99,6 +100,7 @@ class Writer:
 
     def _write_long(self, item: LongItem) -> None:
         """The value is read twice, so that one that is damaged or too long does not replace the key."""
+        read_at = time.monotonic()
         try:
             last = deque(item.elements, maxlen=1)
         except ClientError as error:
@@ -108,7 +110,7 @@ class Writer:
         if item.kind.code == STRING and end_of(*last[0]) > self._payload_bytes_max:
             raise LeftOutError(TOO_LONG)
         try:
-            self._large.write_elements(item.key, item.kind, item.elements, item.expiry)
+            self._large.write_elements(item.key, item.kind, item.elements, expiry=item.expiry, read_at=read_at)
         except NotOfferedError:
             self.write([item.whole()])
             return
@@ -125,7 +127,7 @@ class Writer:
             kind = value.kind
             elements = kind.cells_of(value.elements) if kind.pieces is None else kind.pieces.divide(value.elements)
             with suppress(NotOfferedError):
-                self._large.write_elements(item.key, kind, elements, item.expiry)
+                self._large.write_elements(item.key, kind, elements, expiry=item.expiry, read_at=time.monotonic())
                 self._note(item, None)
                 return
         if is_string:

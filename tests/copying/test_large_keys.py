@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import lzf  # type: ignore[import-not-found]
@@ -287,3 +289,15 @@ def test_a_long_value_that_is_damaged_or_too_long_leaves_the_key_as_it_was() -> 
     damaged, refused = target.restore(item_in_file(no_number), item_in_file(too_long, is_bitmap=True))
     assert ("damaged" in damaged, "proto-max-bulk-len" in refused) == (True, True)
     assert target.demand(b"GET", b"copy") == b"old"
+
+
+def test_the_time_that_writing_takes_is_not_added_to_a_relative_expiry(monkeypatch: pytest.MonkeyPatch) -> None:
+    def take_a_minute(replies: list[Any]) -> list[Any]:
+        monkeypatch.setattr(large_keys, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 60))
+        return replies
+
+    target = Target(Scene(nodes=1))
+    item = item_in_file(target.fill("stream"))._replace(expiry=100_000)
+    target.at_third_piece = take_a_minute
+    Writer(target, target.tally, TERMINAL, is_expiry_absolute=False).write([item])
+    assert 0 < target.demand(b"PTTL", b"copy") <= 40_000

@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 import redis
 
+from respkv.keyspace.limits import GATHERED_BYTES_MIN, TOO_LARGE
 from tests.support.command_line import respkv
+from tests.support.following import following
 from tests.support.long_values import NAMES, body_of, digests_in, peaks_during, write_file
 from tests.support.stock import stock_server
 from tools.cluster.harness import HOST, free_ports, running_cluster
@@ -55,3 +57,26 @@ def test_long_keys_go_to_redis_and_return_by_its_file_and_by_import(tmp_path):
             assert {key: each[1:] for key, each in digests_in(saved).items()} == {
                 key: each[1:] for key, each in expected.items()
             }
+
+
+@pytest.mark.stock("redis-server")
+def test_a_stream_that_is_too_large_for_dump_is_followed_and_imported(tmp_path, capsys):
+    (port,), folder, saved = free_ports(1), tmp_path / "redis", tmp_path / "saved.rdb"
+    folder.mkdir()
+    write_keys(folder / "dump.rdb", ["stream"], size_mb=GATHERED_BYTES_MIN // 1_000_000 + 1)
+    with (
+        stock_server(folder, "--port", str(port)),
+        running_cluster(tmp_path / "cluster", count=1, directives=DIRECTIVES) as cluster,
+    ):
+        node = cluster[0]
+        with following(f"redis://{HOST}:{port}", node.port) as run:
+            run.wait_for("caught up")
+            run.end()
+        assert TOO_LARGE in str(node.ask("DUMP", "stream"))
+        assert respkv("import", f"redis://{HOST}:{node.port}/0", "--into", 1, "-p", node.port) == 1
+        assert "its late entries" in "".join(capsys.readouterr())
+        assert respkv("backup", saved, "-p", node.port) == 0
+        # Of keys with one name, the digest is that of the last database.
+        with node.client(db=1) as copy:
+            assert copy.persist("stream")
+        assert digests_in(saved)[b"stream"][2] == digests_in(folder / "dump.rdb")[b"stream"][2]

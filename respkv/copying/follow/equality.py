@@ -72,7 +72,7 @@ def content_of(payload: bytes, *, now_ms: int) -> object:
 
 
 class Elements:
-    """The elements of a collection. Only a hash of each is kept, which saves memory."""
+    """The elements of a collection. Only a hash of each is kept, and of a list one hash in all."""
 
     def __init__(self, pieces: Pieces[Any], elements: Iterable[tuple[bytes, ...]]) -> None:
         self._scan = pieces.scan
@@ -81,6 +81,8 @@ class Elements:
         for element in elements:
             if len(element) > 2:
                 self._expiring[hash(element)] = int(element[2])
+            elif pieces.scan == b"LRANGE":
+                self._lasting = [hash((*self._lasting, element))]
             elif pieces.scan == b"ZSCAN":
                 # As text again, because Python gives -1.0 and -2.0 the same hash. Adding 0 drops the sign of -0.
                 self._lasting.append(hash((element[0], repr(float(element[1]) + 0))))
