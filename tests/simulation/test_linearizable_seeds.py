@@ -2,7 +2,7 @@
 
 import pytest
 
-from respkv.datatypes.elements import sections
+from respkv.datatypes.elements import directory, sections
 from respkv.simulation.linearizable_scenario import draw_linearizable
 from respkv.simulation.verdict import play
 from tests.simulation.scene import Scene
@@ -29,6 +29,8 @@ def test_seed(seed):
 def test_full_memory_refuses_the_whole_step(lines, monkeypatch):
     """The commands before the one that added to a large collection took effect."""
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
+    # The list of the pages cannot leave memory.
+    monkeypatch.setattr(directory, "UNITS_MAX", 2)
     scene = Scene(
         nodes=1, directives={"db2-consistency": "linearizable", "replication-factor": "1", "maxmemory": "500"}
     )
