@@ -145,7 +145,7 @@ def run_planted(options: argparse.Namespace) -> int:
     The exit code is 1 if a bug was not found.
     """
     missed, total_s = 0, 0.0
-    print(f"{'planted bug':<34}{'found by':<15}{'after':<9}first violation")
+    print(f"{'planted bug':<44}{'found by':<15}{'after':<9}first violation")
     with ProcessPoolExecutor(options.processes) as pool:
         hunter = hunt_in_regions if options.regions else hunt_in_mixed if options.mixed else hunt
         bugs = options.planted or (REGION_BUGS if options.regions else MIXED_BUGS if options.mixed else list(BUGS))
@@ -154,7 +154,7 @@ def run_planted(options: argparse.Namespace) -> int:
             finder, seconds, violation = hunted.result()
             missed += not finder
             total_s += seconds
-            print(f"{names[hunted]:<34}{finder or 'nothing':<15}{seconds:5.1f} s  {violation[:100]}", flush=True)
+            print(f"{names[hunted]:<44}{finder or 'nothing':<15}{seconds:5.1f} s  {violation[:100]}", flush=True)
     print(f"{len(bugs) - missed} of {len(bugs)} planted bugs found after {total_s:.0f} s of processor time")
     return int(missed > 0)
 

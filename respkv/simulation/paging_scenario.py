@@ -33,7 +33,7 @@ def with_paging(scenario: Scenario) -> Scenario:
         run_row_bytes=rng.choice((1, 100)),
         runs_merged=rng.choice((2, 3)),
         entries_per_delta=rng.choice((1, 3, 100)),
-        removals=rng.choice((1, 4, 20_000)),
+        removals=rng.choice((1, 1, 20_000)),
         kept_s=rng.choice((1.5, 3.0)),
         freeze_ratio=rng.choice((0.05, 0.3, 1.0)),
         unloads_units=rng.random() < 0.8,
@@ -60,6 +60,9 @@ def mostly_collections(scenario: Scenario) -> Scenario:
         scenario = scenario.configured({"maxmemory": str(ROOMY_BYTES)})
     if scenario.kinds != ("collected",):
         scenario = replace(scenario, kinds=tuple(sorted(kinds)), keys=rng.choice((1, 2)), bursts=True)
+    if scenario.compares_trees and not scenario.features and not scenario.forgets and rng.random() < 0.5:
+        # Without hints, copies lack more, and for longer.
+        scenario = scenario.configured({"max-hints-size": "1"})
     if scenario.clients and not scenario.features and not scenario.regions:
         scenario = replace(scenario, think_s=max(scenario.think_s, scenario.load_s * scenario.clients / PACKETS))
     return with_paging(replace(scenario, section_cells=rng.choice((2, 4))))

@@ -24,6 +24,7 @@ from respkv.storage.store import Store
 SETTLE_S: Final = 20.0
 FREEZES_MAX: Final = 8
 """Expiry, reaping and settling go on at rest, so one freeze may not be the last one that is needed."""
+FRAMING_BYTES_MAX: Final = 64
 ALL_BYTES: Final = 1 << 60
 
 
@@ -119,8 +120,16 @@ def _check_summaries(directory: Directory) -> Iterator[str]:
     for page in pages_of(directory):
         page.open()
         for unit in (*page.units, page):
-            if _rebuilt(unit).summary()[1:] != unit.summary()[1:]:
-                yield f"a wrong summary of row {unit.row}"
+            anew = _rebuilt(unit)
+            if isinstance(unit, Section) and _is_about(unit.packed_bytes, anew):
+                anew.packed_bytes = unit.packed_bytes
+            if anew.summary()[1:] != unit.summary()[1:]:
+                yield f"the summary {unit.summary()[1:]} of row {unit.row}, instead of {anew.summary()[1:]}"
+
+
+def _is_about(size: int, section: Unit) -> bool:
+    """A section that was read in format 7 is measured by its row, which has a few bytes of framing more."""
+    return 0 <= size - section.packed_bytes <= FRAMING_BYTES_MAX
 
 
 def _rebuilt(unit: Unit) -> Unit:
@@ -146,7 +155,7 @@ def _check_accounts(store: Store) -> Iterator[str]:
             size = sum(unit.memory_bytes() for unit in units_of(directory) if not unit.is_stored)
             if size != directory.unstored_bytes():
                 yield f"{key!r} has {size} bytes that are not stored, and counts {directory.unstored_bytes()}"
-            if isinstance(only := directory.only, Section) and bytes_in(only.view()) != directory.size_bytes:
+            if isinstance(only := directory.only, Section) and not _is_about(directory.size_bytes, _rebuilt(only)):
                 yield f"{key!r} has {bytes_in(only.view())} bytes of cells, and counts {directory.size_bytes}"
 
 

@@ -4,7 +4,14 @@ import pytest
 
 from respkv.simulation.features import PAIRS, Effects, Encounter, Feature
 from respkv.simulation.mixed_scenario import draw_features, draw_mixed
+from respkv.simulation.paging_scenario import mostly_collections
+from respkv.simulation.region_scenario import draw_regions
 from respkv.simulation.verdict import play
+
+OF_SECTIONS = {
+    *(Encounter.SECTION_READ, Encounter.FAILED_READ, Encounter.SECTIONS_CRASH, Encounter.COLD_ROOT),
+    *(Encounter.PINNED_ROWS, Encounter.SPILL, Encounter.LAGGING),
+}
 
 
 def played(seed, *, forced=()):
@@ -39,10 +46,24 @@ def test_each_seed_has_more_data_than_memory():
 @pytest.mark.slow
 def test_surveys_meet_everything_and_nodes_crash_in_each_kind_of_work():
     """Only the seeds are played that can show something which is still missing."""
-    missing, crashes = set(Encounter), {Encounter.SOURCE_CRASH, Encounter.RECEIVER_CRASH, Encounter.CLEANUP_CRASH}
+    missing = set(Encounter) - OF_SECTIONS
+    crashes = {Encounter.SOURCE_CRASH, Encounter.RECEIVER_CRASH, Encounter.CLEANUP_CRASH}
     for scenario in map(draw_mixed, range(1, 1000)):
         if missing and scenario.aims_crashes and (scenario.moves or not missing <= crashes):
             missing -= played(scenario.seed).encounters
+    assert missing == set()
+
+
+@pytest.mark.slow
+def test_sections_meet_each_of_their_faults():
+    missing = set(OF_SECTIONS)
+    for scenario in (mostly_collections(draw_regions(seed)).without_backups() for seed in range(1, 1000)):
+        paging = scenario.paging
+        may_lag = paging.removals == 1 and not paging.held_bytes
+        if missing and scenario.nodes <= 3 and may_lag and paging.failure_ratio and paging.crash_ratio:
+            verdict = play(scenario)
+            assert verdict.violations == [], f"seed {scenario.seed} with --regions --paged --no-backups"
+            missing -= verdict.encounters
     assert missing == set()
 
 
