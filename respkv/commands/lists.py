@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from respkv.commands.shared.elements import elements_of, index_range, remove
+from respkv.commands.shared.elements import elements_of, index_range, keeps_few, remove
 from respkv.commands.shared.gathering import check_ranks, check_size, is_huge, reach, refusal
 from respkv.commands.shared.options import options_in, parse_choice
 from respkv.databases import shown
@@ -112,18 +112,13 @@ def pop(db: Keyspace, words: list[bytes]) -> bytes:
     if not count:
         return EMPTY_ARRAY
     _check_end(db, words, elements, count, left=left)
-    return bulks(_pop_many(db, words[1], count, left=left))
+    return bulks(db.write(words[1], LIST_KIND).pop_many(count, left=left))
 
 
 def _check_end(db: Keyspace, words: list[bytes], elements: List, count: int, *, left: bool) -> None:
     """Refuse the command if this many elements at one end do not fit in memory."""
     start = 0 if left else max(len(elements.cells) - count, 0)
     check_ranks(db, words, elements.cells, start=start, stop=start + count)
-
-
-def _pop_many(db: Keyspace, key: bytes, count: int, *, left: bool) -> list[bytes]:
-    elements = db.write(key, LIST_KIND)
-    return [elements.pop(left=left) for _ in range(min(count, len(elements.cells)))]
 
 
 @write_command(
@@ -190,7 +185,7 @@ def lmpop(db: Keyspace, words: list[bytes]) -> bytes:
         elements = db.read(key, LIST_KIND)
         if elements is not None:
             _check_end(db, words, elements, count, left=not is_last)
-            return array([bulk(shown(key)), bulks(_pop_many(db, key, count, left=not is_last))])
+            return array([bulk(shown(key)), bulks(db.write(key, LIST_KIND).pop_many(count, left=not is_last))])
     return null_array(db.resp)
 
 
@@ -336,14 +331,15 @@ def ltrim(db: Keyspace, words: list[bytes]) -> bytes:
     start, stop = index_range(first, last, size)
     if start == stop:
         db.delete(words[1])
+    elif cells.is_divided and keeps_few(db, words[1], cells, [(start, stop)]):
+        db.write(words[1], LIST_KIND)
+        db.collection(words[1]).keep_only(LIST_KIND.code, [(start, stop)])
     elif stop - start < size:
         if is_huge(db, cells):
             check_size(db, words, cells.size_bytes - cells.bytes_in_ranks(start, stop), count=size - (stop - start))
         elements = db.write(words[1], LIST_KIND)
-        for _ in range(start):
-            elements.pop(left=True)
-        for _ in range(size - stop):
-            elements.pop(left=False)
+        elements.remove_range(stop, size)
+        elements.remove_range(0, start)
     return OK
 
 

@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from respkv.datatypes.elements import sections
-from respkv.datatypes.elements.causal_context import ONE_INTERVAL, STAMP_MAX, CausalContext, context_of
+from respkv.datatypes.elements.causal_context import FOLDER, ONE_INTERVAL, STAMP_MAX, CausalContext, context_of
 from respkv.datatypes.elements.cells import (
     Cell,
     anchor_of,
@@ -32,7 +32,7 @@ from respkv.datatypes.elements.cells import (
     versions_in,
     without,
 )
-from respkv.datatypes.elements.parts import Changes, Part, Parts, delta_of
+from respkv.datatypes.elements.parts import Changes, OrderedPart, Part, Parts, delta_of
 from respkv.datatypes.elements.receipts import RECEIPTS, has_other_totals
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.table import COLLECTION_FORMS, KINDS, first_kind, new_part
@@ -221,6 +221,23 @@ class Collection(Parts):
         self._is_cleared = True
         if self.expiry != NO_EXPIRY:
             self.set_expiry(version, FOREVER)
+
+    def keep_only(self, kind: int, ranks: list[tuple[int, int]]) -> None:
+        """Remove all cells of a list or a stream but those in some ranges of ranks, without looking at the others.
+
+        A change has begun. The cells keep their versions. As after `clear`, the delta is all that is left.
+        """
+        part = self.parts[kind]
+        kept: dict[bytes, Cell] = {}
+        for start, stop in ranks:
+            for names, cells in part.cells.ranges(start, stop):
+                for name in names:
+                    kept[name] = cells[name]
+        self._keep_touched()
+        self._remove_parts([kind])
+        self.parts[kind] = KINDS.all[kind].new_part(Cells(kept, is_ordered=True))
+        self.parts[kind].context = self.context
+        self._is_cleared = True
 
     def _remove_elements(self) -> None:
         self._keep_touched()
@@ -414,10 +431,14 @@ class Collection(Parts):
         seen = (
             self.context.intervals.get(record[INTERVALS_AT:INTERVAL_AFTER_AT]) if is_delta and not self.gone else None
         )
+        if seen is None and is_delta and not self.gone and self.is_divided():
+            seen = self._begin_interval(record[INTERVALS_AT:INTERVAL_AFTER_AT], stamp_at(record, INTERVAL_AFTER_AT))
         if seen is None or seen[-1] != stamp_at(record, INTERVAL_AFTER_AT):
             self.merge(open_record(record, is_divisible=False))
             return
         changed, gone = take_short_body(record)
+        if len(gone) > sections.CELLS_MAX:
+            gone = self._remove_ranges(gone)
         exchanged: dict[tuple[int, bytes], list[bytes]] = {}
         for kind, name, version in gone:
             if kind < 0:
@@ -435,6 +456,25 @@ class Collection(Parts):
                     part.replace(name, self._with(mine, cell, (kind, name)))
         seen[-1] = stamp_at(record, INTERVAL_LAST_AT)
         self._drop_empty()
+
+    def _begin_interval(self, actor: bytes, after: int) -> list[int] | None:
+        """Return an empty interval for the first delta of an actor, or None if that delta needs a full `merge`."""
+        if actor == FOLDER or after < self.context.covered_stamp(actor):
+            return None
+        seen = self.context.intervals[actor] = [after, after]
+        return seen
+
+    def _remove_ranges(self, gone: list[tuple[int, bytes, bytes]]) -> list[tuple[int, bytes, bytes]]:
+        """Apply a delta's removals of whole cells of a list or a stream, section by section. Returns the others."""
+        left: list[tuple[int, bytes, bytes]] = []
+        at = 0
+        while at < len(gone):
+            part = self.parts.get(gone[at][0])
+            end = part.remove_listed(gone, at) if isinstance(part, OrderedPart) else at
+            if end == at:
+                left.append(gone[at])
+            at = max(end, at + 1)
+        return left
 
     def _overwrite(self, kind: int, cells: dict[bytes, Cell], versions: bytes) -> dict[bytes, Cell]:
         """Replace the entries with these versions by the cells of a delta (see `cells.Body`).

@@ -238,11 +238,21 @@ def test_scans_and_inexact_trims_do_as_much_as_fits() -> None:
     (cursor, names), reads_count = node.run(["SSCAN", "{k}S", "0", "COUNT", "1000000"])
     assert cursor != b"0"
     assert 100 < len(names) < COUNT // 2
-    for options in (["~", "0", "LIMIT", "0"], ["0", "ACKED"]):
+    for options in (["~", "900", "LIMIT", "0"], ["0", "ACKED"]):
         node.client("XACK", "{k}X", "g", *range(COUNT // 2))
         removed_count, reads_count = node.run(["XTRIM", "{k}X", "MAXLEN", *options])
         assert 100 < removed_count < COUNT // 4
         assert reads_count < 3 * READS_MAX
+
+
+def test_a_trim_that_leaves_little_reads_only_that() -> None:
+    node = Cold(World(1), "LX")
+    node.client("XACK", "{k}X", "g", *range(COUNT // 2))
+    for words in commands_in("LTRIM L 1000 1009 | XADD X MAXLEN 10 * a 1"):
+        assert node.run(words)[1] < READS_MAX
+    assert node.run(["LRANGE", "{k}L", "0", "-1"])[0] == [b"e%d" % number for number in range(1000, 1010)]
+    assert node.run(["XPENDING", "{k}X", "g"])[0][:2] == [1, b"1000-0"]
+    assert node.run(["XLEN", "{k}X"])[0] == 10
 
 
 def test_a_key_of_another_type_and_an_expired_one_are_not_refused() -> None:

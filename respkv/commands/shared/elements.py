@@ -6,11 +6,12 @@ They read a key that does not exist as an empty collection.
 from __future__ import annotations
 
 from collections.abc import Container
-from typing import Any
+from typing import Any, Final
 
 from respkv import formats
 from respkv.commands.shared.gathering import check_scattered, check_size
 from respkv.commands.shared.options import parse_mode
+from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST
 from respkv.datatypes.elements.names import lists_all, sample
 from respkv.datatypes.elements.sections import Cells
@@ -19,6 +20,9 @@ from respkv.errors import ClientError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, parse_signed
 from respkv.resp.writer import bulk, integer
+
+KEPT_RATIO: Final = 8
+"""Keeping an element takes about as long as removing this many."""
 
 
 def elements_of(db: Keyspace, key: bytes, kind: Kind[E, Any]) -> E:
@@ -53,6 +57,18 @@ def remove(db: Keyspace, key: bytes, kind: Kind[Any, Any], names: list[bytes]) -
         for name in names:
             part.remove(name)
     return integer(len(names))
+
+
+def keeps_few(db: Keyspace, key: bytes, cells: Cells, kept: list[tuple[int, int]]) -> bool:
+    """Return whether a trim that keeps these ranks of a list or a stream should use `Collection.keep_only`.
+
+    Its time then depends only on the kept elements, all of which are sent to the replicas.
+    """
+    kept_count = sum([stop - start for start, stop in kept])
+    if cells.count - kept_count <= max(KEPT_RATIO * kept_count, sections.CELLS_MAX) or db.holds_copies:
+        return False
+    is_short = sum([cells.bytes_in_ranks(start, stop) for start, stop in kept]) <= sections.BYTES_MAX
+    return is_short and len(db.collection(key).parts) == 1
 
 
 def remove_named(db: Keyspace, words: list[bytes], kind: Kind[Any, Any]) -> bytes:

@@ -7,9 +7,11 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
+from respkv.commands.shared.elements import keeps_few
 from respkv.commands.shared.gathering import check_ranks, is_huge, reach, within_reach
 from respkv.commands.shared.options import options_in, parse_options
-from respkv.commands.streams.references import ACKED, KEEPREF, MODE_SYNTAX, MODES, References
+from respkv.commands.streams.references import ACKED, DELREF, MODE_SYNTAX, MODES, References
+from respkv.datatypes.elements import sections
 from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.rdb.streams import NODE_ENTRIES
 from respkv.datatypes.types.consumer_groups import Group, Pending
@@ -199,17 +201,45 @@ def _parse_positive(word: bytes, name: str) -> int:
     return number
 
 
-def _check_trim(db: Keyspace, words: list[bytes], entries: Stream, trim: Trim) -> None:
-    """Refuse an exact trim whose entries do not fit in memory. Any other one removes fewer then."""
-    if trim.is_exact and trim.mode != ACKED and is_huge(db, entries.cells) and (count := trim.count(entries)):
+def _plan_trim(db: Keyspace, words: list[bytes], entries: Stream, trim: Trim) -> bool:
+    """Return whether a trim leaves so little that it need not look at the removed entries.
+
+    Otherwise refuse an exact trim whose entries do not fit in memory. Any other one removes fewer then.
+    """
+    count = trim.count(entries) if entries.cells.is_divided else 0
+    if not count or trim.mode == ACKED:
+        return False
+    may_keep = count > sections.CELLS_MAX and trim.mode != DELREF
+    if may_keep and keeps_few(db, words[1], entries.cells, _kept_ranks(entries, count)):
+        return True
+    if trim.is_exact:
         check_entries(db, words, entries, first=FIRST_ID, last=LAST_ID, count=count)
+    return False
 
 
-def _trim(db: Keyspace, entries: Stream, trim: Trim, count: int) -> int:
-    """Remove up to `count` entries from the beginning, and return how many were removed."""
-    references = References(entries, trim.mode or KEEPREF)
-    below = LAST_ID + b"\0" if trim.first_id is None else trim.first_id
+def _kept_ranks(entries: Stream, count: int) -> list[tuple[int, int]]:
+    """Return the ranks of the cells that stay if the first `count` entries are removed."""
+    first = entries.cells.rank(FIRST_ID)
+    return [(0, first), (first + count, len(entries.cells))]
+
+
+def _trim(db: Keyspace, key: bytes, entries: Stream, trim: Trim, *, leaves_little: bool) -> int:
+    """Remove entries from the beginning, and return how many were removed."""
+    count = trim.count(entries)
+    if not count:
+        return 0
+    if leaves_little:
+        entries.note_trimmed(count)
+        db.collection(key).keep_only(STREAM_KIND.code, _kept_ranks(entries, count))
+        return count
     seen_max = entries.cells.count if trim.is_exact and trim.mode != ACKED else reach(db, entries.cells)
+    if trim.mode not in {ACKED, DELREF}:
+        count = min(count, seen_max)
+        first = entries.note_trimmed(count)
+        entries.remove_range(first, first + count)
+        return count
+    references = References(entries, trim.mode)
+    below = LAST_ID + b"\0" if trim.first_id is None else trim.first_id
     ids = list(islice(references.removable(below=below, seen_max=seen_max), count))
     if ids:
         references.forget(ids)
@@ -251,12 +281,10 @@ def xadd(db: Keyspace, words: list[bytes]) -> bytes:
         entry_id = _next_id(db, words[1], last_id, milliseconds)
     if entry_id is None or entry_id <= last_id:
         raise ClientError("The ID specified in XADD is equal or smaller than the target stream top item")
-    if found is not None:
-        _check_trim(db, words, found, trim)
+    leaves_little = found is not None and trim.has_threshold and _plan_trim(db, words, found, trim)
     entries = db.write(words[1], STREAM_KIND)
     entries.put(entry_id, bulks(fields))
-    count = trim.count(entries)
-    if count and _trim(db, entries, trim, count) and db.observer is not None:
+    if _trim(db, words[1], entries, trim, leaves_little=leaves_little) and db.observer is not None:
         db.add_event(("xtrim", words[1]))
     return bulk(format_id(entry_id))
 
@@ -293,11 +321,10 @@ def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
         raise ClientError("syntax error, XTRIM must be called with a trimming strategy")
     trim.check()
     entries = db.read(words[1], STREAM_KIND)
-    count = 0 if entries is None else trim.count(entries)
-    if entries is None or not count:
+    if entries is None or not trim.count(entries):
         return ZERO
-    _check_trim(db, words, entries, trim)
-    return integer(_trim(db, db.write(words[1], STREAM_KIND), trim, count))
+    leaves_little = _plan_trim(db, words, entries, trim)
+    return integer(_trim(db, words[1], db.write(words[1], STREAM_KIND), trim, leaves_little=leaves_little))
 
 
 @write_command(

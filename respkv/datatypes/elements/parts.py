@@ -43,6 +43,14 @@ class Changes:
         if len(self.after) > len(self.before):
             self.before.append(old)
 
+    def note_removed(self, cells: dict[bytes, Cell]) -> None:
+        if self.after.keys().isdisjoint(cells):
+            self.after.update(dict.fromkeys(cells))
+            self.before.extend(cells.values())
+        else:
+            for name, old in cells.items():
+                self.note(name, old, None)
+
     def undo(self, part: Part) -> None:
         for name, old in zip(self.after, self.before, strict=True):
             part.replace(name, old)
@@ -245,6 +253,32 @@ class Part:
             self.put_copied(name, other.get(name) or b"")
 
 
+class OrderedPart(Part):
+    """The elements of a list or a stream, which have no totals. Ranges of them are removed section by section.
+
+    That bypasses `replace`.
+    """
+
+    __slots__ = ()
+
+    def remove_range(self, start: int, stop: int) -> None:
+        """Remove the cells from the rank `start` up to `stop`, which is not included."""
+        cells = self.cells
+        left_count = len(cells) - (stop - start)
+        while len(cells) > left_count:
+            before, unit = cells.units_in_ranks(start, start + 1)[0]
+            section, count = as_section(unit), len(cells) - left_count
+            if cells.is_divided and before == start and section.count <= count:
+                self.touched.note_removed(cells.remove_section(next(iter(section.open()))))
+            else:
+                for name in section.order()[start - before : start - before + count]:
+                    self.change(name, None)
+
+    def remove_listed(self, gone: list[tuple[int, bytes, bytes]], at: int) -> int:
+        """Do what `Cells.remove_listed` does."""
+        return self.cells.remove_listed(gone, at)
+
+
 class Parts(ABC):
     """All parts of one key. This is what the classes of the types know of a `Collection`."""
 
@@ -270,17 +304,17 @@ def delta_of(
         for each in touched:
             for place, (name, cell) in enumerate(each.after.items()):
                 changes.note(name, each.before[place], cell)
-    changed = changes.after.copy()
+    changed: dict[bytes, Cell] = {}
     gone: list[tuple[int, bytes, bytes]] = []
     overwritten: list[bytes] = []
     for place, (name, cell) in enumerate(changes.after.items()):
         old = changes.before[place]
-        if cell is None:
-            del changed[name]
+        if cell is not None:
+            changed[name] = cell
         if isinstance(old, bytes) and cell is None:
             gone.append((kind, name, old[:VERSION_BYTES]))
         elif isinstance(old, bytes) and isinstance(cell, bytes) and not have_same(old, 0, cell, 0):
-            while len(overwritten) < place - (len(changes.after) - len(changed)):
+            while len(overwritten) < len(changed) - 1:
                 overwritten.append(NO_VERSION)
             overwritten.append(old[:VERSION_BYTES])
         elif old is not None:

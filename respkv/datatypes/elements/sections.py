@@ -216,11 +216,45 @@ class Cells(Directory):
             else:
                 del names[0 if names[0] == name else bisect_left(names, name)]
         if self.only is None:
-            if not section.count:
-                self.delete()
-            if self.count <= CELLS_MAX // 4 and self.size_bytes <= UNDIVIDED_BYTES_MAX // 4:
-                self.join()
+            self._shrink(is_empty=not section.count)
         return cell
+
+    def _shrink(self, *, is_empty: bool) -> None:
+        """End a removal from the owned section of divided cells."""
+        if is_empty:
+            self.delete()
+        if self.count <= CELLS_MAX // 4 and self.size_bytes <= UNDIVIDED_BYTES_MAX // 4:
+            self.join()
+
+    def remove_section(self, name: bytes) -> dict[bytes, Cell]:
+        """Remove the whole section of a name from divided cells, and return what it had."""
+        cells = as_section(self.own(self._place(name))).open()
+        self._shrink(is_empty=True)
+        return cells
+
+    def remove_listed(self, gone: list[tuple[int, bytes, bytes]], at: int) -> int:
+        """Apply the removals of a delta from `at` on, as long as each names a whole cell of the same section.
+
+        Returns the index of the first removal that it has not applied.
+        """
+        first_kind, name, _ = gone[at]
+        if name not in self:
+            return at
+        section = as_section(self.own(self._place(name)))
+        cells, size = section.open(), 0
+        while at < len(gone):
+            kind, name, version = gone[at]
+            cell = cells.get(name)
+            if kind != first_kind or not isinstance(cell, bytes) or not cell.startswith(version):
+                break
+            del cells[name]
+            size += len(name) + len(cell) + FRAMING_BYTES
+            at += 1
+        section.names = NO_PLACES
+        self.grow(section, len(cells) - section.count, -size)
+        if self.only is None:
+            self._shrink(is_empty=not section.count)
+        return at
 
     # --- sections
 

@@ -101,7 +101,8 @@ class Group:
                 yield name, self.stream.get(name) or b""
 
     def destroy(self) -> None:
-        for letter in (CONSUMER, LATE, PENDING):
+        self.stream.remove_range(*self.pending_ranks())
+        for letter in (CONSUMER, LATE):
             for name, _ in list(self._cells(letter)):
                 self.stream.remove(name)
         self.stream.remove(GROUP + self.name)
@@ -275,9 +276,9 @@ class Group:
 
     def remove_consumer(self, name: bytes) -> int:
         """Remove a consumer and its pending entries. Returns how many there were."""
-        pending = [each for each in self.pending() if each.consumer == name]
-        for each in pending:
-            self.acknowledge(each.entry_id)
+        pending = [cell_name for cell_name, value in self._cells(PENDING) if value[_TIMES.size :] == name]
+        for cell_name in pending:
+            self.stream.remove(cell_name)
         self.stream.remove(self._name(CONSUMER, name))
         return len(pending)
 

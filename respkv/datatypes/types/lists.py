@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from respkv.datatypes.elements.cells import value_of
-from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.elements.parts import OrderedPart, Part
 from respkv.versions.records import ACTOR_AT, VERSION_BYTES, stamp_at
 
 _MIDDLE: Final = 1 << 63
@@ -13,7 +13,7 @@ DIGIT_BYTES: Final = 4
 STEP_MAX: Final = 1 << 16
 
 
-class List(Part):
+class List(OrderedPart):
     """Elements in the order of their places.
 
     The place of a pushed element comes from its version, so concurrent pushes stand in the order of their time. Between
@@ -53,6 +53,14 @@ class List(Part):
         """Remove the first or the last element, and return it."""
         cell = self.change(self.cells.first() if left else self.cells.last(), None)
         return cell[VERSION_BYTES:] if isinstance(cell, bytes) else value_of(cell)
+
+    def pop_many(self, count: int, *, left: bool) -> list[bytes]:
+        """Remove up to `count` elements at one end, and return them in the order in which `pop` would."""
+        size = len(self.cells)
+        start, stop = (0, min(count, size)) if left else (max(size - count, 0), size)
+        values = self.slice(start, stop)
+        self.remove_range(start, stop)
+        return values if left else values[::-1]
 
     def insert(self, index: int, value: bytes) -> None:
         if 0 < index < len(self.cells):

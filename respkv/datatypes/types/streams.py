@@ -10,7 +10,7 @@ import msgspec
 
 from respkv.datatypes.elements.causal_context import STAMP_MAX
 from respkv.datatypes.elements.cells import Cell, value_of
-from respkv.datatypes.elements.parts import Part
+from respkv.datatypes.elements.parts import OrderedPart
 from respkv.datatypes.elements.sections import Cells, as_section
 from respkv.datatypes.types.entry_ids import FIRST_ID, ID_BYTES, NO_ID
 from respkv.versions.records import VERSION_BYTES
@@ -42,7 +42,7 @@ class StreamState(NamedTuple):
     removed_count: int = 0
 
 
-class Stream(Part):
+class Stream(OrderedPart):
     """Entries in the order of their IDs.
 
     A stream that has never lost an entry needs no state: its last entry has the last ID.
@@ -65,6 +65,13 @@ class Stream(Part):
                 # Another leader may have got the mark before the entry, and removed it without a delivery.
                 self._search_from(name[-ID_BYTES:])
         return self.cells.remove(name) if cell is None else self.cells.put(name, cell)
+
+    def remove_listed(self, gone: list[tuple[int, bytes, bytes]], at: int) -> int:
+        end = self.cells.remove_listed(gone, at)
+        for _, name, _ in gone[at:end]:
+            if name.startswith(LATE_PREFIX):
+                self._search_from(name[-ID_BYTES:])
+        return end
 
     def _search_from(self, entry_id: bytes) -> None:
         if entry_id < self._searched_below:
@@ -169,6 +176,12 @@ class Stream(Part):
     def put_copied(self, name: bytes, value: bytes) -> bool:
         """Write a cell of another copy. Its entries get new versions here, which groups must not take for late ones."""
         return self.put(name, value[:SEEN_AT] + self.seen() if name.startswith(GROUP) else value)
+
+    def note_trimmed(self, count: int) -> int:
+        """Change the state for the first entries, which the caller removes next. Returns the rank of the first."""
+        state = self.state()
+        self.set_state(StreamState(self.last_id(), state.deleted_id, state.removed_count + count))
+        return self.cells.rank(FIRST_ID)
 
     def remove_entries(self, ids: list[bytes], *, deleted_id: bytes = NO_ID) -> None:
         """Remove entries that exist. `deleted_id` is the greatest of them, if XDEL removes them."""
