@@ -293,4 +293,7 @@ def zremrange(db: Keyspace, words: list[bytes]) -> bytes:
     members = elements_of(db, words[1], SORTED_SET_KIND)
     start, end = asked.ranks(members)
     check_scattered(db, words, members.cells, end - start)
+    if start < end and (start == 0 or end == len(members.cells)):
+        # Popping needs no search in the order.
+        return integer(len(db.write(words[1], SORTED_SET_KIND).pop(end - start, is_last=start > 0)))
     return remove(db, words[1], SORTED_SET_KIND, [name for _, name in asked.of(db, words, members)])
