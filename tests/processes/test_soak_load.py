@@ -25,11 +25,11 @@ def test_client_notices_each_key_that_is_stale_lost_or_back(tmp_path):
         assert tally.faults_count == 0
 
         for key in client.keys:
-            wire.ask_all([("DEL", key.name), *key.kind.create(key.name, key.version + 1)])
+            wire.ask_all([key.kind.delete(key.name), *key.kind.create(key.name, key.version + 1)])
         client.read_all()
         assert tally.faults_count == len(client.keys)
 
-        wire.ask_all([("DEL", key.name) for key in client.keys])
+        wire.ask_all([key.kind.delete(key.name) for key in client.keys])
         client.read_all()
         assert tally.faults_count == len(client.keys) + sum(key.exists for key in client.keys)
 

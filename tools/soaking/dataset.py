@@ -20,8 +20,10 @@ KEY_BYTES = 1000
 """The size of the content of a key, except for large collections."""
 ELEMENTS = 8
 LARGE_ELEMENTS = 300
-"""A collection with more than 256 elements always stays in memory."""
+"""A collection with more than 256 elements is divided into sections."""
 LARGE_EVERY = 5000
+FIELD_EVERY = 3
+"""This part of the data is in one hash, which is therefore larger than `maxmemory`."""
 
 
 def text(name: str, version: int, size_bytes: int = KEY_BYTES) -> bytes:
@@ -44,6 +46,9 @@ class Kind(ABC):
         """Return the commands that turn the previous version into this one."""
         return self.create(name, version)
 
+    def delete(self, name: str) -> Command:
+        return ("DEL", name)
+
     @abstractmethod
     def read(self, name: str) -> Command: ...
 
@@ -63,6 +68,21 @@ class String(Kind):
 
     def holds(self, reply: Any, name: str, version: int) -> bool:
         return bool(reply == text(name, version))
+
+
+class Field(String):
+    """A field of the one huge hash. It stands for a key."""
+
+    KEY = "huge"
+
+    def create(self, name: str, version: int) -> list[Command]:
+        return [("HSET", self.KEY, name, text(name, version))]
+
+    def delete(self, name: str) -> Command:
+        return ("HDEL", self.KEY, name)
+
+    def read(self, name: str) -> Command:
+        return ("HGET", self.KEY, name)
 
 
 class Scripted(Kind):
@@ -209,7 +229,10 @@ class Stream(Collection):
 
 KINDS = (String(), Hash(), Document(), String(), Set(), Scripted(), String(), SortedSet(), List(), String(), Stream())
 LARGE = Hash(LARGE_ELEMENTS)
+FIELD = Field()
 
 
 def kind_of(number: int) -> Kind:
+    if number % FIELD_EVERY == 1:
+        return FIELD
     return KINDS[number % len(KINDS)] if number % LARGE_EVERY else LARGE

@@ -192,19 +192,19 @@ class Client:
         key.version += 1
         if not did_exist:
             return self._create(key)
-        commands: list[Command] = key.kind.change(key.name, key.version) if key.exists else [("DEL", key.name)]
+        commands: list[Command] = key.kind.change(key.name, key.version) if key.exists else [key.kind.delete(key.name)]
         return Operation(commands, after_error=partial(self._replace, key))
 
     def _replace(self, key: Key) -> None:
         """Follow rule 1."""
         self.abandoned_count += 1
-        self._delete(key.name)
+        self._delete(key.kind.delete(key.name))
         key.generation += 1
         if key.exists:
             self._retries.append(self._create(key))
 
-    def _delete(self, name: str) -> None:
-        self._retries.append(Operation([("DEL", name)], after_error=partial(self._delete, name)))
+    def _delete(self, command: Command) -> None:
+        self._retries.append(Operation([command], after_error=partial(self._delete, command)))
 
     def _write_expiring(self, name: str) -> Operation:
         at_ms = _now_ms() + self._ttl_ms

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from respkv.config.memory import resident_bytes_max
 from tools.cluster.harness import ROOT, Cluster, NodeProcess, running_cluster
-from tools.soaking.dataset import KEY_BYTES
+from tools.soaking.dataset import FIELD, KEY_BYTES
 from tools.soaking.growth import QUARTERS
 from tools.soaking.load import DEATHS, DELETE_EVERY, Client, Tally
 from tools.soaking.rounds import STEP_S_MAX, Rounds
@@ -113,14 +113,15 @@ class MixedRun:
                 self._events_count += 1
 
     def _live_keys_count(self) -> int:
-        return sum(key.exists for client in self._clients for key in client.keys)
+        """The fields of the huge hash count as one."""
+        return 1 + sum(key.exists and key.kind is not FIELD for client in self._clients for key in client.keys)
 
     def fill(self) -> None:
-        count = self._live_keys_count()
+        count = sum(key.exists for client in self._clients for key in client.keys)
         print(
             f"{self._options.nodes} nodes, {self._cluster[0].info('respkv')['respkv_code']}, on "
             f"{len(os.sched_getaffinity(0))} cores, with maxmemory {self._maxmemory / MB:g} MB. "
-            f"Writing {count:,} keys with {count * KEY_BYTES / MB:,.0f} MB of values",
+            f"Writing {count:,} keys and fields with {count * KEY_BYTES / MB:,.0f} MB of values",
             flush=True,
         )
         _finish(_start(client.fill for client in self._clients))
