@@ -6,8 +6,9 @@ import pytest
 import redis
 
 from tests.support.client_programs import PATIENT
-from tools.benchmarks.size import scenes
+from tools.benchmarks.size import backlog, scenes
 from tools.benchmarks.size.growth import Growth, Quantity
+from tools.benchmarks.size.jobs import misdelivered
 from tools.benchmarks.size.keys import CheckedRequests, Keys, name_of
 from tools.benchmarks.size.processes import Setup
 from tools.benchmarks.size.scenes import Look, progress_gap
@@ -46,6 +47,21 @@ def test_scenes_end_with_all_keys(names, tmp_path):
     figures = list(scenes.play_all(setup, names, tmp_path, usual_s=0.5))
     # There are two for the writing, and two for each scene.
     assert promises_in(figures) == [True] * 6, figures
+
+
+@pytest.mark.cluster
+@pytest.mark.slow
+def test_a_queue_of_several_times_maxmemory_survives_all_scenes(tmp_path, monkeypatch):
+    monkeypatch.setattr(backlog, "MEMORY_RATIO", 4)
+    setup = TINY._replace(elements=4000, directives=["--request-timeout", "20000", "--ring-size", "16"])
+    verdicts = {figure.name: figure.is_met for figure in backlog.play(setup, "queue", tmp_path) if figure.goal}
+    assert (len(verdicts), set(verdicts.values())) == (15, {True}), verdicts
+
+
+def test_lost_and_repeated_jobs_are_counted():
+    assert not misdelivered([range(5, 10), range(5)], added_count=10)
+    taken = [range(1, 5), range(3, 6), range(8, 9)]
+    assert misdelivered(taken, added_count=12) == {"a lost job": 6, "a job that came twice": 2}
 
 
 @pytest.mark.cluster

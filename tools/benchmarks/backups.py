@@ -11,6 +11,7 @@ import re
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -33,7 +34,7 @@ STREAM_ENTRIES = 70_000
 
 
 class Backup(NamedTuple):
-    """What one backup has taken."""
+    """What one backup or restore has taken."""
 
     seconds: float
     command_mb: float
@@ -60,26 +61,37 @@ def _children_of(pid: int) -> Iterator[int]:
                     yield int(child)
 
 
-def _back_up(cluster: Cluster, keys: int, *, program: Sequence[str] = PROGRAM) -> Backup:
-    path = cluster[0].folder.with_name("backup.rdb")
-    command = [*program, "backup", str(path), "-p", str(cluster[0].port)]
+def measure_command(cluster: Cluster, *arguments: str, program: Sequence[str] = PROGRAM) -> tuple[Backup, str]:
+    """Run `respkv backup` or `respkv restore`, which must succeed without a warning. Also returns its output."""
+    command = [*program, *arguments, "-p", str(cluster.running[0].port)]
     started, command_mb, child_mb, node_mb = time.monotonic(), 0.0, 0.0, 0.0
-    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+    # A pipe would fill up with the progress of a long run.
+    with tempfile.TemporaryFile("w+") as file, subprocess.Popen(command, cwd=ROOT, stdout=file, stderr=file) as process:
         while process.poll() is None:
-            children = [child for node in cluster.nodes for child in _children_of(node.pid)]
+            children = [child for node in cluster.running for child in _children_of(node.pid)]
             command_mb = max(command_mb, _memory_mb(process.pid, "VmHWM"))
             child_mb = max([child_mb, *[_memory_mb(child, "VmHWM") for child in children]])
             node_mb = max(node_mb, _largest_node_mb(cluster))
             time.sleep(SAMPLE_S)
-        seconds, output = time.monotonic() - started, process.communicate()[0]
-    if process.returncode or "warning" in output or not output.startswith(f"{keys} keys saved"):
+        seconds = time.monotonic() - started
+        file.seek(0)
+        output = file.read()
+    if process.returncode or "warning" in output:
+        raise AssertionError(f"respkv {arguments[0]} said: {output}")
+    return Backup(seconds, command_mb, child_mb, node_mb), output
+
+
+def _back_up(cluster: Cluster, keys: int, *, program: Sequence[str] = PROGRAM) -> Backup:
+    path = cluster[0].folder.with_name("backup.rdb")
+    backup, output = measure_command(cluster, "backup", str(path), program=program)
+    if not output.startswith(f"{keys} keys saved"):
         raise AssertionError(f"the backup of {keys} keys said: {output}")
     path.unlink()
-    return Backup(seconds, command_mb, child_mb, node_mb)
+    return backup
 
 
 def _largest_node_mb(cluster: Cluster) -> float:
-    return max(_memory_mb(node.pid, "VmRSS") for node in cluster.nodes)
+    return max(_memory_mb(node.pid, "VmRSS") for node in cluster.running)
 
 
 def _median_s(arguments: argparse.Namespace, cluster: Cluster, keys: int, *, program: Sequence[str] = PROGRAM) -> float:

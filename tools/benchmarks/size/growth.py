@@ -9,7 +9,7 @@ from tools.benchmarks.rows import Figure, Figures
 from tools.benchmarks.size.keys import described
 from tools.benchmarks.size.processes import Server, allowed_mb
 
-HEADS = ("figure", "keys", "respkv", "Kvrocks", "growth from a tenth of the keys")
+HEADS = ("figure", "keys or elements", "respkv", "Kvrocks", "growth from a tenth of them")
 STEP = 10
 TOLERANCE = 2
 """A figure may grow this many times as much as its job. Deeper tables cost a little more, and machines are noisy."""
@@ -57,9 +57,12 @@ class Growth:
         line = self.line(quantity.title, keys, quantity.shown(own), peer, growth)
         return line._replace(goal=", ".join(goals), is_met=all(goals.values()) if goals else None)
 
-    def promises(self, keys: int, servers: Sequence[Server]) -> Figures:
-        """Judge what must hold in every row: the formula for memory, and that no reply was an error or wrong."""
-        bound = allowed_mb(servers[0].node, keys=keys)
+    def promises(self, keys: int, servers: Sequence[Server], *, rows_count: int | None = None) -> Figures:
+        """Judge what must hold in every row: the formula for memory, and that no reply was an error or wrong.
+
+        `rows_count` is the number of rows in the tables, if that is not `keys`.
+        """
+        bound = allowed_mb(servers[0].node, keys=keys if rows_count is None else rows_count)
         yield self.figure(PEAK, keys, [each.peak_mb() for each in servers], bound=bound)
         problems = [each.keys.take_problems() for each in servers]
         line = self.line("errors and wrong answers", keys, *map(described, problems))

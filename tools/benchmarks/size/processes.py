@@ -32,6 +32,8 @@ class Setup(NamedTuple):
     kvrocks: str | None = None
     """The path of the program."""
     baseline: Path | None = None
+    elements: int = 0
+    """The size of a large collection."""
 
     def all_directives(self) -> list[str]:
         return ["--maxmemory", f"{self.maxmemory_mb}mb", *self.directives]
@@ -43,10 +45,21 @@ def allowed_mb(node: NodeProcess, *, keys: int) -> float:
     return resident_bytes_max(maxmemory=maxmemory, table_cache_size=cache, rows_count=keys) / MB
 
 
+def rows_count(node: NodeProcess) -> int:
+    """Return about how many rows the tables of a node have. A large collection has one for each section."""
+    return int(node.info()["respkv_disk_tables_rows_estimate"])
+
+
 def peak_mb(node: NodeProcess) -> float:
     """Return the highest resident memory since the start of the process, or since `forget_peak`."""
     lines = Path(f"/proc/{node.pid}/status").read_text().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) * 1024 / MB
+
+
+def written_bytes(node: NodeProcess) -> int:
+    """Return how much a process has written to files, including its log and its compactions."""
+    lines = Path(f"/proc/{node.pid}/io").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("write_bytes:"))
 
 
 def forget_peak(node: NodeProcess) -> None:

@@ -101,7 +101,7 @@ class Stage:
         status = self.cluster[0].status()
         change = status["cluster"]["change"]
         percent = change and (change["percent"] if change["stage"] == "copying" else 100)
-        self.looks.append(Look(percent, held, _is_settled(status, len(nodes))))
+        self.looks.append(Look(percent, held, shows_settled(status, len(nodes))))
         with self._trace.open("a") as trace:
             print(time.strftime("%X"), self.looks[-1], file=trace)
         return self.looks[-1]
@@ -121,7 +121,8 @@ class Stage:
         )
 
 
-def _is_settled(status: dict[str, Any], count: int) -> bool:
+def shows_settled(status: dict[str, Any], count: int) -> bool:
+    """Return whether `status` shows this many complete members, and nothing to do."""
     nodes = [node for node in status["nodes"] if node["standing"] != "left"]
     return (
         not (status["cluster"]["change"] or status["cluster"]["waits"])
