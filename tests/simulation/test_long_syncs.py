@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.datatypes.collection import open_record
 from respkv.datatypes.comparison import Comparison
 from respkv.repair import collection_sync
 from respkv.repair.spilled_runs import SpilledRuns
+from respkv.simulation.copies import held_record
 from respkv.storage import open_collections
 from respkv.transport.steps import Steps
 from tests.simulation.scene import Scene
-from tests.simulation.test_long_collections import QUIET, lengths
 
 pytestmark = pytest.mark.slow
 
 COUNT = 1000
+QUIET = {"anti-entropy-interval": "0"}
 
 
 @pytest.fixture(autouse=True)
@@ -22,6 +24,10 @@ def _slow_syncs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(collection_sync, "RANGES_PER_RPC", 1)
     monkeypatch.setattr(collection_sync, "CELLS_LISTED_TO_EMPTY", 16)
     monkeypatch.setattr(collection_sync, "HELD_BYTES_MAX", 20_000)
+
+
+def lengths(scene: Scene, key: str) -> list[int]:
+    return [open_record(held_record(process, key.encode())).count() for process in scene.world.primaries(key.encode())]
 
 
 def push(scene: Scene, index: int, key: str, numbers: range) -> None:
