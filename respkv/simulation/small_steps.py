@@ -11,6 +11,7 @@ from respkv.background import pace
 from respkv.datatypes import comparison
 from respkv.datatypes.elements import directory, sections
 from respkv.indexing import building, local_index, queries, slices
+from respkv.moments import large_rows, range_merge
 from respkv.repair import collection_sync, partition_transfer, spilled_runs
 from respkv.search import effort, index, segments
 from respkv.simulation.features import Feature
@@ -31,6 +32,8 @@ SMALL: Final = (
 inlines those."""
 SMALL_MOVES: Final = ((pace, "MOVE_ROWS", 4), (pace, "SPARING_MOVE_ROWS", 2), (partition_transfer, "NEAR_ROWS", 6))
 """Those of most seeds with a stock."""
+SMALL_BACKUPS: Final = ((large_rows, "WHOLE_BYTES_MAX", 100), (range_merge, "RANGE_BYTES", 60))
+"""Those of seeds with paging."""
 PAGING: Final = (
     (sections, "SECTION_BYTES_MAX", "section_bytes"),
     (directory, "UNITS_MAX", "page_units"),
@@ -57,6 +60,7 @@ def drawn_sizes(scenario: Scenario) -> Iterator[None]:
         drawn += [(module, name, getattr(scenario.paging, field)) for module, name, field in PAGING]
         # So `REMOVALS_MIN` is the limit, whatever `maxmemory` is.
         drawn.append((open_collections, "REMOVALS_SHARE", 1 << 30))
+        drawn += SMALL_BACKUPS
     usual = [(module, name, getattr(module, name)) for module, name, _ in drawn]
     try:
         for module, name, value in drawn:
