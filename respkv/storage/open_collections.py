@@ -141,6 +141,17 @@ class OpenCollections:
         self.unstored, self.has_dropped_root = {}, False
         return keys
 
+    def figures(self) -> dict[str, int]:
+        """Return the fields for INFO."""
+        return {
+            "sections_read": self.cache.reads_total,
+            "sections_read_bytes": self.cache.read_bytes_total,
+            "sections_dropped_from_memory": self.cache.unloaded_total,
+            "sections_cached_bytes": self.cache.used_bytes,
+            "sections_changed_bytes": self.unstored_bytes,
+            "collections_lagging": len(self.lagging),
+        }
+
     def has_rows_to_delete(self) -> bool:
         return self.has_dropped_root or self.dropped_rows.has_work()
 

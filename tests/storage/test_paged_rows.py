@@ -16,7 +16,7 @@ from respkv.storage.freeze import DROPPED_PARTITION, UNITS_PARTITION
 from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.paged_rows import is_root, page_rows, rows_below
 from respkv.versions.records import HASH, LIST, SORTED_SET, pack_stamp, string
-from tests.storage.test_section_rows import Leader
+from tests.support.delta_makers import Leader
 from tests.support.log_entries import writes
 from tests.support.tables import DictTables
 

@@ -6,46 +6,17 @@ import random
 
 import pytest
 
-from respkv.datatypes.collection import Collection, open_record
+from respkv.datatypes.collection import open_record
 from respkv.datatypes.elements import sections
-from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.node.restore import Restoration
 from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.store import Store
-from respkv.versions.records import HASH, LIST, SORTED_SET, identity, pack_stamp, string
+from respkv.versions.records import HASH, LIST, identity, pack_stamp, string
+from tests.support.delta_makers import Leader
 from tests.support.log_entries import writes
 from tests.support.tables import DictTables
 
-KEYS = (b"a", b"b")
 Table = dict[tuple[int, bytes], bytes]
-
-
-class Leader:
-    """Makes deltas, as the leader of some keys does."""
-
-    def __init__(self, rng: random.Random) -> None:
-        self.rng = rng
-        self.stamp = 1 << 50
-        self.copies = {key: Collection(CausalContext()) for key in KEYS}
-
-    def change(self) -> list[bytes]:
-        """Change one of the collections. Returns [key, delta, ...]."""
-        rng = self.rng
-        key = rng.choice(KEYS)
-        copy = self.copies[key]
-        self.stamp += 1
-        version = pack_stamp(self.stamp) + b"an actor"
-        if rng.random() < 0.03:
-            copy.clear(version)
-        else:
-            part = copy.part(rng.choice((HASH, LIST, SORTED_SET)), version)
-            for _ in range(rng.randrange(1, 6)):
-                name = b"%d" % rng.randrange(60)
-                if rng.random() < 0.6:
-                    part.put(name, pack_stamp(rng.randrange(9)))
-                else:
-                    part.remove(name)
-        return [word for delta in copy.take_deltas() for word in (key, delta)]
 
 
 def restored(log: list[list[bytes]], table: Table, *, memory_bytes_max: int = 0) -> Store:
