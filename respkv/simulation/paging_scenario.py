@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from respkv import formats
+from respkv.simulation.features import Feature
 from respkv.simulation.scenario import Paging, Scenario
 from respkv.simulation.workload import COLLECTION_KINDS
 
@@ -49,6 +50,9 @@ def with_paging(scenario: Scenario) -> Scenario:
     # The switch is a new ring, which even a healthy cluster may answer with errors.
     if scenario.first_format == formats.NEWEST and has_faults and not scenario.spared and rng.random() < 0.2:
         scenario = replace(scenario, first_format=formats.PAGES.format - 1)
+    # Only before that format do a few collections fill memory, so that writes are refused.
+    if Feature.MAXMEMORY in scenario.features and rng.random() < 0.2:
+        scenario = replace(scenario, newest_format=formats.PAGES.format - 1)
     return replace(scenario, paging=paging)
 
 

@@ -13,7 +13,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
-from respkv import formats
 from respkv.config.founders import MemberAddress
 from respkv.config.last_start import changed_in
 from respkv.ids import NodeId
@@ -115,7 +114,7 @@ class Process(Machine):
         self.clock = WallClock(
             rng.uniform(-scenario.skew_ms, scenario.skew_ms), rng.uniform(-scenario.drift, scenario.drift)
         )
-        self.newest_format: int = formats.NEWEST
+        self.newest_format: int = scenario.newest_format
         """With a lower one, the next process acts like an earlier release."""
         self.edits: dict[str, str] = {}
         """The lines of its configuration file that replace those of the scenario, from the next start on."""

@@ -83,6 +83,8 @@ class Scenario:
     ring_size: int = 16
     first_format: int = formats.NEWEST
     """The cluster is founded as by a release that reads no newer format."""
+    newest_format: int = formats.NEWEST
+    """With a lower one, all nodes act like an earlier release for the whole run."""
     databases: tuple[int, ...] = (0,)
     """Those that clients select. They use the same names of keys in each."""
     selects_from_s: float = 0.0
@@ -415,6 +417,8 @@ class Scenario:
             features.append(f"cache={self.cache}")
         if self.linearizable is not None:
             features.append(f"linearizable={self.linearizable}")
+        if self.newest_format != formats.NEWEST:
+            features.append(f"newest-format={self.newest_format}")
         if self.first_format != formats.NEWEST:
             features.append(f"format={self.first_format}")
         directives = [f"{name}={text}" for name, text in self.directives.items()]

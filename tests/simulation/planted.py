@@ -375,6 +375,7 @@ def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     # need them.
     if scenario.features:
         scenario = draw_without_stock(scenario.seed, without={Feature.INDEXES} - bug.features)
+        scenario = replace(scenario, **bug.changes)
     scenario = scenario.without_backups()
     if getmodule(bug.patches) is sections:
         return mostly_collections(scenario)

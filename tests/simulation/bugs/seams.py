@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from respkv import formats
 from respkv.cluster.ring_paxos import Electorate
 from respkv.commands import internal
 from respkv.commands.sorted_sets import basic as sorted_sets
@@ -21,8 +22,11 @@ from respkv.simulation.features import Feature
 from respkv.storage import copies
 from tests.simulation.bug import Patch, bug
 
+BEFORE_PAGES = formats.PAGES.format - 1
+"""In this format, large collections fill memory."""
 
-@bug("script refused midway", features={Feature.MAXMEMORY, Feature.LARGE_COLLECTIONS})
+
+@bug("script refused midway", newest_format=BEFORE_PAGES, features={Feature.MAXMEMORY, Feature.LARGE_COLLECTIONS})
 def script_refused_midway() -> list[Patch]:
     """A script keeps what it has written before full memory refuses its next write."""
 
@@ -32,7 +36,7 @@ def script_refused_midway() -> list[Patch]:
     return [(ScriptRun, "refuse", refuse)]
 
 
-@bug("transaction refused midway", features={Feature.MAXMEMORY, Feature.LARGE_COLLECTIONS})
+@bug("transaction refused midway", newest_format=BEFORE_PAGES, features={Feature.MAXMEMORY, Feature.LARGE_COLLECTIONS})
 def transaction_refused_midway() -> list[Patch]:
     """A transaction goes on without the commands that full memory refuses."""
     return [(internal, "_ends_transaction", lambda _: False)]
