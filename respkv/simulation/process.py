@@ -95,20 +95,14 @@ class Process(Machine):
         """`listed` are the addresses of the nodes that found the cluster."""
         super().__init__(index, id_of(address, disk=0), region=scenario.region_of(index))
         self._scenario = scenario
-        self._schedule = schedule
-        self._trace = trace
-        self._network = network
-        self._address = address
-        self._listed = listed
+        self._schedule, self._trace, self._network = schedule, trace, network
+        self._address, self._listed = address, listed
         self.ids = [self.me]
         """The ids of this machine. It takes a new one with each new disk."""
         self.disk = Disk(
             scenario, schedule, random.Random(rng.random()), report=self.deliver, on_violation=self._report
         )
-        self.section_faults: SectionFaults | None = None
-        if scenario.paging is not None:
-            own = random.Random(f"section faults {scenario.seed} {index}")
-            self.section_faults = SectionFaults(scenario.paging, self.disk, own, die=self._die, report=self._report)
+        self.section_faults = self._new_section_faults()
         self._rng = random.Random(rng.random())
         self.monotonic_offset = self._rng.uniform(0.0, 1e5)
         self.clock = WallClock(
@@ -146,6 +140,13 @@ class Process(Machine):
         self._idle_turns = 0
         self._next_client_id = 0
         self._restart_after_s = 0.0
+
+    def _new_section_faults(self) -> SectionFaults | None:
+        paging = self._scenario.paging
+        if paging is None:
+            return None
+        rng = random.Random(f"section faults {self._scenario.seed} {self.index}")
+        return SectionFaults(paging, self.disk, rng, die=self._die, report=self._report)
 
     def _note(self, text: str) -> None:
         self._trace.note(f"n{self.index} {text}")
