@@ -107,7 +107,7 @@ def test_a_long_bitmap_survives_restarts_and_reaches_a_replica_that_has_missed_a
     for process in scene.world.processes:
         process.start()
     scene.wait_for_rest()
-    assert bool(scene.node(0).store.elements.rows) == is_divided, "the tables have it in sections"
+    assert bool(scene.process(0).disk.roots()) == is_divided, "the tables have it in sections"
     value = b"x" + (b"\x7f" if is_divided else b"\xff") + b"\xff" * (LONG_BYTES - 2)
     assert {open_record(held_record(process, key.encode())).string() for process in scene.world.processes} == {value}
     assert everywhere(scene, f"GET {key}", f"MGET {key} none") == [value, [value, None]]
