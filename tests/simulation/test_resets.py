@@ -156,7 +156,7 @@ def test_many_receipts_of_a_deleted_key_survive_a_restart(monkeypatch: pytest.Mo
     scene.ask(0, "DEL k")
     scene.node(0).freeze_soon()
     scene.run(3.0)
-    assert scene.node(0).store.elements.rows[b"k"]
+    assert [key for _, key in scene.process(0).disk.roots()] == [b"k"]
     scene.process(0).kill()
     scene.process(0).start()
     scene.mend(*scene.around("us"))
