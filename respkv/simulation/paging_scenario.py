@@ -48,7 +48,7 @@ def with_paging(scenario: Scenario) -> Scenario:
         switch_s=rng.uniform(0.0, scenario.load_s),
     )
     # The switch is a new ring, which even a healthy cluster may answer with errors.
-    if scenario.first_format == formats.NEWEST and has_faults and not scenario.spared and rng.random() < 0.2:
+    if formats.PAGES.is_in(scenario.first_format) and has_faults and not scenario.spared and rng.random() < 0.2:
         scenario = replace(scenario, first_format=formats.PAGES.format - 1)
     # Only before that format do a few collections fill memory, so that writes are refused.
     if Feature.MAXMEMORY in scenario.features and rng.random() < 0.2:

@@ -100,7 +100,8 @@ group_words: dict[str, st.SearchStrategy[Any]] = words | {
     "group": mostly([b"g", b"h"], b"x"),
     "consumer": st.sampled_from([b"c", b"d"]),
     "start": mostly([*ids, b"$", b"0", b"0"], *odd_ids),
-    "start_or_new": mostly([b">"] * 5 + [b"0"] * 2 + ids[:5], b"$", *odd_ids[:9]),
+    # Redis 7.4 has given "+" a meaning, and with it another error than that of the Redis which this is compared with.
+    "start_or_new": mostly([b">"] * 5 + [b"0"] * 2 + ids[:5], b"$", *[each for each in odd_ids[:9] if each != b"+"]),
     # With a count that is too high, Redis 7 shows a negative lag. `test_group_lag.py` has such counts.
     "making": options("", "MKSTREAM", "ENTRIESREAD 0", odd=("ENTRIESREAD x", "ENTRIESREAD -2", "ENTRIESREAD", "x")),
     "reading": options(

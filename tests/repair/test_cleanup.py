@@ -5,9 +5,10 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from respkv.background.pace import ROW_COST_BYTES, SLOWEST_STEP_RATE
+from respkv.background.pace import SLOWEST_STEP_RATE
 from respkv.cluster.published import CLEANUP, PACE
 from respkv.node import turns
+from respkv.repair.cleanup import DROP_COST_BYTES
 from respkv.transport.steps import Pause, Rpc
 from tests.support.harness import World
 
@@ -27,7 +28,7 @@ def test_everything_is_sent_although_some_keys_vanish_meanwhile() -> None:
     assert msgspec.msgpack.decode(asked.argument)[0] == b"stays"
 
 
-@pytest.mark.parametrize(("took_s", "period_s"), [(0.001, 0.005), (1.0, 5 * 100 * ROW_COST_BYTES / SLOWEST_STEP_RATE)])
+@pytest.mark.parametrize(("took_s", "period_s"), [(0.001, 0.005), (1.0, 5 * 100 * DROP_COST_BYTES / SLOWEST_STEP_RATE)])
 def test_deleting_small_copies_leaves_four_fifths_of_the_time_to_clients(took_s: float, period_s: float) -> None:
     """A step that seems very slow has waited for others, so it is not followed by a very long pause."""
     node = World().nodes[0]

@@ -7,6 +7,7 @@ from typing import cast
 
 import pytest
 
+from respkv import formats
 from tests.simulation.scene import Scene
 
 pytestmark = pytest.mark.slow
@@ -26,14 +27,25 @@ LARGE = {
 def assert_counted(scene: Scene, index: int, key: bytes = b"k") -> None:
     elements = scene.node(index).store.elements
     assert elements.is_divided(key)
-    counted = elements.size(key)
-    assert elements.large_bytes >= counted == elements.measured_size(key) > 0
+    counted, parts = elements.size(key), elements.view()[key].parts.values()
+    units = [unit for part in parts for each in part.directories() for unit in each.units_in_memory()]
+    assert counted > sum(unit.memory_bytes() for unit in units if not unit.is_stored)
+    assert elements.cache.used_bytes >= sum(unit.memory_bytes() for unit in units if unit.is_stored)
+    elements.measure_all()
+    assert elements.size(key) == counted
+    if not elements.is_paging:
+        assert elements.large_bytes >= counted > elements.view()[key].packed_bytes()
+
+
+@pytest.fixture(params=[formats.PAGES.format - 1, formats.PAGES.format])
+def first_format(request) -> int:
+    return request.param
 
 
 @pytest.mark.parametrize("source", ["log", "tables"])
 @pytest.mark.parametrize("kind", LARGE)
-def test_a_large_collection_is_counted_right_after_a_start(kind: str, source: str) -> None:
-    scene = Scene(nodes=1)
+def test_a_large_collection_is_counted_right_after_a_start(kind: str, source: str, first_format: int) -> None:
+    scene = Scene(nodes=1, first_format=first_format)
     scene.ask(0, *LARGE[kind])
     if source == "tables":
         scene.node(0).freeze_soon()
@@ -44,21 +56,22 @@ def test_a_large_collection_is_counted_right_after_a_start(kind: str, source: st
 
 
 @pytest.mark.parametrize("command", ["COPY k other", "RENAME k other", "SUNIONSTORE other k"])
-def test_a_large_collection_that_one_command_makes_is_counted_at_once(command: str) -> None:
-    scene = Scene(nodes=2)
+def test_a_large_collection_that_one_command_makes_is_counted_at_once(command: str, first_format: int) -> None:
+    scene = Scene(nodes=2, first_format=first_format)
     scene.ask(0, *LARGE["set"], command)
     scene.wait_until(lambda: all(node.store.get(b"other") for _, node in scene.world.nodes()), step_s=0.01)
     assert_counted(scene, 0, b"other")
     assert_counted(scene, 1, b"other")
 
 
-def test_a_large_collection_is_counted_when_a_newcomer_has_copied_it() -> None:
-    scene = Scene(nodes=2, newcomers=1)
+def test_a_large_collection_is_counted_when_a_newcomer_has_copied_it(first_format: int) -> None:
+    scene = Scene(nodes=2, newcomers=1, first_format=first_format)
     scene.ask(0, *LARGE["hash"])
     scene.process(1).start()
     elements = scene.node(1).store.elements
     scene.wait_until(lambda: elements.is_divided(b"k"), step_s=0.01)
-    assert elements.large_bytes > 256 * len(VALUE)
+    assert elements.bytes > 256 * len(VALUE)
+    assert_counted(scene, 1)
 
 
 def keyspace(scene: Scene) -> list[int]:
