@@ -130,7 +130,7 @@ class OverloadedError(RefusalError):
 
 
 class OutOfMemoryError(RefusalError):
-    """Large collections and indexes, which never leave memory, fill all that `maxmemory` allows."""
+    """Indexes, and the parts of large collections that cannot leave memory, fill all that `maxmemory` allows."""
 
     code = "OOM"
     text = "command not allowed when used memory > 'maxmemory'."

@@ -78,7 +78,7 @@ class LoadQueue:
         """The `load_bytes` of the requests whose loads have begun, and that have not run yet."""
         self._is_crowded = False
         self._is_waking = False
-        """Whether an empty load is under way, which lets the requests go on that rule 5 has held."""
+        """Whether an empty load is under way. Its result starts the turn that runs the requests held by rule 5."""
         self._crowded_bytes = 0
         """The `load_bytes` of the loads that have begun in the interval which ends at `_crowded_until` (rule 4)."""
         self._crowded_until = 0.0

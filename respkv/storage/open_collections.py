@@ -37,11 +37,12 @@ OPEN_BYTES = 1200
 OPEN_CELL_BYTES = 110
 """What an open collection takes besides its packed bytes: for itself, and for each element."""
 PAGES_FREED_AT_ONCE = 4
-"""When a large collection leaves memory. Many may do so in each turn, and most have few pages."""
+"""A large collection that leaves memory frees this many pages at once, and the rest later. Most have no more."""
 REMOVAL_BYTES = 300
 REMOVALS_SHARE = 8
 REMOVALS_MIN = 20_000
-"""A copy may remember removals of elements that it lacks for this part of `maxmemory`, and at least this many."""
+"""A copy remembers each removal of an element that it lacks, in about `REMOVAL_BYTES`. It is `lagging` once these take
+more than `maxmemory // REMOVALS_SHARE`, and are more than `REMOVALS_MIN`."""
 Pack = Callable[[bytes, bytes], None]
 """Adds the elements of a collection that is closed to its record: `Store.add_packed`. As a field it would be a
 reference cycle."""
@@ -73,9 +74,9 @@ class OpenCollections:
         self.bytes = 0
         """About how much memory the collections take, without what `cache` counts."""
         self.large_bytes = 0
-        """What large collections take of it that cannot leave memory while they are in use."""
+        """The part of `bytes` that large collections need as long as their keys are in memory."""
         self.unstored_bytes = 0
-        """What they take of it that can leave after the next freeze."""
+        """The part of `bytes` that is changed sections and pages. These can leave memory after the next freeze."""
         self.lagging: set[bytes] = set()
         """The keys that remember too many removals of elements which this node lacks. They take no further deltas from
         their leaders before they are repaired."""
@@ -88,7 +89,7 @@ class OpenCollections:
         self.element_bytes: list[int] = [0] * partitions_count
         """For each partition what the elements would take if they were packed, as of the last `count_changed`."""
         self.cold_bytes: list[int] = [0] * partitions_count
-        """The same for the large collections that are only in the tables."""
+        """For each partition the length of the cells of the large collections that are only in the tables."""
         self._counted: dict[bytes, tuple[int, int]] = {}
         """The partition of each key, and its share of `element_bytes`."""
         self._uncounted: dict[bytes, None] = {}
