@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import signal
-import time
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import islice
 from pathlib import Path
 from random import Random
 from typing import Any
+
+from xxhash import xxh64_intdigest
 
 from tools.benchmarks.rows import Figures
 from tools.benchmarks.size.growth import STEP, Growth, Quantity
@@ -41,24 +42,33 @@ Request = tuple[Sequence[Word], Any]
 """A command, and its right reply."""
 
 
-def _push(key: bytes, numbers: range) -> Sequence[Word]:
+def _push(key: bytes, numbers: Sequence[int], _first: int = 0) -> Sequence[Word]:
     return ("RPUSH", key, *map(value_of, numbers))
 
 
-def _set_fields(key: bytes, numbers: range) -> Sequence[Word]:
+def _set_fields(key: bytes, numbers: Sequence[int], _first: int = 0) -> Sequence[Word]:
     return ("HSET", key, *[word for number in numbers for word in (name_of(number), value_of(number))])
 
 
-def _add_members(key: bytes, numbers: range) -> Sequence[Word]:
-    return ("ZADD", key, *[word for number in numbers for word in (number, name_of(number))])
+def _add_members(key: bytes, numbers: Sequence[int], first: int = 0) -> Sequence[Word]:
+    return ("ZADD", key, *[word for score, number in enumerate(numbers, first) for word in (score, name_of(number))])
 
 
-Adding = Callable[[bytes, range], Sequence[Word]]
+Adding = Callable[[bytes, Sequence[int], int], Sequence[Word]]
+"""Takes a key, the numbers of new elements, and how many the key has."""
 
 
-def _grow(server: Server, adding: Adding, numbers: range, *, key: bytes = KEY) -> None:
+def _grow(server: Server, adding: Adding, numbers: Sequence[int], *, key: bytes = KEY) -> None:
     starts = range(0, len(numbers), BATCH_ELEMENTS)
-    server.keys.send(packed(*adding(key, numbers[start : start + BATCH_ELEMENTS])) for start in starts)
+    server.keys.send(packed(*adding(key, numbers[start : start + BATCH_ELEMENTS], start)) for start in starts)
+
+
+def _in_stored_order(size: int) -> Sequence[int]:
+    """Return numbers in the order in which respkv stores their names.
+
+    In any other order, each element would cost what the rows of HSET and ZADD measure, and filling would take an hour.
+    """
+    return sorted(range(size), key=lambda number: xxh64_intdigest(name_of(number)))
 
 
 def _make_cold(server: Server) -> None:
@@ -155,17 +165,15 @@ def _one_key(
     *,
     name: str,
     adding: Adding,
+    order: Callable[[int], Sequence[int]] = _in_stored_order,
     measure: Callable[[Growth, int, Sequence[Server]], Figures],
 ) -> Figures:
     growth = Growth(prefix=f"a cold {name}: ")
     for size in (setup.elements // STEP, setup.elements):
         with single_servers(folder / str(size), setup) as servers:
-            seconds = []
+            numbers = order(size)
             for server in servers:
-                began = time.monotonic()
-                _grow(server, adding, range(size))
-                seconds.append(time.monotonic() - began)
-            yield growth.figure(Quantity("time to fill it", "s", floor=2, is_linear=True), size, seconds)
+                _grow(server, adding, numbers)
             yield from measure(growth, size, servers)
             yield from growth.promises(size, servers, rows_count=rows_count(servers[0].node))
 
@@ -195,7 +203,7 @@ def _many(setup: Setup, folder: Path) -> Figures:
 
 
 ROWS: dict[str, Callable[[Setup, Path], Figures]] = {
-    "list": partial(_one_key, name="list", adding=_push, measure=_list),
+    "list": partial(_one_key, name="list", adding=_push, order=range, measure=_list),
     "hash": partial(_one_key, name="hash", adding=_set_fields, measure=_hash),
     "zset": partial(_one_key, name="sorted set", adding=_add_members, measure=_sorted_set),
     "many": _many,
