@@ -43,7 +43,8 @@ _HOT_BY_PACKAGE: Final = {
     "scripting": "machine",
     "storage": "log_format log timetables overdue key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes dirty_keys changes cached_rows reference_bits residency store load_queue direct_rows tables "
-    "cold_reapable long_rows section_cache paged_rows",
+    "cold_reapable long_rows section_cache paged_rows stored_collections collection_freeze store_loading "
+    "store_unloading store_flushing",
     "search": "arguments effort documents query_parser requests selection ranking replies",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
     "regions": "entrance",

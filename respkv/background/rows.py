@@ -197,7 +197,7 @@ class RowReader:
         A record in memory already includes what the tables have. Both lists are sorted, and memory seldom adds a key.
         """
         shard, flush_stamp = self._store.records(partition), self._store.flush_stamps[partition]
-        if self._store.elements.is_paging:
+        if self._store.elements.stored.is_paging:
             found = [(key, identity(record) if is_root(record) else record) for key, record in found]
         merged = dict(rows_below(found, end))
         found_count = len(merged)

@@ -33,6 +33,7 @@ from respkv.keyspace.rules import Rules
 from respkv.keyspace.sample import Sample
 from respkv.metrics import KeyStatistics
 from respkv.resp.writer import null
+from respkv.storage import store_loading
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
@@ -337,7 +338,7 @@ class Keyspace(KeyChanges):
 
     def has_loaded(self, keys: list[bytes]) -> bool:
         """Return whether all these keys are in memory."""
-        return not self.store.cold(keys)
+        return not store_loading.cold(self.store, keys)
 
     def use(self, keys: list[bytes]) -> list[bytes]:
         """Add keys to `asked`, and return those that are new. The command has to start again if there are any."""

@@ -31,6 +31,7 @@ from respkv.ids import NodeId
 from respkv.keyspace.keyspace import Run
 from respkv.leader.blocked import BlockedCommands
 from respkv.leader.jobs import Job
+from respkv.storage import store_loading
 from respkv.storage.store import Store
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Rpc, RpcRequest
@@ -122,7 +123,7 @@ class EqualKeys:
         if comparison is None:
             return False
         self._on_use(home)
-        if store.cold([key]) or self._waits.is_taken(key):
+        if store_loading.cold(store, [key]) or self._waits.is_taken(key):
             return False
         if comparison.lacking_count <= 0:
             return True

@@ -26,6 +26,7 @@ from respkv.datatypes.validity import is_well_formed
 from respkv.errors import DamageError
 from respkv.ids import NodeId, is_node_id
 from respkv.moments.notes import clocks_in, is_note
+from respkv.storage import store_loading, store_unloading
 from respkv.storage.freeze import (
     DROPPED_PARTITION,
     FURTHER_PARTITION,
@@ -111,7 +112,9 @@ class Restoration:
         self.store = Store(ring_size=ring_size, flush_stamps=flush_stamps)
         self.store.residency.bound(memory_bytes_max)
         layout = self.store.layout
-        self.store.begin_survey([partition for partition in range(layout.count) if not layout.is_hidden(partition)])
+        store_loading.begin_survey(
+            self.store, [partition for partition in range(layout.count) if not layout.is_hidden(partition)]
+        )
         self.hints = HintBook(bytes_max=hints_bytes_max)
         self.clock = HybridClock()
         self.log_records_count = self.log_bytes = self.rows_count = 0
@@ -202,7 +205,7 @@ class Restoration:
     def _merge(self, pairs: list[bytes]) -> None:
         if len(pairs) % 2 or not are_well_formed(pairs[1::2], stamp_max=_STAMP_MAX, is_valid=is_well_formed):
             raise DamageError("no list of keys and well-formed records")
-        if self.store.elements.is_paging:
+        if self.store.elements.stored.is_paging:
             for key, record in zip(pairs[::2], pairs[1::2], strict=True):
                 if is_collection(record) and key not in self._looked_up:
                     self._look_up_root(key)
@@ -219,13 +222,13 @@ class Restoration:
 
     def _take_root(self, partition: int, key: bytes, root: bytes) -> None:
         store = self.store
-        if key in store.elements.roots:
+        if key in store.elements.stored.roots:
             return
         if key in self._forgotten or root < store.flush_stamps[partition]:
             store.drop_root(partition, key)
         else:
-            store.elements.note_root(key)
-            store.warm_divided(partition, key, open_root(root, store.elements.cache))
+            store.elements.stored.note_root(key)
+            store_loading.warm_divided(store, partition, key, open_root(root, store.elements.cache))
 
     def read_tables(self, tables: TableReader, *, rows_max: int = ROWS_BEFORE_SERVING) -> None:
         """Read what a node needs before it serves (rules 3 and 4), and all rows if there are at most `rows_max`."""
@@ -256,7 +259,7 @@ class Restoration:
         residency.note_newest_row(pack_stamp(newest))
         residency.bound(self._memory_bytes_max)
         for partition in range(store.layout.count):
-            store.forget_absent(partition)
+            store_unloading.forget_absent(store, partition)
 
     def _read_hints(self, tables: TableReader) -> None:
         """Read the hints, and the stamp below which tombstones were deleted."""
@@ -305,9 +308,9 @@ class Restoration:
         elif refers_to_rows(record):
             self._divided[partition, key] = record
         elif key in self.store.records(partition) or self.store.layout.is_hidden(partition):
-            self.store.warm(partition, key, record, memory_bytes_max=0)
+            store_loading.warm(self.store, partition, key, record, memory_bytes_max=0)
         else:
-            self.store.loaded(partition, key, record)
+            store_loading.loaded(self.store, partition, key, record)
 
     def _survey(self, tables: TableReader, partition: int, *, rows_max: int) -> None:
         """Read the next unread rows of a partition."""
@@ -320,7 +323,7 @@ class Restoration:
                 self._newest = max(self._newest, newest_stamp_of(record))
                 if refers_to_rows(record):
                     self._give_up(partition, key)
-        store.survey(partition, rows, next_hash, memory_bytes_max=self._memory_bytes_max)
+        store_loading.survey(store, partition, rows, next_hash, memory_bytes_max=self._memory_bytes_max)
 
     def _read_sections(self) -> None:
         """Put the large collections of formats before 8 together."""
@@ -328,12 +331,12 @@ class Restoration:
             rows = self._sections.get((partition, key), {})
             collection = read_sections(record, rows) if record >= self.store.flush_stamps[partition] else None
             if collection is not None:
-                self.store.elements.rows[key] = set(rows)
-                self.store.warm_divided(partition, key, collection)
+                self.store.elements.stored.rows[key] = set(rows)
+                store_loading.warm_divided(self.store, partition, key, collection)
             else:
                 self._give_up(partition, key)
         for (partition, key), rows in self._sections.items():
-            if key not in self.store.elements.rows:
+            if key not in self.store.elements.stored.rows:
                 self.store.delete_rows(partition, key, set(rows))
         self._sections.clear()
         self._divided.clear()

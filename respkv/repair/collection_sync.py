@@ -268,7 +268,7 @@ class _Pending:
             self.is_incomplete = True
             lack.take_writes()
             lack.take_removals()
-        elif not self._local.store.elements.is_paging:
+        elif not self._local.store.elements.stored.is_paging:
             # Both copies fit into memory, and an earlier release would not delete scratch rows.
             return
         elif lack.writes_bytes > lack.removals_bytes:

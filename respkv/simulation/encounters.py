@@ -73,7 +73,7 @@ class Encounters:
         elements = node.store.elements
         figures = {
             Encounter.SECTION_READ: elements.cache.reads_total,
-            Encounter.COLD_ROOT: any(elements.cold_bytes),
+            Encounter.COLD_ROOT: any(elements.stored.cold_bytes),
             Encounter.PINNED_ROWS: elements.dropped_rows.waiting_count() and not elements.dropped_rows.has_work(),
             Encounter.LAGGING: elements.lagging,
         }

@@ -18,6 +18,7 @@ from respkv.node.restore import Restoration
 from respkv.simulation.disk import Disk, ProcessDied
 from respkv.simulation.scenario import Paging
 from respkv.simulation.stored_units import rows_of
+from respkv.storage import store_unloading
 from respkv.storage.freeze import UNITS_PARTITION, from_tables
 from respkv.storage.store import Store
 
@@ -112,12 +113,12 @@ class SectionFaults:
         if self._has_failed:
             self._has_failed = False
             self._report("the process has gone on after a failed read")
-        has_changes = store.elements.unstored_bytes > 0 or store.elements.has_dropped_root
+        has_changes = store.elements.unstored_bytes > 0 or store.elements.stored.has_dropped_root
         if has_changes and store.frozen is None and self._dirtied_seen != node.persistence.appends_count:
             self._dirtied_seen = node.persistence.appends_count
             if self._rng.random() < paging.freeze_ratio:
                 node.persistence.freeze_soon()
-        if paging.unloads_keys and store.elements.roots and store.residency.bounded:
+        if paging.unloads_keys and store.elements.stored.roots and store.residency.bounded:
             _unload_keys(node)
         cache = store.elements.cache
         if paging.unloads_units:
@@ -130,8 +131,10 @@ class SectionFaults:
 
 def _unload_keys(node: Node) -> None:
     store = node.store
-    if store.prepare_unloading():
+    if store_unloading.prepare_unloading(store):
         keep = node.load_queue.keys.keys() | node.coordinator.reads.compared_keys()
-        for key in sorted(store.elements.roots):
+        for key in sorted(store.elements.stored.roots):
             if key in store.shards[store.partition(key)]:
-                node.statistics.unloaded_records_total += store.unload_keys(store.partition(key), [key], keep=keep)
+                node.statistics.unloaded_records_total += store_unloading.unload_keys(
+                    store, store.partition(key), [key], keep=keep
+                )

@@ -62,9 +62,9 @@ def _unfinished(world: World) -> str:
             return f"n{process.index} has rows that wait to be deleted"
         if elements.unstored_bytes:
             return f"n{process.index} has sections that cannot leave memory"
-        if elements.is_paging and (staying := [key for key in elements.view() if elements.must_stay(key)]):
+        if elements.stored.is_paging and (staying := [key for key in elements.view() if elements.must_stay(key)]):
             return f"n{process.index} has keys that cannot leave memory: {staying}"
-        is_dirty = any(store.residency.is_on_its_way(store.partition(key), key) for key in elements.roots)
+        is_dirty = any(store.residency.is_on_its_way(store.partition(key), key) for key in elements.stored.roots)
         if is_dirty or store.frozen or not store.garbage.is_empty() or store.residency.unread:
             return f"n{process.index} still changes its tables"
     return _pins(world)
@@ -87,11 +87,12 @@ def _check_rows(store: Store, disk: Disk) -> Iterator[str]:
             yield f"the rows of {key!r} are kept, although it was flushed"
         elif key not in store.shards[partition]:
             cold_bytes[partition] += cells_bytes(root)
-        elif key not in store.elements.roots:
+        elif key not in store.elements.stored.roots:
             yield f"{key!r} is in memory, and the store does not know that its row is a root"
         yield from [f"the rows of {key!r} have {text}" for text in _check_root(root, disk)]
-    if cold_bytes != store.elements.cold_bytes:
-        yield f"{sum(store.elements.cold_bytes)} bytes of large collections are counted on disk, not {sum(cold_bytes)}"
+    if cold_bytes != store.elements.stored.cold_bytes:
+        counted = sum(store.elements.stored.cold_bytes)
+        yield f"{counted} bytes of large collections are counted on disk, not {sum(cold_bytes)}"
 
 
 def _check_root(root: bytes, disk: Disk) -> Iterator[str]:
@@ -166,7 +167,7 @@ def _directories(collection: Collection) -> list[Directory]:
 def _check_memory(store: Store, disk: Disk) -> Iterator[str]:
     """Check that stored units equal their rows, and that all of them can leave memory. This lets them leave."""
     elements = store.elements
-    large = [each for each in elements.view().values() if elements.is_paging and each.is_divided()]
+    large = [each for each in elements.view().values() if elements.stored.is_paging and each.is_divided()]
     units = [unit for each in large for directory in _directories(each) for unit in units_of(directory)]
     for unit in units:
         if unit.counted_bytes != unit.memory_bytes():

@@ -29,6 +29,7 @@ from respkv.datatypes.collection import without_flushed
 from respkv.datatypes.elements.sections import BYTES_MAX
 from respkv.errors import StorageError
 from respkv.metrics import NodeStatistics
+from respkv.storage import store_loading, store_unloading
 from respkv.storage.cached_rows import ReadCached
 from respkv.storage.changes import Change
 from respkv.storage.freeze import Row, in_tables
@@ -82,7 +83,7 @@ class DirectRows:
         Returns the pairs that the caller has to merge. Records that the tables have already are not among them.
         """
         store = self._store
-        if not self._memory_bytes_max() or self._write is None or not store.prepare_unloading():
+        if not self._memory_bytes_max() or self._write is None or not store_unloading.prepare_unloading(store):
             return pairs
         new: list[Change] = []
         left: list[bytes] = []
@@ -190,7 +191,7 @@ class DirectRows:
         store = self._store
         room_bytes = store.residency.survey_bytes_max(self._memory_bytes_max())
         for partition, key, record in copies:
-            store.warm(partition, key, record, memory_bytes_max=room_bytes)
+            store_loading.warm(store, partition, key, record, memory_bytes_max=room_bytes)
             if key not in store.shards[partition]:
                 # `reloading` learns from this count that memory lacks a record.
                 self._statistics.unloaded_records_total += 1

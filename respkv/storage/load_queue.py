@@ -20,6 +20,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from respkv.storage import store_loading
 from respkv.storage.store import Store
 
 KEYS_MAX: Final = 100_000
@@ -102,7 +103,9 @@ class LoadQueue:
     def has_room_for(self, keys: Sequence[bytes]) -> bool:
         """Whether to accept a request on these keys, because there is room or it need not wait."""
         return not self.is_full or (
-            not self._store.cold(keys) and self.keys.keys().isdisjoint(keys) and not self.needs_sections(keys)
+            not store_loading.cold(self._store, keys)
+            and self.keys.keys().isdisjoint(keys)
+            and not self.needs_sections(keys)
         )
 
     def needs_sections(self, keys: Sequence[bytes]) -> bool:
@@ -115,7 +118,7 @@ class LoadQueue:
 
         `size` is the number of bytes that wait with it, in addition to the keys.
         """
-        cold = self._store.cold(keys)
+        cold = store_loading.cold(self._store, keys)
         if not cold and (not self.keys or self.keys.keys().isdisjoint(keys)) and not self.needs_sections(keys):
             action()
             return True
@@ -220,7 +223,7 @@ class LoadQueue:
         """Whether a request on this key can run at once. It stays so until this turn unloads records."""
         elements = self._store.elements
         return (
-            self._store.recall(partition, key)
+            store_loading.recall(self._store, partition, key)
             and not (self.keys and key in self.keys)
             and not (elements.cache.is_spent and elements.is_divided(key))
         )
@@ -240,7 +243,7 @@ class LoadQueue:
             return
         waiting, cold = self._loading.pop(token)
         for (partition, key), record in zip(cold, found, strict=True):
-            self._store.loaded(partition, key, record)
+            store_loading.loaded(self._store, partition, key, record)
         waiting.is_loading = False
         self._run_ready()
 

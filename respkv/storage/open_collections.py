@@ -3,7 +3,8 @@
 A packed collection is a record in the dictionaries of `Store`, as it came from the tables. While it is open, so that
 commands and deltas can change it, they hold only its identity: what is needed to compare, count and expire it. This
 class has the rest. Large collections stay open while their keys are in memory. Their sections are packed when they are
-not used, and `cache` lets those leave memory that the tables have.
+not used, and `cache` lets those leave memory that the tables have. `stored` says how the tables hold each large
+collection, and `collection_freeze` writes them there.
 
 Rule 1: Small collections are measured whenever their record is needed, so at the latest when it goes to the tables.
 Until then they cannot have grown by more than what was logged. Large ones are measured after each change, because a
@@ -12,8 +13,6 @@ Rule 2: A large collection leaves memory only if the tables have it as a root (`
 nor its sections can.
 Rule 3: What commands decode from the cells (`Part.cache_bytes`) is counted after each turn. It is dropped when the
 collection is not used, or if it does not fit beside what cannot leave memory. Only types with hidden parts have any.
-Rule 4: A key with sections that are not stored goes into the next freeze, even if its change was undone. Otherwise they
-could never leave memory.
 """
 
 from __future__ import annotations
@@ -26,12 +25,11 @@ from respkv.datatypes.packed import SMALL_CELLS_MAX, packed_bytes_max
 from respkv.datatypes.types.ranking import MEMBER_BYTES
 from respkv.errors import INDEXES_TAKE, OutOfMemoryError
 from respkv.storage.dropped_rows import DroppedRows
-from respkv.storage.freeze import Row, in_tables
 from respkv.storage.garbage import Garbage
-from respkv.storage.paged_rows import NextRoot, is_root, open_root
+from respkv.storage.paged_rows import open_root
 from respkv.storage.section_cache import SectionCache
-from respkv.storage.section_rows import delete_sections, write_sections
-from respkv.versions.records import ABSENT, is_collection
+from respkv.storage.stored_collections import StoredCollections
+from respkv.versions.records import is_collection
 
 OPEN_BYTES = 1200
 OPEN_CELL_BYTES = 110
@@ -59,18 +57,9 @@ class OpenCollections:
         self._unused: list[bytes] = []
         self._closing: Iterator[int] = iter(())
         """Packs the sections of one large collection."""
-        self.rows: dict[bytes, set[int]] = {}
-        """The numbers of the rows that the tables have for the sections of large collections, before format 8."""
         self.cache = SectionCache()
         self.dropped_rows = DroppedRows(self.cache)
-        self.is_paging = False
-        """Whether freezes write large collections as roots."""
-        self.roots: set[bytes] = set()
-        """The keys whose rows may be roots, among those that are in memory or dirty."""
-        self.has_dropped_root = False
-        """Whether the next freeze will delete all rows of some large collection."""
-        self.unstored: dict[bytes, None] = {}
-        """The keys that the next freeze has to write (rule 4)."""
+        self.stored = StoredCollections(partitions_count=partitions_count)
         self.bytes = 0
         """About how much memory the collections take, without what `cache` counts."""
         self.large_bytes = 0
@@ -88,8 +77,6 @@ class OpenCollections:
         """Whether large collections and indexes fill the memory, so that they must not grow."""
         self.element_bytes: list[int] = [0] * partitions_count
         """For each partition what the elements would take if they were packed, as of the last `count_changed`."""
-        self.cold_bytes: list[int] = [0] * partitions_count
-        """For each partition the length of the cells of the large collections that are only in the tables."""
         self._counted: dict[bytes, tuple[int, int]] = {}
         """The partition of each key, and its share of `element_bytes`."""
         self._uncounted: dict[bytes, None] = {}
@@ -117,30 +104,18 @@ class OpenCollections:
         self._used[key] = self._uncounted[key] = None
         if len(collection.parts) > 1:
             self._unmeasured_caches[key] = None
-        self._measure(key, collection, packed_bytes)
+        self.measure(key, collection, packed_bytes)
 
     def hold_root(self, key: bytes, root: bytes) -> None:
         """Take a large collection from the tables."""
-        self.note_root(key)
+        self.stored.note_root(key)
         self.hold(key, open_root(root, self.cache), packed_bytes=0)
-
-    def note_root(self, key: bytes, *, is_dropped: bool = False) -> None:
-        """Note that the row of a key is a root. The key must be in memory, or dirty."""
-        self.has_dropped_root = self.has_dropped_root or is_dropped
-        self.roots.add(key)
-        self.is_paging = True
 
     def begin_paging(self) -> None:
         """Write large collections as roots from now on. The next freeze converts those that the tables have."""
-        if not self.is_paging and self.cache.is_connected:
-            self.is_paging = True
+        if not self.stored.is_paging and self.cache.is_connected:
+            self.stored.is_paging = True
             self.measure_all()
-
-    def begin_freeze(self) -> list[bytes]:
-        """Return the keys that the freeze has to write, although they may not be dirty (rule 4)."""
-        keys = [key for key in self.unstored if key in self.roots or self.is_divided(key)]
-        self.unstored, self.has_dropped_root = {}, False
-        return keys
 
     def figures(self) -> dict[str, int]:
         """Return the fields for INFO."""
@@ -153,13 +128,10 @@ class OpenCollections:
             "collections_lagging": len(self.lagging),
         }
 
-    def has_rows_to_delete(self) -> bool:
-        return self.has_dropped_root or self.dropped_rows.has_work()
-
     def unload_root(self, key: bytes) -> int:
         """Drop a large collection that the tables have as it is. Returns the length of its cells."""
         collection = self._open[key]
-        self.roots.remove(key)
+        self.stored.roots.remove(key)
         for part in collection.parts.values():
             for directory in part.directories():
                 directory.free(PAGES_FREED_AT_ONCE)
@@ -174,9 +146,9 @@ class OpenCollections:
         elif collection.shed:
             self._garbage.add_parts(collection.shed)
             collection.shed = []
-            self.has_dropped_root = self.has_dropped_root or key in self.roots
+            self.stored.note_dropped(key)
         if collection.pinned_bytes or collection.is_divided():
-            self._measure(key, collection, 0)
+            self.measure(key, collection, 0)
         if collection.gone or self.lagging:
             self._check_removals(key, collection)
         self._used[key] = self._uncounted[key] = None
@@ -219,7 +191,7 @@ class OpenCollections:
         if collection is not None:
             self._remove(key, collection)
             self._garbage.add_collection(collection)
-            self.has_dropped_root = self.has_dropped_root or key in self.roots
+            self.stored.note_dropped(key)
 
     def _remove(self, key: bytes, collection: Collection) -> None:
         del self._open[key]
@@ -246,7 +218,7 @@ class OpenCollections:
     def measure_all(self) -> None:
         """Measure all collections anew. The log of a node that starts may have added much to them."""
         for key, collection in self._open.items():
-            self._measure(key, collection, collection.packed_bytes())
+            self.measure(key, collection, collection.packed_bytes())
 
     def limit_large(self, bytes_max: int) -> None:
         """Note whether large collections and indexes may still grow, and keep rule 3. 0 is no limit."""
@@ -300,7 +272,7 @@ class OpenCollections:
         """Return whether adding to a key adds to `pinned_bytes`."""
         return self.is_divided(key) or (self._is_indexed is not None and self._is_indexed(key))
 
-    def _measure(self, key: bytes, collection: Collection, packed_bytes: int) -> None:
+    def measure(self, key: bytes, collection: Collection, packed_bytes: int) -> None:
         """Take note of the size of an open collection that is held here."""
         self._add_sizes(collection, -1)
         if collection.is_divided():
@@ -311,14 +283,14 @@ class OpenCollections:
                     lists_bytes += directory.list_bytes()
                     unstored_bytes += directory.unstored_bytes()
             collection.bytes = size
-            collection.pinned_bytes = lists_bytes if self.is_paging else size
-            collection.unstored_bytes = unstored_bytes if self.is_paging else 0
+            collection.pinned_bytes = lists_bytes if self.stored.is_paging else size
+            collection.unstored_bytes = unstored_bytes if self.stored.is_paging else 0
         else:
             collection.bytes = packed_bytes + OPEN_BYTES + OPEN_CELL_BYTES * _entries_count(collection)
             collection.pinned_bytes = collection.unstored_bytes = 0
         self._add_sizes(collection, 1)
-        if collection.unstored_bytes or (not collection.pinned_bytes and key in self.roots):
-            self.unstored[key] = None
+        if collection.unstored_bytes or (not collection.pinned_bytes and key in self.stored.roots):
+            self.stored.unstored[key] = None
 
     def whole(self, key: bytes, record: bytes) -> bytes:
         """Return the record of a key with all elements.
@@ -329,7 +301,7 @@ class OpenCollections:
         if collection is None:
             return record
         packed = collection.pack_elements()
-        self._measure(key, collection, len(packed))
+        self.measure(key, collection, len(packed))
         # The store may lack the latest changes of this turn. Nobody would accept elements that the record has not seen.
         return collection.identity() + packed
 
@@ -360,7 +332,7 @@ class OpenCollections:
 
         After an undone change a collection may be undivided in memory, while the tables still have it in sections.
         """
-        return key in self.rows or (key in self.roots) != self.is_divided(key)
+        return key in self.stored.rows or (key in self.stored.roots) != self.is_divided(key)
 
     def travels_in_pieces(self, key: bytes, record: bytes) -> bool:
         """Return whether the stored record of a key is a collection too large or too long to be sent whole."""
@@ -368,48 +340,6 @@ class OpenCollections:
         if collection is not None:
             return _is_long(collection)
         return len(record) > sections.BYTES_MAX and is_collection(record)
-
-    def section_rows(
-        self, partition: int, key: bytes, record: bytes | None, *, flush_stamp: bytes
-    ) -> Iterator[Row] | None:
-        """Return the rows for a collection that is large or was it, or None for all other keys.
-
-        `record` is what memory has of the key, or None if only the tables know it. Begin to iterate in the same turn.
-        """
-        collection = self._open.get(key)
-        if not record or collection is None or not collection.is_divided():
-            if key in self.rows or key in self.roots:
-                return self._without_sections(in_tables(partition), key, record, flush_stamp=flush_stamp)
-            return None
-        if self.is_paging:
-            return self._with_root(in_tables(partition), key, collection)
-        self._measure(key, collection, 0)
-        return write_sections(in_tables(partition), key, collection, self.rows.setdefault(key, set()))
-
-    def _with_root(self, partition: int, key: bytes, collection: Collection) -> Iterator[Row]:
-        old = self.cache.row(partition, key) if key in self.roots else None
-        root = NextRoot(collection, self.cache, number=self.dropped_rows.next_number)
-        self.roots.add(key)
-        self.unstored.pop(key, None)
-        self._measure(key, collection, 0)
-        yield from self.dropped_rows.replace_root((partition, key, None), old=old, root=root)
-        yield from delete_sections(partition, key, self.rows.pop(key, set()))
-
-    def _without_sections(
-        self, partition: int, key: bytes, record: bytes | None, *, flush_stamp: bytes
-    ) -> Iterator[Row]:
-        old = self.cache.row(partition, key) if key in self.roots else None
-        self.roots.discard(key)
-        if key in self._open:
-            for part in self._open[key].parts.values():
-                if part.is_divided():
-                    part.forget_orders()
-        row = partition, key, self.whole(key, record or ABSENT) or None
-        if old is not None and is_root(old) and (record is not None or old < flush_stamp):
-            yield from self.dropped_rows.replace_root(row, old=old, root=None)
-        elif record is not None:
-            yield row
-        yield from delete_sections(partition, key, self.rows.pop(key, set()))
 
     def pack_unused(self, cells_max: int, pack: Pack) -> bool:
         """Pack some of the open collections and sections that were not used since the last round.
@@ -448,7 +378,7 @@ class OpenCollections:
                 are_used = are_used or not count
                 yield count
         if self._open.get(key) is collection:
-            self._measure(key, collection, 0)
+            self.measure(key, collection, 0)
             if are_used:
                 # Look again in the next round.
                 self._used[key] = None
@@ -458,7 +388,8 @@ class OpenCollections:
         self._open, self._used, self._unused = {}, {}, []
         self._caches, self._unmeasured_caches = {}, {}
         self.bytes = self.large_bytes = self.unstored_bytes = self._caches_bytes = 0
-        self.unstored, self.lagging, self.cold_bytes = {}, set(), [0] * len(self.cold_bytes)
+        self.lagging = set()
+        self.stored.clear()
         self.element_bytes, self._counted, self._uncounted = [0] * len(self.element_bytes), {}, {}
 
 

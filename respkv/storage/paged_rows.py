@@ -10,7 +10,7 @@ had. The tables keep a prefix of all writes, so they have one whole state of the
 
 Rule 1: A number is never used again, not even after a crash.
 Rule 2: Which rows to delete follows from the old root in the tables. So whoever sees a root when its key enters
-memory tells `OpenCollections.note_root`, and the key is never written or deleted in another way than by a freeze.
+memory tells `StoredCollections.note_root`, and the key is never written or deleted in another way than by a freeze.
 """
 
 from __future__ import annotations

@@ -7,13 +7,15 @@ same call updates what is derived from records: the counts of keys, the hash tre
 keys. The caller appends the write to the commit log. From time to time a freeze writes the dirty keys to the tables.
 After that their records may leave memory, and `residency` chooses which ones do.
 
+`store_loading`, `store_unloading` and `store_flushing` have the work that concerns many keys, or the tables.
+
 Rule 1: A record is merged only into a key that is in memory or known to be absent. The caller loads other keys from the
-tables first (`recall`, `loaded`), so an older version never hides or replaces a newer one.
+tables first (`store_loading`), so an older version never hides or replaces a newer one.
 Rule 2: A record stays in memory until the tables have it. Unloading it from memory never deletes data.
 Rule 3: Each partition has its own dictionary, so that resizing, copying or freeing one takes far less than a
 millisecond.
-Rule 4: Only this class changes its fields. Others read records through methods, except for the coordinator's path of
-plain GETs.
+Rule 4: Only this class changes the dictionaries, and only it and those three files change its other fields. Others read
+records through methods, except for the coordinator's path of plain GETs.
 Rule 5: The dictionaries hold packed collections whole. Of an open one they hold the identity only, and `elements` has
 the rest.
 Rule 6: A method that changes what a key holds tells `feed`.
@@ -23,14 +25,15 @@ expire again, and be counted and published again.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
-from typing import Final, NamedTuple
+from typing import Final
 
 from respkv.datatypes.collection import Collection, open_record, without_flushed
 from respkv.datatypes.packed import ALIKE, merged, replaces
 from respkv.datatypes.packed_hashes import after_field_write
 from respkv.placement.layout import Layout
+from respkv.storage import collection_freeze
 from respkv.storage.cached_rows import CachedRows
 from respkv.storage.changes import Feed
 from respkv.storage.dirty_keys import DirtyKeys
@@ -39,9 +42,7 @@ from respkv.storage.garbage import FREED_PER_TURN, FREED_PER_TURN_MIN, Garbage, 
 from respkv.storage.hash_trees import HashTrees
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, KeyCounts
 from respkv.storage.open_collections import OpenCollections
-from respkv.storage.paged_rows import cells_bytes, is_root
 from respkv.storage.residency import Residency
-from respkv.storage.section_rows import refers_to_rows
 from respkv.storage.tree_changes import TreeChanges
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
@@ -72,15 +73,6 @@ Overwritten = tuple[int, bytes, bytes, bytes, bytes]
 """A partition, a key, its record before a merge, the record that was merged, and the result."""
 
 
-class Flushed(NamedTuple):
-    """What a flush has done to a store."""
-
-    flush_stamps: dict[range, bytes]
-    """The partitions whose flush stamp has risen, with the new one."""
-    is_empty: bool
-    """Whether the store has no records left."""
-
-
 class Store:
     """Records by partition and key, with counts of live keys."""
 
@@ -90,10 +82,10 @@ class Store:
         count = self.layout.count
         self.flush_stamps: list[bytes] = [ABSENT] * count
         """For each partition a stamp (8 bytes), or nothing. Records below it do not exist: FLUSHDB or FLUSHALL removed
-        them. Memory may hold some until `sweep`."""
+        them. Memory may hold some until they are swept."""
         self.has_flush_stamp = False
         """Whether any partition has one."""
-        self._set_flush_stamps(flush_stamps or {})
+        self.set_flush_stamps(flush_stamps or {})
         self._peak_bytes = 0
         self.shards: list[dict[bytes, bytes]] = [{} for _ in range(count)]
         """The list is never replaced, because `residency` reads it too."""
@@ -129,7 +121,7 @@ class Store:
         self._noted_seen = 0
         self._partitions_dropped: set[int] = set()
         self.unswept: dict[int, None] = {}
-        """The partitions that were flushed, and wait for `sweep`."""
+        """The partitions that were flushed, and wait for `store_flushing.sweep`."""
         self.may_have_flushed_roots = False
         """Whether the tables may have large collections that a flush has removed, and that the purge has yet to find.
         The store must not become resident then, because it would overwrite their roots unread."""
@@ -204,7 +196,7 @@ class Store:
     def live_bytes(self, partitions: Iterable[int]) -> int:
         """What the keys with a value take in some partitions, in memory or in the tables. Tombstones do not count."""
         self.elements.count_changed(self.partition)
-        records, held, cold = self.key_counts.live_bytes, self.elements.element_bytes, self.elements.cold_bytes
+        records, held, cold = self.key_counts.live_bytes, self.elements.element_bytes, self.elements.stored.cold_bytes
         return max(sum([records[partition] + held[partition] + cold[partition] for partition in partitions]), 0)
 
     def size(self, partition: int) -> int:
@@ -223,7 +215,7 @@ class Store:
                 if record[FORM_AT] > PLAIN_FORM_MAX or (old and old[FORM_AT] > PLAIN_FORM_MAX):
                     likeness = 0 if flush_stamp else replaces(old or ABSENT, record)
                     if not likeness or is_identity(old or ABSENT):
-                        return self._merge_other(partition, key, record)
+                        return self.merge_other(partition, key, record)
                     self.merges_total += 1
                 if likeness != ALIKE:
                     self.key_counts.replace(partition, key, old or ABSENT, record, flush_stamp=flush_stamp)
@@ -234,7 +226,7 @@ class Store:
             self._put(partition, key, old, record)
             return False
         if old[FORM_AT] > PLAIN_FORM_MAX or record[FORM_AT] > PLAIN_FORM_MAX:
-            return self._merge_other(partition, key, record)
+            return self.merge_other(partition, key, record)
         return old != record or record < flush_stamp
 
     def _only_restores(self, old: bytes, new: bytes) -> bool:
@@ -274,7 +266,7 @@ class Store:
             if self.take_in(partition, pairs[2 * index], pairs[2 * index + 1])
         ]
 
-    def _merge_other(self, partition: int, key: bytes, record: bytes) -> bool:
+    def merge_other(self, partition: int, key: bytes, record: bytes) -> bool:
         """Merge two records that are not both plain.
 
         Returns whether `record` is plain and not the newest version afterwards.
@@ -407,7 +399,7 @@ class Store:
         shard[key] = ABSENT
         self._record_bytes -= len(old) if old is not None else -len(key) - ENTRY_OVERHEAD_BYTES
         if self.residency.resident and not self.residency.bounded:
-            self._remove(partition, key)
+            self.remove(partition, key)
         self.dirty.add(partition, key)
 
     def needs_new_actor(self, partition: int) -> bool:
@@ -447,79 +439,14 @@ class Store:
         )
         return self.trees.roots[partition] if is_current and partition not in self.trees.spoilt else None
 
-    def recall(self, partition: int, key: bytes) -> bool:
-        """Bring a key into memory if that needs no disk. Returns whether it is there now, or known to be absent."""
-        if self.residency.resident:
-            return True
-        record = self.shards[partition].get(key)
-        if record is not None:
-            self.residency.reference_bits.note_use(record)
-            return True
-        record = self.cached_rows.get(partition, key)
-        if record is not None:
-            self.loaded(partition, key, record or None)
-        return record is not None
-
-    def cold(self, keys: Iterable[bytes]) -> list[tuple[int, bytes]]:
-        """`recall` some keys. Returns the partitions and names of those that have to be loaded from the disk."""
-        if self.residency.resident:
-            return []
-        cold: list[tuple[int, bytes]] = []
-        for key in keys:
-            partition = self.layout.partition(key)
-            if not self.recall(partition, key):
-                cold.append((partition, key))
-        return cold
-
-    def loaded(self, partition: int, key: bytes, record: bytes | None) -> None:
-        """Take in what the tables hold of a key."""
-        shard = self.shards[partition]
-        if key in shard:
-            return
-        if record is not None and is_root(record):
-            self._load_root(partition, key, record)
-            return
-        if record is None or record < self.flush_stamps[partition]:
-            record = ABSENT
-            self.residency.note_absent(partition, key)
-        elif self.flush_stamps[partition]:
-            record = without_flushed(record, self.flush_stamps[partition])
-        if record and self.residency.unread and self.residency.is_unread(partition, key):
-            self._count_row(partition, key, record, memory_bytes_max=0, keeps_dead=True)
-        else:
-            self._add_unchanged(partition, key, record)
-            self.key_counts.load(partition, key, record)
-
-    def _load_root(self, partition: int, key: bytes, root: bytes) -> None:
-        """Take in a large collection. None of its sections is read, unless a flush has removed some of it."""
-        if root < self.flush_stamps[partition]:
-            self.drop_root(partition, key)
-            self.loaded(partition, key, None)
-            return
-        if not self.residency.is_unread(partition, key):
-            self.elements.cold_bytes[partition] -= cells_bytes(root)
-            self._add_unchanged(partition, key, identity(root))
-            self.key_counts.load(partition, key, identity(root))
-        else:
-            self._count_row(partition, key, identity(root), memory_bytes_max=0, keeps_dead=True)
-        self.elements.hold_root(key, root)
-        if self._is_partly_flushed(partition, root):
-            self.update(partition, key, self.open(partition, key))
-
-    def _is_partly_flushed(self, partition: int, record: bytes) -> bool:
-        return floor_of(record) < self.lowest_version(partition)
+    # --- steps of loading and unloading
 
     def drop_root(self, partition: int, key: bytes) -> None:
         """Let the next freeze delete a root that a flush has removed, with all rows to which it refers."""
-        self.elements.note_root(key, is_dropped=True)
+        self.elements.stored.note_root(key, is_dropped=True)
         self.dirty.add(partition, key)
 
-    def note_reloaded(self) -> None:
-        """Note that all records are in memory again, and that `drop_root` was called for all flushed roots."""
-        self.may_have_flushed_roots = False
-        self.residency.note_resident()
-
-    def _add_unchanged(self, partition: int, key: bytes, record: bytes) -> None:
+    def add_unchanged(self, partition: int, key: bytes, record: bytes) -> None:
         """Add a record to memory that the tables and the trees have already."""
         shard = self.shards[partition]
         self.dirty.list_new(partition, shard)
@@ -529,19 +456,7 @@ class Store:
         self.tree_changes.note_unchanged(partition, record)
         self.dirty.note_unchanged(record)
 
-    def warm(self, partition: int, key: bytes, record: bytes, *, memory_bytes_max: int) -> None:
-        """Count a row that is new to the store, or merge it into what memory has. Keep it if there is room."""
-        if record < self.flush_stamps[partition]:
-            return
-        record = without_flushed(record, self.flush_stamps[partition])
-        if key in self.shards[partition]:
-            self._merge_other(partition, key, record)
-            return
-        if self.feed.is_on:
-            self.feed.tell([(partition, key, record)])
-        self._count_row(partition, key, record, memory_bytes_max=memory_bytes_max, keeps_dead=False)
-
-    def _count_row(self, partition: int, key: bytes, record: bytes, *, memory_bytes_max: int, keeps_dead: bool) -> None:
+    def count_row(self, partition: int, key: bytes, record: bytes, *, memory_bytes_max: int, keeps_dead: bool) -> None:
         """Add a row whose key is not in memory to the counts and to its tree.
 
         The record stays in memory if there is room, or if `memory_bytes_max` is 0. A dead key is left in the tables
@@ -556,53 +471,8 @@ class Store:
             self.newest = max(self.newest, record)
             self.key_counts.count_row(partition, key, record)
         else:
-            self._add_unchanged(partition, key, record)
+            self.add_unchanged(partition, key, record)
             self.key_counts.replace(partition, key, ABSENT, record, flush_stamp=self.flush_stamps[partition])
-
-    def begin_survey(self, partitions: list[int]) -> None:
-        """Note that the counts and trees of these partitions cover only what is in memory."""
-        self.trees.spoil(partitions)
-        self.residency.begin_survey(partitions)
-
-    def survey(
-        self, partition: int, rows: list[tuple[bytes, bytes]], next_hash: int | None, *, memory_bytes_max: int
-    ) -> None:
-        """Count the next unread rows of a partition, which end before `next_hash`. They must be current."""
-        shard, flush_stamp, counts = self.shards[partition], self.flush_stamps[partition], self.key_counts
-        keys_before, bytes_before = counts.live[partition], counts.live_bytes[partition]
-        bytes_max = self.residency.survey_bytes_max(memory_bytes_max)
-        for key, record in rows:
-            if key in shard:
-                continue
-            if is_root(record):
-                self._survey_root(partition, key, record, memory_bytes_max=bytes_max)
-            # The large collections of earlier formats are always in memory.
-            elif record >= flush_stamp and not refers_to_rows(record):
-                left = without_flushed(record, flush_stamp) if flush_stamp else record
-                self._count_row(partition, key, left, memory_bytes_max=bytes_max, keeps_dead=False)
-        if next_hash is None:
-            self._end_survey(partition)
-        else:
-            keys_count, size = counts.live[partition] - keys_before, counts.live_bytes[partition] - bytes_before
-            self.residency.advance_survey(partition, next_hash, rows_count=len(rows), keys_count=keys_count, size=size)
-
-    def _survey_root(self, partition: int, key: bytes, root: bytes, *, memory_bytes_max: int) -> None:
-        if root < self.flush_stamps[partition]:
-            self.drop_root(partition, key)
-        elif self._is_partly_flushed(partition, root):
-            # Its identity for the hash tree depends on what is left of it.
-            self._load_root(partition, key, root)
-        else:
-            self._count_row(partition, key, identity(root), memory_bytes_max=memory_bytes_max, keeps_dead=False)
-            if key in self.shards[partition]:
-                self.elements.hold_root(key, root)
-            else:
-                self.elements.cold_bytes[partition] += cells_bytes(root)
-
-    def _end_survey(self, partition: int) -> None:
-        self.residency.end_survey(partition)
-        if partition not in self.unswept:
-            self.trees.trust(partition)
 
     def uncount_row(self, partition: int, key: bytes, record: bytes) -> None:
         """Take a row out of the counts and trees. It was not in memory, and `direct_rows` has deleted it."""
@@ -611,91 +481,27 @@ class Store:
         self.key_counts.replace(partition, key, record, ABSENT, flush_stamp=self.flush_stamps[partition])
         self._partitions_dropped.add(partition)
 
-    def warm_divided(self, partition: int, key: bytes, collection: Collection) -> None:
-        """Count and keep a large collection when the node starts."""
-        collection.flush(self.flush_stamps[partition])
-        if key in self.shards[partition]:
-            # The log has told more about it.
-            collection.merge(self.open(partition, key))
-        self.update(partition, key, collection)
-
     def delete_rows(self, partition: int, key: bytes, rows: set[int]) -> None:
         """Let the next freeze delete rows to which nothing refers any more."""
-        self.elements.rows[key] = rows
+        self.elements.stored.rows[key] = rows
         self.dirty.add(partition, key)
-
-    # --- unloading. In each method, `keep` has the keys that requests wait for.
 
     def size_steps(self) -> None:
         """Once a turn: let upkeep do more than the changes of this turn will cause, and little in a quiet turn."""
         seen, self._noted_seen = self._noted_seen, self.dirty.noted_total
         self.step_size = min(FREED_PER_TURN_MIN + 2 * (self._noted_seen - seen), FREED_PER_TURN)
 
-    def unload(self, memory_bytes_max: int, *, keep: Container[bytes], partitions_max: int = 8) -> int:
-        """Remove some records that have not been used recently, if memory is full. Returns how many."""
-        unloaded = 0
-        candidates = self.residency.candidates(used_bytes=self.used_bytes, memory_bytes_max=memory_bytes_max)
-        for _ in range(partitions_max if self.prepare_unloading(partitions_max) else 0):
-            if self.used_bytes <= memory_bytes_max or unloaded >= self.step_size:
-                break
-            partition, unused = next(candidates)
-            unloaded += self.unload_keys(partition, unused, keep=keep, count_max=self.step_size - unloaded)
-        return unloaded
-
-    def prepare_unloading(self, partitions_max: int = 8) -> bool:
-        """Add entries for the deleted keys of some partitions. Returns whether records may leave memory now."""
-        while partitions_max and not self.residency.is_prepared():
-            partition = self.residency.take_unchecked()
-            keys = self.dirty.all_listed(partition)
-            for key in keys:
-                self.loaded(partition, key, None)
-            partitions_max -= bool(keys)
-        return self.residency.is_prepared()
-
-    def unload_keys(
-        self,
-        partition: int,
-        keys: Iterable[bytes],
-        *,
-        keep: Container[bytes],
-        count_max: int = FREED_PER_TURN,
-        only_dead: bool = False,
-    ) -> int:
-        """Remove those of these records that may leave memory. Returns how many. `prepare_unloading` comes first."""
-        residency = self.residency
-        candidates = residency.dead_candidates(partition, keys) if only_dead else keys
-        victims = residency.victims(partition, candidates, keep=keep, count_max=count_max)
-        for key in victims:
-            self._remove(partition, key)
-        if victims:
-            residency.note_unloaded(only_dead=only_dead)
-        return len(victims)
-
-    def drop_absent(self, *, keep: Container[bytes]) -> None:
-        """Remove the oldest entries of keys that do not exist, if there are too many."""
-        count_max = self.step_size + self.residency.queue_absent()
-        for _ in range(min(self.residency.surplus_absent_count(), count_max)):
-            entry = self.residency.take_oldest_absent(keep=keep)
-            if entry is not None:
-                self._remove(entry[0], entry[1])
-
-    def forget_absent(self, partition: int) -> bool:
-        """Remove the entries of keys that do not exist, unless records may leave memory. Returns whether it had any."""
-        absent = [] if self.residency.bounded else [key for key, record in self.shards[partition].items() if not record]
-        for key in absent:
-            self._remove(partition, key)
-        return len(absent) > 0
-
-    def _remove(self, partition: int, key: bytes) -> None:
+    def remove(self, partition: int, key: bytes) -> None:
+        """Take a key out of memory. The tables have its record, or it is absent."""
         self.dirty.list_new(partition, self.shards[partition])
         record = self.shards[partition].pop(key)
         if record:
             assert not self.residency.is_on_its_way(partition, key), "rule 2: the tables have what leaves memory"
             assert not self.elements.must_stay(key), "rule 2 of `open_collections`: the tables have its root"
         whole, is_unread = record, len(self.residency.unread) > 0 and self.residency.is_unread(partition, key)
-        if record and key in self.elements.roots:
+        if record and key in self.elements.stored.roots:
             size = self.elements.unload_root(key)
-            self.elements.cold_bytes[partition] += 0 if is_unread else size
+            self.elements.stored.cold_bytes[partition] += 0 if is_unread else size
         elif self.elements.is_open(key) and record >= self.flush_stamps[partition]:
             whole = self.elements.whole(key, record)
             self.key_counts.resize(partition, record, len(whole) - len(record))
@@ -725,7 +531,7 @@ class Store:
         if self.reaped_below:
             extra = chain(extra, [(REAPED_PARTITION, b"below", self.reaped_below)])
         extra = chain(self.elements.dropped_rows.waiting_rows(), extra)
-        for key in self.elements.begin_freeze():
+        for key in collection_freeze.begin_freeze(self.elements):
             self.dirty.add(self.partition(key), key)
         self.dirty.freeze(self.newest)
         keys = map(self._frozen_keys, range(len(self.shards)))
@@ -739,7 +545,9 @@ class Store:
 
     def _section_rows(self, partition: int, key: bytes) -> Iterator[Row] | None:
         record = self.held(partition, key) if self.residency.resident or key in self.shards[partition] else None
-        return self.elements.section_rows(partition, key, record, flush_stamp=self.flush_stamps[partition])
+        return collection_freeze.section_rows(
+            self.elements, partition, key, record, flush_stamp=self.flush_stamps[partition]
+        )
 
     def written_out(self) -> None:
         """Note that the tables have all rows of the last freeze."""
@@ -770,7 +578,7 @@ class Store:
                 expired.append(key)
         return expired
 
-    def _set_flush_stamps(self, flush_stamps: Mapping[int, bytes]) -> dict[range, bytes]:
+    def set_flush_stamps(self, flush_stamps: Mapping[int, bytes]) -> dict[range, bytes]:
         """Return the partitions whose flush stamp has risen, with the new one."""
         risen: dict[range, bytes] = {}
         for database, flush_stamp in flush_stamps.items():
@@ -781,36 +589,12 @@ class Store:
                     self.has_flush_stamp = True
         return risen
 
-    def raise_flush_stamps(self, flush_stamps: Mapping[int, bytes], *, highest: bytes) -> Flushed:
-        """Let no record below the flush stamp of its database exist any more.
+    def is_unused(self, partition: int) -> bool:
+        """Return whether a partition has no record, neither in memory nor in the tables."""
+        return not (self.shards[partition] or self.trees.roots[partition] or partition in self.trees.spoilt)
 
-        `highest` is the highest stamp that was ever stored here. Unless the store is empty afterwards, the caller
-        sweeps the partitions whose flush stamp has risen. Until then the counts lack what was above it already.
-        """
-        risen = self._set_flush_stamps(flush_stamps)
-        if not risen:
-            return Flushed(risen, is_empty=False)
-        if self.feed.is_on:
-            self.feed.note_flush(risen)
-        flushed = {partition for partitions in risen for partition in partitions}
-        # The next freeze deletes the rows of large collections that are gone.
-        for key in self.elements.rows:
-            self.dirty.add(self.partition(key), key)
-        for key in sorted(self.elements.roots):
-            if self.partition(key) in flushed:
-                self.drop_root(self.partition(key), key)
-        if any(self.elements.cold_bytes) or (self.elements.dropped_rows.next_number > 1 and self.residency.unread):
-            self.may_have_flushed_roots = True
-        for partition in flushed:
-            self.elements.cold_bytes[partition] = 0
-        if self.may_have_flushed_roots or not all(
-            highest < flush_stamp or self.is_unused(partition)
-            for partition, flush_stamp in enumerate(self.flush_stamps)
-        ):
-            self.key_counts.forget_values(flushed)
-            self.trees.spoil(flushed)
-            self.unswept |= dict.fromkeys(sorted(flushed))
-            return Flushed(risen, is_empty=False)
+    def clear(self) -> None:
+        """Remove all records. A flush has removed each of them, and the tables have no others."""
         self.key_counts.clear()
         self.garbage.add_dictionaries(self.shards)
         self.shards[:] = [{} for _ in self.flush_stamps]
@@ -819,16 +603,10 @@ class Store:
         self.tree_changes.clear()
         self.trees.clear()
         self.elements.clear()
-        self.unswept.clear()
         self.residency.note_emptied()
-        return Flushed(risen, is_empty=True)
 
-    def is_unused(self, partition: int) -> bool:
-        """Return whether a partition has no record, neither in memory nor in the tables."""
-        return not (self.shards[partition] or self.trees.roots[partition] or partition in self.trees.spoilt)
-
-    def sweep(self, partition: int) -> None:
-        """Remove what lies below the flush stamp, and count the rest. The survey counts what is only in the tables."""
+    def remove_flushed(self, partition: int) -> dict[bytes, bytes]:
+        """Remove what lies below the flush stamp, and return the rest. The caller rebuilds the counts and the tree."""
         shard, flush_stamp = self.shards[partition], self.flush_stamps[partition]
         self.dirty.list_new(partition, shard)
         # Keys that are known to be absent stay in memory, because the tables may still have old records of them.
@@ -846,14 +624,4 @@ class Store:
                 self._record_bytes += len(now) - len(record)
         self.garbage.add_dictionaries([shard])
         self.shards[partition] = kept
-        self.unswept.pop(partition, None)
-        self.key_counts.recount(partition, kept)
-        self.elements.cold_bytes[partition] = 0
-        self.current_root(partition, self.tree_changes.count())
-        self.trees.clear_one(partition)
-        for key, record in kept.items():
-            self.trees.replace(partition, key, ABSENT, identity(record))
-        if self.residency.may_have_rows(partition, flush_stamp=flush_stamp):
-            self.begin_survey([partition])
-        else:
-            self._end_survey(partition)
+        return kept

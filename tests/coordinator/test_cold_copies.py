@@ -5,6 +5,7 @@ A freeze between the two would lose the record: it drops the log, and writes wha
 
 from __future__ import annotations
 
+from respkv.storage import store_loading, store_unloading
 from tests.coordinator.lab import Lab, cold_lab, version, wire_key
 
 
@@ -28,8 +29,8 @@ def drop_from_memory(lab: Lab, key: str) -> None:
     lab.store.residency.bound(1)
     list(lab.store.freeze([]).batches())
     lab.store.written_out()
-    lab.store.unload(0, keep=lab.load_queue.keys, partitions_max=16)
-    assert lab.store.cold([wire_key(key)])
+    store_unloading.unload(lab.store, 0, keep=lab.load_queue.keys, partitions_max=16)
+    assert store_loading.cold(lab.store, [wire_key(key)])
 
 
 def test_a_fallback_counts_once_its_copy_is_merged_and_logged() -> None:

@@ -14,6 +14,7 @@ from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.executor import RUN_BYTES_MAX, Executor
 from respkv.leader.jobs import Job
 from respkv.resp.writer import OK
+from respkv.storage import store_loading
 from respkv.transport import frames
 from respkv.versions.records import identity
 from tests.coordinator.lab import Lab, cold_lab, node_id, wire_key
@@ -182,7 +183,7 @@ def test_commands_on_keys_in_memory_do_not_wait_for_the_disk(
     checks: list[Any] = []
     monkeypatch.setattr(executor._reads, "compare", lambda check, keys, *_: checks.append((check, keys)))
     for key in (b"b", b"d"):
-        lab.store.loaded(lab.store.partition(key), key, None)
+        store_loading.loaded(lab.store, lab.store.partition(key), key, None)
     jobs = [_submit(executor, key, is_blind=is_blind) for key in (b"a", b"b", b"c", b"d")]
 
     def answer(keys: list[bytes]) -> list[bytes]:
@@ -248,7 +249,7 @@ def test_a_key_that_has_left_memory_during_a_sync_is_loaded_before_it_is_written
     executor._reads.unequal.setdefault(large, Inequality()).ahead.add(node_id("b"))
     for index in range(2):
         checks[0].receive(index, b"")
-    lab.store._remove(lab.store.partition(other), other)
+    lab.store.remove(lab.store.partition(other), other)
     executor.fail(ended[0], QuorumTimeoutError("a replica did not send it"))
     assert [job.reply for job in jobs] == [b"", b""]
     load_queue.loaded(2, [None])

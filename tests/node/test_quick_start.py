@@ -6,6 +6,7 @@ import pytest
 from respkv.databases import prefix_for
 from respkv.node.restore import SAMPLE_ROWS, Restoration
 from respkv.placement.layout import Layout
+from respkv.storage import store_loading
 from respkv.storage.log_format import LOG_KEYS_DROPPED, LOG_WRITES
 from respkv.versions.records import ABSENT, string
 from tests.support.tables import DictTables
@@ -30,7 +31,9 @@ def start(keys=KEYS, log=(), *, newest=50, rows_max=100, maxmemory=0):
 
 def finish_survey(store, tables, *, maxmemory=0):
     for partition, cursor in list(store.residency.unread.items()):
-        store.survey(partition, *tables.scan(partition, first_hash=cursor, rows_max=9999), memory_bytes_max=maxmemory)
+        store_loading.survey(
+            store, partition, *tables.scan(partition, first_hash=cursor, rows_max=9999), memory_bytes_max=maxmemory
+        )
 
 
 def test_a_start_reads_a_sample_and_estimates_the_rest():

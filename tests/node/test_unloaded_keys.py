@@ -7,6 +7,7 @@ import random
 import pytest
 
 from respkv.node.clients.session import Session
+from respkv.storage import store_loading
 from respkv.storage.cached_rows import ReadCached
 from respkv.versions.records import ABSENT
 from tests.support.harness import Process, World, split_replies
@@ -69,7 +70,7 @@ def test_keys_in_memory_keep_their_shortcuts(monkeypatch: pytest.MonkeyPatch, no
     monkeypatch.setattr(Session, "_begin", lambda _, command, words, **__: pytest.fail(f"the general path: {words}"))
     for line in SHORT:
         assert not client.ask(line).startswith(b"-")
-    assert world.processes[0].node.store.cold([b"cold"])
+    assert store_loading.cold(world.processes[0].node.store, [b"cold"])
 
 
 def test_only_a_key_in_memory_has_a_version_to_forward() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from respkv.repair.handoff import Handoff
+from respkv.storage import store_unloading
 from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
@@ -83,7 +84,7 @@ class Holder:
         list(freeze.batches())
         self.store.written_out()
         self.store.residency.bound(1)
-        assert self.store.unload(0, keep=self.load_queue.keys, partitions_max=16)
+        assert store_unloading.unload(self.store, 0, keep=self.load_queue.keys, partitions_max=16)
 
     def load(self, **records: bytes) -> None:
         """The disk answers; other keys are not there."""

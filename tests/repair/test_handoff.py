@@ -14,6 +14,7 @@ from respkv.repair.handoff import (
     REST_AFTER_FAILURE_S,
     REST_BEFORE_UNSENDABLE_S,
 )
+from respkv.storage import store_flushing
 from respkv.storage.log_format import LOG_HINTS, LOG_HINTS_DROPPED, LOG_KEYS_DROPPED
 from respkv.transport.bounds import transfer_s
 from tests.repair.holder import A, B, C, Holder, string
@@ -391,7 +392,7 @@ def test_a_record_that_does_not_fit_into_a_frame_is_reported_and_does_not_delay_
 def test_hints_of_flushed_records_are_dropped_in_few_turns() -> None:
     holder = Holder()
     holder.hold(B, **{f"k{number}": b"v" for number in range(2000)})
-    holder.store.raise_flush_stamps({0: (7).to_bytes(8)}, highest=(7).to_bytes(8))
+    store_flushing.raise_flush_stamps(holder.store, {0: (7).to_bytes(8)}, highest=(7).to_bytes(8))
     for _ in range(10):
         assert holder.tick() == []
     assert holder.hints.count() == 0

@@ -33,7 +33,7 @@ def assert_counted(scene: Scene, index: int, key: bytes = b"k") -> None:
     assert elements.cache.used_bytes >= sum(unit.memory_bytes() for unit in units if unit.is_stored)
     elements.measure_all()
     assert elements.size(key) == counted
-    if not elements.is_paging:
+    if not elements.stored.is_paging:
         assert elements.large_bytes >= counted > elements.view()[key].packed_bytes()
 
 

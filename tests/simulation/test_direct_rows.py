@@ -8,6 +8,7 @@ from respkv.background.rows import Rows
 from respkv.databases import hidden_key
 from respkv.node.node import Node
 from respkv.simulation.copies import check_idle, check_trees
+from respkv.storage import store_loading, store_unloading
 from respkv.storage.changes import Change
 from respkv.transport.steps import Steps
 from respkv.versions import records
@@ -20,7 +21,7 @@ def lone_node(*, maxmemory: str = "1") -> Scene:
     """Return a node whose tables take all writes. With the default limit, it unloads every record that it can."""
     scene = Scene(nodes=1, cached_ratio=1.0, directives={"replication-factor": "1", "maxmemory": maxmemory})
     scene.process(0).disk.refusal_ratio = 0.0
-    while not scene.node(0).store.prepare_unloading():
+    while not store_unloading.prepare_unloading(scene.node(0).store):
         pass
     return scene
 
@@ -174,7 +175,7 @@ def test_a_hidden_record_is_copied_into_memory() -> None:
 def test_a_copy_into_a_partition_that_is_being_counted_counts_once() -> None:
     scene = lone_node()
     node = scene.node(0)
-    node.store.begin_survey(list(range(node.store.layout.ring_size)))
+    store_loading.begin_survey(node.store, list(range(node.store.layout.ring_size)))
     copy(scene, [(key + b"new", string(node)) for key in KEYS])
     scene.wait_until(lambda: not node.store.trees.spoilt)
     assert faults(scene) == []

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.storage import store_loading
 from tests.simulation.scene import Scene
 
 MAXMEMORY = 100_000
@@ -55,5 +56,5 @@ def test_young_tombstones_leave_memory_before_values() -> None:
             scene.ask(0, *(f"SET {key} v" for key in values))
         scene.ask(0, *(f"SET t{hundred}.{number} v PX 1" for number in range(100)))
         scene.run(0.5)
-    assert store.cold(key.encode() for key in values) == []
+    assert store_loading.cold(store, [key.encode() for key in values]) == []
     assert store.key_counts.cold_reapable.count() > 2000

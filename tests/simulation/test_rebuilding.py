@@ -7,6 +7,7 @@ import pytest
 from respkv.background import pace
 from respkv.repair import partition_transfer
 from respkv.simulation.process import Process
+from respkv.storage import store_unloading
 from respkv.storage.small_files import COMPLETE_NAME
 from tests.simulation.scene import Scene, both_ways
 
@@ -141,7 +142,7 @@ def test_sources_with_very_slow_disks_are_waited_for() -> None:
     scene, process = emptied(memtable_bytes=1 << 12)
     for index in (0, 2):
         store = scene.node(index).store
-        store.unload(0, keep={}, partitions_max=16)
+        store_unloading.unload(store, 0, keep={}, partitions_max=16)
         assert not store.residency.resident
         scene.process(index).disk.slowness = 1000.0
     scene.wait_until(lambda: COMPLETE_NAME in process.disk.files, within_s=200.0, step_s=1.0)

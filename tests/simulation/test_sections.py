@@ -178,7 +178,7 @@ def test_a_write_during_a_purge_does_not_orphan_the_rows_of_a_flushed_collection
         scene.process(0).disk.purge_s = (2.0, 2.0)
         scene.ask(0, f"SADD k {words(20)}")
         freeze(scene)
-        scene.wait_until(lambda: any(node.store.elements.cold_bytes), step_s=0.05)
+        scene.wait_until(lambda: any(node.store.elements.stored.cold_bytes), step_s=0.05)
         scene.ask(0, "FLUSHALL")
         scene.run(0.3)
         if way == "reload":

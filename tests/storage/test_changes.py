@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.datatypes.collection import open_record
+from respkv.storage import store_flushing, store_loading
 from respkv.storage.changes import Change
 from respkv.storage.store import Store
 from respkv.versions import records
@@ -44,7 +45,7 @@ def test_each_key_is_told_once_with_its_present_record_after_the_flush() -> None
     write(store, b"twice", 21)
     last = write(store, b"twice", 22)
     store.forget(store.partition(b"dropped"), b"dropped")
-    store.raise_flush_stamps({0: pack_stamp(10)}, highest=pack_stamp(22))
+    store_flushing.raise_flush_stamps(store, {0: pack_stamp(10)}, highest=pack_stamp(22))
     assert heard() == [{pack_stamp(10)}, (b"twice", last), (b"dropped", ABSENT)]
     write(store, b"twice", 21)
     assert heard() == []
@@ -76,10 +77,10 @@ def test_rows_are_told_at_the_start_even_if_they_do_not_stay_in_memory() -> None
     heard = Heard(store)
     rows = [(key, records.string(b"value", stamp=1, actor=ACTOR)) for key in (b"kept", b"cold")]
     for key, record in rows:
-        store.warm(store.partition(key), key, record, memory_bytes_max=1)
-    assert store.cold([b"cold"])
+        store_loading.warm(store, store.partition(key), key, record, memory_bytes_max=1)
+    assert store_loading.cold(store, [b"cold"])
     assert heard() == rows
-    store.loaded(store.partition(b"cold"), *rows[1])
+    store_loading.loaded(store, store.partition(b"cold"), *rows[1])
     assert heard() == []
 
 

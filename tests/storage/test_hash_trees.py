@@ -7,6 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from xxhash import xxh64_intdigest
 
+from respkv.storage import store_flushing, store_loading, store_unloading
 from respkv.storage.hash_trees import HashTrees
 from respkv.storage.store import Store
 from respkv.storage.timetables import TICK_MS
@@ -107,7 +108,7 @@ def test_deleted_and_flushed_records_leave_the_trees(
     for key in forgotten:
         store.forget(store.partition(key), key)
     assert_right(store)
-    if store.raise_flush_stamps({0: pack_stamp(floor)}, highest=pack_stamp(6)).is_empty:
+    if store_flushing.raise_flush_stamps(store, {0: pack_stamp(floor)}, highest=pack_stamp(6)).is_empty:
         fill(store, second, at_once=True)
         assert_right(store)
     else:
@@ -177,8 +178,8 @@ def test_trees_are_right_whatever_happens_during_an_update(
     store = Store(ring_size=RING_SIZE)
     tables: dict[bytes, bytes] = {}
     for name, pairs in steps:
-        for partition, key in store.cold([key for key, _ in pairs]):
-            store.loaded(partition, key, tables.get(key))
+        for partition, key in store_loading.cold(store, [key for key, _ in pairs]):
+            store_loading.loaded(store, partition, key, tables.get(key))
         match name:
             case "merge" | "merge many":
                 fill(store, pairs, at_once=name == "merge many")
@@ -198,10 +199,10 @@ def test_trees_are_right_whatever_happens_during_an_update(
                 tables |= {key: record for shard in store.shards for key, record in shard.items()}
                 store.freeze([])
                 store.written_out()
-                store.unload(1, keep={}, partitions_max=RING_SIZE)
+                store_unloading.unload(store, 1, keep={}, partitions_max=RING_SIZE)
     before = shape(updated(store))
-    for partition, key in store.cold(list(tables)):
-        store.loaded(partition, key, tables[key])
+    for partition, key in store_loading.cold(store, list(tables)):
+        store_loading.loaded(store, partition, key, tables[key])
     assert shape(updated(store)) == before
     assert_right(store)
 
@@ -214,8 +215,8 @@ def test_a_key_that_was_unloaded_and_loaded_is_updated_like_others() -> None:
     store.residency.bound(1)
     store.freeze([])
     store.written_out()
-    assert store.unload(1, keep={}, partitions_max=RING_SIZE) == 1
-    store.loaded(store.partition(b"k"), b"k", records.string(b"v", stamp=5, actor=bytes(8)))
+    assert store_unloading.unload(store, 1, keep={}, partitions_max=RING_SIZE) == 1
+    store_loading.loaded(store, store.partition(b"k"), b"k", records.string(b"v", stamp=5, actor=bytes(8)))
     store.residency.note_resident()
     store.residency.bound(0)
     write(store, b"k", stamp=6)
@@ -243,7 +244,7 @@ def test_a_start_builds_the_same_trees_again() -> None:
     after.residency.bound(1500)
     fill(after, newer, at_once=True)
     for key, record in rows:
-        after.warm(after.partition(key), key, record, memory_bytes_max=1500)
+        store_loading.warm(after, after.partition(key), key, record, memory_bytes_max=1500)
     assert shape(updated(after)) == shape(updated(before))
 
 

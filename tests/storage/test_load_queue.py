@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from respkv.storage import store_loading, store_unloading
 from respkv.storage.cached_rows import BYTES_PER_TURN
 from respkv.storage.load_queue import CROWDED_INTERVAL_S, PIECE_BYTES, WINDOW_BYTES, LoadQueue
 from respkv.storage.store import Store
@@ -32,7 +33,7 @@ def test_a_request_on_cached_rows_runs_at_once_unless_an_earlier_one_waits() -> 
     assert load_queue.when_loaded([b"a", b"b"], lambda: ran.append(store.get(b"a")))
     assert not load_queue.when_loaded([b"c"], lambda: store.merge_pairs([b"c", string(7)]))
     cache[b"c"] = string(6)
-    assert store.cold([b"c"]), "a script that has not declared the key would overtake the write"
+    assert store_loading.cold(store, [b"c"]), "a script that has not declared the key would overtake the write"
     assert not load_queue.when_loaded([b"c"], lambda: ran.append(store.get(b"c")))
     for token, _ in load_queue.requests:
         load_queue.loaded(token, [string(6)])
@@ -42,14 +43,14 @@ def test_a_request_on_cached_rows_runs_at_once_unless_an_earlier_one_waits() -> 
 def test_a_turn_reads_only_so_much_from_the_cache() -> None:
     store = cold_store()
     store.cached_rows.connect(lambda *_: string(5) + bytes(BYTES_PER_TURN // 2))
-    assert [key for _, key in store.cold(KEYS)] == KEYS[2:]
+    assert [key for _, key in store_loading.cold(store, KEYS)] == KEYS[2:]
     store.cached_rows.end_turn()
-    assert store.cold(KEYS) == []
+    assert store_loading.cold(store, KEYS) == []
 
 
 def test_a_request_waits_for_its_keys_and_behind_earlier_requests() -> None:
     store = cold_store()
-    store.loaded(store.partition(b"a"), b"a", None)
+    store_loading.loaded(store, store.partition(b"a"), b"a", None)
     load_queue, ran = LoadQueue(store), []
     assert load_queue.is_clear(b"a", store.partition(b"a"))
     load_queue.when_loaded([b"a"], lambda: ran.append(0))
@@ -103,7 +104,7 @@ REQUESTS = st.lists(st.lists(st.sampled_from(KEYS), min_size=1, max_size=3), max
 def test_requests_on_a_key_run_in_their_order(wanted: list[list[bytes]], rng: object, warm: set[bytes]) -> None:
     store = cold_store()
     for key in warm:
-        store.loaded(store.partition(key), key, None)
+        store_loading.loaded(store, store.partition(key), key, None)
     load_queue = LoadQueue(store)
     ran: list[int] = []
     pending = list(range(len(wanted)))
@@ -113,7 +114,7 @@ def test_requests_on_a_key_run_in_their_order(wanted: list[list[bytes]], rng: ob
             number = pending.pop(0)
 
             def act(number: int = number) -> None:
-                assert store.cold(wanted[number]) == []
+                assert store_loading.cold(store, wanted[number]) == []
                 ran.append(number)
 
             load_queue.when_loaded(wanted[number], act)
@@ -124,7 +125,7 @@ def test_requests_on_a_key_run_in_their_order(wanted: list[list[bytes]], rng: ob
             load_queue.loaded(token, [None] * len(cold))
         # Unloadion can happen at any time, but it spares keys that requests wait for.
         if rng.random() < 0.3:
-            store.unload(0, keep=load_queue.keys, partitions_max=16)
+            store_unloading.unload(store, 0, keep=load_queue.keys, partitions_max=16)
     assert sorted(ran) == list(range(len(wanted)))
     for key in KEYS:
         of_key = [number for number in ran if key in wanted[number]]
@@ -136,7 +137,7 @@ def test_a_full_queue_accepts_only_requests_that_need_not_wait(monkeypatch: pyte
     monkeypatch.setattr("respkv.storage.load_queue.KEYS_MAX", 3)
     monkeypatch.setattr("respkv.storage.load_queue.BYTES_MAX", 100)
     store = cold_store()
-    store.loaded(store.partition(b"d"), b"d", None)
+    store_loading.loaded(store, store.partition(b"d"), b"d", None)
     load_queue = LoadQueue(store)
     load_queue.when_loaded([b"a", b"b"], lambda: None, 10)
     assert load_queue.has_room_for([b"c"])
@@ -189,6 +190,6 @@ def test_only_long_keys_on_disk_count_towards_a_piece() -> None:
     assert load_queue.pieces(KEYS) == [KEYS[:2], KEYS[2:]]
     short = [b"short:%d" % number for number in range(100)]
     assert load_queue.pieces(short) == [short]
-    store.loaded(store.partition(b"a"), b"a", None)
+    store_loading.loaded(store, store.partition(b"a"), b"a", None)
     store.key_counts.long_rows.note(b"b", 100)
     assert load_queue.pieces([*KEYS[:3], b"a"]) == [[*KEYS[:3], b"a"]]

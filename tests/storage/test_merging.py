@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from respkv.errors import DamageError
+from respkv.storage import store_flushing
 from respkv.storage.store import Store
 from respkv.versions import records
 from respkv.versions.records import ABSENT, FOREVER, pack_stamp
@@ -72,9 +73,9 @@ class Replicas:
                     self.put(index, records.with_expiry(record, stamp=self.stamp(index), expire_at_ms=when))
             case "floor":
                 self.floor = max(self.floor, pack_stamp(self.stamp(index)))
-                store.raise_flush_stamps({0: self.floor}, highest=pack_stamp(self.clocks[index]))
+                store_flushing.raise_flush_stamps(store, {0: self.floor}, highest=pack_stamp(self.clocks[index]))
             case "sweep":
-                store.sweep(self.partition)
+                store_flushing.sweep(store, self.partition)
             case "settle" if store.get(KEY) and len(set(map(records.identity, self.held()))) == 1:
                 # This happens only when no older record is on its way.
                 self.sent.clear()
@@ -105,8 +106,8 @@ def test_stores_with_the_same_records_are_equal(steps: list[tuple[str, int, int]
         (replicas.write if kind in KINDS else replicas.change)(kind, index, other, number)
     whole = reduce(merge, replicas.held())
     for store in replicas.stores:
-        store.raise_flush_stamps({0: replicas.floor}, highest=b"\xff" * 8)
-        store.sweep(replicas.partition)
+        store_flushing.raise_flush_stamps(store, {0: replicas.floor}, highest=b"\xff" * 8)
+        store_flushing.sweep(store, replicas.partition)
     for _ in range(2):
         for index in range(3):
             for other in range(3):

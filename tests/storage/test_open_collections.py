@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.elements.causal_context import CausalContext
+from respkv.storage import store_flushing, store_unloading
 from respkv.storage.garbage import PAGE_COST
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
 from respkv.storage.open_collections import OPEN_BYTES
@@ -63,7 +64,7 @@ def test_before_format_8_large_collections_stay_in_memory_packed_by_section() ->
     for _ in range(100):
         store.elements.pack_unused(1000, store.add_packed)
     assert len(store.get_whole(b"k")) < store.used_bytes < open_bytes / 3
-    assert store.unload(0, keep=(), partitions_max=16) == 0
+    assert store_unloading.unload(store, 0, keep=(), partitions_max=16) == 0
     # It is deleted at once, and freed in many steps.
     store.merge_pairs([b"k", string(b"", stamp=2 * STAMP, actor=b"an actor")])
     assert store.used_bytes < 1000
@@ -89,13 +90,13 @@ def test_elements_before_flushall_do_not_return() -> None:
     store, partition = Store(ring_size=16), Store(ring_size=16).partition(b"k")
     before, after = collection(STAMP, b"before"), collection(STAMP + 10, b"after")
     store.merge_pairs([b"k", before])
-    store.raise_flush_stamps({0: pack_stamp(STAMP + 5)}, highest=pack_stamp(STAMP + 10))
+    store_flushing.raise_flush_stamps(store, {0: pack_stamp(STAMP + 5)}, highest=pack_stamp(STAMP + 10))
     assert store.get_whole(b"k") == b""
     # This replica has not removed the old record yet. Another one never had it, and gets both deltas late.
     other = Store(ring_size=16, flush_stamps={0: store.flush_stamps[0]})
     store.merge_pairs([b"k", after])
     other.merge_pairs([b"k", after, b"k", before])
-    store.sweep(partition)
+    store_flushing.sweep(store, partition)
     assert store.get_whole(b"k") == other.get_whole(b"k")
     assert list(open_record(store.get_whole(b"k")).parts[SET].cells) == [b"after"]
 
@@ -137,9 +138,9 @@ def test_a_flushed_collection_has_no_record_although_it_is_still_open() -> None:
     for key, count in ((b"small", 100), (b"large", 10_000)):
         store.merge_pairs([key, collection(STAMP, *names[:count])])
     flush(store)
-    assert not store.raise_flush_stamps({0: pack_stamp(STAMP + 1)}, highest=pack_stamp(2 * STAMP)).is_empty, (
-        "it is not swept at once"
-    )
+    assert not store_flushing.raise_flush_stamps(
+        store, {0: pack_stamp(STAMP + 1)}, highest=pack_stamp(2 * STAMP)
+    ).is_empty, "it is not swept at once"
     assert store.elements.is_open(b"small")
     assert store.get_whole(b"small") == ABSENT
     written = {key: record for batch in store.freeze([]).batches() for _, key, record in batch}

@@ -11,6 +11,7 @@ from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.errors import DamageError
 from respkv.node.restore import Restoration
+from respkv.storage import store_loading, store_unloading
 from respkv.storage.dropped_rows import COUNTER_KEY
 from respkv.storage.freeze import DROPPED_PARTITION, UNITS_PARTITION
 from respkv.storage.log_format import LOG_WRITES
@@ -46,13 +47,13 @@ def freeze(store, tables):
 
 
 def merge(store, tables, pairs):
-    for partition, key in store.cold(pairs[::2]):
-        store.loaded(partition, key, tables.get_row(partition, key))
+    for partition, key in store_loading.cold(store, pairs[::2]):
+        store_loading.loaded(store, partition, key, tables.get_row(partition, key))
     store.merge_pairs(pairs)
 
 
 def opened(store, tables, key):
-    store.loaded(store.partition(key), key, tables.get_row(store.partition(key), key))
+    store_loading.loaded(store, store.partition(key), key, tables.get_row(store.partition(key), key))
     return store.open(store.partition(key), key)
 
 
@@ -115,7 +116,7 @@ def test_any_crash_leaves_a_whole_collection_and_no_other_rows(seed):
         else:
             store.written_out()
             del log[:covered]
-            store.unload(rng.choice([1, EVERYTHING]), keep=(), partitions_max=16)
+            store_unloading.unload(store, rng.choice([1, EVERYTHING]), keep=(), partitions_max=16)
         for key, copy in leader.copies.items():
             held = opened(store, tables, key)
             assert open_record(held.pack()).identity() == open_record(copy.pack()).identity()
@@ -126,12 +127,12 @@ def test_any_crash_leaves_a_whole_collection_and_no_other_rows(seed):
                 assert members.ranking().slice(0, len(members)) == expected
     freeze(store, tables)
     assert left_over(tables) == (set(), [])
-    store.unload(1, keep=(), partitions_max=16)
+    store_unloading.unload(store, 1, keep=(), partitions_max=16)
     while not store.garbage.is_empty():
         store.garbage.free_some()
     store.elements.cache.unload(EVERYTHING)
     assert store.used_bytes == store.key_counts.cold_reapable.used_bytes
-    assert (store.elements.unstored_bytes, store.elements.roots) == (0, set())
+    assert (store.elements.unstored_bytes, store.elements.stored.roots) == (0, set())
 
 
 @pytest.mark.slow
@@ -197,7 +198,7 @@ def test_a_key_that_has_left_memory_still_counts_with_its_size():
     store, tables, _ = filled(HASH, 100, per_delta=100)
     freeze(store, tables)
     size = store.live_bytes(range(16))
-    assert store.unload(1, keep=(), partitions_max=16) == 1
+    assert store_unloading.unload(store, 1, keep=(), partitions_max=16) == 1
     assert store.used_bytes == 0
     assert store.live_bytes(range(16)) == size > 6000
     opened(store, tables, b"k")

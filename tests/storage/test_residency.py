@@ -8,6 +8,7 @@ from itertools import islice
 import pytest
 
 from respkv.storage import residency as residency_module
+from respkv.storage import store_flushing, store_loading, store_unloading
 from respkv.storage.residency import SPARING_SHARE, Residency
 from respkv.storage.store import Store
 from respkv.versions import records
@@ -32,7 +33,7 @@ def write_out(store: Store) -> None:
 
 
 def prepare(store: Store) -> None:
-    assert store.prepare_unloading(store.layout.count)
+    assert store_unloading.prepare_unloading(store, store.layout.count)
 
 
 def filled() -> tuple[Store, int]:
@@ -85,7 +86,7 @@ def test_nothing_is_unloaded_without_a_bound_or_before_the_deleted_keys_have_ent
     write(store, A)
     write_out(store)
     with pytest.raises(AssertionError, match="rule 2"):
-        store.unload_keys(store.partition(A), [A], keep=())
+        store_unloading.unload_keys(store, store.partition(A), [A], keep=())
     with pytest.raises(AssertionError, match="rule 3"):
         store.residency.note_unloaded()
 
@@ -103,8 +104,8 @@ def test_keys_that_were_deleted_between_two_limits_get_entries_too(cause: str) -
         store.residency.begin_unloading_dead()
     assert not store.residency.is_prepared()
     prepare(store)
-    assert store.unload_keys(partition, [B], keep=()) == 1
-    assert store.cold([A, B]) == [(partition, B)], "the tables still have the deleted key"
+    assert store_unloading.unload_keys(store, partition, [B], keep=()) == 1
+    assert store_loading.cold(store, [A, B]) == [(partition, B)], "the tables still have the deleted key"
 
 
 def test_victims_are_in_the_tables_and_no_request_waits_for_them() -> None:
@@ -136,22 +137,22 @@ def test_only_dead_keys_are_unloaded_as_such_and_only_while_that_is_allowed() ->
     store, partition = filled()
     store.merge_pairs([B, records.tombstone(stamp=9, actor=ACTOR)])
     write_out(store)
-    assert store.unload_keys(partition, KEYS, keep=(), only_dead=True) == 0
+    assert store_unloading.unload_keys(store, partition, KEYS, keep=(), only_dead=True) == 0
     store.residency.begin_unloading_dead()
-    assert store.unload_keys(partition, [*KEYS, B, b"missing"], keep=(), only_dead=True) == 1
+    assert store_unloading.unload_keys(store, partition, [*KEYS, B, b"missing"], keep=(), only_dead=True) == 1
     assert list(store.records(partition)) == [A, C, D]
     assert state(store.residency) == {"bounded", "has_all_values", "unloads_dead"}
 
 
 def test_the_store_and_its_residency_see_the_same_records_after_a_flush() -> None:
     store, partition = filled()
-    store.unload_keys(partition, [A], keep=())
-    store.begin_survey([partition])
-    assert store.raise_flush_stamps({0: records.pack_stamp(8)}, highest=records.pack_stamp(7)).is_empty
+    store_unloading.unload_keys(store, partition, [A], keep=())
+    store_loading.begin_survey(store, [partition])
+    assert store_flushing.raise_flush_stamps(store, {0: records.pack_stamp(8)}, highest=records.pack_stamp(7)).is_empty
     assert state(store.residency) == {"bounded", "resident", "has_all_values"}
     write(store, D, stamp=9)
     write_out(store)
-    assert store.unload(0, keep=()) == 1
+    assert store_unloading.unload(store, 0, keep=()) == 1
 
 
 def test_the_oldest_entries_of_absent_keys_go_first_unless_they_are_needed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -159,8 +160,8 @@ def test_the_oldest_entries_of_absent_keys_go_first_unless_they_are_needed(monke
     store = Store(ring_size=16)
     residency, partition = store.residency, store.partition(A)
     for key in KEYS:
-        store.loaded(partition, key, None)
-    store.loaded(partition, A + b" written", None)
+        store_loading.loaded(store, partition, key, None)
+    store_loading.loaded(store, partition, A + b" written", None)
     write(store, A + b" written")
     assert residency.queue_absent() == 4
     write(store, A)
@@ -174,8 +175,8 @@ def test_long_keys_that_do_not_exist_are_remembered_up_to_a_total_length() -> No
     store.residency.bound(1 << 30)
     for number in range(30):
         key = (b"%d" % number).ljust(key_bytes)
-        store.loaded(store.partition(key), key, None)
-    store.drop_absent(keep=())
+        store_loading.loaded(store, store.partition(key), key, None)
+    store_unloading.drop_absent(store, keep=())
     assert (sum(map(len, store.shards)), store.residency.surplus_absent_count()) == (10, 0)
 
 
@@ -187,7 +188,9 @@ def test_partitions_that_fill_memory_one_after_another_give_their_tables_back() 
     for tag in range(8):
         keys = [b"{%d}%d" % (tag, number) for number in range(1000)]
         for key in keys:
-            store.loaded(store.partition(key), key, records.string(b"v", stamp=1, actor=ACTOR, expire_at_ms=1 << 50))
-        assert store.unload_keys(store.partition(keys[0]), keys[3:], keep=()) == 997
+            store_loading.loaded(
+                store, store.partition(key), key, records.string(b"v", stamp=1, actor=ACTOR, expire_at_ms=1 << 50)
+            )
+        assert store_unloading.unload_keys(store, store.partition(keys[0]), keys[3:], keep=()) == 997
         assert [key for key in store.records(store.partition(keys[0])) if key in keys] == keys[:3]
     assert sum(map(sys.getsizeof, [*store.shards, *store.key_counts.volatile])) < 100_000

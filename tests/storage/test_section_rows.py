@@ -9,6 +9,7 @@ import pytest
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.elements import sections
 from respkv.node.restore import Restoration
+from respkv.storage import store_flushing, store_loading
 from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.store import Store
 from respkv.versions.records import HASH, LIST, identity, pack_stamp, string
@@ -64,7 +65,7 @@ def test_any_crash_leaves_a_whole_collection(seed: int, monkeypatch: pytest.Monk
             assert {kind: dict(part.cells.items()) for kind, part in held.parts.items()} == {
                 kind: dict(part.cells.items()) for kind, part in copy.parts.items() if part.cells
             }
-    used = sum(len(numbers) for numbers in store.elements.rows.values())
+    used = sum(len(numbers) for numbers in store.elements.stored.rows.values())
     assert sum(partition >= 1 << 14 for partition, _ in table) <= used, "no row is forgotten"
 
 
@@ -95,11 +96,11 @@ def test_flushall_deletes_the_rows_of_a_large_collection_even_if_newer_writes_ha
     written = {(partition, key) for batch in store.freeze([]).batches() for partition, key, _ in batch}
     store.written_out()
     assert len(written) > 4
-    assert not store.raise_flush_stamps(
-        {0: pack_stamp(leader.stamp + 1)}, highest=pack_stamp(leader.stamp + 2)
+    assert not store_flushing.raise_flush_stamps(
+        store, {0: pack_stamp(leader.stamp + 1)}, highest=pack_stamp(leader.stamp + 2)
     ).is_empty
     for partition in range(16):
-        store.sweep(partition)
+        store_flushing.sweep(store, partition)
     assert {
         (partition, key) for batch in store.freeze([]).batches() for partition, key, record in batch if record is None
     } == written
@@ -153,4 +154,4 @@ def test_a_collection_that_has_lost_a_row_does_not_exist() -> None:
     del table[max(table)]
     found = restored([], table, memory_bytes_max=1)
     assert not found.residency.resident
-    assert not found.cold([b"a"]), "what is left of it would be loaded"
+    assert not store_loading.cold(found, [b"a"]), "what is left of it would be loaded"

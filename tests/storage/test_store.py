@@ -10,7 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from respkv.storage import residency
+from respkv.storage import residency, store_flushing, store_loading, store_unloading
 from respkv.storage import store as storage
 from respkv.storage.freeze import BATCH_ROWS, Row
 from respkv.storage.garbage import FREED_PER_TURN, FREED_PER_TURN_MIN
@@ -53,8 +53,8 @@ class StoreAgainstModel(RuleBasedStateMachine):
         self.batches: Iterator[list[Row]] | None = None
 
     def load(self, key: bytes) -> None:
-        for partition, cold in self.store.cold([key]):
-            self.store.loaded(partition, cold, self.tables.get(cold))
+        for partition, cold in store_loading.cold(self.store, [key]):
+            store_loading.loaded(self.store, partition, cold, self.tables.get(cold))
 
     def alive(self, record: bytes) -> bytes:
         return records.without_expired_value(record, self.now_ms)
@@ -137,14 +137,14 @@ class StoreAgainstModel(RuleBasedStateMachine):
     @rule(limit=st.integers(0, 1500), keep=st.sets(NAMES, max_size=2), partitions=st.integers(1, 16))
     def unload(self, limit: int, keep: set[bytes], partitions: int) -> None:
         there = {key for key in keep if key in self.store.shards[self.store.partition(key)]}
-        self.store.unload(limit, keep=dict.fromkeys(keep, 1), partitions_max=partitions)
+        store_unloading.unload(self.store, limit, keep=dict.fromkeys(keep, 1), partitions_max=partitions)
         assert all(key in self.store.shards[self.store.partition(key)] for key in there)
 
     @rule(keep=st.sets(NAMES, max_size=2))
     def drop_absent(self, keep: set[bytes]) -> None:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(residency, "ABSENT_KEYS_MAX", 2)
-            self.store.drop_absent(keep=keep)
+            store_unloading.drop_absent(self.store, keep=keep)
 
     @rule(milliseconds=st.integers(0, 8), keys_max=st.integers(1, 20))
     def expire(self, milliseconds: int, keys_max: int) -> None:
@@ -160,7 +160,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
             highest = pack_stamp(self.stamp + 5)
         before = self.store.flush_stamps[0]
         was_unused = all(map(self.store.is_unused, range(RING_SIZE)))
-        emptied = self.store.raise_flush_stamps({0: floor}, highest=highest).is_empty
+        emptied = store_flushing.raise_flush_stamps(self.store, {0: floor}, highest=highest).is_empty
         if floor > before:
             assert emptied == (highest < floor or was_unused)
             self.model = {key: record for key, record in self.model.items() if record >= floor}
@@ -168,7 +168,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
 
     @rule(partition=st.integers(0, RING_SIZE - 1))
     def sweep(self, partition: int) -> None:
-        self.store.sweep(partition)
+        store_flushing.sweep(self.store, partition)
 
     @precondition(lambda self: self.store.residency.unread)
     @rule(choice=st.integers(0, 99), rows_max=st.integers(1, 2), limit=st.sampled_from([0, 1, 1500]))
@@ -177,7 +177,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         partition = list(unread)[choice % len(unread)]
         tables = DictTables((self.store.partition(key), key, record) for key, record in self.tables.items())
         rows, next_hash = tables.scan(partition, first_hash=unread[partition], rows_max=rows_max)
-        self.store.survey(partition, rows, next_hash, memory_bytes_max=limit)
+        store_loading.survey(self.store, partition, rows, next_hash, memory_bytes_max=limit)
 
     @precondition(lambda self: self.batches is None)
     @rule()
@@ -185,7 +185,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         self.freeze()
         self.flush()
         self.store = Store(ring_size=RING_SIZE, flush_stamps={0: self.store.flush_stamps[0]})
-        self.store.begin_survey(sorted({self.store.partition(key) for key in self.tables}))
+        store_loading.begin_survey(self.store, sorted({self.store.partition(key) for key in self.tables}))
         self.store.residency.note_newest_row(pack_stamp(self.stamp))
 
     @rule()
@@ -260,15 +260,15 @@ def test_only_some_absent_keys_are_remembered() -> None:
     store.merge_pairs([b"k", records.string(b"v", stamp=5, actor=ACTOR)])
     list(store.freeze([]).batches())
     store.written_out()
-    assert store.unload(0, keep={}, partitions_max=RING_SIZE) == 1
+    assert store_unloading.unload(store, 0, keep={}, partitions_max=RING_SIZE) == 1
     store.residency.bound(0)
     asked = [b"missing:%d" % number for number in range(residency.ABSENT_KEYS_MAX + 1000)]
     for key in asked:
-        store.loaded(store.partition(key), key, None)
-        store.drop_absent(keep=asked[:10])
+        store_loading.loaded(store, store.partition(key), key, None)
+        store_unloading.drop_absent(store, keep=asked[:10])
     assert sum(map(len, store.shards)) <= residency.ABSENT_KEYS_MAX
-    assert not store.cold(asked[:10])
-    assert len(store.cold(asked)) == 1000
+    assert not store_loading.cold(store, asked[:10])
+    assert len(store_loading.cold(store, asked)) == 1000
 
 
 @pytest.mark.slow
@@ -280,10 +280,10 @@ def test_keys_that_were_deleted_leave_memory_once_the_tables_lack_them() -> None
         store.merge_pairs([key, records.string(b"v", stamp=5, actor=ACTOR)])
         store.forget(store.partition(key), key, by_all=True)
     for _ in store.freeze([]).batches():
-        store.drop_absent(keep=())
+        store_unloading.drop_absent(store, keep=())
         assert sum(map(len, store.shards)) == len(deleted), "the tables may still have them"
     store.written_out()
-    store.drop_absent(keep=())
+    store_unloading.drop_absent(store, keep=())
     assert sum(map(len, store.shards)) == residency.ABSENT_KEYS_MAX
 
 
@@ -351,7 +351,8 @@ def test_a_start_counts_all_records_and_keeps_those_that_fit() -> None:
     store.merge_pairs([b"key:1", newer, b"key:2", records.string(b"log", stamp=4, actor=ACTOR)])
     for number in range(40):
         key = b"key:%d" % number
-        store.warm(
+        store_loading.warm(
+            store,
             store.partition(key),
             key,
             records.string(b"table", stamp=5 if number else 2, actor=ACTOR),
@@ -393,15 +394,15 @@ def test_a_late_write_from_before_flushall_is_refused() -> None:
     store = Store(ring_size=RING_SIZE)
     old = records.string(b"v", stamp=5, actor=ACTOR)
     store.merge_pairs([b"k", old])
-    assert store.raise_flush_stamps({0: pack_stamp(6)}, highest=pack_stamp(5)).is_empty
+    assert store_flushing.raise_flush_stamps(store, {0: pack_stamp(6)}, highest=pack_stamp(5)).is_empty
     assert store.get(b"k") == ABSENT
     # The coordinator is told that the write has lost. If the client still waits, it writes again with a new stamp.
     assert store.merge_pairs([b"k", old]) == [0]
     assert store.merge_many([store.partition(b"k")], [b"k", old]) == [0]
-    store.loaded(store.partition(b"k"), b"k", old)
+    store_loading.loaded(store, store.partition(b"k"), b"k", old)
     assert store.get(b"k") == ABSENT
     assert store.merge_pairs([b"k", records.string(b"v", stamp=7, actor=ACTOR)]) == []
-    assert not store.raise_flush_stamps({0: pack_stamp(6)}, highest=pack_stamp(9)).is_empty
+    assert not store_flushing.raise_flush_stamps(store, {0: pack_stamp(6)}, highest=pack_stamp(9)).is_empty
     assert records.stamp_of(store.get(b"k")) == 7
 
 
@@ -411,8 +412,8 @@ def test_the_memory_of_flushed_siblings_is_free() -> None:
     for stamp, actor in ((5, b"actor-aa"), (7, b"actor-bb")):
         store.merge_pairs([b"k", successor(ABSENT, ABSENT, records.string(b"v" * 100, stamp=stamp, actor=actor))])
     assert records.siblings_count(store.get(b"k")) == 2
-    store.raise_flush_stamps({0: pack_stamp(6)}, highest=pack_stamp(7))
-    store.sweep(store.partition(b"k"))
+    store_flushing.raise_flush_stamps(store, {0: pack_stamp(6)}, highest=pack_stamp(7))
+    store_flushing.sweep(store, store.partition(b"k"))
     assert records.siblings_count(store.get(b"k")) == 1
     assert store.used_bytes == len(b"k") + len(store.get(b"k")) + ENTRY_OVERHEAD_BYTES
 
@@ -427,8 +428,12 @@ def test_a_limit_that_is_set_later_unloads_only_some_records_at_once(monkeypatch
     store.written_out()
     store.forget(store.partition(keys[0]), keys[0], by_all=True)
     store.residency.bound(1)
-    assert [store.unload(0, keep={}, partitions_max=RING_SIZE // 2) for _ in range(3)] == [100, 100, 100]
-    assert store.cold(keys[:1]) == [], "the tables still have it"
+    assert [store_unloading.unload(store, 0, keep={}, partitions_max=RING_SIZE // 2) for _ in range(3)] == [
+        100,
+        100,
+        100,
+    ]
+    assert store_loading.cold(store, keys[:1]) == [], "the tables still have it"
 
 
 def test_records_that_are_used_stay_in_memory_while_others_come_and_go() -> None:
@@ -444,9 +449,9 @@ def test_records_that_are_used_stay_in_memory_while_others_come_and_go() -> None
     store.cached_rows.connect(row)
     hot = [b"hot:%d" % number for number in range(50)]
     for turn in range(300):
-        assert not store.cold([*hot, *(b"%d:%d" % (turn, number) for number in range(10))])
+        assert not store_loading.cold(store, [*hot, *(b"%d:%d" % (turn, number) for number in range(10))])
         store.cached_rows.end_turn()
-        store.unload(limit, keep={})
+        store_unloading.unload(store, limit, keep={})
         assert store.used_bytes <= limit
     assert sum(key in hot for key in read) < 1.2 * len(hot)
 
@@ -489,10 +494,10 @@ def test_new_keys_are_only_counted_and_a_freeze_writes_no_others(during: str) ->
     if during == "deletion":
         store.forget(partition, b"{a}6")
     elif during == "load":
-        store.loaded(partition, b"{a}0", records.string(b"v", stamp=1, actor=ACTOR))
+        store_loading.loaded(store, partition, b"{a}0", records.string(b"v", stamp=1, actor=ACTOR))
     elif during == "sweep":
-        store.raise_flush_stamps({0: records.pack_stamp(6)}, highest=records.pack_stamp(8))
-        store.sweep(partition)
+        store_flushing.raise_flush_stamps(store, {0: records.pack_stamp(6)}, highest=records.pack_stamp(8))
+        store_flushing.sweep(store, partition)
     write(b"7", b"5", stamp=9)
     assert written(batches) == [b"2", b"4", b"5"]
     assert written(store.freeze([]).batches()) == [b"5", b"6", b"7"]
@@ -509,9 +514,9 @@ def test_what_a_flush_leaves_of_collections_is_reaped_or_removed() -> None:
         leader(*line.split())
     leader.end_turn()
     store, counts = leader.store, leader.store.key_counts
-    store.raise_flush_stamps({0: floor}, highest=records.pack_stamp(leader.clock.last))
+    store_flushing.raise_flush_stamps(store, {0: floor}, highest=records.pack_stamp(leader.clock.last))
     for partition in range(store.layout.ring_size):
-        store.sweep(partition)
+        store_flushing.sweep(store, partition)
     assert [key for keys in counts.reapable for key in keys] == [b"emptied"]
     assert [key for keys in (*counts.volatile, *counts.with_deadlines) for key in keys] == [b"hash"] * 2
 

@@ -27,6 +27,7 @@ from respkv.node.node import Node
 from respkv.node.start_state import StartState
 from respkv.placement.ring import Member, Ring, first_ring, unfounded_ring
 from respkv.resp.writer import bulks
+from respkv.storage import store_unloading
 from respkv.storage.hints import HintBook
 from respkv.storage.store import Store
 from respkv.versions.clock import HybridClock
@@ -145,7 +146,7 @@ class Process:
         store.written_out()
         if not store.residency.bounded:
             store.residency.bound(1)
-        while store.unload(0, keep=self.node.load_queue.keys, partitions_max=len(store.shards)):
+        while store_unloading.unload(store, 0, keep=self.node.load_queue.keys, partitions_max=len(store.shards)):
             pass
 
 

@@ -23,6 +23,7 @@ from respkv.node.upkeep.dead_hints import DeadHints
 from respkv.node.upkeep.reloading import reload
 from respkv.repair.early_marks import EarlyMarks
 from respkv.resp.writer import OK
+from respkv.storage import store_unloading
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
 from respkv.transport.steps import Pause, Steps
 from respkv.versions.records import holds_value
@@ -233,7 +234,7 @@ class DeadKeys:
             local.turn.events.append(("notice", text))
             store.residency.begin_unloading_dead()
         self._save_file(DEAD_KEYS_FILE, b"%d" % store.key_counts.overdue.before_ms)
-        while not store.prepare_unloading():
+        while not store_unloading.prepare_unloading(store):
             yield Pause(local.turn.now + PAUSE_S)
         for _ in range(store.layout.count):
             partition = self._unloaded_partition = (self._unloaded_partition + 1) % store.layout.count
@@ -241,7 +242,9 @@ class DeadKeys:
             for start in range(0, len(keys), KEYS_PER_STEP):
                 before_bytes = store.used_bytes
                 keep = local.load_queue.keys.keys() | local.coordinator.reads.compared_keys()
-                count = store.unload_keys(partition, keys[start : start + KEYS_PER_STEP], keep=keep, only_dead=True)
+                count = store_unloading.unload_keys(
+                    store, partition, keys[start : start + KEYS_PER_STEP], keep=keep, only_dead=True
+                )
                 self._statistics.unloaded_records_total += count
                 excess_bytes -= before_bytes - store.used_bytes + count * LISTS_BYTES
                 if excess_bytes <= 0:
@@ -262,6 +265,6 @@ class DeadKeys:
             store.residency.end_unloading_dead(self._settings.maxmemory)
             self._save_file(DEAD_KEYS_FILE, b"")
             for partition in range(store.layout.count):
-                if store.forget_absent(partition):
+                if store_unloading.forget_absent(store, partition):
                     yield from local.background.step()
         return b""

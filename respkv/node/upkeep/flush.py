@@ -15,6 +15,7 @@ import math
 from collections.abc import Mapping
 
 from respkv.coordinator.coordinator import Coordinator
+from respkv.storage import store_flushing
 from respkv.storage.hints import HintBook
 
 SWEPT_PER_TURN = 4000
@@ -33,7 +34,7 @@ class Flush:
 
     def raise_flush_stamps(self, flush_stamps: Mapping[int, bytes]) -> dict[range, bytes]:
         """Hide the records below these stamps, and begin to remove them. Returns the stamps that have risen."""
-        flushed = self._store.raise_flush_stamps(flush_stamps, highest=self._clock.last.to_bytes(8))
+        flushed = store_flushing.raise_flush_stamps(self._store, flush_stamps, highest=self._clock.last.to_bytes(8))
         if flushed.is_empty:
             self._hints.forget_all()
         return flushed.flush_stamps
@@ -50,7 +51,7 @@ class Flush:
         while store.unswept and left > 0:
             partition = next(reversed(store.unswept))
             left -= len(store.records(partition)) + COST_OF_A_PARTITION
-            store.sweep(partition)
+            store_flushing.sweep(store, partition)
 
     def next_due(self) -> float:
         return math.inf if self._store.garbage.is_empty() and not self._store.unswept else self._turn.now

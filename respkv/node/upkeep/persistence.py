@@ -18,6 +18,7 @@ from respkv.moments.recorder import Recorder
 from respkv.node.turns import Departures
 from respkv.node.upkeep.unloading import RecordsLimit, Unloading
 from respkv.repair.checkpoints import Checkpoints
+from respkv.storage import collection_freeze, store_unloading
 from respkv.storage.hints import HintBook
 
 SYNC_INTERVAL_S: Final = 1.0
@@ -213,12 +214,12 @@ class Persistence:
         if self._turn.now < self._delete_at:
             return False
         self._delete_at = self._turn.now + DELETE_INTERVAL_S
-        return self._store.elements.has_rows_to_delete()
+        return collection_freeze.has_rows_to_delete(self._store.elements)
 
     def _limit_sections(self) -> None:
         """Tell the section cache what the next turn may read."""
         store, maxmemory, elements = self._store, self._settings.maxmemory, self._store.elements
-        if not elements.is_paging:
+        if not elements.stored.is_paging:
             if 0 < maxmemory < 2 * elements.large_bytes:
                 self._want_pages()
             return
@@ -255,7 +256,7 @@ class Persistence:
         store.elements.limit_large(memory_bytes_max)
         store.cached_rows.end_turn()
         store.size_steps()
-        store.drop_absent(keep=self._load_queue.keys)
+        store_unloading.drop_absent(store, keep=self._load_queue.keys)
         if memory_bytes_max:
             self._unloading.unload()
         self._limit_sections()

@@ -13,6 +13,7 @@ from typing import Final
 from respkv.background.local_node import LocalNode
 from respkv.metrics import NodeStatistics
 from respkv.resp.writer import OK
+from respkv.storage import store_flushing
 from respkv.storage.paged_rows import is_root
 from respkv.transport.steps import Steps
 
@@ -37,7 +38,7 @@ def reload(local: LocalNode, statistics: NodeStatistics) -> Steps:
                 return b""
     if store.residency.unread:
         return b""
-    store.note_reloaded()
+    store_flushing.note_reloaded(store)
     # A scan that is under way still relies on the entries of deleted keys.
     yield from local.rows.await_scans()
     return OK if store.residency.resident else b""

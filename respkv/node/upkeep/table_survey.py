@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from respkv.background.local_node import LocalNode
 from respkv.node.upkeep.unloading import RecordsLimit
+from respkv.storage import store_loading, store_unloading
 from respkv.transport.steps import Result, Step, Steps
 
 ROWS_PER_STEP: Final = 2000
@@ -69,7 +70,7 @@ class TableSurvey:
             rows, next_hash = yield from local.rows.fetch_tables(partition, cursor, rows_max)
             # A flush may have ended the survey of this partition, or begun it again.
             if unread.get(partition) == cursor:
-                local.store.survey(partition, rows, next_hash, memory_bytes_max=self._limit.bytes_max())
+                store_loading.survey(local.store, partition, rows, next_hash, memory_bytes_max=self._limit.bytes_max())
                 self._rows_count += len(rows)
             if rows:
                 yield from local.background.step()
@@ -90,5 +91,5 @@ class TableSurvey:
         yield loaded
         self._residency.bound(local.cluster.settings.maxmemory)
         for partition in range(store.layout.count):
-            if store.forget_absent(partition):
+            if store_unloading.forget_absent(store, partition):
                 yield from local.background.step()

@@ -13,6 +13,7 @@ from typing import Final
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.metrics import NodeStatistics
+from respkv.storage import store_unloading
 from respkv.storage.hints import HintBook
 from respkv.storage.store import Store
 from respkv.versions.records import holds_value
@@ -135,7 +136,7 @@ class Unloading:
     def _unload_unused(self, bytes_max: int) -> int:
         store, keep, total = self._store, self._needed_keys(), 0
         for _ in range(ROUNDS_PER_TURN_MAX):
-            count = store.unload(bytes_max - bytes_max // STEP_SHARE, keep=keep)
+            count = store_unloading.unload(store, bytes_max - bytes_max // STEP_SHARE, keep=keep)
             total += count
             if not count or total >= UNLOADED_PER_TURN_MAX or store.used_bytes <= bytes_max + bytes_max // STEP_SHARE:
                 break
@@ -160,5 +161,5 @@ class Unloading:
                 for key, since_ms in newest
                 if since_ms > ripe_ms and key not in dirty and not holds_value(shard[key])
             ]
-            count += store.unload_keys(partition, young, keep=keep)
+            count += store_unloading.unload_keys(store, partition, young, keep=keep)
         return count

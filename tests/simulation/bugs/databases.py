@@ -9,6 +9,7 @@ from typing import Any
 from respkv.coordinator.writes import Writes
 from respkv.databases import is_together
 from respkv.simulation.history import family_of
+from respkv.storage import store_flushing
 from respkv.storage.store import Store
 from tests.simulation.bug import STRICT, Patch, bug
 
@@ -19,13 +20,13 @@ SECOND_WRITE_S = 0.2
 @bug("flush reaches another database", faults=(), directives=STRICT, flushes=True, skew_ms=0.0, **NEIGHBOURS)
 def flush_reaches_another_database() -> list[Patch]:
     """FLUSHDB also raises the floor of the next database."""
-    raise_flush_stamps = Store.raise_flush_stamps
+    raise_flush_stamps = store_flushing.raise_flush_stamps
 
-    def too_far(self: Store, floors: Mapping[int, bytes], *, highest: bytes) -> Any:
+    def too_far(store: Store, floors: Mapping[int, bytes], *, highest: bytes) -> Any:
         wider = {database: max(floors.get(database, b""), floors.get(database - 1, b"")) for database in range(3)}
-        return raise_flush_stamps(self, {**floors, **wider}, highest=highest)
+        return raise_flush_stamps(store, {**floors, **wider}, highest=highest)
 
-    return [(Store, "raise_flush_stamps", too_far)]
+    return [(store_flushing, "raise_flush_stamps", too_far)]
 
 
 @bug(

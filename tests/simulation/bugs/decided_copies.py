@@ -73,7 +73,7 @@ def decided_collection_settled() -> list[Patch]:
 @bug("flush hides a promise")
 def flush_hides_a_promise() -> list[Patch]:
     """The stamp of FLUSHALL applies to the hidden records."""
-    set_stamps = Store._set_flush_stamps
+    set_stamps = Store.set_flush_stamps
 
     def hidden_too(self: Store, flush_stamps: Mapping[int, bytes]) -> Any:
         for partition in filter(self.layout.is_hidden, range(self.layout.count)):
@@ -82,7 +82,7 @@ def flush_hides_a_promise() -> list[Patch]:
                 self.feed.note_flush({range(partition, partition + 1): self.flush_stamps[partition]})
         return set_stamps(self, flush_stamps)
 
-    return [(Store, "_set_flush_stamps", hidden_too)]
+    return [(Store, "set_flush_stamps", hidden_too)]
 
 
 @bug("emptied replica votes")

@@ -32,7 +32,7 @@ def awaited() -> list[Patch]:
 
 @bug("direct row in a hidden partition")
 def hidden() -> list[Patch]:
-    """Hidden records are left in the tables like others. `Store.warm` would keep them, so it is passed by as well."""
+    """Hidden records are left in the tables like others. `warm` would keep them, so it is passed by as well."""
     count_copies = DirectRows._count_copies
 
     def count(self: DirectRows, copies: list[Change]) -> None:

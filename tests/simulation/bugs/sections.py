@@ -12,7 +12,7 @@ from respkv.datatypes.elements.units import Page, Unit
 from respkv.node.restore import Restoration
 from respkv.repair import collection_sync
 from respkv.simulation.features import Feature
-from respkv.storage import dropped_rows, freeze
+from respkv.storage import collection_freeze, dropped_rows, freeze
 from respkv.storage.dropped_rows import DroppedRows
 from respkv.storage.freeze import DROPPED_PARTITION, Row
 from respkv.storage.open_collections import OpenCollections
@@ -73,8 +73,8 @@ def changed_in_place() -> list[Patch]:
 @bug("undone change is not stored")
 def undone() -> list[Patch]:
     """A freeze writes only the keys whose records have changed."""
-    begin_freeze = OpenCollections.begin_freeze
-    return [(OpenCollections, "begin_freeze", lambda self: begin_freeze(self)[:0])]
+    begin_freeze = collection_freeze.begin_freeze
+    return [(collection_freeze, "begin_freeze", lambda elements: begin_freeze(elements)[:0])]
 
 
 @paged_bug("failed read is only an error")
@@ -134,13 +134,15 @@ def counter_trusted() -> list[Patch]:
 @paged_bug("old root is overwritten unread")
 def root_overlooked() -> list[Patch]:
     """A key that is deleted or becomes small is written like any other."""
-    without_sections = OpenCollections._without_sections
+    without_sections = collection_freeze._without_sections
 
-    def rows(self: OpenCollections, partition: int, key: bytes, record: bytes | None, **more: bytes) -> Iterator[Row]:
-        self.roots.discard(key)
-        return without_sections(self, partition, key, record, **more)
+    def rows(
+        elements: OpenCollections, partition: int, key: bytes, record: bytes | None, **more: bytes
+    ) -> Iterator[Row]:
+        elements.stored.roots.discard(key)
+        return without_sections(elements, partition, key, record, **more)
 
-    return [(OpenCollections, "_without_sections", rows)]
+    return [(collection_freeze, "_without_sections", rows)]
 
 
 @paged_bug("spilled removals are not told")

@@ -8,6 +8,7 @@ from respkv.node import turns
 from respkv.node.restore import Restoration
 from respkv.repair.rebuild import Rebuild
 from respkv.simulation.disk import Disk
+from respkv.storage import store_loading
 from respkv.storage.store import Store
 from tests.simulation.bug import SLOPPY, STRICT, Patch, bug
 
@@ -91,7 +92,7 @@ def log_dropped_early() -> list[Patch]:
 @bug("cold taken for absent", directives={**STRICT, "maxmemory": "2000"}, memtable_bytes=1 << 12, keys=10)
 def cold_taken_for_absent() -> list[Patch]:
     """A key that is not in memory counts as a key that does not exist."""
-    return [(Store, "cold", lambda self, keys: [])]
+    return [(store_loading, "cold", lambda store, keys: [])]
 
 
 @bug(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from respkv.node.restore import Restoration
+from respkv.storage import store_loading
 from respkv.storage.residency import Residency
 from respkv.storage.store import Store
 from tests.simulation.bug import Patch, bug
@@ -51,15 +52,15 @@ def loaded_key_not_counted() -> list[Patch]:
 @bug("loaded key counted twice")
 def loaded_key_counted_twice() -> list[Patch]:
     """The survey also counts the rows whose keys were loaded, and thereby counted, before it reached them."""
-    survey = Store.survey
+    survey = store_loading.survey
 
-    def counting_all(self: Store, partition: int, rows: list[tuple[bytes, bytes]], *rest: Any, **options: Any) -> None:
+    def counting_all(store: Store, partition: int, rows: list[tuple[bytes, bytes]], *rest: Any, **options: Any) -> None:
         for key, record in rows:
-            if key in self.shards[partition]:
-                self.key_counts.count_row(partition, key, record)
-        survey(self, partition, rows, *rest, **options)
+            if key in store.shards[partition]:
+                store.key_counts.count_row(partition, key, record)
+        survey(store, partition, rows, *rest, **options)
 
-    return [(Store, "survey", counting_all)]
+    return [(store_loading, "survey", counting_all)]
 
 
 @bug("unloaded key counted twice")

@@ -1,0 +1,84 @@
+"""Applies FLUSHALL and FLUSHDB to a `Store`. Pure.
+
+A flush raises the flush stamp of some partitions, which hides all older records at once. Later turns sweep those
+partitions one by one: they remove the hidden records from memory, and count the rest again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from respkv.storage import store_loading
+from respkv.storage.store import Store
+from respkv.versions.records import (
+    ABSENT,
+    identity,
+)
+
+
+class Flushed(NamedTuple):
+    """What a flush has done to a store."""
+
+    flush_stamps: dict[range, bytes]
+    """The partitions whose flush stamp has risen, with the new one."""
+    is_empty: bool
+    """Whether the store has no records left."""
+
+
+def raise_flush_stamps(store: Store, flush_stamps: Mapping[int, bytes], *, highest: bytes) -> Flushed:
+    """Let no record below the flush stamp of its database exist any more.
+
+    `highest` is the highest stamp that was ever stored here. Unless the store is empty afterwards, the caller
+    sweeps the partitions whose flush stamp has risen. Until then the counts lack what was above it already.
+    """
+    risen = store.set_flush_stamps(flush_stamps)
+    if not risen:
+        return Flushed(risen, is_empty=False)
+    if store.feed.is_on:
+        store.feed.note_flush(risen)
+    flushed = {partition for partitions in risen for partition in partitions}
+    # The next freeze deletes the rows of large collections that are gone.
+    for key in store.elements.stored.rows:
+        store.dirty.add(store.partition(key), key)
+    for key in sorted(store.elements.stored.roots):
+        if store.partition(key) in flushed:
+            store.drop_root(store.partition(key), key)
+    if any(store.elements.stored.cold_bytes) or (
+        store.elements.dropped_rows.next_number > 1 and store.residency.unread
+    ):
+        store.may_have_flushed_roots = True
+    for partition in flushed:
+        store.elements.stored.cold_bytes[partition] = 0
+    if store.may_have_flushed_roots or not all(
+        highest < flush_stamp or store.is_unused(partition) for partition, flush_stamp in enumerate(store.flush_stamps)
+    ):
+        store.key_counts.forget_values(flushed)
+        store.trees.spoil(flushed)
+        store.unswept |= dict.fromkeys(sorted(flushed))
+        return Flushed(risen, is_empty=False)
+    store.clear()
+    store.unswept.clear()
+    return Flushed(risen, is_empty=True)
+
+
+def sweep(store: Store, partition: int) -> None:
+    """Remove what lies below the flush stamp, and count the rest. The survey counts what is only in the tables."""
+    kept = store.remove_flushed(partition)
+    store.unswept.pop(partition, None)
+    store.key_counts.recount(partition, kept)
+    store.elements.stored.cold_bytes[partition] = 0
+    store.current_root(partition, store.tree_changes.count())
+    store.trees.clear_one(partition)
+    for key, record in kept.items():
+        store.trees.replace(partition, key, ABSENT, identity(record))
+    if store.residency.may_have_rows(partition, flush_stamp=store.flush_stamps[partition]):
+        store_loading.begin_survey(store, [partition])
+    else:
+        store_loading.end_survey(store, partition)
+
+
+def note_reloaded(store: Store) -> None:
+    """Note that all records are in memory again, and that `drop_root` was called for all flushed roots."""
+    store.may_have_flushed_roots = False
+    store.residency.note_resident()

@@ -1,0 +1,160 @@
+"""Brings the rows of the tables into a `Store`. Pure.
+
+A row arrives because a request needs its key (`cold`, `loaded`), because the node starts or takes over a partition
+(`warm`), or because the survey reads all rows to count them (`survey`).
+
+Rule: Each row is added to the counts and to its hash tree exactly once, whichever of these ways it takes first.
+`residency` knows which rows the survey has not read yet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from respkv.datatypes.collection import Collection, without_flushed
+from respkv.storage.paged_rows import cells_bytes, is_root
+from respkv.storage.section_rows import refers_to_rows
+from respkv.storage.store import Store
+from respkv.versions.records import (
+    ABSENT,
+    floor_of,
+    identity,
+)
+
+
+def recall(store: Store, partition: int, key: bytes) -> bool:
+    """Bring a key into memory if that needs no disk. Returns whether it is there now, or known to be absent."""
+    if store.residency.resident:
+        return True
+    record = store.shards[partition].get(key)
+    if record is not None:
+        store.residency.reference_bits.note_use(record)
+        return True
+    record = store.cached_rows.get(partition, key)
+    if record is not None:
+        loaded(store, partition, key, record or None)
+    return record is not None
+
+
+def cold(store: Store, keys: Iterable[bytes]) -> list[tuple[int, bytes]]:
+    """`recall` some keys. Returns the partitions and names of those that have to be loaded from the disk."""
+    if store.residency.resident:
+        return []
+    cold: list[tuple[int, bytes]] = []
+    for key in keys:
+        partition = store.layout.partition(key)
+        if not recall(store, partition, key):
+            cold.append((partition, key))
+    return cold
+
+
+def loaded(store: Store, partition: int, key: bytes, record: bytes | None) -> None:
+    """Take in what the tables hold of a key."""
+    shard = store.shards[partition]
+    if key in shard:
+        return
+    if record is not None and is_root(record):
+        _load_root(store, partition, key, record)
+        return
+    if record is None or record < store.flush_stamps[partition]:
+        record = ABSENT
+        store.residency.note_absent(partition, key)
+    elif store.flush_stamps[partition]:
+        record = without_flushed(record, store.flush_stamps[partition])
+    if record and store.residency.unread and store.residency.is_unread(partition, key):
+        store.count_row(partition, key, record, memory_bytes_max=0, keeps_dead=True)
+    else:
+        store.add_unchanged(partition, key, record)
+        store.key_counts.load(partition, key, record)
+
+
+def _load_root(store: Store, partition: int, key: bytes, root: bytes) -> None:
+    """Take in a large collection. None of its sections is read, unless a flush has removed some of it."""
+    if root < store.flush_stamps[partition]:
+        store.drop_root(partition, key)
+        loaded(store, partition, key, None)
+        return
+    if not store.residency.is_unread(partition, key):
+        store.elements.stored.cold_bytes[partition] -= cells_bytes(root)
+        store.add_unchanged(partition, key, identity(root))
+        store.key_counts.load(partition, key, identity(root))
+    else:
+        store.count_row(partition, key, identity(root), memory_bytes_max=0, keeps_dead=True)
+    store.elements.hold_root(key, root)
+    if _is_partly_flushed(store, partition, root):
+        store.update(partition, key, store.open(partition, key))
+
+
+def _is_partly_flushed(store: Store, partition: int, record: bytes) -> bool:
+    return floor_of(record) < store.lowest_version(partition)
+
+
+def warm(store: Store, partition: int, key: bytes, record: bytes, *, memory_bytes_max: int) -> None:
+    """Count a row that is new to the store, or merge it into what memory has. Keep it if there is room."""
+    if record < store.flush_stamps[partition]:
+        return
+    record = without_flushed(record, store.flush_stamps[partition])
+    if key in store.shards[partition]:
+        store.merge_other(partition, key, record)
+        return
+    if store.feed.is_on:
+        store.feed.tell([(partition, key, record)])
+    store.count_row(partition, key, record, memory_bytes_max=memory_bytes_max, keeps_dead=False)
+
+
+def warm_divided(store: Store, partition: int, key: bytes, collection: Collection) -> None:
+    """Count and keep a large collection when the node starts."""
+    collection.flush(store.flush_stamps[partition])
+    if key in store.shards[partition]:
+        # The log has told more about it.
+        collection.merge(store.open(partition, key))
+    store.update(partition, key, collection)
+
+
+def begin_survey(store: Store, partitions: list[int]) -> None:
+    """Note that the counts and trees of these partitions cover only what is in memory."""
+    store.trees.spoil(partitions)
+    store.residency.begin_survey(partitions)
+
+
+def survey(
+    store: Store, partition: int, rows: list[tuple[bytes, bytes]], next_hash: int | None, *, memory_bytes_max: int
+) -> None:
+    """Count the next unread rows of a partition, which end before `next_hash`. They must be current."""
+    shard, flush_stamp, counts = store.shards[partition], store.flush_stamps[partition], store.key_counts
+    keys_before, bytes_before = counts.live[partition], counts.live_bytes[partition]
+    bytes_max = store.residency.survey_bytes_max(memory_bytes_max)
+    for key, record in rows:
+        if key in shard:
+            continue
+        if is_root(record):
+            _survey_root(store, partition, key, record, memory_bytes_max=bytes_max)
+        # The large collections of earlier formats are always in memory.
+        elif record >= flush_stamp and not refers_to_rows(record):
+            left = without_flushed(record, flush_stamp) if flush_stamp else record
+            store.count_row(partition, key, left, memory_bytes_max=bytes_max, keeps_dead=False)
+    if next_hash is None:
+        end_survey(store, partition)
+    else:
+        keys_count, size = counts.live[partition] - keys_before, counts.live_bytes[partition] - bytes_before
+        store.residency.advance_survey(partition, next_hash, rows_count=len(rows), keys_count=keys_count, size=size)
+
+
+def _survey_root(store: Store, partition: int, key: bytes, root: bytes, *, memory_bytes_max: int) -> None:
+    if root < store.flush_stamps[partition]:
+        store.drop_root(partition, key)
+    elif _is_partly_flushed(store, partition, root):
+        # Its identity for the hash tree depends on what is left of it.
+        _load_root(store, partition, key, root)
+    else:
+        store.count_row(partition, key, identity(root), memory_bytes_max=memory_bytes_max, keeps_dead=False)
+        if key in store.shards[partition]:
+            store.elements.hold_root(key, root)
+        else:
+            store.elements.stored.cold_bytes[partition] += cells_bytes(root)
+
+
+def end_survey(store: Store, partition: int) -> None:
+    store.residency.end_survey(partition)
+    if partition not in store.unswept:
+        store.trees.trust(partition)

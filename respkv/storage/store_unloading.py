@@ -1,0 +1,72 @@
+"""Removes records from the memory of a `Store` that the tables have, and entries of absent keys. Pure.
+
+`residency` chooses the records. In each function, `keep` has the keys that requests wait for, which must stay.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+
+from respkv.storage import store_loading
+from respkv.storage.garbage import FREED_PER_TURN
+from respkv.storage.store import Store
+
+
+def unload(store: Store, memory_bytes_max: int, *, keep: Container[bytes], partitions_max: int = 8) -> int:
+    """Remove some records that have not been used recently, if memory is full. Returns how many."""
+    unloaded = 0
+    candidates = store.residency.candidates(used_bytes=store.used_bytes, memory_bytes_max=memory_bytes_max)
+    for _ in range(partitions_max if prepare_unloading(store, partitions_max) else 0):
+        if store.used_bytes <= memory_bytes_max or unloaded >= store.step_size:
+            break
+        partition, unused = next(candidates)
+        unloaded += unload_keys(store, partition, unused, keep=keep, count_max=store.step_size - unloaded)
+    return unloaded
+
+
+def prepare_unloading(store: Store, partitions_max: int = 8) -> bool:
+    """Add entries for the deleted keys of some partitions. Returns whether records may leave memory now."""
+    while partitions_max and not store.residency.is_prepared():
+        partition = store.residency.take_unchecked()
+        keys = store.dirty.all_listed(partition)
+        for key in keys:
+            store_loading.loaded(store, partition, key, None)
+        partitions_max -= bool(keys)
+    return store.residency.is_prepared()
+
+
+def unload_keys(
+    store: Store,
+    partition: int,
+    keys: Iterable[bytes],
+    *,
+    keep: Container[bytes],
+    count_max: int = FREED_PER_TURN,
+    only_dead: bool = False,
+) -> int:
+    """Remove those of these records that may leave memory. Returns how many. `prepare_unloading` comes first."""
+    residency = store.residency
+    candidates = residency.dead_candidates(partition, keys) if only_dead else keys
+    victims = residency.victims(partition, candidates, keep=keep, count_max=count_max)
+    for key in victims:
+        store.remove(partition, key)
+    if victims:
+        residency.note_unloaded(only_dead=only_dead)
+    return len(victims)
+
+
+def drop_absent(store: Store, *, keep: Container[bytes]) -> None:
+    """Remove the oldest entries of keys that do not exist, if there are too many."""
+    count_max = store.step_size + store.residency.queue_absent()
+    for _ in range(min(store.residency.surplus_absent_count(), count_max)):
+        entry = store.residency.take_oldest_absent(keep=keep)
+        if entry is not None:
+            store.remove(entry[0], entry[1])
+
+
+def forget_absent(store: Store, partition: int) -> bool:
+    """Remove the entries of keys that do not exist, unless records may leave memory. Returns whether it had any."""
+    absent = [] if store.residency.bounded else [key for key, record in store.shards[partition].items() if not record]
+    for key in absent:
+        store.remove(partition, key)
+    return len(absent) > 0
