@@ -120,8 +120,10 @@ class Reads:
                     and record[TYPE_AT] == STRING
                     and is_visible(record, self._turn.wall_ms)
                 ):
-                    self._request_stats.statistics.keys.hits_total += 1
                     elements = store.packed(partition, record)
+                    if elements is None:
+                        self._request_stats.check_string_fits(key)
+                    self._request_stats.statistics.keys.hits_total += 1
                     reply = bulk(store.open(partition, key).string() if elements is None else value_in(elements))
                     if len(reply) > LONG_VALUE_BYTES >= len(record):
                         self._tell_long(reply)

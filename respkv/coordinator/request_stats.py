@@ -89,6 +89,8 @@ class RequestStats:
         Set by the node."""
         self.on_refused_get: Callable[[bytes], None] = lambda error: None
         """Counts the error of a plain GET whose read has succeeded."""
+        self.check_string_fits: Callable[[bytes], None] = lambda key: None
+        """Refuses a plain GET of a bitmap that is larger than memory. Set by the node."""
 
     def answer(self, key: bytes, record: bytes, reply_slot: ReplySlot, conn: ReplyQueue) -> None:
         """Answer a plain GET. Only the leader of a key knows the value of a string that is a collection."""

@@ -395,9 +395,12 @@ class Keyspace(KeyChanges):
         elements = self.store.packed(partition, record)
         if elements is not None:
             return value_in(elements)
+        self.check_string_fits(key)
+        return self.store.open(partition, key).string()
+
+    def check_string_fits(self, key: bytes) -> None:
         if not self.fits_whole(key):
             raise too_large("GETRANGE to read a part of the bitmap, and SETBIT or BITFIELD to change one")
-        return self.store.open(partition, key).string()
 
     def string_read(self, key: bytes) -> bytes | None:
         """Return the value of a string or None, and count a hit or a miss."""

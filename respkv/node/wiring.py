@@ -639,6 +639,8 @@ class Wiring:
         # The statistics of commands are in the context, which has the coordinator.
         self.coordinator.request_stats.on_ended = self.command_stats.plain_ended
         self.coordinator.request_stats.on_refused_get = self.command_stats.get_refused
+        # The limits of commands are in the executor, which has the coordinator.
+        self.coordinator.request_stats.check_string_fits = self.executor.keyspace.check_string_fits
 
     def _rpc_handlers(self) -> list[RpcHandler]:
         """Return the handlers of the RPCs that nodes send to each other."""

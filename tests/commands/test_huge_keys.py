@@ -263,6 +263,14 @@ def test_a_key_of_another_type_and_an_expired_one_are_not_refused() -> None:
     assert node.client("SMEMBERS", "{k}S") == node.client("SUNION", "{k}S", "other") == []
 
 
+def test_a_get_that_needs_no_other_replica_refuses_a_huge_bitmap() -> None:
+    node = Cold(World(1, read_quorum="one"), "B")
+    for _ in range(2):
+        assert "use GETRANGE" in str(node.client("GET", "{k}B"))
+    node.process.node.executor.limits.gathered_bytes_max = 0
+    assert node.client("GET", "{k}B") == b"\xff" * (300 * 4096)
+
+
 def test_a_long_script_does_not_copy_a_huge_key() -> None:
     node = Cold(with_slow_scripts(1), "L")
     script = "for _ = 1, 6000 do redis.call('PING') end return redis.call('LPOP', '{k}L')"
