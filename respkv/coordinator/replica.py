@@ -176,7 +176,7 @@ class Replica:
         Such a copy remembers each removal of an element that it lacks. A queue that is drained has no end of those.
         """
         lagging = self._store.elements.lagging
-        return len(lagging) > 0 and not lagging.isdisjoint(pairs[::2])
+        return len(lagging) > 0 and not lagging.keys().isdisjoint(pairs[::2])
 
     def _partitions(self, keys: list[bytes]) -> list[int]:
         layout = self._store.layout

@@ -18,6 +18,7 @@ collection is not used, or if it does not fit beside what cannot leave memory. O
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from typing import Final
 
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.elements import sections
@@ -41,6 +42,7 @@ REMOVALS_SHARE = 8
 REMOVALS_MIN = 20_000
 """A copy remembers each removal of an element that it lacks, in about `REMOVAL_BYTES`. It is `lagging` once these take
 more than `maxmemory // REMOVALS_SHARE`, and are more than `REMOVALS_MIN`."""
+REMOVALS_SAMPLED: Final = 64
 Pack = Callable[[bytes, bytes], None]
 """Adds the elements of a collection that is closed to its record: `Store.add_packed`. As a field it would be a
 reference cycle."""
@@ -66,9 +68,9 @@ class OpenCollections:
         """The part of `bytes` that large collections need as long as their keys are in memory."""
         self.unstored_bytes = 0
         """The part of `bytes` that is changed sections and pages. These can leave memory after the next freeze."""
-        self.lagging: set[bytes] = set()
-        """The keys that remember too many removals of elements which this node lacks. They take no further deltas from
-        their leaders before they are repaired."""
+        self.lagging: dict[bytes, list[tuple[int, bytes]]] = {}
+        """The keys that remember too many removals of elements which this node lacks, each with a sample of these. They
+        take no further deltas from their leaders before they are repaired."""
         self._removals_max = 0
         self.index_bytes = 0
         """What search indexes take. Like large collections, they cannot leave memory."""
@@ -156,12 +158,15 @@ class OpenCollections:
             self._unmeasured_caches[key] = None
 
     def _check_removals(self, key: bytes, collection: Collection) -> None:
+        """Update `lagging`. A repair has many deltas, so all removals are walked only if that may end the lag."""
         if 0 < self._removals_max < len(collection.gone):
+            if key in self.lagging and _estimate_unseen(collection, self.lagging[key]) > self._removals_max:
+                return
             collection.forget_seen_removals()
         if 0 < self._removals_max < len(collection.gone):
-            self.lagging.add(key)
+            self.lagging[key] = list(collection.gone)[:: max(len(collection.gone) // REMOVALS_SAMPLED, 1)]
         else:
-            self.lagging.discard(key)
+            self.lagging.pop(key, None)
 
     def _add_sizes(self, collection: Collection, factor: int) -> None:
         self.bytes += factor * collection.bytes
@@ -199,7 +204,7 @@ class OpenCollections:
         self._uncount_cache(key)
         self._add_sizes(collection, -1)
         if self.lagging:
-            self.lagging.discard(key)
+            self.lagging.pop(key, None)
 
     def size(self, key: bytes) -> int:
         """Return about how much memory a collection takes while it is open, or 0."""
@@ -388,9 +393,19 @@ class OpenCollections:
         self._open, self._used, self._unused = {}, {}, []
         self._caches, self._unmeasured_caches = {}, {}
         self.bytes = self.large_bytes = self.unstored_bytes = self._caches_bytes = 0
-        self.lagging = set()
+        self.lagging = {}
         self.stored.clear()
         self.element_bytes, self._counted, self._uncounted = [0] * len(self.element_bytes), {}, {}
+
+
+def _estimate_unseen(collection: Collection, sample: list[tuple[int, bytes]]) -> int:
+    """Return about how many entries of `gone` still wait for their writes, judging by some of its keys."""
+    unseen_count = 0
+    for place in sample:
+        versions = collection.gone.get(place)
+        if versions and not collection.context.has_seen(versions[-1]):
+            unseen_count += 1
+    return len(collection.gone) * unseen_count // len(sample)
 
 
 def _is_small(collection: Collection) -> bool:

@@ -163,6 +163,6 @@ def test_workers_take_more_jobs_than_a_returned_node_can_remember(monkeypatch: p
         push(scene, 2, key, range(COUNT + first, COUNT + first + 15))
         assert scene.ask(2, f"LPOP {key} 15") == [[b"%d" % number for number in range(first, first + 15)]]
         has_refused = has_refused or bool(scene.node(away).store.elements.lagging)
-    assert (has_refused, scene.node(away).store.elements.lagging) == (True, set())
+    assert (has_refused, scene.node(away).store.elements.lagging) == (True, {})
     scene.wait_for_rest()
     assert (lengths(scene, key), scene.differences()) == ([COUNT] * 3, [])

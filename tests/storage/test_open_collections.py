@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.elements.causal_context import CausalContext
-from respkv.storage import store_flushing, store_unloading
+from respkv.storage import open_collections, store_flushing, store_unloading
 from respkv.storage.garbage import PAGE_COST
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
 from respkv.storage.open_collections import OPEN_BYTES
@@ -145,3 +147,31 @@ def test_a_flushed_collection_has_no_record_although_it_is_still_open() -> None:
     assert store.get_whole(b"small") == ABSENT
     written = {key: record for batch in store.freeze([]).batches() for _, key, record in batch}
     assert written[b"large"] is None
+
+
+def test_a_lagging_copy_walks_its_removals_only_a_few_times_during_a_repair(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(open_collections, "REMOVALS_MIN", 30)
+    leader, names = Collection(CausalContext()), [b"%d" % number for number in range(300)]
+    additions: list[bytes] = []
+    for number, name in enumerate(names):
+        leader.part(SET, pack_stamp(STAMP + number) + b"an actor").put(name, b"")
+        additions += leader.take_deltas()
+
+    part = leader.part(SET, pack_stamp(STAMP + 1000) + b"an actor")
+    for name in names[1:]:
+        part.remove(name)
+    store = Store(ring_size=16)
+    store.elements.limit_large(1)
+    store.merge_pairs([b"key", *leader.take_deltas()])
+    assert list(store.elements.lagging) == [b"key"]
+
+    walked: list[int] = []
+    forget = Collection.forget_seen_removals
+    monkeypatch.setattr(Collection, "forget_seen_removals", lambda self: (walked.append(len(self.gone)), forget(self)))
+    for addition in additions[:250]:
+        store.merge_pairs([b"key", addition])
+    assert list(store.elements.lagging) == [b"key"]
+    for addition in additions[250:]:
+        store.merge_pairs([b"key", addition])
+    assert (store.elements.lagging, store.open(store.partition(b"key"), b"key").count()) == ({}, 1)
+    assert sum(walked) < 3 * len(names)
