@@ -17,7 +17,12 @@ FREED_PER_TURN: Final = 4096
 FREED_PER_TURN_MIN: Final = 256
 """So many are freed in a turn that has changed no key."""
 PAGE_COST: Final = 1024
-"""Freeing a page of a large collection counts as this many records. Its sections may all be in memory, or none."""
+"""Freeing a page of a large collection counts as this many records at most ..."""
+PAGE_BYTES_PER_RECORD: Final = 64
+"""... and as one for each so many bytes that it has in memory."""
+EXTRA_PAGES_MAX: Final = 32
+"""Each further part that waits lets a turn free one more page, up to this number. Otherwise garbage would pile up on a
+busy node whose turns each drop several large collections."""
 SPARSE_ENTRY_BYTES: Final = 200
 """A dictionary that has just grown takes up to 120 bytes for each entry."""
 
@@ -60,16 +65,24 @@ class Garbage:
         return not self._parts and not self._dictionaries
 
     def free_some(self, count_max: int = FREED_PER_TURN) -> None:
-        left = count_max
-        while self._parts and left > 0:
-            left -= PAGE_COST
-            if not self._parts[-1].free():
-                self._parts.pop()
-        while self._dictionaries and left > 0:
-            left -= 1
-            dictionary = self._dictionaries[-1]
-            _, value = dictionary.popitem()
-            if isinstance(value, Collection):
-                self.add_collection(value)
-            if not dictionary:
-                self._dictionaries.pop()
+        left = count_max + PAGE_COST * min(max(len(self._parts) - 1, 0), EXTRA_PAGES_MAX)
+        while left > 0 and not self.is_empty():
+            left -= self._free_page() if self._parts else self._free_record()
+
+    def _free_page(self) -> int:
+        """Free a page of the last part. Returns as how many records that counts."""
+        part, size = self._parts[-1], 0
+        for directory in part.directories():
+            size += directory.last_page_bytes()
+        if not part.free():
+            self._parts.pop()
+        return min(1 + size // PAGE_BYTES_PER_RECORD, PAGE_COST)
+
+    def _free_record(self) -> int:
+        dictionary = self._dictionaries[-1]
+        _, value = dictionary.popitem()
+        if isinstance(value, Collection):
+            self.add_collection(value)
+        if not dictionary:
+            self._dictionaries.pop()
+        return 1

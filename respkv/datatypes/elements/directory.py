@@ -361,6 +361,13 @@ class Directory:
         """Return what it takes in memory, without its stored units. Their account counts those."""
         return self.list_bytes() + self.unstored_bytes() if self.only is None else self.only.memory_bytes()
 
+    def last_page_bytes(self) -> int:
+        """Return what the page that `free` takes next has in memory, with its units."""
+        if not self._pages:
+            return 0
+        page = self._pages[-1]
+        return page.memory_bytes() + sum([unit.memory_bytes() for unit in page.units])
+
     def free(self, pages_max: int) -> bool:
         """Free some pages, which the collection does not need any more. Returns whether there are more."""
         for _ in range(min(pages_max, len(self._pages))):
