@@ -106,6 +106,7 @@ class OpenCollections:
         self._used[key] = self._uncounted[key] = None
         if len(collection.parts) > 1:
             self._unmeasured_caches[key] = None
+        _build_orders(collection)
         self.measure(key, collection, packed_bytes)
 
     def hold_root(self, key: bytes, root: bytes) -> None:
@@ -406,6 +407,13 @@ def _estimate_unseen(collection: Collection, sample: list[tuple[int, bytes]]) ->
         if versions and not collection.context.has_seen(versions[-1]):
             unseen_count += 1
     return len(collection.gone) * unseen_count // len(sample)
+
+
+def _build_orders(collection: Collection) -> None:
+    """Give a large collection its orders before it is measured. One that a read built would never be stored."""
+    for part in collection.parts.values():
+        if part.cells.is_divided:
+            part.build_order()
 
 
 def _is_small(collection: Collection) -> bool:

@@ -214,3 +214,20 @@ def test_a_missing_row_is_reported_before_the_caller_can_swallow_the_error():
     with pytest.raises(DamageError, match="of a large collection"):
         opened(store, tables, b"k").parts[HASH].get(b"00000001")
     assert len(failures) == 1
+
+
+def test_a_large_sorted_set_in_one_row_is_stored_with_its_order():
+    """A restore writes such rows. If a later read builds the order, nothing counts its memory or lets it leave."""
+    tables, copy = DictTables(), Collection(CausalContext())
+    store = started(tables)
+    part = copy.part(SORTED_SET, pack_stamp(STAMP) + b"an actor")
+    for number in range(600):
+        part.put_score(b"%d" % number, float(number))
+    tables.write([(store.partition(b"k"), b"k", copy.pack())])
+    store = started(tables)
+    assert len(opened(store, tables, b"k").parts[SORTED_SET]) == 600
+    freeze(store, tables)
+    assert is_root(tables.get_row(store.partition(b"k"), b"k"))
+    ranking = opened(store, tables, b"k").parts[SORTED_SET].ranking()
+    assert ranking.slice(599, 600) == [(599.0, b"599")]
+    assert ranking.unstored_bytes() == 0

@@ -199,6 +199,9 @@ class Deadlines(Part):
         assert self._order is not None
         return self._order
 
+    def build_order(self) -> None:
+        self.order()
+
     def build_order_gradually(self) -> Iterator[None]:
         """Build the order section by section, so that other threads can run."""
         order = self._order = ExpiryOrder()
