@@ -1,14 +1,15 @@
 """Large collections in runs and shares, from format 8 on. Their cells stay in files. Pure.
 
-The row of such a key is a root of the base (see `storage.paged_rows`), or an *outline*:
+A *track* is the cells of one type, or the removals that a copy remembers for that type. The row of a large key is a
+root of the base (see `storage.paged_rows`), or an *outline*, which lists the *ranges* of each track in a file:
 
     outline  the identity | `OUTLINE_MARK` | the number of a file (u16) | `Listing` in msgpack
-    range    some cells of one track (see `range_merge.Copy`) in msgpack, compressed like a block
+    range    some cells of one track in msgpack, compressed like a block
 
-File 0 is the scratch file, or in a share that share itself. The other files are the shares of a cut.
+File 0 is the file in which the outline was written: the scratch file, or a share. A cut numbers its shares from 1.
 
-Rule: The identity in an outline has no timer, because that would need the order of all deadlines. So it does not show
-that all fields of a hash have expired.
+Rule: The identity in an outline does not say when the fields of a hash expire, because that would need the order of all
+deadlines. So a hash can look visible although all its fields have expired. Only dumping it tells.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from respkv.datatypes.elements.causal_context import context_of
 from respkv.datatypes.elements.cells import Cell
 from respkv.datatypes.elements.receipts import RECEIPTS
 from respkv.datatypes.elements.sections import Cells, Section, bytes_in
+from respkv.datatypes.json.cells import CONTENTS
 from respkv.datatypes.kinds.table import KINDS, first_kind
 from respkv.errors import DamageError
 from respkv.moments import range_merge
@@ -50,9 +52,12 @@ from respkv.versions.records import (
 WHOLE_BYTES_MAX = 1 << 20
 """A collection up to this length is an ordinary row. It is not `Final`, because tests change it."""
 OPEN_BYTES_MAX: Final = 2 << 20
-"""How much memory the ranges of an open collection may take."""
+"""How much memory the ranges of one track may take while a collection is read."""
+_READ_IN_ANY_ORDER: Final = (RECEIPTS, CONTENTS)
+"""The tracks whose ranges stay in memory once they were read. Otherwise each look-up of a cell could read a range.
+`RECEIPTS_MAX` limits receipts, and a JSON document is decoded as a whole anyway."""
 OUTLINE_MARK: Final = 0xC0
-"""The elements of a whole record begin with another byte."""
+"""The byte behind the identity. The elements of an ordinary record never begin with it."""
 _HEAD: Final = struct.Struct(">BH")
 
 Range = tuple[bytes, int, int, int, int]
@@ -84,7 +89,7 @@ def large_among(records: list[bytes]) -> list[int]:
 
 
 def in_file(record: bytes, number: int) -> bytes:
-    """Return a row of a share as a cut needs it, which has given that share a number."""
+    """Return a row of a share. In an outline, the number of the file becomes the one that the cut gave the share."""
     if _mark_of(record) != OUTLINE_MARK:
         return record
     end = context_end(record)
@@ -228,7 +233,7 @@ class LargeRows:
         return _outline(identity(record), listing)
 
     def open(self, record: bytes) -> Collection:
-        """Return the collection of any row, to read it. It lacks `gone`, and reads its ranges when it needs them."""
+        """Return the collection of any row, only for reading. It lacks `gone`, and loads its ranges lazily."""
         return _with_parts(self._copy_in(record))
 
     def whole(self, record: bytes) -> bytes:
@@ -262,10 +267,9 @@ class LargeRows:
         """Return cells with a section for each range."""
         if abs(track) not in KINDS.all or not ranges:
             raise DamageError("the row of a large collection lists an unknown or empty type")
-        # Receipts are looked up in no order, so they stay in memory once they were read. `RECEIPTS_MAX` limits them.
         cache = _cache(
             lambda _, row: decompressed(self._read(number, ranges[int.from_bytes(row)])),
-            bytes_max=0 if track == RECEIPTS else OPEN_BYTES_MAX,
+            bytes_max=0 if track in _READ_IN_ANY_ORDER else OPEN_BYTES_MAX,
         )
         sections = [(each[0], Section()) for each in ranges]
         for row, (_, section) in enumerate(sections):

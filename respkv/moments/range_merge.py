@@ -30,9 +30,10 @@ class Copy(NamedTuple):
     """A copy of a collection whose cells are read when they are needed."""
 
     head: Collection
-    """It has no elements."""
+    """Its context and its expiry, without elements."""
     tracks: dict[int, Cells]
-    """The cells of each type. Under the negative code of a type is `Collection.gone`: the joined versions by name."""
+    """The cells by the code of their type. The negated code has the removals that the copy remembers for that type
+    (`Collection.gone`): each cell is the versions of one name, concatenated."""
 
 
 class Slice(NamedTuple):
@@ -95,7 +96,7 @@ class _Cursor:
         """(place, name) of the remaining cells in order, once a part of the range was taken."""
 
     def take(self, end: bytes) -> dict[bytes, Cell]:
-        """Return the next cells before a place, which is not beyond `self.end`."""
+        """Remove and return the cells before the place `end`, which must not be beyond `self.end`."""
         cells = self._cells
         if end == self.end:
             self._advance()

@@ -34,6 +34,10 @@ LINES = {
     ],
     "bitmap": ["SETBIT k {}0000 1", "SETBIT k {}0001 1", "SETBIT k {}0000 0"],
     "filter": ["BF.MADD k {} {}", "BF.RESERVE k 0.01 2000"],
+    "document": [
+        *('JSON.SET k $ {{"a":[],"n":1}} NX', 'JSON.SET k $.m{} {{"v":{}}}', "JSON.ARRAPPEND k $.a [{}]"),
+        *("JSON.NUMINCRBY k $.n {}", "JSON.DEL k $.m{}", "JSON.ARRPOP k $.a 0"),
+    ],
 }
 RARE_LINES = ["DEL k", "PEXPIRE k 1{}", "PEXPIRE k 100000", "PERSIST k", "SET k text PX 1{}", "SADD k {}"]
 
@@ -132,6 +136,20 @@ def test_a_copy_that_has_seen_all_writes_is_taken_without_reading_a_range():
         rows.append(row_of(peer.whole()[1], large))
     large.scratch.close()
     assert large.merge(rows[1], [rows[2], rows[0], rows[2]]) == rows[2]
+
+
+def test_a_document_that_was_written_in_any_order_reads_each_range_at_most_twice(monkeypatch):
+    monkeypatch.setattr(range_merge, "RANGE_BYTES", 1000)
+    monkeypatch.setattr(large_rows, "OPEN_BYTES_MAX", 1)
+    peer, reads = Peer(0), []
+    large = LargeRows(io.BytesIO(), on_work=lambda: reads.append(None))
+    peer.do(f"JSON.SET k $ [{','.join('0' * 100)}]")
+    for index in random.Random(1).sample(range(100), 100):
+        peer.do(f"JSON.SET k $[{index}] [{index}]")
+    collection = large.open(row_of(peer.whole()[1], large))
+    dumped = b"".join(KINDS.visible[collection.kind()].dump_in_steps(collection, NOW_MS))
+    assert restored(sealed(dumped)).elements == str([[index] for index in range(100)]).replace(" ", "").encode()
+    assert 5 < len(reads) <= 2 * sum(len(part.cells.sections()) for part in collection.parts.values())
 
 
 def test_a_damaged_range_is_noticed():
