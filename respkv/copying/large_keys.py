@@ -12,6 +12,7 @@ import math
 import re
 import time
 from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 from typing import Any, Final
 
 from respkv.client.connection import UnreachableError, refusal_of
@@ -141,7 +142,7 @@ class LargeKeys:
         count = 0
         for piece in self._pieces(cells):
             count += len(piece)
-            words = [word for cell in piece for word in cell]
+            words = chain.from_iterable(piece)
             if self._need([b"RESPKV", b"PIECE", key, kind.name.encode(), *words])[0] < count:
                 raise LeftOutError(_EVICTED)
             yield
@@ -187,7 +188,7 @@ class LargeKeys:
             witnesses += piece
             if has_expiring:
                 self._need_fields(value.key, witnesses)
-            witnesses = [max(witnesses, key=_expiry_ms_of)]
+            witnesses = [max(witnesses, key=_expiry_ms_of)] if has_expiring else witnesses[:1]
             yield
         if lasting_count and self._need([value.pieces.measure, value.key])[0] < lasting_count:
             raise LeftOutError(_EVICTED)
@@ -223,7 +224,7 @@ def _checked(replies: list[Any]) -> list[Any]:
 
 def _work_of(element: Element) -> int:
     """A field that expires has a second cell, and may need a command of its own."""
-    return sum(map(len, element)) + (2 * CELL_WORK + COMMAND_WORK if element[2:] else CELL_WORK)
+    return sum(map(len, element)) + (2 * CELL_WORK + COMMAND_WORK if len(element) > 2 else CELL_WORK)
 
 
 def _expiry_ms_of(element: Element) -> float:
@@ -233,8 +234,11 @@ def _expiry_ms_of(element: Element) -> float:
 def _writing(value: Large, piece: list[Element]) -> list[Command]:
     """Return the commands that write some elements. Fields get their value and their expiry in one step."""
     by_expiry: dict[tuple[bytes, ...], list[bytes]] = {}
-    for element in piece:
-        by_expiry.setdefault(element[2:], []).extend(element[:2])
+    if max(map(len, piece)) <= 2:
+        by_expiry[()] = list(chain.from_iterable(piece))
+    else:
+        for element in piece:
+            by_expiry.setdefault(element[2:], []).extend(element[:2])
     return [
         [b"HSETEX", value.key, b"PXAT", *expiry, b"FIELDS", len(words) // 2, *words]
         if expiry

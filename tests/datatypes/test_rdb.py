@@ -147,3 +147,17 @@ def test_damaged_payloads_can_be_explained() -> None:
     without_producers = encoding.sealed(b"\x1a" + bytes(10) + b"\xff")
     assert restored(without_producers).kind.code == STREAM
     assert "IDMP" in why_incomplete(without_producers)
+
+
+@pytest.mark.parametrize("size", [0, 1, 63, 64, 16383, 16384])
+def test_a_string_is_read_up_to_the_last_byte_of_the_data_and_no_further(size):
+    text = bytes(range(256)) * 64
+    packed = b"\0" + encoding.string(text[:size])
+    for make in (encoding.Reader, lambda data, position: encoding.FileReader(data, position, list)):
+        reader, skipper = make(packed, 1), make(packed + b"next", 1)
+        skipper.skip_string()
+        assert (reader.string(), reader.position, skipper.position) == (text[:size], len(packed), len(packed))
+        for end in {2, len(packed) - 1} - {len(packed)}:
+            for read in (encoding.Reader.string, encoding.Reader.skip_string):
+                with pytest.raises(MalformedDumpError):
+                    read(make(packed[:end], 1))

@@ -86,6 +86,8 @@ class Reader:
     def __init__(self, data: bytes, position: int = 0) -> None:
         self._data = data
         self.position = position
+        self._unchecked_until = len(data)
+        """Up to this position, `skip` would do nothing but advance. Short strings then avoid calling it."""
         self.unpacked_bytes = 0
         self._elements_left = len(data) + UNPACKED_ELEMENTS_MAX
         self.budget = Budget(UNPACKED_BYTES_MAX, _TOO_MUCH)
@@ -121,7 +123,24 @@ class Reader:
             return int.from_bytes(self.take(8 if first & 1 else 4), "big")
         raise MalformedDumpError
 
+    def _pass_short(self) -> int:
+        """Pass an uncompressed string below 16 KB, and return where its bytes begin. 0 means that nothing was passed.
+
+        Most of the time of reading a large collection is spent here, so this calls no other method.
+        """
+        start = self.position + 1
+        if start >= self._unchecked_until or (size := self._data[start - 1]) >= 0x80:
+            return 0
+        if size >= 0x40:
+            size, start = (size & 0x3F) << 8 | self._data[start], start + 1
+        if start + size > self._unchecked_until:
+            return 0
+        self.position = start + size
+        return start
+
     def string(self) -> bytes:
+        if start := self._pass_short():
+            return self._data[start : self.position]
         first = self.byte()
         if first < 0xC0:
             return self.take(self._length_from(first))
@@ -142,6 +161,8 @@ class Reader:
 
     def skip_string(self) -> None:
         """Pass a string without copying or unpacking it."""
+        if self._pass_short():
+            return
         first = self.byte()
         if first < 0xC0:
             self.skip(self._length_from(first))
@@ -176,7 +197,7 @@ class FileReader(Reader):
         """`release` is called regularly, to take the pages that were read out of memory."""
         super().__init__(data, position)
         self._release = release
-        self._release_at = position + RELEASE_BYTES
+        self._unchecked_until = min(position + RELEASE_BYTES, len(data))
 
     def fork(self) -> FileReader:
         """Return a second reader at the same position."""
@@ -184,10 +205,10 @@ class FileReader(Reader):
 
     def skip(self, size: int) -> None:
         self.position += size
-        if self.position > len(self._data):
-            raise MalformedDumpError
-        if self.position > self._release_at:
-            self._release_at = self.position + RELEASE_BYTES
+        if self.position > self._unchecked_until:
+            if self.position > len(self._data):
+                raise MalformedDumpError
+            self._unchecked_until = min(self.position + RELEASE_BYTES, len(self._data))
             self._release()
 
     def elements(self, unpack: Callable[[bytes], Iterator[bytes]]) -> list[bytes]:

@@ -12,6 +12,7 @@ Damaged data may also raise KeyError or IndexError, which `dumps.restored` turns
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from typing import Final
 
 from respkv.errors import MalformedDumpError
@@ -35,8 +36,10 @@ def listpack_elements(data: bytes) -> Iterator[bytes]:
     while position < end:
         first = data[position]
         if first < 0x80:
-            size, element = 1, _SMALL[first]
-        elif first < 0xC0:
+            yield _SMALL[first]
+            position += 2
+            continue
+        if first < 0xC0:
             size = 1 + (first & 0x3F)
             element = data[position + 1 : position + size]
         elif first < 0xE0:
@@ -55,7 +58,7 @@ def listpack_elements(data: bytes) -> Iterator[bytes]:
         position += size
         # Up to 8.6, Redis repeats the sizes 2**14 - 1, 2**21 - 1 and 2**28 - 1 with a leading zero. No other size
         # begins with one.
-        position += _size_bytes(size) + (size > 127 and not data[position])
+        position += 1 if size < 128 else _size_bytes(size) + (not data[position])
     _check_end(data, position)
 
 
@@ -66,23 +69,37 @@ def listpack(elements: Sequence[bytes | int]) -> bytes:
     """
     packed: list[bytes] = []
     for element in elements:
-        coded = _listpack_integer(element) if isinstance(element, int) else _listpack_string(element)
-        size = len(coded)
-        # The size behind the element has 7 bits in each byte. All but the first one have the highest bit.
-        last = _size_bytes(size) - 1
-        sizes = [size >> 7 * (last - place) & 0x7F | (0x80 if place else 0) for place in range(last + 1)]
-        packed += (coded, bytes(sizes))
+        if isinstance(element, int):
+            packed.append(_framed_integer(element))
+        else:
+            head, tail = _string_frame(len(element))
+            packed += (head, element, tail)
     body = b"".join(packed)
     return (7 + len(body)).to_bytes(4, "little") + min(len(elements), 0xFFFF).to_bytes(2, "little") + body + b"\xff"
 
 
-def _listpack_string(text: bytes) -> bytes:
-    size = len(text)
+@lru_cache(maxsize=1024)
+def _string_frame(size: int) -> tuple[bytes, bytes]:
+    """Return what stands before and behind a string of this length."""
     if size < 1 << 6:
-        return bytes((0x80 | size,)) + text
-    if size < 1 << 12:
-        return (0xE000 | size).to_bytes(2, "big") + text
-    return b"\xf0" + size.to_bytes(4, "little") + text
+        head = bytes((0x80 | size,))
+    elif size < 1 << 12:
+        head = (0xE000 | size).to_bytes(2, "big")
+    else:
+        head = b"\xf0" + size.to_bytes(4, "little")
+    return head, _repeated_size(len(head) + size)
+
+
+@lru_cache(maxsize=1024)
+def _framed_integer(number: int) -> bytes:
+    coded = _listpack_integer(number)
+    return coded + bytes((len(coded),))
+
+
+def _repeated_size(size: int) -> bytes:
+    """Return the size behind an element. It has 7 bits in each byte, and all but the first have the highest bit."""
+    last = _size_bytes(size) - 1
+    return bytes([size >> 7 * (last - place) & 0x7F | (0x80 if place else 0) for place in range(last + 1)])
 
 
 def _listpack_integer(number: int) -> bytes:

@@ -91,13 +91,13 @@ def _pack_node(entries: list[tuple[bytes, bytes]]) -> bytes:
         names_and_values = blobs_in(fields)
         count = len(names_and_values) // 2
         numbers = (0, _signed(milliseconds - first_milliseconds), _signed(sequence - first_sequence), count)
-        words += [*numbers, *names_and_values, 2 * count + len(numbers)]
+        words += (*numbers, *names_and_values, 2 * count + len(numbers))
     return string(first_id) + string(listpack(words))
 
 
 def _signed(difference: int) -> int:
     """Return a difference as Redis calculates it, with 64 bits."""
-    return (difference + _MODULUS // 2) % _MODULUS - _MODULUS // 2
+    return difference if 0 <= difference <= INTEGER_MAX else (difference + _MODULUS // 2) % _MODULUS - _MODULUS // 2
 
 
 def _pack_group(group: Group, known: CausalContext) -> Iterator[bytes]:
@@ -189,25 +189,24 @@ def _read_id(reader: Reader) -> bytes:
 
 
 def _entries_in(first_id: bytes, words: list[bytes], budget: Budget) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (ID, fields) of the entries in a node."""
+    """Yield (ID, fields) of the entries in a node. Damaged words may also raise IndexError or ValueError."""
     first_milliseconds, first_sequence = unpack_id(first_id)
-    rest = iter(words)
-    _, _, names_count = _take(rest, 3)
-    names = _take(rest, int(names_count))
+    at = _end_of_words(words, 3, int(words[2]))
+    names = words[3:at]
     names_bytes = sum(map(len, names))
-    _take(rest, 1)  # A zero ends the names.
-    for word in rest:
-        flags = int(word)
-        milliseconds, sequence = map(int, _take(rest, 2))
+    at += 1  # A zero ends the names.
+    while at < len(words):
+        flags, milliseconds, sequence = int(words[at]), int(words[at + 1]), int(words[at + 2])
         if flags & _HAS_COMMON_NAMES:
             budget.spend(names_bytes)
-            fields = [each for pair in zip(names, _take(rest, len(names)), strict=True) for each in pair]
+            end = _end_of_words(words, at + 3, len(names))
+            fields = [each for pair in zip(names, words[at + 3 : end], strict=True) for each in pair]
         else:
-            (count,) = _take(rest, 1)
-            fields = _take(rest, 2 * int(count))
+            end = _end_of_words(words, at + 4, 2 * int(words[at + 3]))
+            fields = words[at + 4 : end]
         if not fields:
             raise MalformedDumpError
-        _take(rest, 1)  # The last element is only needed to read backwards.
+        at = end + 1  # The last element is only needed to read backwards.
         if not flags & _DELETED:
             yield (
                 pack_id((first_milliseconds + milliseconds) % _MODULUS, (first_sequence + sequence) % _MODULUS),
@@ -215,12 +214,11 @@ def _entries_in(first_id: bytes, words: list[bytes], budget: Budget) -> Iterator
             )
 
 
-def _take(words: Iterator[bytes], count: int) -> list[bytes]:
-    """Return the next words. The count comes from the payload, so it may be negative or too large."""
-    taken = list(islice(words, max(count, 0)))
-    if len(taken) != count:
+def _end_of_words(words: list[bytes], start: int, count: int) -> int:
+    """Return where some words end. A further one must follow. The count comes from the payload, so it may be wrong."""
+    if count < 0 or start + count >= len(words):
         raise MalformedDumpError
-    return taken
+    return start + count
 
 
 def _read_group(reader: Reader, stream: Stream, version: int) -> None:
