@@ -6,6 +6,7 @@ That work takes a small part of a run, so faults at random times would hardly ev
 from __future__ import annotations
 
 import random
+import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -36,6 +37,7 @@ CRASHES_MAX: Final = 2
 DOWN_S: Final = (0.02, 0.5)
 WATCHED_RPCS: Final = tuple(method.name.encode() for method in (ROWS, LACKING, ROOTS, MEET))
 
+_find_watched_rpc = re.compile(b"|".join(map(re.escape, WATCHED_RPCS))).search
 _decode_request = msgspec.msgpack.Decoder(tuple[bytes, bytes]).decode
 
 
@@ -64,20 +66,21 @@ class Encounters:
         if process.section_faults:
             self._watch_sections(process.node)
         for peer, frame in departures.frames:
-            if any(name in frame for name in WATCHED_RPCS):
+            if _find_watched_rpc(frame):
                 for kind, _, body in frames.messages(frame):
                     if kind == frames.REQUEST:
                         self._on_rpc(process, self._world.processes[self._world.index_of[peer]], body)
 
     def _watch_sections(self, node: Node) -> None:
-        elements = node.store.elements
-        figures = {
-            Encounter.SECTION_READ: elements.cache.reads_total,
-            Encounter.COLD_ROOT: any(elements.stored.cold_bytes),
-            Encounter.PINNED_ROWS: elements.dropped_rows.waiting_count() and not elements.dropped_rows.has_work(),
-            Encounter.LAGGING: elements.lagging,
-        }
-        self._world.effects.encounters.update(each for each, figure in figures.items() if figure)
+        elements, encounters = node.store.elements, self._world.effects.encounters
+        if elements.cache.reads_total:
+            encounters.add(Encounter.SECTION_READ)
+        if Encounter.COLD_ROOT not in encounters and any(elements.stored.cold_bytes):
+            encounters.add(Encounter.COLD_ROOT)
+        if elements.dropped_rows.waiting_count() and not elements.dropped_rows.has_work():
+            encounters.add(Encounter.PINNED_ROWS)
+        if elements.lagging:
+            encounters.add(Encounter.LAGGING)
 
     def note_sections(self) -> None:
         """Count what has happened outside the turns that ended. Call it at the end of a run."""

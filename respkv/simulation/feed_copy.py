@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from respkv.datatypes.collection import Collection, open_record, without_flushed
 from respkv.simulation.disk import Disk
-from respkv.simulation.stored_units import contents, record_of
+from respkv.simulation.stored_units import Content, contents, record_of
 from respkv.storage.changes import Change
 from respkv.storage.store import Store
 from respkv.versions.records import ABSENT, describe, is_collection
@@ -71,7 +71,8 @@ class FeedCopy:
         opened = store.elements.view()
         if opened or self._open:
             # Commands change open collections in place.
-            self._compare([key for key, each in opened.items() if self._open.get(key) != _state(each, self._disk)])
+            if changed := [key for key, each in opened.items() if self._open.get(key) != _state(each, self._disk)]:
+                self._compare(changed)
             if len(self._open) > len(opened):
                 self._open = {key: self._open[key] for key in opened}
         if not self._checks_count % CHECKS_PER_AUDIT:
@@ -115,7 +116,9 @@ class FeedCopy:
 
 def _state(collection: Collection, disk: Disk) -> tuple[Any, ...]:
     """Return all that an open collection holds, without copying it."""
-    cells = [each for part in collection.parts.values() for each in contents(part.cells, disk)]
+    cells: list[Content] = []
+    for part in collection.parts.values():
+        cells += contents(part.cells, disk)
     return _head_of(collection), cells
 
 

@@ -6,7 +6,7 @@ events with and without a check.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -14,7 +14,7 @@ import msgspec
 from respkv.datatypes.collection import Collection, identity_of
 from respkv.datatypes.elements.cells import Cell
 from respkv.datatypes.elements.directory import Directory
-from respkv.datatypes.elements.sections import as_section
+from respkv.datatypes.elements.sections import Section
 from respkv.datatypes.elements.units import Page, Unit, rows_in_page
 from respkv.simulation.disk import Disk
 from respkv.storage.freeze import UNITS_PARTITION
@@ -26,6 +26,7 @@ Content = dict[bytes, Cell] | bytes | int
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(dict[bytes, bytes | list[list[bytes]]]).decode
+_rows_in_page: Final = lru_cache(maxsize=1024)(rows_in_page)
 
 
 def unit_row(disk: Disk, number: int) -> bytes:
@@ -48,17 +49,19 @@ def units_of(directory: Directory) -> list[Unit]:
     return [unit for page in pages_of(directory) for unit in (page, *page.units)]
 
 
-def contents(cells: Directory, disk: Disk) -> Iterator[Content]:
-    """Yield what memory has of each section."""
+def contents(cells: Directory, disk: Disk) -> list[Content]:
+    """Return what memory has of each section. `feed_copy` calls it for each open collection after each turn."""
     if cells.only is not None:
-        yield _content(cells.only)
+        return [_content(cells.only)]
+    found: list[Content] = []
     for page in pages_of(cells):
-        yield from map(_content, page.units) if page.units else rows_in_page(unit_row(disk, page.row))
+        found += map(_content, page.units) if page.units else _rows_in_page(unit_row(disk, page.row))
+    return found
 
 
 def _content(unit: Unit) -> Content:
-    section = as_section(unit)
-    return (section.packed or section.row) if section.cells is None else section.cells
+    assert isinstance(unit, Section)
+    return (unit.packed or unit.row) if unit.cells is None else unit.cells
 
 
 def all_cells(cells: Directory, disk: Disk) -> dict[bytes, Cell]:
