@@ -41,6 +41,8 @@ class SectionFaults:
         self._report = report
         self.is_armed = False
         """Whether reads may fail now, and the process may crash during a freeze."""
+        self.read_s = paging.read_s
+        """How long the read of a section takes."""
         self.wants_pages = False
         """Whether the node is to switch the cluster to the format in which sections can leave memory."""
         self.failures_count = 0
@@ -78,7 +80,7 @@ class SectionFaults:
     # --- Reads.
 
     def _read(self, partition: int, key: bytes) -> bytes | None:
-        self._read_s += self._paging.read_s
+        self._read_s += self.read_s
         if self._happens(self._paging.failure_ratio):
             self.failures_count += 1
             self._has_failed = True

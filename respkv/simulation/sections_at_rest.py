@@ -32,6 +32,7 @@ def check_sections(world: World) -> Iterator[str]:
     """Wait until no reader is left, let each node store what it has changed, and check its rows and its accounts."""
     if world.scenario.paging is None:
         return
+    world.end_slow_reads()
     for process, node in world.nodes():
         yield from [f"n{process.index}: {text}" for text in _check_accounts(node.store)]
     for _ in range(FREEZES_MAX):
@@ -40,7 +41,7 @@ def check_sections(world: World) -> Iterator[str]:
             for process, node in world.nodes():
                 process.deliver((turns.THREAD_ENDED, node.persistence.freeze_soon))
             world.schedule.run_until(world.schedule.now + 0.01)
-            world.wait(lambda: "freezing" * any(node.store.frozen for _, node in world.nodes()), SETTLE_S, step_s=0.02)
+            world.wait(lambda: "busy" * any(_is_busy(node.store) for _, node in world.nodes()), SETTLE_S, step_s=0.02)
     if unfinished := _unfinished(world):
         yield f"after {FREEZES_MAX} freezes at rest, {unfinished}"
         return
@@ -48,6 +49,10 @@ def check_sections(world: World) -> Iterator[str]:
         store, disk = node.store, process.disk
         found = [*_check_rows(store, disk), *_check_accounts(store), *_check_memory(store, disk)]
         yield from [f"n{process.index}: {text}" for text in found]
+
+
+def _is_busy(store: Store) -> bool:
+    return store.frozen is not None or not store.garbage.is_empty()
 
 
 def _pins(world: World) -> str:

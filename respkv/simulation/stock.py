@@ -17,8 +17,10 @@ from typing import Final
 
 from respkv.cluster import published
 from respkv.databases import stored
+from respkv.moments.notes import is_note
 from respkv.simulation.clients import Reader
 from respkv.simulation.copies import held_record
+from respkv.simulation.disk import Disk
 from respkv.simulation.encounters import Encounters
 from respkv.simulation.features import Feature
 from respkv.simulation.history import Outcome, Request
@@ -32,6 +34,11 @@ STOCKING_S: Final = 10.0
 QUESTIONS: Final = 6
 """About this many packets fit into the load, besides those to nodes that survey."""
 LOOK_S: Final = 0.1
+
+
+def _has_unsynced(disk: Disk) -> bool:
+    """Notes for the archive do not count. An idle node logs one each second, which may always follow its sync."""
+    return not all(is_note(kind, body) for kind, body in disk.log[max(disk.synced - disk.log_start, 0) :])
 
 
 class Stock(Programs):
@@ -72,7 +79,7 @@ class Stock(Programs):
         world = self.world
         for key in (stored(world.scenario.prefix(database), key) for database in self._databases for key in KEYS):
             for process in world.primaries(key):
-                if not held_record(process, key) or process.disk.synced < process.disk.end:
+                if not held_record(process, key) or _has_unsynced(process.disk):
                     return f"n{process.index} has not synced {key!r}"
         return ""
 

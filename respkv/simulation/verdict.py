@@ -142,6 +142,7 @@ def _play_short(world: World, load: LinearizableLoad | None, backups: Backups, e
 
 
 def _check_at_rest(world: World, backups: Backups) -> Iterator[str]:
+    world.end_slow_reads()
     yield from backups.check_cuts()
     for check in CHECKS:
         yield from check(world)

@@ -119,6 +119,17 @@ class World:
             self.schedule.run_until(self.schedule.now + step_s)
         return obstacle
 
+    def end_slow_reads(self) -> None:
+        """Let sections be read without delay, and wait for the turns that still read some.
+
+        Slow reads outlast the other faults, so that they meet the repairs. But the checks at rest accept no timeout,
+        and with a cache of one section a single command may take seconds.
+        """
+        for process in self.processes:
+            if process.section_faults is not None and process.section_faults.read_s:
+                process.section_faults.read_s = 0.0
+                self.schedule.run_until(process._busy_until)  # noqa: SLF001
+
     # --- Clocks.
 
     def skew_s(self) -> float:
