@@ -8,7 +8,7 @@ from respkv.node import turns
 from respkv.node.restore import Restoration
 from respkv.repair.rebuild import Rebuild
 from respkv.simulation.disk import Disk
-from respkv.storage import store_loading
+from respkv.storage import store_flushing, store_loading
 from respkv.storage.store import Store
 from tests.simulation.bug import SLOPPY, STRICT, Patch, bug
 
@@ -114,9 +114,9 @@ def empty_node_counts() -> list[Patch]:
     return [(Rebuild, "begin", lambda self, reason, **_: None)]
 
 
-def _unheard(name: str) -> list[Patch]:
-    """Return the patch with which a method of the store does not tell the feed."""
-    method = getattr(Store, name)
+def _unheard(name: str, owner: object = Store) -> list[Patch]:
+    """Return the patch with which a function whose first argument is the store does not tell the feed."""
+    method = getattr(owner, name)
 
     def unheard(self: Store, *arguments: Any, **options: Any) -> Any:
         was_on, self.feed.is_on = self.feed.is_on, False
@@ -124,7 +124,7 @@ def _unheard(name: str) -> list[Patch]:
         self.feed.is_on = was_on
         return result
 
-    return [(Store, name, unheard)]
+    return [(owner, name, unheard)]
 
 
 @bug("feed misses repairs", faults=("cut",))
@@ -148,10 +148,10 @@ def feed_misses_dropped_copies() -> list[Patch]:
 @bug("feed misses flushes", flushes=True)
 def feed_misses_flushes() -> list[Patch]:
     """FLUSHALL skips the feed."""
-    return _unheard("raise_flush_stamps")
+    return _unheard("raise_flush_stamps", store_flushing)
 
 
 @bug("feed misses rows", faults=("kill",), directives={"maxmemory": "2000"}, memtable_bytes=1 << 12)
 def feed_misses_rows() -> list[Patch]:
     """The rows that a node reads at its start skip the feed."""
-    return _unheard("warm")
+    return _unheard("warm", store_loading)

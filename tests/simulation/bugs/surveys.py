@@ -29,9 +29,9 @@ def unread_node_is_empty() -> list[Patch]:
     return [(Store, "may_have_keys", lambda self: self.keys_count() > 0)]
 
 
-def _blind_to_the_cursor(method: str) -> list[Patch]:
-    """Return the patch with which a method of the store takes all rows for surveyed."""
-    original = getattr(Store, method)
+def _blind_to_the_cursor(owner: object, name: str) -> list[Patch]:
+    """Return the patch with which a function whose first argument is the store takes all rows for surveyed."""
+    original = getattr(owner, name)
 
     def blind(self: Store, *arguments: Any, **options: Any) -> Any:
         unread, self.residency.unread = self.residency.unread, {}
@@ -40,13 +40,13 @@ def _blind_to_the_cursor(method: str) -> list[Patch]:
         finally:
             self.residency.unread = unread
 
-    return [(Store, method, blind)]
+    return [(owner, name, blind)]
 
 
 @bug("loaded key not counted")
 def loaded_key_not_counted() -> list[Patch]:
     """A key that is loaded beyond the cursor of the survey is taken for counted."""
-    return _blind_to_the_cursor("loaded")
+    return _blind_to_the_cursor(store_loading, "loaded")
 
 
 @bug("loaded key counted twice")
@@ -66,7 +66,7 @@ def loaded_key_counted_twice() -> list[Patch]:
 @bug("unloaded key counted twice")
 def unloaded_key_counted_twice() -> list[Patch]:
     """A key that leaves memory beyond the cursor stays in the counts, and the survey adds its row."""
-    return _blind_to_the_cursor("_remove")
+    return _blind_to_the_cursor(Store, "remove")
 
 
 @bug("newest stamp not read")
