@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 import redis
+from xxhash import xxh64_digest
 
 from tests.support.client_programs import PATIENT
 from tools.benchmarks.size import backlog, scenes
 from tools.benchmarks.size.growth import Growth, Quantity
-from tools.benchmarks.size.jobs import misdelivered
+from tools.benchmarks.size.jobs import KINDS, Jobs, misdelivered
 from tools.benchmarks.size.keys import CheckedRequests, Keys, name_of
 from tools.benchmarks.size.processes import Setup
 from tools.benchmarks.size.scenes import Look, progress_gap
@@ -56,6 +57,13 @@ def test_a_queue_of_several_times_maxmemory_survives_all_scenes(tmp_path, monkey
     setup = TINY._replace(elements=4000, directives=["--request-timeout", "20000", "--ring-size", "16"])
     verdicts = {figure.name: figure.is_met for figure in backlog.play(setup, "queue", tmp_path) if figure.goal}
     assert (len(verdicts), set(verdicts.values())) == (15, {True}), verdicts
+
+
+def test_presorted_jobs_follow_the_order_of_their_hashes_and_keep_their_numbers():
+    jobs = Jobs(KINDS["presorted-zset"], job_bytes=40, expected_count=50)
+    made = [jobs._job(number) for number in range(60)]
+    assert made[:50] == sorted(made[:50], key=xxh64_digest) != sorted(made[:50])
+    assert [jobs._number(job) for job in made] == list(range(60))
 
 
 def test_lost_and_repeated_jobs_are_counted():

@@ -30,7 +30,7 @@ from tools.benchmarks.size.scenes import COPIES, LOOK_S, shows_settled
 from tools.cluster.harness import Cluster, NodeProcess, wait_until
 
 MEMORY_RATIO = 20
-MISSED_SHARE = 4
+MISSED_SHARE = 20
 """While a node is away, this part of the jobs is added, and as many are taken."""
 
 
@@ -159,7 +159,8 @@ def _seconds_since(began: float) -> str:
 
 def play(setup: Setup, name: str, folder: Path) -> Figures:
     """Play all scenes with one of `jobs.KINDS`. An exception ends the run, because scenes build on each other."""
-    jobs = Jobs(KINDS[name], job_bytes=-(-MEMORY_RATIO * setup.maxmemory_mb * MB // setup.elements))
+    job_bytes = -(-MEMORY_RATIO * setup.maxmemory_mb * MB // setup.elements)
+    jobs = Jobs(KINDS[name], job_bytes=job_bytes, expected_count=setup.elements + setup.elements // MISSED_SHARE)
     with respkv_cluster(folder / "cluster", setup, count=COPIES) as cluster:
         backlog = Backlog(cluster, jobs, count=setup.elements, folder=folder)
         for scene in (backlog.fill, backlog.absence, backlog.join, backlog.backup, backlog.restore, backlog.drain):

@@ -6,10 +6,13 @@ import contextlib
 import threading
 import time
 from abc import ABC, abstractmethod
+from array import array
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+
+from xxhash import xxh64_intdigest
 
 from tools.benchmarks.size.keys import REPLY_S, RETRY_S, SHOWN_CHARACTERS, value_of
 from tools.cluster.harness import NodeProcess
@@ -37,6 +40,9 @@ def _ask(wire: Wire, *commands: Sequence[Word]) -> Any:
 
 class Kind(ABC):
     """One type of key that holds jobs."""
+
+    is_presorted = False
+    """Whether the jobs are chosen so that they arrive in the order in which a set stores its members."""
 
     def create(self, wire: Wire) -> None:  # noqa: B027 - most types need nothing
         """Prepare the key for the first job."""
@@ -104,7 +110,18 @@ class Schedule(Kind):
         return bytes(_ask(wire, ("ZRANGE", KEY, -1, -1))[0])
 
 
-KINDS: dict[str, Kind] = {"queue": Queue(), "stream": Stream(), "zset": Schedule()}
+class PresortedSchedule(Schedule):
+    """The best case of a sorted set. Its scenes take minutes at a size at which those of `Schedule` take hours."""
+
+    is_presorted = True
+
+
+KINDS: dict[str, Kind] = {
+    "queue": Queue(),
+    "stream": Stream(),
+    "zset": Schedule(),
+    "presorted-zset": PresortedSchedule(),
+}
 
 
 def misdelivered(taken: Sequence[range], *, added_count: int) -> Counter[str]:
@@ -121,7 +138,8 @@ def misdelivered(taken: Sequence[range], *, added_count: int) -> Counter[str]:
 class Jobs:
     """The jobs of one key. One thread at a time may add, and many may take."""
 
-    def __init__(self, kind: Kind, *, job_bytes: int) -> None:
+    def __init__(self, kind: Kind, *, job_bytes: int, expected_count: int) -> None:
+        """Jobs beyond `expected_count` are never presorted."""
         self._kind = kind
         self._filler_bytes = max(job_bytes - NUMBER_BYTES, 0)
         self._batch_count = min(max(BATCH_BYTES // job_bytes, 1), 500)
@@ -132,9 +150,22 @@ class Jobs:
         self.problems: Counter[str] = Counter()
         self.longest_s = 0.0
         """The longest time that a request has taken."""
+        count = expected_count if kind.is_presorted else 0
+        self._labels = array("L", sorted(range(count), key=lambda label: xxh64_intdigest(self._labelled(label))))
+        """For each presorted job, the digits with which it begins. Any other job begins with its number."""
+        self._numbers = array("L", self._labels)
+        for number, label in enumerate(self._labels):
+            self._numbers[label] = number
+
+    def _labelled(self, label: int) -> bytes:
+        return b"%0*d%b" % (NUMBER_BYTES, label, value_of(label, self._filler_bytes))
 
     def _job(self, number: int) -> bytes:
-        return b"%0*d%b" % (NUMBER_BYTES, number, value_of(number, self._filler_bytes))
+        return self._labelled(self._labels[number] if number < len(self._labels) else number)
+
+    def _number(self, job: bytes) -> int:
+        label = int(job[:NUMBER_BYTES])
+        return self._numbers[label] if label < len(self._numbers) else label
 
     def _repeat(self, request: Callable[[bool], Any]) -> Any:
         """Make a request until it gets no error, and count the errors. It is told whether it is a repetition."""
@@ -161,7 +192,7 @@ class Jobs:
 
         def request(is_repeated: bool) -> None:  # noqa: FBT001
             if is_repeated and self.added_count:
-                self.added_count = int(self._kind.newest(wire)[:NUMBER_BYTES]) + 1
+                self.added_count = self._number(self._kind.newest(wire)) + 1
             if self.added_count < end:
                 self._kind.add(wire, {number: self._job(number) for number in range(self.added_count, end)})
 
@@ -173,7 +204,7 @@ class Jobs:
         taken_end = self._taken_end
         jobs = self._repeat(lambda _: self._kind.take(wire, count))
         if jobs:
-            first = int(jobs[0][:NUMBER_BYTES])
+            first = self._number(jobs[0])
             numbers = range(first, first + len(jobs))
             if first < taken_end or jobs != list(map(self._job, numbers)):
                 self._note("a reply with wrong jobs, or out of order")
