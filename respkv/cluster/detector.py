@@ -8,6 +8,9 @@ There are two kinds of silence. While a peer's frames arrive, or another node pa
 is alive. If only the heartbeats arrive, this node cannot hear the peer itself: the peer becomes SUSPECT and its link is
 dialled again.
 
+A peer that waits for its disk in one long turn only sends `frames.BUSY`. It becomes SUSPECT, so that requests avoid it,
+but it keeps its links and goes on to lead its keys.
+
 Sources: Hayashibara et al., "The phi accrual failure detector" (SRDS 2004), for the level of suspicion. Das et al.,
 "SWIM" (DSN 2002), for SUSPECT before DOWN and for evidence from other nodes. Dadgar et al., "Lifeguard" (DSN-W 2018),
 for longer deadlines after a node was slow itself.
@@ -52,6 +55,10 @@ SLACK_MAX_S = 3.0
 """After this node did not run for a while, all deadlines are extended by that time, up to this maximum (the local
 health of Lifeguard)."""
 SLACK_HALF_LIFE_S = 5.0
+BUSY_INTERVAL_S: Final = 0.2
+"""How often a node that reads from its disk in one long turn tells its peers that it is alive."""
+BUSY_MAX_S: Final = 60.0
+"""After so long in one turn, a peer counts as silent. Otherwise one command could block all its keys for hours."""
 NEVER: Final = -math.inf
 
 
@@ -59,6 +66,7 @@ class Health:
     """What this node knows about one peer. All times are of this node's monotonic clock."""
 
     __slots__ = (
+        "busy_at",
         "distance_s",
         "down_heartbeat",
         "heard_at",
@@ -73,6 +81,7 @@ class Health:
     def __init__(self, *, now: float) -> None:
         self.heard_at = now  # the last frame from the peer
         self.news_at = now  # the last newer heartbeat that another node passed on
+        self.busy_at = NEVER  # the last sign of life from within a long turn
         self.sampled_at = now
         self.late_at = NEVER  # the first late answer since the last frame
         self.refused_at = NEVER  # the first refused connection since the link closed
@@ -82,11 +91,15 @@ class Health:
         self.intervals_s: deque[float] = deque(maxlen=WINDOW_LEN)  # between signs of life
 
     def silence_s(self, now: float) -> float:
-        return now - max(self.heard_at, self.news_at)
+        return min(self.direct_silence_s(now), now - self.news_at)
+
+    def direct_silence_s(self, now: float) -> float:
+        """Return for how long nothing has arrived from the peer itself."""
+        return now - max(self.heard_at, self.busy_at)
 
     def forgive(self, *, since: float, seconds: float) -> None:
         """Do not count the time since then, in which this node did not run, as silence."""
-        for name in ("heard_at", "news_at", "sampled_at", "late_at", "refused_at"):
+        for name in ("heard_at", "news_at", "busy_at", "sampled_at", "late_at", "refused_at"):
             at = getattr(self, name)
             if at <= since:
                 setattr(self, name, at + seconds)
@@ -174,11 +187,11 @@ class Detector:
         """
         if health.refused_at > health.heard_at or self.suspicion(health, now=now) >= PHI_SUSPECT:
             return True
-        return now - health.heard_at - self.slack_s(now) >= self._mute_after_s
+        return health.direct_silence_s(now) - self.slack_s(now) >= self._mute_after_s
 
     def is_mute(self, health: Health, *, now: float) -> bool:
         """Return whether an open link has been silent for so long that it should be dialled again."""
-        return health.link_open and now - health.heard_at - self.slack_s(now) >= self._redial_after_s
+        return health.link_open and health.direct_silence_s(now) - self.slack_s(now) >= self._redial_after_s
 
     def is_revived(self, health: Health, *, heartbeat: int) -> bool:
         """Return whether a heartbeat that another node has passed on shows that a peer has lived after it went DOWN."""
@@ -201,9 +214,11 @@ class Detector:
             return MemberState.SUSPECT, "no link to it"
         if phi >= PHI_SUSPECT:
             return MemberState.SUSPECT, f"silent for {health.silence_s(now):.1f} s, phi {phi:.1f}"
-        if self.is_late(health, now=now):
+        direct, is_late = now - slack - health.heard_at, self.is_late(health, now=now)
+        if health.busy_at > health.heard_at and (is_late or direct >= self._mute_after_s):
+            return MemberState.SUSPECT, "waits for its disk"
+        if is_late:
             return MemberState.SUSPECT, "answers are late"
-        direct = now - slack - health.heard_at
         if direct >= self._mute_after_s:
             return MemberState.SUSPECT, f"heard through others only for {direct:.1f} s"
         return MemberState.UP, "heard"

@@ -124,6 +124,9 @@ class Membership:
             self._is_waking = True
             self.woke_at = now
 
+    def heard_busy(self, node: NodeId, now: float) -> None:
+        self._liveness.heard_busy(node, now)
+
     def link_opened(self, node: NodeId, now: float) -> None:
         self.links.add(node)
         if node in self._peers:

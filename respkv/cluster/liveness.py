@@ -11,7 +11,7 @@ import math
 from collections import deque
 from collections.abc import Sequence
 
-from respkv.cluster.detector import NEVER, Detector, Health
+from respkv.cluster.detector import BUSY_MAX_S, NEVER, Detector, Health
 from respkv.cluster.members import Member, MembershipStatistics, MemberState
 from respkv.cluster.messages import ENTRIES_MAX, Accusation
 from respkv.ids import NodeId
@@ -86,6 +86,12 @@ class Liveness:
         elif state is not MemberState.SUSPECT:
             self._move(peer, MemberState.SUSPECT, "heard, but there is no link to it")
 
+    def heard_busy(self, node: NodeId, now: float) -> None:
+        """Record that a peer is alive, but answers nothing before a long turn has ended."""
+        peer = self.peers.get(node)
+        if peer is not None and now - peer.heard_at < BUSY_MAX_S:
+            peer.busy_at = now
+
     def link_opened(self, node: NodeId, now: float) -> None:
         peer = self.peers[node]
         self.revision += 1
@@ -118,7 +124,9 @@ class Liveness:
         if peer.late_at <= peer.heard_at:
             peer.late_at = now
         elif peer.member.state is MemberState.UP and self._detector.is_late(peer, now=now):
-            self._move(peer, MemberState.SUSPECT, "answers are late and nothing else is heard")
+            is_busy = peer.busy_at > peer.heard_at
+            reason = "waits for its disk" if is_busy else "answers are late and nothing else is heard"
+            self._move(peer, MemberState.SUSPECT, reason)
 
     def measured(self, node: NodeId, round_trip_s: float) -> None:
         """Record how long a peer took to answer a message of gossip."""

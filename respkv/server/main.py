@@ -29,7 +29,6 @@ from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError, StorageError
 from respkv.migration.steps import migrate
 from respkv.node import turns
-from respkv.node.node import Node
 from respkv.server.archiving import ArchiveProcess, check_libraries
 from respkv.server.clients import Clients
 from respkv.server.collector import take_over_collector
@@ -189,7 +188,6 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         supervision.report_loading()
         migrate(directory, settings, given=start.given, log=logfile.write)
         node, log, tables = build(start, logfile, directory, me)
-        _connect(node, tables, on_failure=partial(_end_after_failed_read, directory, supervision))
         facts = node.context.facts
         facts.update(process_facts(), certificates=certificates, clients_max=clients_max)
         facts.update(supervisor=supervision.supervisor, rss_startup_bytes=startup_bytes)
@@ -204,6 +202,7 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         )
         peers = Peers(sockets, secret=secret, certificates=certificates)
         reactor = Reactor(sockets, Clients(sockets), peers, disk, on_stopping=supervision.report_stopping)
+        _connect(reactor, tables, on_failure=partial(_end_after_failed_read, directory, supervision))
         _open_ports(reactor, certificates, clients=client_listeners, tls_clients=tls_listeners, nodes=peer_listeners)
         take_over_collector()
         where = f"{_describe_ports(settings, port=port, cluster_port=me.cluster_port)}; data in {directory.path}"
@@ -218,8 +217,16 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         return reactor.exit_code or EXIT_STOPPED
 
 
-def _connect(node: Node, tables: Tables, *, on_failure: Callable[[StorageError], None]) -> None:
+def _connect(reactor: Reactor, tables: Tables, *, on_failure: Callable[[StorageError], None]) -> None:
     """Give a node the functions with which it uses the tables within a turn."""
+
+    def read_row(partition: int, key: bytes) -> bytes | None:
+        row = tables.get_row(partition, key)
+        reactor.after_read()
+        return row
+
+    node = reactor.sockets.node
+    node.store.elements.cache.connect(read_row)
     node.store.cached_rows.connect(tables.get_cached)
     node.store.elements.cache.guard(clock=time.monotonic, on_failure=on_failure)
     node.direct_rows.connect(read=tables.get_cached, write=tables.write)

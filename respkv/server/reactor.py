@@ -5,10 +5,12 @@ system call and a log write are needed once per turn, and not once per request.
 
 Rule 1: The log is written before any frame or reply of its turn is sent.
 Rule 2: The node decides. The classes of the sockets only limit how much is read and buffered.
+Rule 3: While reads of large collections hold up the turns, peers are told that this node is alive (`after_read`).
 """
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -16,6 +18,7 @@ from typing import Final
 
 import trio
 
+from respkv.cluster.detector import BUSY_INTERVAL_S
 from respkv.node import turns
 from respkv.server.clients import Clients
 from respkv.server.collector import Collector
@@ -25,6 +28,7 @@ from respkv.server.shares import ShareFiles
 from respkv.server.snapshots import SnapshotProcess
 from respkv.server.sockets import Sockets
 from respkv.server.syncs import SyncSender
+from respkv.transport.frames import BUSY
 
 EVENTS_PER_TURN_MAX: Final = 512
 POLL_S: Final = 0.005
@@ -56,6 +60,8 @@ class Reactor:
         """When the sockets were last polled."""
         self._shared_at = 0.0
         """When other tasks last had a chance to run."""
+        self._busy_due = math.inf
+        """From when on a read that ends within the present turn makes this node send `BUSY`."""
         self._collector = Collector()
         self._threads_count = 0
 
@@ -92,10 +98,19 @@ class Reactor:
             if ready_since >= self._collector.due:
                 self._collector.tick(ready_since)
 
+    def after_read(self) -> None:
+        """Send a sign of life if the turn has taken long. A disk that does not answer at all keeps the node silent."""
+        now = time.monotonic()
+        if now >= self._busy_due:
+            self._busy_due = now + BUSY_INTERVAL_S
+            for link in list(self.peers.links.values()):
+                link.send_control(BUSY)
+
     def _turn(self, ready_since: float) -> None:
         arrivals = self.sockets.take()
         node = self.sockets.node
         started = time.monotonic()
+        self._busy_due = started + BUSY_INTERVAL_S
         departures = node.turn(started, time.time_ns() // 1_000_000, arrivals, late_s=started - ready_since)
         self.disk.obey(departures)
         links = self.peers.links

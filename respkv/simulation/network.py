@@ -229,9 +229,7 @@ class Network:
         if self._echoes:
             link.recent.append(frame)
         # Clients measure their latency, so no request may wait behind gossip.
-        can_wait = frame[frames.HEADER_BYTES] == frames.GOSSIP and all(
-            kind == frames.GOSSIP for kind, _, _ in frames.messages(frame)
-        )
+        can_wait = all(kind == frames.GOSSIP for kind, _, _ in frames.messages(frame))
         target.deliver((turns.PEER_FRAME, source.me, frame), can_wait=can_wait)
 
     def _echo(self, link: Link) -> None:

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
+from respkv.cluster.detector import BUSY_INTERVAL_S
 from respkv.config.founders import MemberAddress
 from respkv.config.last_start import changed_in
 from respkv.ids import NodeId
@@ -33,6 +34,7 @@ from respkv.simulation.scenario import Scenario
 from respkv.simulation.schedule import Schedule, Trace
 from respkv.simulation.section_faults import SectionFaults
 from respkv.storage.small_files import COMPLETE_NAME, DAMAGE_KNOWN_NAME
+from respkv.transport.frames import BUSY
 
 EPOCH_MS: Final = 1_700_000_000_000
 MAIL_PER_TURN_MAX: Final = 512
@@ -378,7 +380,10 @@ class Process(Machine):
         assert self.is_running(incarnation), "the node has caught the end of its process"
         self._busy_until = now + self._rng.uniform(*self._scenario.turn_s)
         if faults is not None:
-            self._busy_until += faults.end_turn(node)
+            read_s = faults.end_turn(node)
+            self._busy_until += read_s
+            for number in range(1, int(read_s / BUSY_INTERVAL_S) + 1):
+                self._schedule.after(number * BUSY_INTERVAL_S, self._send_busy, incarnation)
         assert self._feed_copy is not None
         self._feed_copy.check()
         self.on_turn(departures)
@@ -395,6 +400,12 @@ class Process(Machine):
                 f"n{self.index} spins: it asks for turns at once although nothing arrives"
             )
             self._request_turn(self._next_look(wake_at) if wake_at > now + SOON_S else wake_at)
+
+    def _send_busy(self, incarnation: int) -> None:
+        """Do what `Reactor.after_read` does."""
+        if self.is_running(incarnation) and self.stopped_until <= self._schedule.now:
+            for peer in list(self.links):
+                self._send(peer, BUSY, control=True)
 
     def _obey(self, departures: turns.Departures) -> None:
         self._run_threads(departures)

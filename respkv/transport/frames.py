@@ -1,6 +1,6 @@
 """Frames between nodes.
 
-In each turn a node sends at most one frame to each peer. It has a header and messages:
+At the end of each turn a node sends at most one frame to each peer. It has a header and messages:
 
     header   clock u64, ring epoch u32, hash of the shared config u64
     message  kind u8, body length u32, sequence u32, body
@@ -48,6 +48,9 @@ NOT_STORED: Final = 0  # Instead of a stamp in WRITE_ACK_NEWER: the record may b
 
 HEADER_BYTES: Final = 20
 MESSAGE_HEADER_BYTES: Final = 9
+BUSY: Final = bytes(HEADER_BYTES)
+"""The frame that a node sends from within a long turn of reads, to show that it is alive. It tells nothing else,
+because the log of that turn is not written yet. Only large collections of format 8 are read in that way."""
 
 Message = tuple[int, int, bytes]
 

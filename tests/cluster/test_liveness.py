@@ -204,3 +204,15 @@ def test_the_revision_grows_with_each_change_of_live_nodes_and_their_values(seed
         }
         assert machine.up() == live.keys()
         assert seen.setdefault(machine.revision(), live) == live
+
+
+def test_a_peer_that_waits_for_its_disk_keeps_its_link_and_its_keys_for_a_minute() -> None:
+    machine = make()
+    for now in [step / 2 for step in range(1, 132)]:
+        run(machine, since=now - 0.5, until=now, heard=[OTHER])
+        machine.heard_busy(PEER, now)
+        if 2 <= now < 60:
+            ((_, payload),) = machine.receive(OTHER, encode(Digest(EPOCH_MS, [], [])), now)
+            assert (PEER in machine.up(), PEER in machine.prompt()) == (True, False)
+            assert (machine.mute_links(now), decode(payload).accusations) == ([], [])
+    assert machine.state_of(PEER) is MemberState.DOWN

@@ -107,6 +107,10 @@ class FrameHandlers:
     def receive(self, peer: NodeId, frame: bytes) -> None:
         """Handle a frame. After a PeerProtocolError the link has to be closed."""
         turn = self._turn
+        if frame == frames.BUSY:
+            # It does not end the silence of rule 1: the requests of that long turn will be old when they arrive.
+            self._membership.heard_busy(peer, turn.now)
+            return
         stamp, epoch, config_hash = frames.unpack_header(frame)
         if stamp > self._clock.last:
             if stamp > highest_credible(turn.wall_ms):
