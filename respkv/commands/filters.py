@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from respkv.commands.shared.gathering import check_named
 from respkv.commands.shared.options import parse_options
 from respkv.datatypes.kinds.filters import FILTER_KIND
 from respkv.datatypes.rdb.filters import packed_header, read_header
@@ -17,7 +18,7 @@ from respkv.datatypes.types.filter_layers import (
     Layer,
     first_layer,
 )
-from respkv.datatypes.types.filters import Batch, Filter
+from respkv.datatypes.types.filters import FILTER_PIECE_BYTES, Batch, Filter
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import BOTH, WRITE
 from respkv.errors import ArgumentCountError, ClientError, MalformedDumpError, error_from
@@ -111,6 +112,7 @@ def _add(db: Keyspace, key: bytes, items: list[bytes], *, part: Filter | None, f
             break
         replies.append(boolean(is_new, db.resp))
     if batch.added:
+        check_named(db, key, FILTER_KIND.code, batch.changed_bytes // FILTER_PIECE_BYTES)
         batch.write(db.write(key, FILTER_KIND), is_merged=db.rules.merges_writes)
         db.unions.note_written(batch.changed_bytes)
     return replies

@@ -20,6 +20,7 @@ from respkv.commands.shared.expiry import (
     Unit,
     are_met,
 )
+from respkv.commands.shared.gathering import check_named
 from respkv.commands.shared.options import Options
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.kinds.hashes import HASH_KIND
@@ -33,6 +34,7 @@ from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import INTEGER_MAX, parse_integer
 from respkv.resp.writer import ONE, ZERO, array, bulks, integer
+from respkv.versions.records import HASH
 
 NO_FIELD: Final = -2
 NO_EXPIRY: Final = -1
@@ -242,6 +244,7 @@ def hgetdel(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the values of fields and deletes them. Deletes the hash if no fields remain."""
     fields = elements_of(db, words[1], HASH_KIND)
     names = _parse_names(words)
+    check_named(db, words[1], HASH, len(names))
     values = _take_values(db, fields, names)
     remove(db, words[1], HASH_KIND, _existing(fields, names))
     return bulks(values, db.resp)
@@ -284,6 +287,7 @@ def hexpire(db: Keyspace, words: list[bytes]) -> bytes:
     fields = elements_of(db, words[1], HASH_KIND)
     at_ms = _parse_time(words[2], _UNITS[words[0].upper()], command=words[0], now_ms=db.now_ms)
     names, conditions = _parse_conditions(words)
+    check_named(db, words[1], HASH, len(names))
     is_past = at_ms <= db.now_ms
     changed: dict[bytes, None] = {}
     codes: list[int] = []
@@ -306,6 +310,7 @@ def hpersist(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes the expiration time of fields in a hash."""
     fields = elements_of(db, words[1], HASH_KIND)
     names = _parse_names(words)
+    check_named(db, words[1], HASH, len(names))
     changed = set(_persist(db, words[1], fields, names))
     codes: list[int] = []
     for name in names:
@@ -346,6 +351,8 @@ def hgetex(db: Keyspace, words: list[bytes]) -> bytes:
     fields = elements_of(db, key, HASH_KIND)
     arguments = _Arguments(words, sets=False, now_ms=db.now_ms)
     names, at_ms = arguments.listed, arguments.at_ms
+    if arguments.expiry:
+        check_named(db, key, HASH, len(names))
     if at_ms is not None and at_ms <= db.now_ms:
         values = _take_values(db, fields, names)
     else:
@@ -369,6 +376,7 @@ def hsetex(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the values of fields in a hash, and optionally their expiration time."""
     key, arguments = words[1], _Arguments(words, sets=True, now_ms=db.now_ms)
     values, at_ms = dict(zip(arguments.listed[::2], arguments.listed[1::2], strict=True)), arguments.at_ms
+    check_named(db, key, HASH, len(values))
     if arguments.condition:
         count = len(_existing(elements_of(db, key, HASH_KIND), list(values)))
         if count != (len(values) if arguments.condition == b"FXX" else 0):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from respkv.commands.shared.elements import elements_of, random_name, random_names, remove_named
-from respkv.commands.shared.gathering import check_whole
+from respkv.commands.shared.gathering import check_named, check_whole
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.datatypes.elements.names import budget_of_repeated
 from respkv.datatypes.kinds.hashes import HASH_KIND
@@ -26,6 +26,7 @@ def hset(db: Keyspace, words: list[bytes]) -> bytes:
         raise ArgumentCountError(words[0])
     if len(words) == 4:
         return ONE if put_value(db, words[1], name=words[2], value=words[3]) else ZERO
+    check_named(db, words[1], HASH, len(words) // 2 - 1)
     fields = db.write(words[1], HASH_KIND)
     added = [fields.put(words[place], words[place + 1]) for place in range(2, len(words), 2)]
     return integer(sum(added))

@@ -394,6 +394,8 @@ def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max:
                 f"the transaction would write more than {WRITTEN_BYTES_MAX >> 20} MiB beyond its own length; "
                 "nothing was done"
             )
+        if undo is not None and writes:
+            undo.check_sections()
         left -= len(reply)
         if left >= 0:
             replies.append(reply)

@@ -9,7 +9,7 @@ from typing import Final
 
 from respkv.commands.keys.objects import in_order_of_redis
 from respkv.commands.shared.elements import checked_sample, elements_of, random_name, random_names, remove, remove_named
-from respkv.commands.shared.gathering import check_several, check_whole
+from respkv.commands.shared.gathering import check_named, check_several, check_whole
 from respkv.commands.shared.options import parse_options
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.datatypes.elements.sections import Cells
@@ -38,9 +38,10 @@ from respkv.versions.records import SET
 )
 def sadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more members to a set. Creates the key if it doesn't exist."""
-    members = db.write(words[1], SET_KIND)
     if len(words) == 3:
-        return ONE if members.put(words[2], b"") else ZERO
+        return ONE if db.write(words[1], SET_KIND).put(words[2], b"") else ZERO
+    check_named(db, words[1], SET, len(words) - 2)
+    members = db.write(words[1], SET_KIND)
     return integer(sum(members.put(member, b"") for member in words[2:]))
 
 

@@ -101,15 +101,6 @@ class KeyChanges:
             *([] if self._part is None else [self._key]),
         }
 
-    def new_undo(self) -> Undo:
-        """Return what can undo later changes until the next `take`.
-
-        It has to be told of each key before it is changed.
-        """
-        return Undo(
-            self.store, pairs=self.pairs, events=self.events, collections=self.collections, outdated=self._outdated
-        )
-
     # --- batches
 
     def use_rules(self, rules: Rules) -> None:

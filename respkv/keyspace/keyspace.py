@@ -31,6 +31,7 @@ from respkv.keyspace.limits import Limits, too_large
 from respkv.keyspace.room import DatabaseLimits
 from respkv.keyspace.rules import Rules
 from respkv.keyspace.sample import Sample
+from respkv.keyspace.undo import Undo
 from respkv.metrics import KeyStatistics
 from respkv.resp.writer import null
 from respkv.storage import store_loading
@@ -198,6 +199,20 @@ class Keyspace(KeyChanges):
         """Count uses of keys that the client's node cannot count, because the request does not name them."""
         if self.sample is not None:
             self.sample.note_command(name, group, keys, is_blind=False, no_touch=self.no_touch)
+
+    def new_undo(self) -> Undo:
+        """Return what can undo later changes until the next `take`.
+
+        It has to be told of each key before it is changed.
+        """
+        return Undo(
+            self.store,
+            pairs=self.pairs,
+            events=self.events,
+            collections=self.collections,
+            outdated=self._outdated,
+            limits=None if self.holds_copies else self.limits,
+        )
 
     # --- keys of any type
 

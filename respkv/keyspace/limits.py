@@ -6,6 +6,7 @@ import sys
 from typing import Final
 
 from respkv.config.settings import Settings
+from respkv.datatypes.elements import sections
 from respkv.errors import ClientError, RefusalError
 from respkv.resp.budget import Budget
 
@@ -20,6 +21,11 @@ GATHERED_BYTES_MIN: Final = 16 << 20
 FEW_ELEMENTS_MAX: Final = 256
 FEW_ELEMENTS_BYTES: Final = 65 << 20
 """A command may also gather this many elements of this length together, like a long string."""
+SCATTERED_SHARE: Final = 8
+"""The sections that one step changes may have this part of `maxmemory` when they are packed. Until a freeze has stored
+them, they take two to five times as much."""
+BATCH_ELEMENTS_MAX: Final = 10_000
+"""A batch of this many elements passes nevertheless, if their packed sections fit in `maxmemory`."""
 TOO_LARGE: Final = "the command needs more of a collection at once than fits in maxmemory"
 IN_PARTS: Final = "HSCAN, SSCAN, ZSCAN, LRANGE, XRANGE, GETRANGE or BF.SCANDUMP to copy it in parts"
 TOO_LONG: Final = "string exceeds maximum allowed size (proto-max-bulk-len)"
@@ -53,6 +59,11 @@ class Limits:
         if size <= self.gathered_bytes_max or not self.gathered_bytes_max or count <= 1:
             return True
         return count <= FEW_ELEMENTS_MAX and size <= FEW_ELEMENTS_BYTES
+
+    def may_scatter(self, count: int) -> bool:
+        """Return whether one step may change `count` elements of keys that do not fit, each in another section."""
+        fitting_count = self.gathered_bytes_max // sections.SECTION_BYTES_MAX
+        return count <= max(fitting_count // SCATTERED_SHARE, min(fitting_count, BATCH_ELEMENTS_MAX), FEW_ELEMENTS_MAX)
 
     def check_length(self, size: int, error: str = TOO_LONG) -> None:
         """Raise a ClientError if a string would become longer than clients may send, before it takes memory.

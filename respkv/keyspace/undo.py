@@ -11,9 +11,10 @@ from itertools import islice
 from respkv.datatypes.collection import Collection, Savepoint
 from respkv.datatypes.elements.parts import Changes
 from respkv.keyspace.events import Event, Message
+from respkv.keyspace.limits import Limits, too_large
 from respkv.resp.budget import PART_BYTES
 from respkv.storage.store import Store
-from respkv.versions.records import is_collection
+from respkv.versions.records import LIST, STREAM, is_collection
 
 
 class Undo:
@@ -28,9 +29,11 @@ class Undo:
         "_events_count",
         "_kept",
         "_last_record",
+        "_limits",
         "_outdated",
         "_pairs",
         "_pairs_count",
+        "_scattered_count",
         "_store",
     )
 
@@ -42,8 +45,12 @@ class Undo:
         events: list[Event | Message],
         collections: dict[bytes, Collection],
         outdated: dict[bytes, None],
+        limits: Limits | None = None,
     ) -> None:
-        """All but the store are fields of a `Keyspace`."""
+        """All but the store are fields of a `Keyspace`. Without `limits`, `check_sections` refuses nothing."""
+        self._limits = limits
+        self._scattered_count = 0
+        """How many changed cells `written_bytes` has seen in keys that do not fit in memory."""
         self._store = store
         self._pairs = pairs
         self._pairs_count = len(pairs)
@@ -92,14 +99,25 @@ class Undo:
             + (len(self._events) - self._events_count) * PART_BYTES
         )
 
+    def check_sections(self) -> None:
+        """Raise RefusalError if the changes may have copied more sections than fit. Call it after `written_bytes`."""
+        limits, count = self._limits, self._scattered_count
+        if count and limits is not None and not limits.may_scatter(count):
+            raise too_large("several transactions or scripts with fewer changes each")
+
     def _count_cells(self, key: bytes, collection: Collection) -> None:
-        part = collection.parts.get(collection.kind())
+        kind, limits = collection.kind(), self._limits
+        part = collection.parts.get(kind)
         if part is None:
             return
         changes, counted = part.touched, self._counted_cells.get(key)
         new_count = len(changes.after) - (counted[1] if counted is not None and counted[0] is changes else 0)
         if new_count:
             self._counted_cells[key] = changes, len(changes.after)
+            # The changes of a list or a stream nearly always follow one another.
+            is_scattered = part.cells.is_divided and kind not in (LIST, STREAM)
+            if is_scattered and limits is not None and not limits.fits(part.cells.size_bytes, count=part.cells.count):
+                self._scattered_count += new_count
             for name in islice(reversed(changes.after), new_count):
                 cell = changes.after[name]
                 if cell is not None:

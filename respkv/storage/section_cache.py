@@ -26,6 +26,8 @@ READS_PER_TURN = 128
 BYTES_PER_READ: Final = 32 << 10
 """A longer row counts as several reads."""
 READ_S_PER_TURN: Final = 0.01
+ROOM_BYTES_MIN: Final = 1 << 20
+"""Changed sections leave this much room to stored ones. Otherwise a command would read the same units again."""
 
 
 def _no_time() -> float:
@@ -120,6 +122,13 @@ class SectionCache(Account):
         unit.recount()
         if is_new:
             self._written[unit] = None
+
+    def note_copy(self, size: int) -> None:
+        """Give the room of stored units to changed ones, because one command can change thousands."""
+        if self.bytes_max > ROOM_BYTES_MIN:
+            self.bytes_max = max(self.bytes_max - size, ROOM_BYTES_MIN)
+            if self.used_bytes > self.bytes_max:
+                self.unload(self.used_bytes - self.bytes_max)
 
     def release(self, unit: Unit) -> None:
         # A unit that is being written is needed, and stays counted, until `written_out`.

@@ -12,6 +12,8 @@ from respkv.datatypes.elements import sections
 from respkv.engine.table import COMMANDS, find_with_subcommand
 from respkv.keyspace import limits
 from respkv.keyspace.limits import TOO_LARGE, Limits
+from respkv.storage import section_cache
+from respkv.versions.records import HASH
 from tests.support.harness import World
 from tests.support.slow_scripts import with_slow_scripts
 
@@ -215,6 +217,75 @@ def test_each_command_reads_a_few_sections_or_is_refused_and_says_what_to_use(wa
     reads_count = node.elements.cache.reads_total
     assert wrong_replies(node, usual, way) == {}
     assert node.elements.cache.reads_total > reads_count + len(usual)
+
+
+def _many(*words: str) -> str:
+    return " ".join(word.format(number) for number in range(300) for word in words)
+
+
+NAMING_MANY = f"""
+HSET H {_many("e{}", "v")} | HMSET H {_many("e{}", "v")} | HDEL H {_many("e{}")} | SADD S {_many("n{}")}
+SREM S {_many("e{}")} | ZADD Z {_many("1", "e{}")} | ZREM Z {_many("e{}")} | GEOADD G {_many("1", "1", "e{}")}
+HGETDEL H FIELDS 300 {_many("e{}")} | HEXPIRE H 900 FIELDS 300 {_many("e{}")} | HPERSIST H FIELDS 300 {_many("e{}")}
+HGETEX H EX 900 FIELDS 300 {_many("e{}")} | HSETEX H FIELDS 300 {_many("e{}", "v")} | BF.MADD F {_many("n{}")}
+BF.INSERT F ITEMS {_many("n{}")} | BITFIELD B {_many("SET", "u1", "1{:03}00000", "0")}
+"""
+
+
+def test_a_command_that_would_change_too_many_sections_is_refused_unless_the_key_fits() -> None:
+    node = Cold(World(1), "SHZGFB")
+    versions = node.versions()
+    for words in commands_in(NAMING_MANY):
+        assert "use several commands with fewer elements each" in str(node.client(*words)), words[0]
+    assert str(node.client("SADD", "{k}H", *range(300))).startswith("WRONGTYPE")
+    assert node.client("HMGET", "{k}H", *[f"e{number}" for number in range(300)])[-1] == b"e299"
+    assert node.versions() == versions
+    node.process.node.executor.limits.gathered_bytes_max = 2 << 20
+    assert [words[0] for words in commands_in(NAMING_MANY) if "ReplyError" in repr(node.client(*words))] == []
+
+
+@pytest.mark.parametrize("way", ["transaction", "script", "scripts in a transaction"])
+def test_a_transaction_or_a_script_that_changes_too_many_sections_is_undone(way: str) -> None:
+    node = Cold(World(1), "SH")
+    script = "for at = ARGV[1], ARGV[2] do redis.pcall('HSET', KEYS[1], 'e' .. at, 'new') end"
+
+    def change(count: int) -> object:
+        if way == "script":
+            return node.run(["EVAL", script, "1", "{k}H", "1", str(count)])[0]
+        lines = [["SADD", "{k}S", f"n{at}"] if at % 2 else ["HSET", "{k}H", f"e{at}", "new"] for at in range(count)]
+        if way != "transaction":
+            lines = [["EVAL", script, "1", "{k}H", str(at), str(at + 9)] for at in range(0, count, 10)]
+        return node.run(["MULTI"], *lines, ["EXEC"])[0]
+
+    versions = node.versions()
+    assert "use several transactions or scripts with fewer changes each" in str(change(260))
+    assert node.versions() == versions
+    assert node.client("HGET", "{k}H", "e2") == b"e2"
+    assert "ReplyError" not in repr(change(250))
+    assert node.client("HGET", "{k}H", "e2") == b"new"
+
+
+@pytest.mark.parametrize(("maxmemory", "count"), [(1, 2048), (30, 3840), (100, 10_000), (4096, 65_536)])
+def test_how_many_elements_one_step_may_change(maxmemory: int, count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.undo()
+    settings, allowed = Settings(), Limits()
+    settings.update({"maxmemory": f"{maxmemory}mb"})
+    allowed.apply_settings(settings)
+    assert (allowed.may_scatter(count), allowed.may_scatter(count + 1)) == (True, False)
+
+
+def test_changed_sections_displace_stored_ones_within_a_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(section_cache, "ROOM_BYTES_MIN", 1000)
+    node = Cold(World(1), "SH")
+    node.run(["HLEN", "{k}H"], ["SMISMEMBER", "{k}S", *[f"e{number}" for number in range(COUNT)]])
+    cache = node.elements.cache
+    (cells,) = [each.parts[HASH].cells for each in node.elements.view().values() if HASH in each.parts]
+    room_bytes = cache.used_bytes
+    cache.end_turn(bytes_max=room_bytes, is_behind=False)
+    for name, cell in list(cells.items())[: COUNT // 2]:
+        cells.put(name, cell)
+    assert cells.unstored_bytes() > room_bytes // 3
+    assert cache.used_bytes + cells.unstored_bytes() <= room_bytes
 
 
 def test_the_tables_have_every_command_on_collections() -> None:

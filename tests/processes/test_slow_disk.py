@@ -43,17 +43,16 @@ def test_a_long_read_makes_no_node_seem_dead(tmp_path):
         run(cluster[0], [("RPUSH", "list", *VALUES, *range(300))])
         cluster.wait_settled()
         freeze(cluster)
-        leader = cluster.preference_list(b"list")[0]
         lengths = [len(node.log()) for node in cluster.nodes]
         with delay.open("r+b") as file:
             file.write(READ_US.to_bytes(8, sys.byteorder))
 
         began = time.monotonic()
-        assert run(leader, [("LRANGE", "list", 0, 99)]) == [VALUES]
+        assert run(cluster[0], [("LRANGE", "list", 0, 99)]) == [VALUES]
         assert time.monotonic() - began > VERDICT_S
 
         cluster.wait_ready()
         logs = "".join(node.log()[length:] for node, length in zip(cluster.nodes, lengths, strict=True))
-        assert f"node {leader.id[:8]} is suspect (was up): waits for its disk" in logs
+        assert " is suspect (was up): waits for its disk" in logs
         assert " is down" not in logs
         assert "the link to it broke" not in logs

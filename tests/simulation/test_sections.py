@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from itertools import islice
 from typing import Any
 
@@ -233,15 +232,13 @@ def test_a_copy_that_has_only_got_the_removals_does_not_pass_for_the_newest() ->
 def test_a_command_that_reads_for_seconds_makes_no_node_seem_dead(consistency: str) -> None:
     with paged(nodes=3, directives=REPAIRED | {"db1-consistency": consistency}, page_units=64) as scene:
         scene.ask(0, "SELECT 1", f"RPUSH k {words(60)}")
-        faults = [scene.process(index).section_faults for index in range(3)]
-        usual = scene.world.scenario.paging
         for index in range(3):
             freeze(scene, index)
-            faults[index]._paging = replace(usual, read_s=0.4)
+            scene.process(index).section_faults.read_s = 0.4
         scene.send(0, "SELECT 1", "LRANGE k 0 -1")
         scene.run(8.0)
-        for each in faults:
-            each._paging = usual
+        for index in range(3):
+            scene.process(index).section_faults.read_s = 0.0
         figures = [scene.node(index).membership.statistics for index in range(3)]
         assert [each.downs_total for each in figures] == [0, 0, 0]
         # The others suspect the leader, which itself suspects nobody afterwards.

@@ -9,7 +9,7 @@ from collections.abc import Container
 from typing import Any, Final
 
 from respkv import formats
-from respkv.commands.shared.gathering import check_scattered, check_size
+from respkv.commands.shared.gathering import check_named, check_scattered, check_size
 from respkv.commands.shared.options import parse_mode
 from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.cells import AT_LEAST, AT_MOST
@@ -73,6 +73,7 @@ def keeps_few(db: Keyspace, key: bytes, cells: Cells, kept: list[tuple[int, int]
 
 def remove_named(db: Keyspace, words: list[bytes], kind: Kind[Any, Any]) -> bytes:
     """Run HDEL, SREM or ZREM."""
+    check_named(db, words[1], kind.code, len(words) - 2)
     cells = elements_of(db, words[1], kind).cells
     return remove(db, words[1], kind, [name for name in dict.fromkeys(words[2:]) if name in cells])
 

@@ -4,6 +4,8 @@ Rule 1: A command that may read or remove any number of elements calls one of th
 Its declaration says what to use `instead`. `tests/commands/test_huge_keys.py` tries that for all commands.
 Rule 2: A command that only walks through elements has the same limit, because it holds up its node meanwhile.
 Rule 3: No check refuses a command on a collection that fits as a whole.
+Rule 4: A command that changes any number of named elements calls `check_named`. `Undo.check_sections` adds up those of
+a script or a transaction.
 """
 
 from __future__ import annotations
@@ -79,11 +81,25 @@ def check_count(db: Keyspace, words: list[bytes], cells: Cells, count: int) -> N
 def check_scattered(db: Keyspace, words: list[bytes], cells: Cells, count: int) -> None:
     """Check elements of a hash, a set or a sorted set. Each may need a whole section of its own."""
     if is_huge(db, cells):
-        check_size(db, words, _scattered_bytes(cells, count), count=min(count, cells.count))
+        count = min(count, cells.count)
+        check_size(db, words, _scattered_bytes(cells, count), count=count)
+        if not db.limits.may_scatter(count):
+            raise refusal(words)
 
 
 def _scattered_bytes(cells: Cells, count: int) -> int:
     return min(count * max(sections.SECTION_BYTES_MAX, cells.size_bytes // max(cells.count, 1)), cells.size_bytes)
+
+
+def check_named(db: Keyspace, key: bytes, kind: int, count: int) -> None:
+    """Check the change of `count` cells of a key, each of which may copy a section. A key of another type passes."""
+    if (
+        count > FEW_ELEMENTS_MAX
+        and not db.limits.may_scatter(count)
+        and not db.fits_whole(key)
+        and db.kind(key) == kind
+    ):
+        raise too_large("several commands with fewer elements each")
 
 
 def within_reach(words: list[bytes], elements: Iterable[Element], count_max: int) -> Iterator[Element]:

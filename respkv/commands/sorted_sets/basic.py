@@ -13,7 +13,7 @@ from respkv.commands.shared.elements import (
     random_names,
     remove_named,
 )
-from respkv.commands.shared.gathering import check_scattered
+from respkv.commands.shared.gathering import check_named, check_scattered
 from respkv.commands.shared.options import leading_flags, parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.databases import shown
@@ -104,6 +104,7 @@ def _add(db: Keyspace, words: list[bytes]) -> bytes:
             raise ClientError("INCR option supports a single increment-element pair")
         return _increase(db, words[1], words[start + 1], parse_double(words[start]), options)
     scores = [parse_double(word) for word in words[start::2]]
+    check_named(db, words[1], SORTED_SET, len(scores))
     members = elements_of(db, words[1], SORTED_SET_KIND)
     is_open, bound = False, b""
     added = changed = 0

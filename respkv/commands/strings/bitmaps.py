@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from respkv.commands.shared.gathering import check_size
+from respkv.commands.shared.gathering import check_named, check_size
 from respkv.commands.shared.options import options_in, parse_choice
 from respkv.datatypes.types.bitmaps import (
     COMBINE,
@@ -23,7 +23,7 @@ from respkv.datatypes.types.bitmaps import (
     set_bits,
     set_in_one,
 )
-from respkv.datatypes.types.unions import StringView
+from respkv.datatypes.types.unions import BITMAP_PIECE_BYTES, StringView
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import BOTH, READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
@@ -275,6 +275,7 @@ def bitfield(db: Keyspace, words: list[bytes]) -> bytes:
     if not ends:
         return _read_fields(db, words[1], operations)
     if not db.fits_whole(words[1]) and db.kind(words[1]) == STRING and strings.unites(db, words[1]):
+        check_named(db, words[1], STRING, len({end // (8 * BITMAP_PIECE_BYTES) for end in ends}))
         return _change_pieces(db, words[1], operations)
     old = db.string(words[1])
     buffer = bytearray((old or b"").ljust((max(ends) + 7) >> 3, b"\0"))

@@ -203,8 +203,7 @@ class Directory:
         if page.is_shared:
             old, page = page, page.copy()
             self._pages[self._page_at] = page
-            old.drop()
-            self._adopt(page)
+            self._replace(old, copied=page)
         page.digest = 0
         return page
 
@@ -213,10 +212,15 @@ class Directory:
         if unit.is_shared:
             old, unit = unit, unit.copy()
             page.units[self._at] = unit
-            old.drop()
-            self._adopt(unit)
+            self._replace(old, copied=unit)
         unit.row = unit.digest = 0
         return unit
+
+    def _replace(self, old: Unit, *, copied: Unit) -> None:
+        old.drop()
+        self._adopt(copied)
+        if old.account is not None:
+            old.account.note_copy(copied.counted_bytes)
 
     def _adopt(self, unit: Unit) -> None:
         if unit.account is None:

@@ -76,6 +76,9 @@ class Account:
         """Note that a unit has come into memory, or was unpacked."""
         unit.recount()
 
+    def note_copy(self, size: int) -> None:
+        """Note that a change has copied one of these units. The copy of `size` bytes cannot leave memory yet."""
+
     def release(self, unit: Unit) -> None:
         """Stop counting a unit, which its collection does not have any more."""
         self.used_bytes -= unit.counted_bytes

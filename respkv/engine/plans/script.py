@@ -359,8 +359,10 @@ class ScriptRun(Caller):
                 self._scripts.node.elements.check_none_large(named)
             # A short command such as COPY or SETRANGE can write much more than its own length.
             _check_written(self._undo.written_bytes(used))
+            self._undo.check_sections()
             if self._scripts.transaction is not None:
                 self._scripts.transaction.written_bytes(used)
+                self._scripts.transaction.check_sections()
         return reply
 
     def _check_room(self, allowed: _Allowed, named: list[bytes]) -> None:
