@@ -8,10 +8,19 @@ from itertools import chain
 from typing import Final
 
 from respkv.commands.keys.objects import in_order_of_redis
-from respkv.commands.shared.elements import checked_sample, elements_of, random_name, random_names, remove, remove_named
+from respkv.commands.shared.elements import (
+    check_sample,
+    checked_sample,
+    elements_of,
+    random_name,
+    random_names,
+    remove,
+    remove_named,
+)
 from respkv.commands.shared.gathering import check_named, check_several, check_whole
 from respkv.commands.shared.options import parse_options
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
+from respkv.datatypes.elements.names import sample_ranks
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.sets import SET_KIND, is_intset
 from respkv.engine.context import Request
@@ -26,6 +35,9 @@ from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least
 from respkv.resp.writer import ONE, ZERO, array, bulk, bulks, integer, set_of
 from respkv.transport.steps import Lead, Steps
 from respkv.versions.records import SET
+
+POPPED_SINGLY_MAX: Final = 1000
+"""SPOP removes more members than this section by section, and replies with them in the order of their sections."""
 
 
 @write_command(
@@ -105,6 +117,10 @@ def spop(db: Keyspace, words: list[bytes]) -> bytes:
         member = members.cells.choose(db.rng)
         db.write(words[1], SET_KIND).remove(member)
         return bulk(member)
+    if members is not None and POPPED_SINGLY_MAX < count < len(members.cells):
+        check_sample(db, words, members.cells, count)
+        ranks = sample_ranks(db.rng, count=count, size=len(members.cells))
+        return _reply(db, db.write(words[1], SET_KIND).remove_ranks(ranks))
     found = [] if members is None else checked_sample(db, words, members.cells, count)
     if members is not None and len(found) == len(members.cells):
         db.delete(words[1])

@@ -32,7 +32,7 @@ from respkv.datatypes.elements.cells import (
     versions_in,
     without,
 )
-from respkv.datatypes.elements.parts import Changes, OrderedPart, Part, Parts, delta_of
+from respkv.datatypes.elements.parts import Changes, Part, Parts, delta_of
 from respkv.datatypes.elements.receipts import RECEIPTS, has_other_totals
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.table import COLLECTION_FORMS, KINDS, first_kind, new_part
@@ -465,12 +465,12 @@ class Collection(Parts):
         return seen
 
     def _remove_ranges(self, gone: list[tuple[int, bytes, bytes]]) -> list[tuple[int, bytes, bytes]]:
-        """Apply a delta's removals of whole cells of a list or a stream, section by section. Returns the others."""
+        """Apply a delta's removals of whole cells together, for the types that can. Returns the others."""
         left: list[tuple[int, bytes, bytes]] = []
         at = 0
         while at < len(gone):
             part = self.parts.get(gone[at][0])
-            end = part.remove_listed(gone, at) if isinstance(part, OrderedPart) else at
+            end = at if part is None else part.remove_listed(gone, at)
             if end == at:
                 left.append(gone[at])
             at = max(end, at + 1)

@@ -1,12 +1,15 @@
-"""Trims of lists and streams remove whole sections. Replicas, undo and concurrent writes must not notice that."""
+"""Trims remove many elements together. Replicas, undo and concurrent writes must not notice that."""
 
 from __future__ import annotations
 
 import random
+from collections import Counter
 
 import pytest
 
+from respkv.commands import sets
 from respkv.datatypes.elements import directory, sections
+from respkv.datatypes.elements.names import sample_ranks
 from respkv.datatypes.validity import is_well_formed
 from tests.support.keyspace_alone import Leader, contents
 
@@ -97,6 +100,52 @@ def test_random_trims_agree_with_a_model_a_replica_and_a_rehearsal(*, is_list: b
                 collection = node.db.collection(b"k")
                 collection.settle()
                 node.store.update(node.store.partition(b"k"), b"k", collection)
+
+
+def run_everywhere(leader: Leader, replica: Leader, *line: object) -> list[bytes]:
+    """Rehearse a command, run it, and send its delta. Returns the strings of its reply."""
+    before = held(leader)
+    leader.db.begin_rehearsal((), leader.db.rules)
+    leader(*line)
+    leader.db.end_rehearsal()
+    assert held(leader) == before
+    reply = leader(*line)
+    send(leader, replica)
+    assert held(replica) == held(leader)
+    return reply.split(b"\r\n")[2::2]
+
+
+@pytest.mark.parametrize("count", [6, 40, 70, 99])
+def test_a_large_spop_removes_the_members_of_its_reply(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sets, "POPPED_SINGLY_MAX", 5)
+    leader, replica, members = Leader(), Leader(actor=b"actor--2"), [b"m%d" % number for number in range(100)]
+    run_everywhere(leader, replica, "SADD", "k", *members)
+    popped = run_everywhere(leader, replica, "SPOP", "k", count)
+    assert len(popped) == count
+    assert sorted(popped + replica("SMEMBERS", "k").split(b"\r\n")[2::2]) == sorted(members)
+
+
+@pytest.mark.parametrize("count", [3, 7])
+def test_a_large_spop_takes_each_rank_equally_often(count: int) -> None:
+    rng = random.Random(1)
+    drawn = Counter(rank for _ in range(2000) for rank in sample_ranks(rng, count=count, size=10))
+    assert all(abs(drawn[rank] - 200 * count) < 80 for rank in range(10))
+
+
+@pytest.mark.parametrize(("start", "stop"), [(0, 60), (20, 70), (30, 80), (0, 79)])
+def test_a_range_of_a_sorted_set_leaves_the_order_of_a_replica(start: int, stop: int) -> None:
+    leader, replica = Leader(), Leader(actor=b"actor--2")
+    run_everywhere(leader, replica, "ZADD", "k", *[word for number in range(80) for word in (number, number)])
+    run_everywhere(leader, replica, "ZINCRBY", "k", 0.5, 40)
+    replica("ZADD", "k", 50.5, 50)
+    (concurrent,) = replica.db.take()[1::2]
+    assert leader("ZREMRANGEBYRANK", "k", start, stop - 1) == b":%d\r\n" % (stop - start)
+    send(leader, replica)
+    leader.db.load(b"k", concurrent)
+    assert held(replica) == held(leader)
+    expected = [b"%d" % number for number in range(80) if number == 50 or not start <= number < stop]
+    for node in (leader, replica):
+        assert node("ZRANGE", "k", 0, -1).split(b"\r\n")[2::2] == expected
 
 
 @pytest.mark.parametrize(("last", "is_short"), [(4, True), (149, False)])

@@ -38,6 +38,15 @@ def test_a_ranking_is_a_sorted_list(monkeypatch: pytest.MonkeyPatch) -> None:
                     member = (rng.choice(SCORES), old[1])
                     insort(expected, member)
                     order.move(old=ranked(*old), new=ranked(*member))
+                case "pop" if number % 3 == 0:
+                    start = rng.randrange(len(expected) + 1)
+                    stop = min(start + rng.randrange(9), len(expected))
+                    assert order.remove_ranks(start, stop) == [ranked(*member) for member in expected[start:stop]]
+                    del expected[start:stop]
+                case "pop" if number % 3 == 1:
+                    removed = [member for member in expected[rng.randrange(40) :][:9] if rng.random() < 0.8]
+                    order.remove_all([ranked(*member) for member in reversed(removed)])
+                    expected = [member for member in expected if member not in removed]
                 case "pop":
                     count = rng.randrange(4)
                     assert order.pop(count, is_last=False) == expected[:count]
@@ -53,6 +62,16 @@ def test_a_ranking_is_a_sorted_list(monkeypatch: pytest.MonkeyPatch) -> None:
             assert order.rank(score, name) == bisect_left(expected, (score, name))
 
 
+def test_members_are_found_in_long_blocks_with_few_or_many_scores() -> None:
+    rng = random.Random(1)
+    for scores_count in (3, 1000):
+        members = [(float(rng.randrange(scores_count) - 1), b"%d" % number) for number in range(250)]
+        order = Ranking([])
+        for member in members:
+            order.add(ranked(*member))
+        assert [order.rank(*member) for member in sorted(members)] == list(range(250))
+
+
 def test_an_increment_moves_a_member_once_on_a_replica(monkeypatch: pytest.MonkeyPatch) -> None:
     leader, replica = Peer(1), Peer(2)
     leader.do("ZADD k " + " ".join(f"{number} m{number}" for number in range(40)), "ZINCRBY k 1 m7")
@@ -60,7 +79,8 @@ def test_an_increment_moves_a_member_once_on_a_replica(monkeypatch: pytest.Monke
     assert replica.do("ZRANK k m7") == [b"7"]
     leader.do("ZINCRBY k 2.5 m7")
     steps: list[bytes] = []
-    monkeypatch.setattr(ranking, "insort", lambda block, member: (steps.append(member), insort(block, member)))
+    add = ranking.Block.add
+    monkeypatch.setattr(ranking.Block, "add", lambda block, member: (steps.append(member), add(block, member)))
     replica.receive(*leader.sent)
     assert steps == [ranked(10.5, b"m7")]
     assert replica.do("ZRANK k m7") == [b"10"]

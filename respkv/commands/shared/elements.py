@@ -99,8 +99,13 @@ def random_names(db: Keyspace, words: list[bytes], kind: Kind[E, Any], *, option
 
 def checked_sample(db: Keyspace, words: list[bytes], cells: Cells, count: int) -> list[bytes]:
     """Return what `sample` does, unless that needs too many sections."""
+    check_sample(db, words, cells, count)
+    return sample(cells, db.rng, count)
+
+
+def check_sample(db: Keyspace, words: list[bytes], cells: Cells, count: int) -> None:
+    """Refuse a command that would need too many sections for this many random elements."""
     if lists_all(cells, count):
         check_size(db, words, cells.size_bytes, count=cells.count)
     else:
         check_scattered(db, words, cells, abs(count))
-    return sample(cells, db.rng, count)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from respkv.commands.shared.elements import elements_of, index_range, remove
+from respkv.commands.shared.elements import elements_of, index_range
 from respkv.commands.shared.gathering import check_scattered, check_size, is_huge
 from respkv.commands.shared.options import options_in
 from respkv.commands.sorted_sets.basic import Scored, scored, store
@@ -293,7 +293,6 @@ def zremrange(db: Keyspace, words: list[bytes]) -> bytes:
     members = elements_of(db, words[1], SORTED_SET_KIND)
     start, end = asked.ranks(members)
     check_scattered(db, words, members.cells, end - start)
-    if start < end and (start == 0 or end == len(members.cells)):
-        # Popping needs no search in the order.
-        return integer(len(db.write(words[1], SORTED_SET_KIND).pop(end - start, is_last=start > 0)))
-    return remove(db, words[1], SORTED_SET_KIND, [name for _, name in asked.of(db, words, members)])
+    if start < end:
+        db.write(words[1], SORTED_SET_KIND).remove_ranks(start, end)
+    return integer(end - start)

@@ -4,6 +4,7 @@
 `cells`           the entries under one name, and numbers that several leaders have incremented
 `numbers`         how a type writes those numbers
 `units`           what a large collection stores in one row, and pages, which list such units
+`packed_units`    finds and changes single elements of a unit without unpacking it
 `directory`       finds the unit of a place or of a rank
 `sections`        the cells of one type, which are divided once they are many or long
 `receipts`        how much of each total a deletion has removed

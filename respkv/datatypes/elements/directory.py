@@ -4,7 +4,7 @@ A small directory has a single unit. A *divided* one lists pages, and these list
 of the pages has to be in memory: about a thousandth of the data.
 
 Rule 1: A change begins with `own`, which makes the unit and its page private. `grow`, `divide` and `delete` then apply
-to that unit.
+to that unit. A section of a page keeps its digest, so whatever changes its cells has to update or clear that.
 Rule 2: The single unit of a directory that is not divided is always in memory, and has no row of its own.
 """
 
@@ -213,7 +213,7 @@ class Directory:
             old, unit = unit, unit.copy()
             page.units[self._at] = unit
             self._replace(old, copied=unit)
-        unit.row = unit.digest = 0
+        unit.row = 0
         return unit
 
     def _replace(self, old: Unit, *, copied: Unit) -> None:

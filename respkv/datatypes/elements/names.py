@@ -40,6 +40,14 @@ def sample(cells: Cells, rng: random.Random, count: int) -> list[bytes]:
     return list(found)
 
 
+def sample_ranks(rng: random.Random, *, count: int, size: int) -> list[int]:
+    """Return `count` different random numbers below `size`, sorted."""
+    drawn: set[int] = set()
+    while len(drawn) < min(count, size - count):
+        drawn.add(int(rng.random() * size))
+    return sorted(drawn) if len(drawn) == count else [rank for rank in range(size) if rank not in drawn]
+
+
 def lists_all(cells: Cells, count: int) -> bool:
     """Return whether `sample` reads all names."""
     return abs(count) * LISTED_PER_NAME > len(cells)

@@ -1,6 +1,6 @@
 """The elements of one type in a collection, and the delta of their changes. Pure.
 
-Sets and strings are plain parts. The classes in `kinds` say which part each type has, and what its cells hold.
+The classes in `kinds` say which part each type has, and what its cells hold.
 """
 
 from __future__ import annotations
@@ -98,6 +98,13 @@ class Part:
             return True
         self.replace(name, old)
         return False
+
+    def remove_listed(self, gone: list[tuple[int, bytes, bytes]], at: int) -> int:
+        """Apply some removals of a delta from `at` on together, if the type has a faster way than `replace`.
+
+        Returns the index of the first removal that it has not applied.
+        """
+        return at
 
     def after_undo(self) -> None:
         """Forget what was concluded from changes that have been taken back."""
@@ -253,11 +260,29 @@ class Part:
             self.put_copied(name, other.get(name) or b"")
 
 
-class OrderedPart(Part):
-    """The elements of a list or a stream, which have no totals. Ranges of them are removed section by section.
+class PlainPart(Part):
+    """The elements of a set, a list or a stream. They have no totals and no order beside their cells.
 
-    That bypasses `replace`.
+    So many of them can be removed section by section, which bypasses `replace`.
     """
+
+    __slots__ = ()
+
+    def remove_ranks(self, ranks: list[int]) -> list[bytes]:
+        """Remove the cells with these sorted ranks in the order of iteration, and return their names."""
+        names: list[bytes] = []
+        while len(names) < len(ranks):
+            removed = self.cells.remove_ranks(ranks, len(names))
+            self.touched.note_removed(removed)
+            names.extend(removed)
+        return names
+
+    def remove_listed(self, gone: list[tuple[int, bytes, bytes]], at: int) -> int:
+        return self.cells.remove_listed(gone, at)
+
+
+class OrderedPart(PlainPart):
+    """The elements of a list or a stream."""
 
     __slots__ = ()
 
@@ -273,10 +298,6 @@ class OrderedPart(Part):
             else:
                 for name in section.order()[start - before : start - before + count]:
                     self.change(name, None)
-
-    def remove_listed(self, gone: list[tuple[int, bytes, bytes]], at: int) -> int:
-        """Do what `Cells.remove_listed` does."""
-        return self.cells.remove_listed(gone, at)
 
 
 class Parts(ABC):

@@ -15,10 +15,12 @@ from itertools import islice
 from typing import Final
 
 import msgspec
+from librt.strings import read_u32_be
 from xxhash import xxh64_digest, xxh64_intdigest
 
 from respkv.datatypes.elements.cells import Cell, anchors_in, entries_of, versions_in
 from respkv.datatypes.elements.directory import Directory
+from respkv.datatypes.elements.packed_units import MISSING, PACKED_USES_MAX, UNKNOWN, cell_at, find_cell, with_cell
 from respkv.datatypes.elements.units import CONTAINER_BYTES, DIGESTS, LAST_STAMP, NO_PLACES, Unit
 from respkv.versions.records import stamp_at
 
@@ -36,7 +38,8 @@ FRAMING_BYTES: Final = 4
 """About what packing adds to a name and its cell."""
 CELL_BYTES: Final = 110
 """What a cell takes in memory in addition to its packed bytes."""
-_LOW_BITS: Final = (1 << 32) - 1
+FOLLOWED_CHANGES_MAX: Final = 32
+"""A digest is updated for this many changes of a section. After more, the next freeze computes it from all cells."""
 _digest: Final = xxh64_digest
 _int_digest: Final = xxh64_intdigest
 """Compiled code finds constants without a dictionary."""
@@ -48,7 +51,7 @@ _decode: Final = msgspec.msgpack.Decoder(dict[bytes, bytes | list[list[bytes]]])
 class Section(Unit):
     """Some cells of a collection: open (`cells`), packed, or only in the tables."""
 
-    __slots__ = ("cells", "names", "packed")
+    __slots__ = ("cells", "changes_count", "names", "packed", "packed_uses_count")
 
     def __init__(
         self, cells: dict[bytes, Cell] | None = None, *, packed: bytes = b"", count: int = 0, row: int = 0
@@ -61,6 +64,8 @@ class Section(Unit):
         self.count = count if cells is None else len(cells)
         self.names = NO_PLACES
         """The names in order, if that matters and they were needed."""
+        self.packed_uses_count = 0
+        self.changes_count = 0
 
     def open(self) -> dict[bytes, Cell]:
         """Return the cells, to read them."""
@@ -71,6 +76,55 @@ class Section(Unit):
             self.packed = b""
             self.note_opened()
         return cells
+
+    def get(self, name: bytes) -> Cell | None:
+        if self.cells is None:
+            at = self._find(name)
+            if at != UNKNOWN:
+                return None if at == MISSING else cell_at(self.packed, at)
+        return self.open().get(name)
+
+    def change(self, name: bytes, *, old: Cell | None, cell: Cell | None) -> None:
+        """Replace the cell that `get` has returned. None stands for no cell. `Directory.grow` has to follow."""
+        if self.digest:
+            self._update_summary(name, old=old, cell=cell)
+        if self.cells is None:
+            at = MISSING if old is None else self._find(name)
+            if at != UNKNOWN:
+                count = self.count + int(old is None) - int(cell is None)
+                self.packed = with_cell(self.packed, at, name, cell, count=count)
+                return
+        if cell is None:
+            del self.open()[name]
+        else:
+            self.open()[name] = cell
+
+    def _find(self, name: bytes) -> int:
+        """Return what `find_cell` does for a section that is not open, or UNKNOWN if it should be opened."""
+        self.packed_uses_count += 1
+        if self.packed_uses_count > PACKED_USES_MAX or self.packed_bytes > SECTION_BYTES_MAX:
+            return UNKNOWN
+        self.is_used = True
+        if not len(self.packed):
+            self.packed = self.read()
+            self.note_opened()
+        return find_cell(self.packed, name)
+
+    def _update_summary(self, name: bytes, *, old: Cell | None, cell: Cell | None) -> None:
+        """Update the digest and the stamps for one change, or clear the digest if that needs the other cells."""
+        self.changes_count += 1
+        digest, self.digest = self.digest, 0
+        if self.changes_count > FOLLOWED_CHANGES_MAX or isinstance(old, list) or isinstance(cell, list):
+            return
+        if cell is not None:
+            stamp = stamp_at(cell, 0)
+            self.oldest, self.newest = min(self.oldest, stamp), max(self.newest, stamp)
+            digest += hash_of(name, cell)
+        if old is not None:
+            if not self.oldest < stamp_at(old, 0) < self.newest:
+                return
+            digest -= hash_of(name, old)
+        self.digest = digest % DIGESTS
 
     def view(self) -> dict[bytes, Cell]:
         """Return the cells without keeping them open."""
@@ -85,11 +139,11 @@ class Section(Unit):
     def close(self) -> None:
         if self.cells is not None:
             self.packed = self.pack()
-            self.cells, self.names = None, NO_PLACES
+            self.cells, self.names, self.packed_uses_count = None, NO_PLACES, 0
             self.recount()
 
     def leave(self) -> None:
-        self.cells, self.packed, self.names = None, b"", NO_PLACES
+        self.cells, self.packed, self.names, self.packed_uses_count = None, b"", NO_PLACES, 0
 
     def order(self) -> list[bytes]:
         cells = self.open()
@@ -104,9 +158,9 @@ class Section(Unit):
         high = low = newest = 0
         oldest = LAST_STAMP
         for name, cell in self.view().items():
-            number = hash_of(name, cell)
-            high += number >> 32
-            low += number & _LOW_BITS
+            hashed = _digest(_hashed_text(name, cell))
+            high += int(read_u32_be(hashed, 0))
+            low += int(read_u32_be(hashed, 4))
             if isinstance(cell, bytes):
                 stamp = stamp_at(cell, 0)
                 oldest, newest = min(oldest, stamp), max(newest, stamp)
@@ -117,8 +171,12 @@ class Section(Unit):
 
     def copy(self) -> Section:
         copied = Section(count=self.count)
-        copied.cells = self.view() if self.cells is None else self.cells.copy()
+        if self.cells is None:
+            copied.packed, copied.packed_uses_count = self.pack(), self.packed_uses_count
+        else:
+            copied.cells = self.cells.copy()
         copied.packed_bytes = self.packed_bytes
+        copied.digest, copied.oldest, copied.newest = self.digest, self.oldest, self.newest
         if self.names:
             copied.names = self.names.copy()
         return copied
@@ -162,13 +220,13 @@ class Cells(Directory):
 
     def __contains__(self, name: object) -> bool:
         assert isinstance(name, bytes)
-        return name in as_section(self.unit_at(self._place(name))).open()
+        return as_section(self.unit_at(self._place(name))).get(name) is not None
 
     def __getitem__(self, name: bytes) -> Cell:
         return as_section(self.unit_at(self._place(name))).open()[name]
 
     def get(self, name: bytes) -> Cell | None:
-        return as_section(self.unit_at(self._place(name))).open().get(name)
+        return as_section(self.unit_at(self._place(name))).get(name)
 
     def _place(self, name: bytes) -> bytes:
         return name if self._is_ordered or self.only is not None else _digest(name)
@@ -176,8 +234,7 @@ class Cells(Directory):
     def put(self, name: bytes, cell: Cell) -> Cell | None:
         """Add or replace a cell. Returns the old one, or None if it is new."""
         section = as_section(self.own(self._place(name)))
-        cells = section.open()
-        old = cells.get(name)
+        old = section.get(name)
         more_bytes = size_of(cell) + (len(name) + FRAMING_BYTES if old is None else -size_of(old))
         added_count = 1 if old is None else 0
         must_split = self._must_split(size=section.packed_bytes + more_bytes, count=section.count + added_count)
@@ -192,7 +249,7 @@ class Cells(Directory):
                     names.insert(0, name)
                 else:
                     insort(names, name)
-        cells[name] = cell
+        section.change(name, old=old, cell=cell)
         self.grow(section, added_count, more_bytes)
         if must_split:
             self._split(section)
@@ -204,10 +261,22 @@ class Cells(Directory):
         return count > CELLS_MAX or (size > bytes_max and count > 1)
 
     def remove(self, name: bytes) -> Cell | None:
-        if name not in as_section(self.unit_at(self._place(name))).open():
+        cell = as_section(self.unit_at(self._place(name))).get(name)
+        if cell is not None:
+            self._remove_found(name, cell)
+        return cell
+
+    def remove_written(self, name: bytes, version: bytes) -> bytes | None:
+        """Remove a cell only if it is the single entry of this version, and return it."""
+        cell = as_section(self.unit_at(self._place(name))).get(name)
+        if not isinstance(cell, bytes) or not cell.startswith(version):
             return None
+        self._remove_found(name, cell)
+        return cell
+
+    def _remove_found(self, name: bytes, cell: Cell) -> None:
         section = as_section(self.own_found())
-        cell = section.open().pop(name)
+        section.change(name, old=cell, cell=None)
         self.grow(section, -1, -len(name) - size_of(cell) - FRAMING_BYTES)
         names = section.names
         if names:
@@ -217,7 +286,6 @@ class Cells(Directory):
                 del names[0 if names[0] == name else bisect_left(names, name)]
         if self.only is None:
             self._shrink(is_empty=not section.count)
-        return cell
 
     def _shrink(self, *, is_empty: bool) -> None:
         """End a removal from the owned section of divided cells."""
@@ -250,11 +318,33 @@ class Cells(Directory):
             del cells[name]
             size += len(name) + len(cell) + FRAMING_BYTES
             at += 1
-        section.names = NO_PLACES
-        self.grow(section, len(cells) - section.count, -size)
+        self._end_removals(section, size)
+        return at
+
+    def remove_ranks(self, ranks: list[int], at: int) -> dict[bytes, Cell]:
+        """Remove the cells with some sorted ranks from `at` on, as long as they are in one section, and return them.
+
+        The ranks count in the order of iteration, and include the `at` cells that earlier calls have removed.
+        """
+        before, unit = self.units_in_ranks(ranks[at] - at, ranks[at] - at + 1)[0]
+        names, first = list(as_section(unit).open()), before + at
+        section = as_section(self.own(self._place(names[0])))
+        cells, size = section.open(), 0
+        removed: dict[bytes, Cell] = {}
+        while at < len(ranks) and ranks[at] - first < len(names):
+            name = names[ranks[at] - first]
+            cell = removed[name] = cells.pop(name)
+            size += len(name) + size_of(cell) + FRAMING_BYTES
+            at += 1
+        self._end_removals(section, size)
+        return removed
+
+    def _end_removals(self, section: Section, size: int) -> None:
+        """Note that cells with this many bytes were deleted from the dictionary of the owned section."""
+        section.names, section.digest = NO_PLACES, 0
+        self.grow(section, len(section.open()) - section.count, -size)
         if self.only is None:
             self._shrink(is_empty=not section.count)
-        return at
 
     # --- sections
 
@@ -408,4 +498,8 @@ def bytes_in(cells: dict[bytes, Cell]) -> int:
 
 def hash_of(name: bytes, cell: Cell) -> int:
     """Return the hash of a cell. The sum of these hashes does not depend on the order of the cells."""
-    return _int_digest(name + (cell if isinstance(cell, bytes) else _encode(cell)))
+    return _int_digest(_hashed_text(name, cell))
+
+
+def _hashed_text(name: bytes, cell: Cell) -> bytes:
+    return name + (cell if isinstance(cell, bytes) else _encode(cell))

@@ -22,6 +22,8 @@ UNIT_BYTES: Final = 260
 """What a unit takes in the list of its page or its directory, with the place at which it begins."""
 CONTAINER_BYTES: Final = 300
 """What a unit in memory takes besides its elements."""
+SEARCHES_WITHOUT_PREFIXES: Final = 4
+"""Building the prefixes of a page is not worth it for so few searches."""
 DIGESTS: Final = 1 << 64
 LAST_STAMP: Final = (1 << 64) - 1
 
@@ -188,7 +190,7 @@ NO_UNITS: Final[list[Unit]] = []
 class Page(Unit):
     """Some sections or blocks that follow one another."""
 
-    __slots__ = ("bounds", "new_unit", "prefixes", "units")
+    __slots__ = ("bounds", "new_unit", "prefixes", "searches_count", "units")
 
     def __init__(self, new_unit: Callable[[], Unit]) -> None:
         super().__init__()
@@ -197,11 +199,15 @@ class Page(Unit):
         self.bounds = NO_PLACES
         """The place at which each unit but the first begins."""
         self.prefixes = b""
-        """Those of the bounds, if they were needed since these have changed."""
+        """Those of the bounds, if they were searched often since these have changed."""
+        self.searches_count = 0
 
     def index_of(self, place: bytes) -> int:
         """Return which unit has a place. The page is open."""
-        if not self.prefixes and self.bounds:
+        if not len(self.prefixes):
+            self.searches_count += 1
+            if self.searches_count <= SEARCHES_WITHOUT_PREFIXES:
+                return bisect_right(self.bounds, place)
             self.prefixes = prefixes_of(self.bounds)
         return index_of(self.bounds, self.prefixes, place)
 
@@ -252,7 +258,7 @@ class Page(Unit):
         return copied
 
     def leave(self) -> None:
-        self.bounds, self.units, self.prefixes = NO_PLACES, NO_UNITS, b""
+        self.bounds, self.units, self.prefixes, self.searches_count = NO_PLACES, NO_UNITS, b"", 0
 
     def summarize(self) -> None:
         if self.digest or not self.units:

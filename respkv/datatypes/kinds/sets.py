@@ -7,7 +7,7 @@ from typing import Final
 
 from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.datatypes.elements.cells import Cell
-from respkv.datatypes.elements.parts import Part, Parts
+from respkv.datatypes.elements.parts import Part, Parts, PlainPart
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.kinds.base import Kind, Pieces, by_section, have_short_names
 from respkv.datatypes.rdb.encoding import FileReader, Reader, string
@@ -23,7 +23,7 @@ _WRITTEN: Final = 2
 """The RDB type that respkv writes."""
 
 
-class SetKind(Kind[Part, dict[bytes, bytes]]):
+class SetKind(Kind[PlainPart, dict[bytes, bytes]]):
     """Sets. A payload decodes to a dict of the members, each with an empty value."""
 
     def __init__(self) -> None:
@@ -38,8 +38,8 @@ class SetKind(Kind[Part, dict[bytes, bytes]]):
             pieces=SetPieces(measure=b"SCARD", scan=b"SSCAN", write=b"SADD", words_count=1),
         )
 
-    def new_part(self, cells: Cells) -> Part:
-        return Part(cells)
+    def new_part(self, cells: Cells) -> PlainPart:
+        return PlainPart(cells)
 
     def are_valid(self, cells: dict[bytes, Cell]) -> bool:
         for cell in cells.values():

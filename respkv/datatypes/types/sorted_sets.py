@@ -39,7 +39,7 @@ from respkv.datatypes.elements.numbers import Numbers
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.elements.receipts import NAME_AT
 from respkv.datatypes.elements.sections import Cells
-from respkv.datatypes.types.ranking import Ranking, ranked_as
+from respkv.datatypes.types.ranking import Ranking, name_in, ranked_as
 from respkv.versions.records import STAMP_BYTES, VERSION_BYTES, stamp_at
 
 _SCORE: Final = struct.Struct(">d")
@@ -172,13 +172,37 @@ class SortedSet(Part):
         """Remove the first or the last members, and return them."""
         found = self.ranking().pop(count, is_last=is_last)
         for _, name in found:
-            old = self.cells.remove(name)
-            self.touched.note(name, old, None)
-            if isinstance(old, list):
-                self.note_reset(name, old[1])
-                if self._reduced is not None:
-                    self._reduced.pop(name, None)
+            self._remove_unranked(name)
         return found
+
+    def remove_ranks(self, start: int, stop: int) -> None:
+        """Remove the members from the rank `start` up to `stop`, which is not included."""
+        for member in self.ranking().remove_ranks(start, stop):
+            self._remove_unranked(name_in(member))
+
+    def _remove_unranked(self, name: bytes) -> None:
+        """Remove the cell of a member that was removed from the ranking."""
+        old = self.cells.remove(name)
+        self.touched.note(name, old, None)
+        if isinstance(old, list):
+            self.note_reset(name, old[1])
+            if self._reduced is not None:
+                self._reduced.pop(name, None)
+
+    def remove_listed(self, gone: list[tuple[int, bytes, bytes]], at: int) -> int:
+        ranking, first_kind = self._ranking, gone[at][0]
+        if ranking is None:
+            return at
+        removed: list[bytes] = []
+        while at < len(gone):
+            kind, name, version = gone[at]
+            cell = self.cells.remove_written(name, version) if kind == first_kind else None
+            if cell is None:
+                break
+            removed.append(ranked_as(cell[VERSION_BYTES:SCORE_END], name))
+            at += 1
+        ranking.remove_all(removed)
+        return at
 
     def scores(self) -> dict[bytes, float]:
         return {name: score_of(self.counted(name, cell)) for name, cell in self.cells.items()}
