@@ -221,6 +221,8 @@ class Directory:
         self._adopt(copied)
         if old.account is not None:
             old.account.note_copy(copied.counted_bytes)
+        if old.is_stored and self._account is not None:
+            self._account.cache = old.account
 
     def _adopt(self, unit: Unit) -> None:
         if unit.account is None:

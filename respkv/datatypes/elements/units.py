@@ -65,10 +65,12 @@ class Account:
     Each divided directory has one for the units that the tables lack. `storage.section_cache` has all stored ones.
     """
 
-    __slots__ = ("used_bytes",)
+    __slots__ = ("cache", "used_bytes")
 
     def __init__(self) -> None:
         self.used_bytes = 0
+        self.cache: Account | None = None
+        """The account of the stored units that these are copies of. It makes room when a copy is unpacked."""
 
     def read(self, unit: Unit) -> bytes:
         """Return the row of a unit that is not in memory."""
@@ -76,7 +78,10 @@ class Account:
 
     def keep(self, unit: Unit) -> None:
         """Note that a unit has come into memory, or was unpacked."""
+        size = unit.counted_bytes
         unit.recount()
+        if self.cache is not None:
+            self.cache.note_copy(unit.counted_bytes - size)
 
     def note_copy(self, size: int) -> None:
         """Note that a change has copied one of these units. The copy of `size` bytes cannot leave memory yet."""
