@@ -223,11 +223,22 @@ class Lack:
         expiry = max(self._reader.expiry, self._writer.expiry)
         # The stamps are as early as they can be. Listings of keys believe the copy with the latest one.
         stamp = max(stamp_at(self._reader.context.newest(), 0), stamp_at(expiry, 0))
+        removals = self._without_one_of_each_type(removals)
         while some := list(islice(removals, entries_max or ENTRIES_PER_DELTA)):
             context = CausalContext()
             context.intervals[actor] = [stamp, stamp + 1]
             stamp += 1
             yield _pack(context, expiry, {}, {(kind, name, version) for version, kind, name, _, _ in some})
+
+    def _without_one_of_each_type(self, removals: Iterator[Entry]) -> Iterator[Entry]:
+        """Leave one removal of each type to `deltas`. A copy that is empty until the writes come hides its key."""
+        kinds: set[int] = set()
+        for entry in removals:
+            if entry[1] in kinds:
+                yield entry
+            else:
+                kinds.add(entry[1])
+                self._removals.append(entry)
 
     def deltas(self, runs: Iterable[Iterator[Entry]] = (), *, entries_max: int = 0) -> Iterator[bytes]:
         """Yield the deltas that the reader lacks. `runs` has what `take_writes` has returned."""

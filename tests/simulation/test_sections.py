@@ -210,21 +210,18 @@ def test_a_sync_that_breaks_off_leaves_no_removed_element_behind() -> None:
 
 
 @pytest.mark.slow
-def test_a_copy_that_has_only_got_the_removals_does_not_pass_for_the_newest() -> None:
-    """It is empty for a while. SCAN and KEYS would believe it, and leave the key out."""
+def test_a_copy_that_has_only_got_the_removals_does_not_hide_its_key() -> None:
+    """The key was never empty. With R=1, KEYS and SCAN believe each state that this copy passes through."""
     with paged(nodes=3, directives=REPAIRED, held_bytes=0, entries_per_delta=1) as scene:
-        leader, away = miss(scene, f"SREM k {words(40)}", f"SADD k {words(10, first=40)}")
+        leader, away = miss(scene, f"SADD k {words(10, first=40)}", f"SREM k {words(40)}")
         newest = held_record(scene.process(leader), b"k")
-        empty: list[bytes] = []
-
-        def note_empty(_: object) -> None:
-            held = held_record(scene.process(away), b"k")
-            empty.extend([held] if not open_record(held).count() else [])
-
-        scene.process(away).on_turn = note_empty
+        states: set[bytes] = set()
+        scene.process(away).on_turn = lambda _: states.add(held_record(scene.process(away), b"k"))
         scene.wait_until(lambda: not scene.differences())
-        assert empty
-        assert max(empty) < newest
+        assert min(open_record(held).count() for held in states) == 1
+        # With R=2, listings believe the copy with the latest stamp.
+        assert max(held for held in states if b"e49" not in held) < newest
+        assert scene.ask(away, "SCARD k") == [10]
 
 
 @pytest.mark.slow
