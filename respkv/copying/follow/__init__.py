@@ -7,7 +7,7 @@ to be reached by a *pass*, a scan of all keys. The switchover only has to handle
 `follower`  decides which keys are copied or compared next, and when all have to be compared again
 `rest`      copies functions and indexes, and finds what only the cluster has
 `mirror`    copies and compares the keys of one database
-`equality`  decides whether two values are equal
+`equality`  decides whether two values are equal, and `fingerprints` sums up the elements of large ones
 `source`    tracks the masters of the source, and finds the one that has a key
 `changes`   receives the names of changed keys, and queues them in a backlog
 """

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
+from respkv.copying.follow.fingerprints import Fingerprint
 from respkv.copying.redis_source import AnyItem, Item, LongItem
 from respkv.datatypes.dumps import restored
 from respkv.datatypes.kinds.base import Kind, Pieces
@@ -72,29 +73,29 @@ def content_of(payload: bytes, *, now_ms: int) -> object:
 
 
 class Elements:
-    """The elements of a collection. Only a hash of each is kept, and of a list one hash in all."""
+    """The elements of a collection. Only their fingerprint is kept, and of a list one hash."""
 
     def __init__(self, pieces: Pieces[Any], elements: Iterable[tuple[bytes, ...]]) -> None:
         self._scan = pieces.scan
-        self._lasting: list[int] = []
-        self._expiring: dict[int, int] = {}
+        self._of_list = 0
+        self._fingerprint = Fingerprint()
         for element in elements:
             if len(element) > 2:
-                self._expiring[hash(element)] = int(element[2])
+                self._fingerprint.add(hash(element), int(element[2]))
             elif pieces.scan == b"LRANGE":
-                self._lasting = [hash((*self._lasting, element))]
+                self._of_list = hash((self._of_list, element))
             elif pieces.scan == b"ZSCAN":
                 # As text again, because Python gives -1.0 and -2.0 the same hash. Adding 0 drops the sign of -0.
-                self._lasting.append(hash((element[0], repr(float(element[1]) + 0))))
+                self._fingerprint.add(hash((element[0], repr(float(element[1]) + 0))))
             else:
-                self._lasting.append(hash(element))
+                self._fingerprint.add(hash(element))
 
     def content(self, now_ms: int) -> object:
         """Return what `content_of` would. `now_ms` has to be taken after both sides were read."""
         if self._scan == b"LRANGE":
-            return self._scan, self._lasting
-        hashes = {*self._lasting, *(each for each, at_ms in self._expiring.items() if at_ms > now_ms + EXPIRY_SLACK_MS)}
-        return (self._scan, hashes) if hashes else None
+            return self._scan, self._of_list
+        count, total = self._fingerprint.of_lasting(after_ms=now_ms + EXPIRY_SLACK_MS)
+        return (self._scan, count, total) if count else None
 
 
 def _content_of_stream(stream: Stream) -> object:
