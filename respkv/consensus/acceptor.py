@@ -47,6 +47,10 @@ def check_hidden(database: int, *, promise: bytes, proposal: bytes, wall_ms: int
     return writes.decided
 
 
+def _reply(request: RpcRequest, answer: Answer) -> None:
+    request.answer(BALLOT.encode_answer(answer))
+
+
 class Acceptor:
     """This node as a replica of the linearizable databases."""
 
@@ -81,18 +85,15 @@ class Acceptor:
             raise PeerProtocolError("asks without a ballot")
         promise, proposal = (b"", record) if is_proposal else (record, b"")
         decided = check_hidden(question.database, promise=promise, proposal=proposal, wall_ms=self._turn.wall_ms)
-
-        def reply(answer: Answer) -> None:
-            request.answer(BALLOT.encode_answer(answer))
-
-        def answer() -> None:
-            if refusal := self.refusal(request.source, question):
-                reply(refusal)
-            else:
-                self._store.merge_pairs(decided)
-                self.grant(request.source, question, reply, decided=decided)
-
+        answer = partial(self._answer, request, question, decided)
         self._coordinator.load_queue.when_loaded([*self._keys[question.database], *decided[::2]], answer, len(record))
+
+    def _answer(self, request: RpcRequest, question: Question, decided: Write) -> None:
+        if refusal := self.refusal(request.source, question):
+            _reply(request, refusal)
+        else:
+            self._store.merge_pairs(decided)
+            self.grant(request.source, question, partial(_reply, request), decided=decided)
 
     def refusal(self, source: NodeId, question: Question) -> Answer | None:
         """Return the answer to a question that is not granted."""

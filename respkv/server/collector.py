@@ -5,7 +5,8 @@ million members. Here it runs by the clock, and what has survived a slow run is 
 than to look at what is new.
 
 Rule: What lasts longer than a turn must not end in a reference cycle. If it was frozen, its memory would never be
-freed.
+freed. In a compiled file, an inner function that another one uses is such a cycle. `tests/simulation/test_cycles.py`
+looks for both.
 """
 
 from __future__ import annotations

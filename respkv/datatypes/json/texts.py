@@ -69,20 +69,16 @@ def encode(value: Json) -> bytes:
 
 def pieces_of(value: Json, *, indent: bytes, newline: bytes, space: bytes) -> Iterator[bytes]:
     """Yield the JSON of a value, formatted with INDENT, NEWLINE and SPACE. It can be far longer than the document."""
-
-    def walk(inner: Json, margin: bytes) -> Iterator[bytes]:
-        if not inner or not isinstance(inner, (dict, list)):
-            yield _encode(inner)
-            return
-        is_object = isinstance(inner, dict)
-        before, deeper = b"{" if is_object else b"[", margin + indent
-        for member in inner:
-            yield b"%b%b%b:%b" % (before, deeper, _encode(member), space) if is_object else before + deeper
-            yield from walk(inner[member] if is_object else member, deeper)
-            before = b","
-        yield margin + (b"}" if is_object else b"]")
-
-    return walk(value, newline)
+    if not value or not isinstance(value, (dict, list)):
+        yield _encode(value)
+        return
+    is_object = isinstance(value, dict)
+    before, deeper = b"{" if is_object else b"[", newline + indent
+    for member in value:
+        yield b"%b%b%b:%b" % (before, deeper, _encode(member), space) if is_object else before + deeper
+        yield from pieces_of(value[member] if is_object else member, indent=indent, newline=deeper, space=space)
+        before = b","
+    yield newline + (b"}" if is_object else b"]")
 
 
 def depth_of(value: Json) -> int:

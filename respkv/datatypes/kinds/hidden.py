@@ -74,7 +74,7 @@ class DeadlineKind(HiddenKind):
         if isinstance(deadlines, Deadlines):
             deadlines.link(fields if isinstance(fields, Hash) else None)
         elif isinstance(fields, Hash):
-            fields.deadlines = None
+            fields.use_deadlines(None)
 
     def early_cells(self, part: Part, seen: CausalContext) -> dict[bytes, Cell]:
         assert isinstance(part, Deadlines)

@@ -103,10 +103,15 @@ class Hash(Part):
         super().__init__(cells)
         self.deadlines: Deadlines | None = None
 
+    def use_deadlines(self, deadlines: Deadlines | None) -> None:
+        if self.deadlines is not None and self.deadlines is not deadlines:
+            self.deadlines.note_detached(self.cells)
+        self.deadlines = deadlines
+
     def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
         old = self.cells.remove(name) if cell is None else self.cells.put(name, cell)
         if self.deadlines is not None:
-            self.deadlines.follow_field(self, name, old, cell)
+            self.deadlines.follow_field(self.cells, name, old, cell)
         return old
 
 
@@ -157,28 +162,36 @@ class ExpiryOrder:
 class Deadlines(Part):
     """The hidden part with the deadlines. Their order is only kept once it was needed."""
 
-    __slots__ = ("_hash", "_order")
+    __slots__ = ("_fields", "_is_detached", "_order")
 
     def __init__(self, cells: Cells) -> None:
         super().__init__(cells)
-        self._hash: Hash | None = None
+        self._fields: Cells | None = None
+        """The cells of the hash. A reference to the hash itself would be a cycle (see `server.collector`)."""
+        self._is_detached = False
+        """Whether this part was removed from its key, and so misses changes of the fields."""
         self._order: ExpiryOrder | None = None
 
     def link(self, fields: Hash | None) -> None:
         """Attach the key's fields, to which these deadlines apply."""
-        if fields is not self._hash or (fields is not None and fields.deadlines is not self):
-            self._hash = fields
+        cells = None if fields is None else fields.cells
+        if cells is not self._fields or self._is_detached:
+            self._fields, self._is_detached = cells, False
             self.forget_orders()
         if fields is not None:
-            fields.deadlines = self
+            fields.use_deadlines(self)
+
+    def note_detached(self, fields: Cells) -> None:
+        """Note that these fields have other deadlines now, or none."""
+        if fields is self._fields:
+            self._is_detached = True
 
     def _field(self, name: bytes) -> Cell | None:
-        return None if self._hash is None else self._hash.cells.get(name)
+        return None if self._fields is None else self._fields.get(name)
 
     def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
         old = super().replace(name, cell)
-        if self._hash is not None and self._hash.deadlines is not self:
-            # This part was removed from its key, and has missed changes of the fields.
+        if self._is_detached:
             self.forget_orders()
         if self._order is not None:
             field = self._field(name)
@@ -186,8 +199,8 @@ class Deadlines(Part):
             self._order.change(name, field, cell, adds=True)
         return old
 
-    def follow_field(self, fields: Hash, name: bytes, old: Cell | None, field: Cell | None) -> None:
-        if self._order is not None and fields is self._hash:
+    def follow_field(self, fields: Cells, name: bytes, old: Cell | None, field: Cell | None) -> None:
+        if self._order is not None and fields is self._fields:
             cell = self.cells.get(name)
             self._order.change(name, old, cell, adds=False)
             self._order.change(name, field, cell, adds=True)
@@ -259,7 +272,7 @@ class Deadlines(Part):
     def last_expiry_ms(self) -> int:
         """Return when the last field expires, or FOREVER if one never does."""
         order = self.order()
-        are_all = self._hash is not None and order.expiring.count == len(self._hash.cells)
+        are_all = self._fields is not None and order.expiring.count == len(self._fields)
         return order.expiring.last_ms() if are_all else FOREVER
 
     def next_expiry_ms(self, now_ms: int) -> int:
