@@ -1,4 +1,4 @@
-"""What `backup`, `restore`, `import` and `archive` share: their reporter, their final report, and `--into`."""
+"""What `backup`, `restore`, `import` and `archive` share: their reporter, their final report, and two options."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, complain, print_parts, prog
 from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
 from respkv.databases import DATABASES
+from respkv.errors import RefusedError
+from respkv.resp.glob import PATTERN_BYTES_MAX
 
 TERMINAL: Final = Reporter(say=say, complain=complain, progress_bar=progress_bar)
 
@@ -20,6 +22,22 @@ IntoOption = Annotated[
         min=0, max=DATABASES - 1, help="Write the keys of a single database into this one.", show_default=False
     ),
 ]
+BitmapsOption = Annotated[
+    str,
+    typer.Option(
+        metavar="PATTERN",
+        help="Store long strings whose names match as bitmaps, which need not fit in memory.",
+        show_default="none",
+    ),
+]
+
+
+def pattern_of(bitmaps: str) -> bytes:
+    """Return the pattern of `--bitmaps`."""
+    pattern = bitmaps.encode("utf-8", "surrogateescape")
+    if len(pattern) > PATTERN_BYTES_MAX:
+        raise RefusedError(f"the pattern of --bitmaps is longer than {PATTERN_BYTES_MAX} bytes")
+    return pattern
 
 
 def report(tally: Tally, place: str, *notes: str) -> int:

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 import redis
 import typer
 
-from respkv.cli.copy_commands import TERMINAL, IntoOption, report
+from respkv.cli.copy_commands import TERMINAL, BitmapsOption, IntoOption, pattern_of, report
 from respkv.cli.following import run_following
 from respkv.cli.output import progress_bar
 from respkv.client.connection import LOOPBACK, Address, UnreachableError, connect
@@ -61,6 +61,7 @@ def run_import(
     ] = None,
     prefix: Annotated[str, typer.Option(help="Text to put before each name.", show_default="none")] = "",
     into: IntoOption = None,
+    bitmaps: BitmapsOption = "",
     follow: FollowOption = False,
     replace: ReplaceOption = False,
     replace_all: ReplaceAllOption = False,
@@ -87,7 +88,9 @@ def run_import(
     source = _address_in(url, cluster=address)
     origin, cluster = RedisNode(source), RedisNode(address)
     advice = f"`{_url_of(source, 'N')} --into M` copies one database into another"
-    selection = Selection(*(text.encode("utf-8", "surrogateescape") for text in (match or "*", prefix)))
+    selection = Selection(
+        *(text.encode("utf-8", "surrogateescape") for text in (match or "*", prefix)), pattern_of(bitmaps)
+    )
     if follow:
         _refuse_same_cluster(origin, cluster, advice="--follow needs another server as its source")
         plan = Plan(
@@ -122,7 +125,7 @@ def _copy_once(
             # They come first, so that they are complete when the last key is.
             is_whole = into is None and "db" not in source.options
             indexes.copy(first.nodes[0], None if is_whole else targets, tally)
-        _copy_keys(origin, cluster, targets, tally, match=match, prefix=prefix)
+        _copy_keys(origin, cluster, targets, tally, match=match, selection=selection)
         writer = Writer(cluster, tally, TERMINAL, is_expiry_absolute=False)
         count = 0 if match else sum(map(writer.write_library, libraries_of(first.nodes, tally)))
     except UnreachableError:
@@ -133,15 +136,21 @@ def _copy_once(
 
 
 def _copy_keys(
-    origin: RedisNode, cluster: RedisNode, targets: dict[int, int], tally: Tally, *, match: str | None, prefix: bytes
+    origin: RedisNode,
+    cluster: RedisNode,
+    targets: dict[int, int],
+    tally: Tally,
+    *,
+    match: str | None,
+    selection: Selection,
 ) -> None:
     sources = {number: Masters(origin.in_database(number)) for number in targets}
     with progress_bar("copying", total=None if match else sum(each.count() for each in sources.values())) as show:
         for number, masters in sources.items():
             tally.enter(number)
             writer = Writer(cluster.in_database(targets[number]), tally, TERMINAL, is_expiry_absolute=False)
-            for items in masters.read(match, tally, expiry=b"PTTL"):
-                writer.write(item._replace(key=prefix + item.key) for item in items)
+            for items in masters.read(match, tally, expiry=b"PTTL", bitmaps=selection.bitmaps):
+                writer.write(item._replace(key=selection.prefix + item.key) for item in items)
                 show(advance=len(items), said=f"{tally.count} keys")
     tally.enter(0)
 

@@ -23,7 +23,7 @@ from respkv.cli.archive_options import (
     ClusterOption,
     OccurrenceOption,
 )
-from respkv.cli.copy_commands import TERMINAL, IntoOption, report
+from respkv.cli.copy_commands import TERMINAL, BitmapsOption, IntoOption, pattern_of, report
 from respkv.cli.output import EXIT_PROBLEM, complain, progress_bar, say
 from respkv.client.connection import Address, UnreachableError
 from respkv.client.redis_node import RedisNode, batched
@@ -37,10 +37,11 @@ from respkv.copying.tally import Tally
 from respkv.datatypes.dumps import long_elements, why_incomplete
 from respkv.datatypes.rdb import files
 from respkv.errors import INDEXES_TAKE, ClientError, RefusedError
+from respkv.resp.glob import matches
 from respkv.versions.records import STRING
 
 
-def run_restore(
+def run_restore(  # noqa: PLR0913 - one for each option
     address: Address,
     source: Annotated[
         str,
@@ -57,6 +58,7 @@ def run_restore(
     ] = False,
     database: Annotated[int | None, typer.Option(min=0, help="Only this database.", show_default="all")] = None,
     into: IntoOption = None,
+    bitmaps: BitmapsOption = "",
     is_confirmed: Annotated[bool, typer.Option("--yes", help="With --at: delete without asking.")] = False,
     cluster: ClusterOption = None,
     chains: ChainsOption = None,
@@ -77,7 +79,7 @@ def run_restore(
     request = going_back.request_for(str(source), at=at, cluster=cluster, chains=chains, occurrence=occurrence)
     target = RedisNode(address)
     target.demand(b"DBSIZE")  # A wrong address is noticed before a long file is read.
-    restore = partial(_restore_file, target, database=database, into=into)
+    restore = partial(_restore_file, target, database=database, into=into, bitmaps=pattern_of(bitmaps))
     if request is None:
         return restore(Path(source), name=str(source), prepare=None if may_replace else partial(_check_empty, target))
     moment = going_back.choose_moment(source, target, request)
@@ -130,6 +132,7 @@ def _restore_file(
     into: int | None,
     prepare: Callable[[dict[int, int]], None] | None,
     has_libraries: bool = True,
+    bitmaps: bytes = b"",
 ) -> int:
     """Restore an RDB file. After all other checks, `prepare` gets the number of keys for each target database."""
     tally = Tally("restored")
@@ -147,7 +150,7 @@ def _restore_file(
             if prepare is not None:
                 prepare({target: counts[number] for number, target in targets.items()})
             with progress_bar("restoring", total=len(data)) as show:
-                for _ in _restore(file, cluster, targets, tally, has_libraries=has_libraries):
+                for _ in _restore(file, cluster, targets, tally, has_libraries=has_libraries, bitmaps=bitmaps):
                     show(completed=file.position, said=f"{tally.count} keys")
     except OSError as error:
         raise RefusedError(f"cannot read {name}: {error.strerror}") from None
@@ -200,7 +203,13 @@ def _check_empty(cluster: RedisNode, numbers: Iterable[int]) -> None:
 
 
 def _restore(
-    file: files.File, cluster: RedisNode, targets: dict[int, int], tally: Tally, *, has_libraries: bool = True
+    file: files.File,
+    cluster: RedisNode,
+    targets: dict[int, int],
+    tally: Tally,
+    *,
+    has_libraries: bool = True,
+    bitmaps: bytes = b"",
 ) -> Iterator[None]:
     """Write the libraries of a file, and the indexes and keys of some databases. Yields after each batch.
 
@@ -209,7 +218,11 @@ def _restore(
     """
 
     def wanted() -> Iterator[files.Record]:
-        return (each for each in file.records() if has_libraries or not isinstance(each, files.Library))
+        for each in file.records():
+            if bitmaps and isinstance(each, files.LongEntry) and matches(bitmaps, each.key):
+                yield each._replace(is_bitmap=True)
+            elif has_libraries or not isinstance(each, files.Library):
+                yield each
 
     yield from takewhile(lambda _: not tally.has_reason(INDEXES_TAKE), _write(wanted(), cluster, targets, tally))
     if not tally.has_reason(INDEXES_TAKE):

@@ -86,17 +86,16 @@ class Masters:
     def count(self) -> int:
         return sum(int(node.demand(b"DBSIZE")) for node in self.nodes)
 
-    def read(self, match: str | None, tally: Tally, *, expiry: bytes) -> Iterator[list[AnyItem]]:
+    def read(self, match: str | None, tally: Tally, *, expiry: bytes, bitmaps: bytes = b"") -> Iterator[list[AnyItem]]:
         """Yield all keys in batches. If some may be missing, the tally says so afterwards."""
         for node in self.nodes:
-            yield from KeyReader(node, tally, expiry=expiry).read(
+            yield from KeyReader(node, tally, expiry=expiry, bitmaps=bitmaps).read(
                 match, self._claims[node].owned if self._claims else None
             )
         for node, claim in self._claims.items():
             if claim.arriving:
-                yield from KeyReader(RedisNode(node.address, is_asking=True), tally, expiry=expiry).read(
-                    match, claim.arriving
-                )
+                asking = RedisNode(node.address, is_asking=True)
+                yield from KeyReader(asking, tally, expiry=expiry, bitmaps=bitmaps).read(match, claim.arriving)
         if self._claims:
             self._check_slots(tally)
         elif self._is_divided:

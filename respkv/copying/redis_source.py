@@ -36,6 +36,7 @@ from respkv.datatypes.types.deadlines import DEADLINE_MS_MAX
 from respkv.errors import ClientError, RespkvError
 from respkv.keyspace.limits import TOO_LARGE
 from respkv.placement.slots import key_slot
+from respkv.resp.glob import matches
 
 SCAN_COUNT: Final = 500
 READ_PIECE_BYTES: Final = 1 << 20
@@ -112,10 +113,13 @@ AnyItem = Item | LongItem | Large
 class KeyReader:
     """Reads the keys of a server, and notes those that it cannot read."""
 
-    def __init__(self, node: RedisNode, tally: Tally, *, expiry: bytes, is_followed: bool = False) -> None:
+    def __init__(
+        self, node: RedisNode, tally: Tally, *, expiry: bytes, is_followed: bool = False, bitmaps: bytes = b""
+    ) -> None:
         """`expiry` is PTTL, or PEXPIRETIME, which old servers lack.
 
         `is_followed` says that a key which changes while it is read will be read again. Its pieces may then disagree.
+        `bitmaps` is a pattern, or empty. Long strings whose names match it travel as the pieces of a bitmap.
         """
         self._node = node
         self._tally = tally
@@ -125,6 +129,7 @@ class KeyReader:
         self._keeps_siblings = isinstance(policies, list) and b"siblings" in b" ".join(policies).split()
         self._is_respkv = bool(policies) if isinstance(policies, list) else "respkv_version" in node.info()
         self._is_followed = is_followed
+        self._bitmaps = bitmaps
         self._batch_bytes = BATCH_BYTES_MAX if self._is_respkv else min(BATCH_BYTES_MAX, REPLY_BYTES_MAX)
         self._piece_bytes = min(READ_PIECE_BYTES, self._batch_bytes)
         self._sizes = Sizes(node, is_respkv=self._is_respkv, batch_bytes=self._batch_bytes)
@@ -281,6 +286,8 @@ class KeyReader:
         On respkv a plain string is one record, and only DUMP shows the late entries of a stream. But respkv refuses
         DUMP for a bitmap or a stream that is larger than `maxmemory`.
         """
+        if kind is STRING_KIND and self._bitmaps and matches(self._bitmaps, key):
+            return self.read_cells(key, kind)
         if kind is STRING_KIND and not self._is_respkv:
             # If GETRANGE fails, DUMP is tried, which also says why.
             with suppress(LeftOutError):
@@ -302,7 +309,9 @@ class KeyReader:
         if self._is_respkv and kind is STREAM_KIND and self._need(b"XINFO", b"GROUPS", key):
             self._tally.fail_in_part(key, _WITHOUT_LATE)
         item = LongItem(key, expiry, kind, cells, lambda: sealed(kind.dump_cells(cells)))
-        return [item if cells.size_bytes > READ_PIECE_BYTES else item.whole()]
+        # A few pieces of a bitmap can stand for a very long string.
+        is_long = cells.size_bytes > READ_PIECE_BYTES or (kind is STRING_KIND and len(cells) > 0)
+        return [item if is_long else item.whole()]
 
     def _string(self, key: bytes) -> bytes | None:
         """Read a string until two passes agree. None means that it keeps changing."""

@@ -320,6 +320,17 @@ def test_only_the_chosen_keys_are_touched(theirs: Server, ours: Server, capsys: 
     assert ours[0].dbsize() == 0
 
 
+def test_a_bitmap_is_followed_in_pieces(theirs: Server, ours: Server) -> None:
+    theirs[0].setbit("bits", 8 << 21, 1)
+    with following(theirs.url, ours.port, "--bitmaps", "bits") as run:
+        run.wait_for("caught up")
+        theirs[0].setbit("bits", 7, 1)
+        ours[0].setbit("bits", 9, 1)
+        run.end()
+    assert ours[0].get("bits") == theirs[0].get("bits")
+    assert ours[0].memory_usage("bits") < 1 << 20
+
+
 @pytest.mark.stock("openssl")
 def test_a_user_with_tls_is_told_which_right_is_missing(
     ours: Server, tmp_path: Path, capsys: pytest.CaptureFixture[str]

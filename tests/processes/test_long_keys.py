@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 import redis
 
@@ -33,6 +35,29 @@ def test_the_memory_of_a_restore_and_a_backup_does_not_grow_with_the_key(tmp_pat
             peaks.append((restoring, *peaks_during("backup", saved, "-p", cluster[0].port, nodes=cluster.nodes)))
             assert digests_in(saved) == digests_in(given)
     assert all(0 < small > large - GROWTH_MB_MAX for small, large in zip(*peaks, strict=True)), peaks
+
+
+@pytest.mark.stock("redis-8")
+def test_a_string_of_redis_that_is_named_as_a_bitmap_arrives_in_pieces(tmp_path):
+    (port,), folder = free_ports(1), tmp_path / "redis"
+    folder.mkdir()
+    values = {b"bits:dense": Random(1).randbytes(17 << 20), b"bits:sparse": bytes(17 << 20) + b"\1"}
+    values[b"blob"] = values[b"bits:sparse"]
+    with (
+        stock_server(folder, "--port", str(port), "--rdbcompression", "no", program="redis-8"),
+        redis.Redis(HOST, port, protocol=2) as source,
+        running_cluster(tmp_path / "cluster", count=1, directives=DIRECTIVES) as cluster,
+    ):
+        source.mset(values)
+        source.save()
+        node = cluster[0]
+        for arguments in (("restore", folder / "dump.rdb"), ("import", f"redis://{HOST}:{port}")):
+            assert node.ask("FLUSHALL") == b"OK"
+            assert respkv(*arguments, "--bitmaps", "bits:*", "-p", node.port) == 0
+            assert "use GETRANGE" in str(node.ask("GET", "bits:dense"))
+            assert node.ask("MEMORY", "USAGE", "bits:sparse") < 1 << 20 < node.ask("MEMORY", "USAGE", "blob")
+            for key, value in values.items():
+                assert node.ask("GETRANGE", key, 16 << 20, -1) == value[16 << 20 :]
 
 
 @pytest.mark.stock("redis-8")

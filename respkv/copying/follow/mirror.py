@@ -67,7 +67,7 @@ class Mirror:
         self._source, self._selection = source, selection
         self._unread, self._unwritten = _Failures(), _Failures()
         self._reader_of = lru_cache(READERS_MAX)(
-            partial(KeyReader, tally=self._unread, expiry=b"PTTL", is_followed=True)
+            partial(KeyReader, tally=self._unread, expiry=b"PTTL", is_followed=True, bitmaps=selection.bitmaps)
         )
         self._writer = Writer(target, self._unwritten, reporter, is_expiry_absolute=False)
         self.failed: dict[bytes, str] = {}

@@ -38,10 +38,12 @@ class Selection:
 
     pattern: bytes = b"*"
     prefix: bytes = b""
+    bitmaps: bytes = b""
+    """The pattern of `--bitmaps`, or nothing."""
 
     @property
     def is_everything(self) -> bool:
-        return self == Selection()
+        return self.pattern == b"*" and not self.prefix
 
     @property
     def start(self) -> bytes:
