@@ -88,9 +88,7 @@ def run_import(
     source = _address_in(url, cluster=address)
     origin, cluster = RedisNode(source), RedisNode(address)
     advice = f"`{_url_of(source, 'N')} --into M` copies one database into another"
-    selection = Selection(
-        *(text.encode("utf-8", "surrogateescape") for text in (match or "*", prefix)), pattern_of(bitmaps)
-    )
+    selection = _selection_of(match or "*", prefix=prefix, bitmaps=bitmaps)
     if follow:
         _refuse_same_cluster(origin, cluster, advice="--follow needs another server as its source")
         plan = Plan(
@@ -107,6 +105,11 @@ def run_import(
         option = "--replace" if replace else "--replace-all"
         raise RefusedError(f"{option} belongs to --follow. Without that, an import replaces keys and deletes none")
     return _copy_once(origin, cluster, selection, match=match, into=into, advice=advice)
+
+
+def _selection_of(match: str, *, prefix: str, bitmaps: str) -> Selection:
+    pattern, start = (text.encode("utf-8", "surrogateescape") for text in (match, prefix))
+    return Selection(pattern, start, pattern_of(bitmaps))
 
 
 def _copy_once(

@@ -232,10 +232,12 @@ def test_a_command_that_reads_for_seconds_makes_no_node_seem_dead(consistency: s
         for index in range(3):
             freeze(scene, index)
             scene.process(index).section_faults.read_s = 0.4
+        links = [dict(process.links) for process in scene.world.processes]
         scene.send(0, "SELECT 1", "LRANGE k 0 -1")
         scene.run(8.0)
         for index in range(3):
             scene.process(index).section_faults.read_s = 0.0
+        assert [process.links for process in scene.world.processes] == links
         figures = [scene.node(index).membership.statistics for index in range(3)]
         assert [each.downs_total for each in figures] == [0, 0, 0]
         # The others suspect the leader, which itself suspects nobody afterwards.
