@@ -19,7 +19,9 @@ TRIM_RATIO = 0.9
 """The heap is trimmed while the process takes more than this part of what it should stay below."""
 TRIM_INTERVAL_S = 2.0
 TRIM_REST = 200
-"""Other threads cannot allocate during a trim. So the next one waits for this many times as long as the last took."""
+"""Other threads cannot allocate during a trim. So the next one waits this many times as long as the last took ..."""
+TRIM_FREED_BYTES = 32 << 20
+"""... or until the data in memory has shrunk by this much."""
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _SYSTEM_BYTES = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
 STATM = Path("/proc/self/statm")
@@ -62,12 +64,17 @@ async def trim_heap(reactor: Reactor) -> None:
     if malloc_trim is None:
         return
     context = reactor.sockets.node.context
+    rest_until, used_bytes = 0.0, 0
     while True:
         await trio.sleep(TRIM_INTERVAL_S)
+        began = trio.current_time()
+        # After `maxmemory` was lowered, the first trim comes before anything is free.
+        if began < rest_until and context.store.used_bytes + TRIM_FREED_BYTES > used_bytes:
+            continue
         if 0 < TRIM_RATIO * resident_bytes_max_of(context.settings, context.facts) < context.facts.get("rss_bytes", 0):
-            began = time.monotonic()
+            used_bytes = context.store.used_bytes
             await trio.to_thread.run_sync(malloc_trim, ctypes.c_size_t(0))
-            await trio.sleep(TRIM_REST * (time.monotonic() - began))
+            rest_until = began + TRIM_REST * (trio.current_time() - began)
 
 
 def process_facts() -> dict[str, Any]:

@@ -1,5 +1,11 @@
 from __future__ import annotations
 
+from types import SimpleNamespace
+
+import trio
+import trio.testing
+
+from respkv.server import housekeeping
 from respkv.server.housekeeping import process_facts
 
 
@@ -7,3 +13,29 @@ def test_the_memory_of_the_process_is_part_of_the_machines() -> None:
     facts = process_facts()
     assert 0 < facts["rss_bytes"] < facts["total_system_memory"]
     assert 0 < facts["rss_peak_bytes"] < facts["total_system_memory"]
+
+
+def test_the_rest_after_a_trim_ends_when_much_data_has_left_memory(monkeypatch) -> None:
+    store = SimpleNamespace(used_bytes=500 << 20)
+    context = SimpleNamespace(settings=None, facts={"rss_bytes": 600 << 20}, store=store)
+    trimmed_at = []
+
+    async def slow_trim(*_) -> None:
+        trimmed_at.append(trio.current_time())
+        await trio.sleep(1)
+
+    async def run() -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(
+                housekeeping.trim_heap, SimpleNamespace(sockets=SimpleNamespace(node=SimpleNamespace(context=context)))
+            )
+            await trio.sleep(50)
+            store.used_bytes = 3 << 20
+            await trio.sleep(50)
+            nursery.cancel_scope.cancel()
+
+    monkeypatch.setattr(housekeeping.ctypes, "CDLL", lambda _: SimpleNamespace(malloc_trim=object()))
+    monkeypatch.setattr(housekeeping, "resident_bytes_max_of", lambda *_: 200 << 20)
+    monkeypatch.setattr(trio.to_thread, "run_sync", slow_trim)
+    trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert trimmed_at == [2, 51]
