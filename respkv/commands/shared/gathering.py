@@ -10,9 +10,6 @@ a script or a transaction.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import TypeVar
-
 from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.directory import Directory
 from respkv.datatypes.elements.sections import Cells
@@ -20,8 +17,6 @@ from respkv.engine.table import find_with_subcommand
 from respkv.errors import RefusalError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.keyspace.limits import FEW_ELEMENTS_MAX, too_large
-
-Element = TypeVar("Element")
 
 
 def refusal(words: list[bytes]) -> RefusalError:
@@ -100,11 +95,3 @@ def check_named(db: Keyspace, key: bytes, kind: int, count: int) -> None:
         and db.kind(key) == kind
     ):
         raise too_large("several commands with fewer elements each")
-
-
-def within_reach(words: list[bytes], elements: Iterable[Element], count_max: int) -> Iterator[Element]:
-    """Yield the elements for a search, and refuse the command if it asks for more than `count_max`."""
-    for number, element in enumerate(elements):
-        if number == count_max:
-            raise refusal(words)
-        yield element

@@ -8,7 +8,7 @@ from itertools import islice
 from typing import Final
 
 from respkv.commands.shared.elements import keeps_few
-from respkv.commands.shared.gathering import check_ranks, is_huge, reach, within_reach
+from respkv.commands.shared.gathering import check_ranks, check_size, is_huge, reach, refusal
 from respkv.commands.shared.options import options_in, parse_options
 from respkv.commands.streams.references import ACKED, DELREF, MODE_SYNTAX, MODES, References
 from respkv.datatypes.elements import sections
@@ -40,6 +40,7 @@ _TRIM = "<MAXLEN | MINID> [= | ~] threshold [LIMIT count:integer]"
 TRIMMED_MAX: Final = 100 * NODE_ENTRIES
 """An inexact trim removes no more than this, unless LIMIT says otherwise."""
 ACKNOWLEDGING: Final = "XPENDING with a count, and XACK, until fewer entries are pending"
+FEWER_IDS: Final = "several commands with fewer IDs each"
 ID_BYTES_MAX: Final = 127
 _INVALID_ID: Final = "Invalid stream ID specified as stream command argument"
 
@@ -64,6 +65,19 @@ def check_entries(
         check_ranks(db, words, stream.cells, start=start, stop=stop)
 
 
+def check_some_entries(db: Keyspace, words: list[bytes], stream: Stream, ids: list[bytes], *, count: int = 0) -> None:
+    """Refuse the command if the entries with these IDs, or `count` of them, do not fit in memory.
+
+    Each counts with the average length of the entries from the lowest ID to the highest. The average of all cells
+    would be too low, because it includes those of groups.
+    """
+    if len(ids) > 1 and is_huge(db, stream.cells):
+        start, stop = stream.ranks(min(ids), max(ids))
+        count = min(count or len(ids), len(ids), stop - start)
+        if count:
+            check_size(db, words, stream.cells.bytes_in_ranks(start, stop) * count // (stop - start), count=count)
+
+
 def check_pending(db: Keyspace, words: list[bytes], group: Group) -> None:
     """Refuse the command if the pending entries of a group do not fit in memory."""
     if is_huge(db, group.stream.cells):
@@ -71,16 +85,19 @@ def check_pending(db: Keyspace, words: list[bytes], group: Group) -> None:
         check_ranks(db, words, group.stream.cells, start=start, stop=stop)
 
 
-def searched_pending(db: Keyspace, words: list[bytes], group: Group, *, first: bytes, last: bytes) -> Iterator[Pending]:
+def searched_pending(
+    db: Keyspace, words: list[bytes], group: Group, *, first: bytes, last: bytes, consumer: bytes | None = None
+) -> Iterator[Pending]:
     """Yield pending entries, and refuse the command once it has looked at more than fit in memory."""
-    cells, pending = group.stream.cells, group.pending(first, last)
-    if not is_huge(db, cells):
-        return pending
-    start, stop = group.pending_ranks()
-    size = cells.bytes_in_ranks(start, stop)
-    if db.fits(size, count=stop - start):
-        return pending
-    return within_reach(words, pending, (stop - start) * db.limits.gathered_bytes_max // size)
+    cells, reached = group.stream.cells, last
+    if is_huge(db, cells):
+        start, stop = group.pending_ranks(first, last)
+        size = cells.bytes_in_ranks(start, stop)
+        if not db.fits(size, count=stop - start):
+            reached = group.stream.id_at(start + (stop - start) * db.limits.gathered_bytes_max // size)
+    yield from group.pending(first, reached) if consumer is None else group.pending_of(consumer, first, reached)
+    if reached < last:
+        raise refusal(words)
 
 
 # --- IDs
@@ -240,7 +257,7 @@ def _trim(db: Keyspace, key: bytes, entries: Stream, trim: Trim, *, leaves_littl
         return count
     references = References(entries, trim.mode)
     below = LAST_ID + b"\0" if trim.first_id is None else trim.first_id
-    ids = list(islice(references.removable(below=below, seen_max=seen_max), count))
+    ids = list(islice(references.removable(below=below, seen_max=seen_max, is_exact=trim.is_exact), count))
     if ids:
         references.forget(ids)
         entries.remove_entries(ids)
@@ -335,17 +352,16 @@ def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
     access=WRITE,
     event="xdel",
     key_flags="RW delete",
+    instead=FEWER_IDS,
 )
 def xdel(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of messages after removing them from a stream."""
     entries = db.read(words[1], STREAM_KIND)
     if entries is None:
         return ZERO
-    ids = [
-        entry_id
-        for entry_id in dict.fromkeys(map(parse_id, words[2:]))
-        if entry_id != NO_ID and entry_id in entries.cells
-    ]
+    named = list(dict.fromkeys(map(parse_id, words[2:])))
+    check_some_entries(db, words, entries, named)
+    ids = [entry_id for entry_id in named if entry_id != NO_ID and entry_id in entries.cells]
     if ids:
         db.write(words[1], STREAM_KIND).remove_entries(ids, deleted_id=max(ids))
     return integer(len(ids))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from respkv.commands.streams.basic import parse_id
+from respkv.commands.streams.basic import FEWER_IDS, check_some_entries, parse_id
 from respkv.commands.streams.references import KEEPREF, MODE_SYNTAX, MODES, References
 from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.types.consumer_groups import Group
@@ -25,7 +25,14 @@ STILL_NEEDED: Final = integer(2)
 _ARGUMENTS: Final = f"{MODE_SYNTAX} IDS (numids:integer id ...)"
 
 _deletion = partial(
-    write_command, flags="write fast", group="stream", since="8.2.0", access=WRITE, event=NO_EVENT, only_takes=True
+    write_command,
+    flags="write fast",
+    group="stream",
+    since="8.2.0",
+    access=WRITE,
+    event=NO_EVENT,
+    only_takes=True,
+    instead=FEWER_IDS,
 )
 
 
@@ -71,6 +78,7 @@ def xdelex(db: Keyspace, words: list[bytes]) -> bytes:
     if found is None:
         return array([NOT_FOUND] * len(names))
     ids = [parse_id(name) for name in names]
+    check_some_entries(db, words, found, ids)
     stream = db.write(words[1], STREAM_KIND)
     references = References(stream, mode)
     replies = [_delete(stream, entry_id, references) for entry_id in ids]
@@ -86,6 +94,7 @@ def xackdel(db: Keyspace, words: list[bytes]) -> bytes:
     if found is None or not Group(found, words[2]).exists():
         return array([NOT_FOUND] * len(names))
     ids = [parse_id(name) for name in names]
+    check_some_entries(db, words, found, ids)
     if not any(map(Group(found, words[2]).find_pending, ids)):
         return array([NOT_FOUND] * len(ids))
     stream = db.write(words[1], STREAM_KIND)

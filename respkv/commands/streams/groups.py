@@ -7,11 +7,12 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from respkv.commands.shared.gathering import check_count
 from respkv.commands.shared.options import Parsers, parse_options
 from respkv.commands.streams.basic import (
     ACKNOWLEDGING,
+    FEWER_IDS,
     check_pending,
+    check_some_entries,
     encode_entries,
     existing_stream,
     parse_id,
@@ -31,7 +32,7 @@ from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT
 from respkv.resp.numbers import INTEGER_MAX, parse_integer
-from respkv.resp.writer import OK, ONE, ZERO, array, bulk, integer, null_array
+from respkv.resp.writer import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, integer, null_array
 
 LOOKED_AT: Final = 10
 """XAUTOCLAIM looks at up to this many pending entries for each one that it may return."""
@@ -219,10 +220,12 @@ def xpending(db: Keyspace, words: list[bytes]) -> bytes:
     first, last = parse_range_id(words[place]), parse_range_id(words[place + 1], is_end=True)
     group = find_group(db, words[1], words[2])
     consumer = words[place + 3] if place + 3 < len(words) else None
+    if consumer is not None and not group.may_have_pending(consumer):
+        return EMPTY_ARRAY
     found = (
         pending
-        for pending in searched_pending(db, words, group, first=first, last=last)
-        if consumer in {None, pending.consumer} and (not idle_ms or db.now_ms - pending.delivered_ms >= idle_ms)
+        for pending in searched_pending(db, words, group, first=first, last=last, consumer=consumer)
+        if not idle_ms or db.now_ms - pending.delivered_ms >= idle_ms
     )
     return array([_describe(pending, db.now_ms) for pending in islice(found, count)])
 
@@ -256,6 +259,7 @@ def _parse_idle(word: bytes, command: str) -> int:
     since="5.0.0",
     access=WRITE,
     event=NO_EVENT,
+    instead=FEWER_IDS,
 )
 def xclaim(db: Keyspace, words: list[bytes]) -> bytes:
     """Changes, or acquires, ownership of a message in a consumer group, as if the message was delivered a \
@@ -281,6 +285,7 @@ def xclaim(db: Keyspace, words: list[bytes]) -> bytes:
         if name in {b"IDLE", b"TIME"}
     ]
     delivered_ms = times[-1] if times and 0 <= times[-1] <= db.now_ms else db.now_ms
+    check_some_entries(db, words, stream, ids)
     # Each pending entry keeps a copy of the consumer's name, and the reply has an entry as often as its ID is given.
     budget = db.limits.budget()
     budget.spend(len(ids) * len(words[3]))
@@ -334,7 +339,7 @@ def xautoclaim(db: Keyspace, words: list[bytes]) -> bytes:
     count, wants_ids = options.get(b"COUNT", 100), b"JUSTID" in options
     found = find_group(db, words[1], words[2])
     candidates = list(islice(searched_pending(db, words, found, first=start, last=LAST_ID), LOOKED_AT * count + 1))
-    check_count(db, words, found.stream.cells, min(count, len(candidates)))
+    check_some_entries(db, words, found.stream, [pending.entry_id for pending in candidates], count=count)
     db.limits.budget().spend(min(count, len(candidates)) * len(words[3]))
     group = Group(db.write(words[1], STREAM_KIND), words[2])
     replies: list[bytes] = []

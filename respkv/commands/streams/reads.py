@@ -10,9 +10,16 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
-from respkv.commands.shared.gathering import check_count, is_huge
+from respkv.commands.shared.gathering import is_huge
 from respkv.commands.shared.options import options_in
-from respkv.commands.streams.basic import check_entries, check_pending, encode_entries, parse_id, searched_pending
+from respkv.commands.streams.basic import (
+    check_entries,
+    check_pending,
+    check_some_entries,
+    encode_entries,
+    parse_id,
+    searched_pending,
+)
 from respkv.databases import shown
 from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, Pending
@@ -30,7 +37,7 @@ from respkv.leader.notifications import NO_EVENT
 from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import INTEGER_MAX, parse_integer, parse_milliseconds
 from respkv.resp.replies import blobs_in
-from respkv.resp.writer import array, bulk, integer, mapping, null_array
+from respkv.resp.writer import EMPTY_ARRAY, array, bulk, integer, mapping, null_array
 from respkv.transport.steps import Lead, Step, Steps
 from respkv.versions.records import STREAM
 
@@ -317,13 +324,16 @@ def _check_reading(db: Keyspace, words: list[bytes], group: Group, reading: Read
     """Refuse XREADGROUP if what it would deliver or look at does not fit in memory."""
     stream = group.stream
     if start != b">":
-        pending = searched_pending(db, words, group, first=parse_id(start) + b"\0", last=LAST_ID)
-        mine = (each for each in pending if each.consumer == reading.consumer)
-        check_count(db, words, stream.cells, sum(1 for _ in islice(mine, reading.count or None)))
+        # If a stream is named twice, the first reading creates the consumer.
+        if group.may_have_pending(reading.consumer) or reading.has_repeats():
+            first = parse_id(start) + b"\0"
+            mine = searched_pending(db, words, group, first=first, last=LAST_ID, consumer=reading.consumer)
+            check_some_entries(db, words, stream, [each.entry_id for each in islice(mine, reading.count or None)])
         return
     if reading.claim_ms is not None and reading.claim_ms <= db.now_ms:
         check_pending(db, words, group)
-        check_count(db, words, stream.cells, min(group.pending_count(), reading.count or INTEGER_MAX))
+        idle = [each.entry_id for each in group.pending() if each.delivered_ms <= db.now_ms - reading.claim_ms]
+        check_some_entries(db, words, stream, idle, count=reading.count)
     check_entries(db, words, stream, first=group.position().last_id + b"\0", last=LAST_ID, count=reading.count)
 
 
@@ -338,8 +348,8 @@ def _read_as_group(db: Keyspace, reading: Reading, budget: Budget | None) -> byt
             if claimed or new:
                 found.append((bulk(shown(key)), array(claimed + new)))
         else:
-            note_consumer(db, key, group, reading.consumer, is_active=False)
             found.append((bulk(shown(key)), _history(db, group, reading, parse_id(word), budget=budget)))
+            note_consumer(db, key, group, reading.consumer, is_active=False)
     return encode_streams(found, db.resp)
 
 
@@ -430,7 +440,9 @@ def note_consumer(db: Keyspace, key: bytes, group: Group, name: bytes, *, is_act
 
 def _history(db: Keyspace, group: Group, reading: Reading, after: bytes, *, budget: Budget | None) -> bytes:
     """Return what the consumer has got and not acknowledged, as if it were delivered again."""
-    mine = (pending for pending in group.pending(after + b"\0") if pending.consumer == reading.consumer)
+    if not group.may_have_pending(reading.consumer):
+        return EMPTY_ARRAY
+    mine = group.pending_of(reading.consumer, after + b"\0")
     parts: list[bytes] = []
     for pending in list(islice(mine, reading.count or None)):
         entries = group.stream.entries(pending.entry_id, pending.entry_id)

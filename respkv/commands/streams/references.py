@@ -7,7 +7,7 @@ the group. ACKED must keep it.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain, islice
+from itertools import chain
 from typing import Final
 
 from respkv.datatypes.types.consumer_groups import groups_of
@@ -17,6 +17,9 @@ from respkv.datatypes.types.streams import Stream
 KEEPREF, DELREF, ACKED = b"KEEPREF", b"DELREF", b"ACKED"
 MODES: Final = (KEEPREF, DELREF, ACKED)
 MODE_SYNTAX: Final = "[KEEPREF | DELREF | ACKED]"
+FIRST_RUN_LENGTH: Final = 16
+"""After this many entries in a row that must stay, an inexact trim skips the pending ones that follow. The number
+doubles each time, so that many short runs cause few searches."""
 
 
 class References:
@@ -34,12 +37,28 @@ class References:
         """Return whether ACKED protects an entry, because a group has not got it or has not acknowledged it."""
         return entry_id > self._delivered_id or any(group.is_outstanding(entry_id) for group in self._guarding)
 
-    def removable(self, *, below: bytes, seen_max: int) -> Iterator[bytes]:
-        """Return the IDs of the entries that need not stay, in ascending order, among the first `seen_max`."""
-        end = min(below, self._delivered_id + b"\0")
-        walk = self._stream.cells.walk(left=True, start=FIRST_ID, end=max(end, FIRST_ID))
-        ids = islice(chain.from_iterable(names for names, _ in walk), seen_max)
-        return (entry_id for entry_id in ids if not self.must_stay(entry_id)) if self._guarding else ids
+    def removable(self, *, below: bytes, seen_max: int, is_exact: bool) -> Iterator[bytes]:
+        """Yield the IDs of the entries that need not stay, in ascending order. It looks at `seen_max` at most.
+
+        An inexact trim of a large stream may miss some (see `Group.end_of_pending_run`).
+        """
+        end = max(min(below, self._delivered_id + b"\0"), FIRST_ID)
+        may_skip = not is_exact and self._stream.cells.is_divided
+        ids, run_length, run_length_max = self._ids(FIRST_ID, end), 0, FIRST_RUN_LENGTH
+        for _ in range(seen_max):
+            entry_id = next(ids, None)
+            if entry_id is None:
+                return
+            run_length = run_length + 1 if self._guarding and self.must_stay(entry_id) else 0
+            if not run_length:
+                yield entry_id
+            elif may_skip and run_length == run_length_max:
+                start = max([group.end_of_pending_run(entry_id + b"\0", end) for group in self._guarding])
+                ids, run_length, run_length_max = self._ids(start, end), 0, 2 * run_length_max
+
+    def _ids(self, start: bytes, end: bytes) -> Iterator[bytes]:
+        walk = self._stream.cells.walk(left=True, start=start, end=end) if start < end else ()
+        return chain.from_iterable(names for names, _ in walk)
 
     def forget(self, ids: list[bytes]) -> None:
         """Remove entries from the pending ones of all groups, if the mode is DELREF. The IDs are in ascending order."""

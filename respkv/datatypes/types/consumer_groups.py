@@ -23,6 +23,7 @@ and removals on both sides of a cut can leave a higher count. Then all entries u
 from __future__ import annotations
 
 import struct
+from bisect import bisect_left
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple
@@ -289,14 +290,49 @@ class Group:
         for name, value in self._cells(PENDING, first, last):
             yield _unpack_pending(name[-ID_BYTES:], value)
 
-    def pending_ranks(self) -> tuple[int, int]:
-        """Return the ranks of the cells at which the pending entries begin and end."""
+    def pending_of(self, consumer: bytes, first: bytes = NO_ID, last: bytes = LAST_ID) -> Iterator[Pending]:
+        """Yield the pending entries of one consumer in a range of IDs. Those of others are passed without unpacking."""
+        prefix = self._name(PENDING)
+        for names, cells in self.stream.cells.walk(left=True, start=prefix + first, end=prefix + last + b"\0"):
+            for name in names:
+                cell = cells[name]
+                if not isinstance(cell, bytes) or cell.endswith(consumer):
+                    pending = _unpack_pending(name[-ID_BYTES:], self.stream.get(name) or b"")
+                    if pending.consumer == consumer:
+                        yield pending
+
+    def pending_ranks(self, first: bytes = NO_ID, last: bytes = LAST_ID) -> tuple[int, int]:
+        """Return the ranks of the cells at which the pending entries in a range of IDs begin and end."""
         cells, prefix = self.stream.cells, self._name(PENDING)
-        return cells.rank(prefix), cells.rank(prefix + LAST_ID + b"\0")
+        return cells.rank(prefix + first), cells.rank(prefix + last + b"\0")
 
     def pending_count(self) -> int:
         start, stop = self.pending_ranks()
         return stop - start
+
+    def may_have_pending(self, consumer: bytes) -> bool:
+        """Return whether to search the pending entries for those of a consumer.
+
+        A long list is not searched for an unknown consumer. Each delivery writes its consumer, so such an entry exists
+        only if XGROUP DELCONSUMER has missed it during a fault. XAUTOCLAIM still finds it.
+        """
+        return self.consumer(consumer) is not None or self.pending_count() <= SHORT_SEARCH_MAX
+
+    def end_of_pending_run(self, start: bytes, end: bytes) -> bytes:
+        """Return the ID of the first entry from `start` to before `end` that is not pending, or else `end`.
+
+        It compares the numbers of entries and of pending ones, which reads only a few sections. So each pending entry
+        that the stream has lost can make it pass over one that is not pending.
+        """
+        cells, prefix = self.stream.cells, self._name(PENDING)
+        ranks, first_pending = range(cells.rank(start), cells.rank(end)), cells.rank(prefix + start)
+
+        def has_gap_until(rank: int) -> bool:
+            return cells.rank(prefix + self.stream.id_at(rank) + b"\0") - first_pending <= rank - ranks.start
+
+        if not ranks or not has_gap_until(ranks[-1]):
+            return end
+        return self.stream.id_at(ranks[bisect_left(ranks, 1, key=has_gap_until)])
 
     def find_pending(self, entry_id: bytes) -> Pending | None:
         value = self.stream.get(self._name(PENDING, entry_id))

@@ -157,6 +157,11 @@ class Stream(OrderedPart):
             return start, stop
         return (start, start + count) if left else (stop - count, stop)
 
+    def id_at(self, rank: int) -> bytes:
+        """Return the ID of the entry, or of the pending entry, whose cell has this rank."""
+        names, _ = self.cells.ranges(rank, rank + 1)[0]
+        return names[0][-ID_BYTES:]
+
     def written_after(self, stamp: int, *, start: int, stop: int) -> Iterator[tuple[bytes, Cell]]:
         """Yield at least those cells between two ranks that were written after a stamp. Older sections are not read."""
         for before, unit in self.cells.units_in_ranks(start, stop):
