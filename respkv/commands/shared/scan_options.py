@@ -10,6 +10,7 @@ from respkv.commands.shared.options import Options, Parsers, parse_options
 from respkv.datatypes.elements.names import CURSOR_BITS, position_of, scan
 from respkv.datatypes.kinds.base import E, Kind
 from respkv.datatypes.kinds.table import KINDS
+from respkv.datatypes.types.fields import UnexpiredCells
 from respkv.errors import SyntaxProblemError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.resp.glob import matches
@@ -66,7 +67,8 @@ def scan_names(db: Keyspace, words: list[bytes], kind: Kind[E, Any]) -> tuple[E,
     options = _parse_options(words[3:] if part else [], _NAMES_ONLY.get(kind.code, {}))
     pattern, count = options.get(b"MATCH"), options.get(b"COUNT", COUNT_DEFAULT)
     if kind.encoding(part) not in _COMPACT_ENCODINGS:
-        cursor, names = scan(part.cells, cursor, min(count, reach(db, part.cells)))
+        cells, count = part.cells, min(count, reach(db, part.cells))
+        cursor, names = cells.scan(cursor, count) if isinstance(cells, UnexpiredCells) else scan(cells, cursor, count)
     elif cursor and not cursor >> CURSOR_BITS:
         # The collection has shrunk during this scan. Its last page does not repeat the earlier ones.
         cursor, names = 0, [name for name in part.cells if position_of(name) >= cursor]

@@ -64,7 +64,8 @@ class HashKind(Kind[Part, dict[bytes, bytes]]):
         return fields if len(fields) else None
 
     def encoding(self, part: Part) -> bytes:
-        if not have_short_names(part.cells, count_max=LISTPACK_FIELDS_MAX):
+        # `count` includes the expired fields, which a walk has to pass.
+        if part.cells.count > LISTPACK_FIELDS_MAX or not have_short_names(part.cells, count_max=LISTPACK_FIELDS_MAX):
             return b"hashtable"
         if any(len(part.get(name) or b"") > LISTPACK_ELEMENT_BYTES_MAX for name in part.cells):
             return b"hashtable"

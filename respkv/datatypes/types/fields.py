@@ -12,7 +12,9 @@ import random
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.cells import NO_VERSION, Cell, entries_of, joined
+from respkv.datatypes.elements.names import scan
 from respkv.datatypes.elements.parts import Part, Parts
 from respkv.datatypes.elements.sections import Cells
 from respkv.datatypes.types.deadlines import SET_AT, TIME_AT, Deadlines, changing_deadlines, deadlines_of
@@ -21,6 +23,8 @@ from respkv.versions.records import FOREVER, HASH, STAMP_BYTES, VERSION_BYTES, p
 
 CHOICES_MAX: Final = 20
 """After this many random fields that have all expired, the others are listed."""
+PASSED_SECTIONS_MAX: Final = 16
+"""To fill its page, a scan passes as many expired fields as this many sections hold."""
 REMOVED_MIN: Final = 500
 REMOVED_MAX: Final = 5000
 BACKLOG_SHARE: Final = 16
@@ -74,6 +78,14 @@ class UnexpiredCells(Cells):
                 if found := list(names):
                     return rng.choice(found)
         raise AssertionError("all fields have expired")
+
+    def scan(self, position: int, count: int) -> tuple[int, list[bytes]]:
+        """Return what `names.scan` does. If many fields have expired, they count too, so a page may be empty."""
+        expired_bytes = self.size_bytes * self._deadlines.expired_count(self._now_ms) // max(self.count, 1)
+        if not self._all.is_divided or expired_bytes <= PASSED_SECTIONS_MAX * sections.SECTION_BYTES_MAX:
+            return scan(self, position, count)
+        position, names = scan(self._all, position, count)
+        return position, [name for name in names if name in self]
 
     def names_from(self, place: bytes) -> Iterator[Iterable[bytes]]:
         for names in self._all.names_from(place):
