@@ -88,7 +88,7 @@ from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2, OK, ONE, ZERO, array, bulk, bulks
 from respkv.storage.section_rows import outline_of
 from respkv.transport import codec
-from respkv.versions.records import LIST, SET, STREAM, is_well_formed
+from respkv.versions.records import HASH, LIST, SET, STREAM, is_well_formed
 
 SECTIONS_BYTES_MAX: Final = 1 << 20
 """A reply to SECTIONS ends after this length."""
@@ -127,6 +127,8 @@ def fetch(db: Keyspace, words: list[bytes]) -> bytes:
 def document(db: Keyspace, words: list[bytes]) -> bytes:
     """Return a hit of a query."""
     db.version(words[1])  # This brings the record up to date.
+    if documents.wants_whole_hash(words) and not db.fits_whole(words[1]) and db.kind(words[1]) == HASH:
+        raise too_large("RETURN or LOAD with the names of fields, or NOCONTENT", reason=", because a hit is that large")
     return bulks(documents.answer_to(words, db.store, now_ms=db.now_ms))
 
 

@@ -88,6 +88,11 @@ def asking_for(wanted: Sequence[bytes] | None, indexed: Sequence[bytes], *, is_j
     return [b"%d" % is_json, b"%d" % len(wanted), *wanted, *(() if is_json else indexed)]
 
 
+def wants_whole_hash(words: list[bytes]) -> bool:
+    """Return whether DOCUMENT asks for all fields of a hash."""
+    return words[3:] == [b"0", _ALL]
+
+
 def answer_to(words: list[bytes], store: Store, *, now_ms: int) -> list[bytes]:
     """Run DOCUMENT. Returns the identity and the contents, or an empty list if the key holds no such document."""
     if len(words) < 5 or not (words[4] == _ALL or (words[4].isdigit() and len(words[4]) < 10)):

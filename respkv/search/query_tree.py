@@ -167,7 +167,7 @@ class Search:
     """Whether hits are sorted by score when no field or distance is sorted by. If False, they are sorted by key."""
     is_descending: bool = False
     returned: list[Loaded] | None = None
-    """The items of RETURN. None means the whole document, and an empty list means only keys."""
+    """The items of RETURN or LOAD. None means the whole document, and an empty list means only keys."""
     needs_documents: bool = True
     is_aggregated: bool = False
     """Whether its hits are the input of FT.AGGREGATE."""

@@ -194,6 +194,8 @@ def parse_aggregate(definition: Definition, words: Sequence[bytes]) -> Aggregati
     plan(pipeline, definition, query, options.parameters)
     search = Search(definition, query, 0, HITS_MAX + 1, has_scores=pipeline.has_scores, is_best_first=False)
     search.is_aggregated = True
+    if not definition.is_json and not pipeline.loads_all:
+        search.returned = list(pipeline.loaded.values())
     _set_order(search, None, is_descending=False)
     if pipeline.needs_documents and query.nearest is None:
         _leave_first_page_to_the_index(search, pipeline)
