@@ -54,6 +54,7 @@ XADD X MAXLEN 1990 * a 1 | XTRIM X MINID 20 | XDEL X 900 | XLEN X | XRANGE X 800
 XREVRANGE X + - COUNT 10 | XREAD COUNT 10 STREAMS X 800 | XACK X g 500 | XPENDING X g - + 10 | XCLAIM X g d 0 600
 XAUTOCLAIM X g d 0 700 COUNT 5 | XDELEX X ACKED IDS 1 501 | XACKDEL X g IDS 1 502 | XINFO STREAM X | XINFO GROUPS X
 XGROUP CREATE X h $ | XGROUP SETID X h 0 | XGROUP CREATECONSUMER X h c | XINFO CONSUMERS X h | XPENDING X h
+XREADGROUP GROUP g new COUNT 10 STREAMS X 0 | XPENDING X g - + 10 nobody
 XGROUP DELCONSUMER X h c | XGROUP DESTROY X h | XSETID X 9000000000000
 MEMORY USAGE Z | TYPE L | EXISTS L H | TOUCH L | EXPIRE Z 9000 | PEXPIRE H 9000000 | EXPIREAT L 9000000000
 PEXPIREAT X 9000000000000 | TTL Z | PTTL Z | EXPIRETIME Z | PEXPIRETIME Z | PERSIST Z | OBJECT REFCOUNT L
@@ -81,11 +82,12 @@ ZREMRANGEBYSCORE Z 0 900 | ZREMRANGEBYLEX Z [e3 + | ZUNION 1 Z | ZINTER 2 Z S | 
 ZUNIONSTORE {k}out 1 Z | ZINTERSTORE {k}out 1 Z | ZDIFFSTORE {k}out 1 S | GEOSEARCH G FROMMEMBER e9 BYRADIUS 9000 km
 GEOSEARCHSTORE {k}out G FROMMEMBER e9 BYRADIUS 9000 km | GEORADIUS G 1 1 9000 km | GEORADIUS_RO G 1 1 9000 km
 GEORADIUSBYMEMBER G e9 9000 km | GEORADIUSBYMEMBER_RO G e9 9000 km | XRANGE X - + | XREVRANGE X + - COUNT 1900
-XREAD STREAMS X 0 | XREADGROUP GROUP g c STREAMS X > | XREADGROUP GROUP g new COUNT 1 STREAMS X 0
+XREAD STREAMS X 0 | XREADGROUP GROUP g c STREAMS X > | XREADGROUP GROUP g idle COUNT 1 STREAMS X 0
 XREADGROUP GROUP g c COUNT 1 CLAIM 5 STREAMS X > | XADD X MAXLEN 900 * a 1 | XTRIM X MAXLEN 900 | XPENDING X g
-XPENDING X g - + 1 nobody | XAUTOCLAIM X g d 0 0 COUNT 1900 | XINFO STREAM X FULL | XINFO CONSUMERS X g
+XPENDING X g - + 1 idle | XAUTOCLAIM X g d 0 0 COUNT 1900 | XINFO STREAM X FULL | XINFO CONSUMERS X g
 XGROUP DESTROY X g | XGROUP DELCONSUMER X g c | RENAME L {k}out | RENAMENX H {k}free | COPY Z {k}free | DUMP X | DUMP F
-"""
+XCLAIM X g d 0 % | XDEL X % | XDELEX X IDS 900 % | XACKDEL X g IDS 900 %
+""".replace("%", " ".join(map(str, range(1, 901))))
 REFUSED_ON_BITMAPS = """
 GET B | MGET B | GETSET B a | GETDEL B | GETEX B | SET B a GET | APPEND B a | SETRANGE B 0 a | GETRANGE B 0 -1
 SUBSTR B 0 -1 | BITCOUNT B | BITPOS B 0 | BITOP NOT {k}out B | INCR B | DECR B | INCRBY B 1 | DECRBY B 1 | DIGEST B
@@ -157,6 +159,7 @@ def filling(letter: str) -> list[list[object]]:
         "X": [
             *[["XADD", key, number + 1, "a", 1] for number in range(COUNT)],
             ["XGROUP", "CREATE", key, "g", 0],
+            ["XGROUP", "CREATECONSUMER", key, "g", "idle"],
             ["XREADGROUP", "GROUP", "g", "c", "COUNT", COUNT // 2, "STREAMS", key, ">"],
         ],
     }[letter]
@@ -316,6 +319,86 @@ def test_scans_and_inexact_trims_do_as_much_as_fits() -> None:
         assert reads_count < 3 * READS_MAX
 
 
+def test_short_pending_entries_do_not_hide_the_length_of_the_entries() -> None:
+    node = Cold(World(1), "")
+    node.client.ask(*[[b"XADD", b"x", b"%d" % number, b"a", b"v" * 900] for number in range(1, 401)])
+    node.client("XGROUP", "CREATE", "x", "g", 0)
+    for _ in range(20):
+        node.client("XREADGROUP", "GROUP", "g", "c", "COUNT", 20, "STREAMS", "x", ">")
+    node.process.node.executor.limits.gathered_bytes_max = 300_000
+    for line in (
+        "XREADGROUP GROUP g c COUNT {} STREAMS x 0",
+        "XREADGROUP GROUP g c COUNT {} CLAIM 0 STREAMS x >",
+        "XAUTOCLAIM x g c 0 0 COUNT {}",
+    ):
+        assert TOO_LARGE in str(node.client(*line.format(400).split())), line
+        assert str(node.client(*line.format(280).split())).count("v" * 900) == 280
+
+
+def test_an_inexact_trim_skips_long_runs_of_pending_entries() -> None:
+    node = Cold(World(1), "X")
+    trim = ["XTRIM", "{k}X", "MAXLEN", "~", "10", "ACKED"]
+    removed_count, reads_count = node.run(trim)
+    assert (removed_count, reads_count < READS_MAX) == (0, True)
+    node.client("XACK", "{k}X", "g", 3, 700, 701, 1000)
+    removed_count, reads_count = node.run(trim)
+    assert (removed_count, reads_count < 2 * READS_MAX) == (4, True)
+    assert [entry[0] for entry in node.client("XRANGE", "{k}X", 699, 702)] == [b"699-0", b"702-0"]
+    # The pending entry of a deleted one may hide an acknowledged one, but no pending one is removed.
+    node.client("XDEL", "{k}X", 500)
+    node.client("XACK", "{k}X", "g", *range(800, 810))
+    assert node.client(*trim) in {9, 10}
+    assert len(node.client("XRANGE", "{k}X", 790, 799) + node.client("XRANGE", "{k}X", 810, 819)) == 20
+
+
+def test_a_scan_does_not_walk_through_all_expired_fields() -> None:
+    node = Cold(World(1), "H")
+    node.process.node.executor.limits.gathered_bytes_max = 0
+    expiring = [f"e{number}" for number in range(5, COUNT)]
+    assert set(node.client("HPEXPIRE", "{k}H", 900, "FIELDS", len(expiring), *expiring)) == {1}
+    node.run(["PING"])
+    node.process.skew_ms += 901
+    cache = node.elements.cache
+    before = cache.reads_total
+    replies = node.client.ask([b"HLEN", b"{k}H"], [b"OBJECT", b"ENCODING", b"{k}H"], [b"HSCAN", b"{k}H", b"0"])
+    assert cache.reads_total - before < READS_MAX
+    assert replies.startswith(b":5\r\n")
+    cursor, found = node.client("HSCAN", "{k}H", 0, "NOVALUES")
+    while cursor != b"0":
+        cursor, names = node.client("HSCAN", "{k}H", cursor, "COUNT", 300, "NOVALUES")
+        found += names
+    assert sorted(found) == [b"e%d" % number for number in range(5)]
+
+
+def test_a_query_reads_only_the_named_fields_of_a_huge_hash() -> None:
+    node = Cold(World(1), "H")
+    assert node.run(["FT.CREATE", "i", "SCHEMA", "e5", "TAG"], ["FT.SEARCH", "i", "*", "NOCONTENT"])[1] < READS_MAX
+    node.process.node.executor.limits.gathered_bytes_max = GATHERED_BYTES  # FT.CREATE has applied the settings again.
+    for line, expected in {
+        "FT.SEARCH i @e5:{e5} NOCONTENT": [1, b"{k}H"],
+        "FT.SEARCH i * RETURN 1 e7": [1, b"{k}H", [b"e7", b"e7"]],
+        "FT.AGGREGATE i * LOAD 1 e7": [1, [b"e7", b"e7"]],
+    }.items():
+        reply, reads_count = node.run(line.split())
+        assert (reply, reads_count < READS_MAX) == (expected, True)
+    for line in ("FT.SEARCH i *", "FT.AGGREGATE i * LOAD *"):
+        reply, reads_count = node.run(line.split())
+        assert "use RETURN or LOAD with the names of fields, or NOCONTENT" in str(reply)
+        assert reads_count < READS_MAX
+
+
+def test_a_refusal_names_a_remedy_that_applies() -> None:
+    node = Cold(World(1), "SZ")
+    node.client("SADD", "other", "e1")
+    for words in commands_in("RENAME other S | COPY other S REPLACE | SUNIONSTORE S other"):
+        assert "DEL that key first" in str(node.client(*words))
+    reply = str(node.client("SINTER", "other", "{k}S"))
+    assert ("{hash tag}" in reply, "DEL" in reply) == (True, False)
+    assert "{hash tag}" not in str(node.client("MOVE", "{k}S", 1))
+    reply = node.client("GEOSEARCH", "{k}Z", "FROMLONLAT", 0, 0, "BYRADIUS", 20_000, "km", "ASC", "COUNT", 1)
+    assert "use GEOSEARCH with a smaller COUNT or area, or ZSCAN" in str(reply)
+
+
 def test_a_trim_that_leaves_little_reads_only_that() -> None:
     node = Cold(World(1), "LX")
     node.client("XACK", "{k}X", "g", *range(COUNT // 2))
@@ -347,7 +430,7 @@ def test_a_long_script_does_not_copy_a_huge_key() -> None:
     script = "for _ = 1, 6000 do redis.call('PING') end return redis.call('LPOP', '{k}L')"
     for key in ("{k}L", "{k}few"):
         reply, reads_count = node.run(["EVAL", script, "1", key])
-        assert "does not fit in maxmemory" in str(reply)
+        assert "does not fit in maxmemory (use several shorter scripts" in str(reply)
         assert reads_count < READS_MAX
     assert node.client("LLEN", "{k}L") == COUNT
 

@@ -16,8 +16,9 @@ from respkv.datatypes.types.geohash import Area, Place, decode
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import READ, WRITE, KeyPositions
-from respkv.errors import ClientError, SyntaxProblemError, as_text
+from respkv.errors import ClientError, RefusalError, SyntaxProblemError, as_text
 from respkv.keyspace.keyspace import Keyspace
+from respkv.keyspace.limits import too_large
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_double, parse_integer
 from respkv.resp.writer import array, bulk, bulks, integer
@@ -37,6 +38,8 @@ _OPTIONS: Final = {**dict.fromkeys(_FIELDS, 0), b"ASC": 0, b"DESC": 0, b"COUNT":
 _SEARCH_OPTIONS: Final = _OPTIONS | {b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3}
 _TARGETS: Final = {b"STORE": 1, b"STOREDIST": 1}
 _NEARER: Final = "GEOSEARCH with a smaller area, or with ASC and COUNT"
+_FEWER: Final = "GEOSEARCH with a smaller COUNT or area, or ZSCAN if too many members are in one place"
+"""The remedy for a search that is limited by COUNT already."""
 _SCANNED_MAX: Final = 32
 """Cells with more members are divided, because most of them may be outside the area."""
 _CANDIDATES_PER_RESULT: Final = 32
@@ -139,10 +142,14 @@ class _Search:
             return []
         area = Area(self._center, self._half_width_m, self._half_height_m, is_box=b"BYBOX" in self.given)
         is_any, check = b"ANY" in self.given, partial(check_count, db, words, self._members.cells)
-        if self._count and not is_any and self._order != b"DESC":
-            found = _nearest_in(area, self._members, self._count, check=check)
+        if not self._count or (self._order == b"DESC" and not is_any):
+            found = _members_in(area, self._members, 0, check=check)
         else:
-            found = _members_in(area, self._members, self._count if is_any else 0, check=check)
+            search = _members_in if is_any else _nearest_in
+            try:
+                found = search(area, self._members, self._count, check=check)
+            except RefusalError:
+                raise too_large(_FEWER) from None
         if self._order or (self._count and not is_any):
             found.sort(key=lambda member: member.distance_m, reverse=self._order == b"DESC")
         return found[: self._count] if self._count else found

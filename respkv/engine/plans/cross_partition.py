@@ -21,7 +21,7 @@ from respkv.coordinator.rpc import TIMED_OUT
 from respkv.databases import prefix_of
 from respkv.engine.plans.scratch import Scratch, check_words
 from respkv.errors import ClientError, QuorumTimeoutError, error_from
-from respkv.keyspace.limits import TOO_LARGE, too_large
+from respkv.keyspace.limits import IN_PARTS, TOO_LARGE, too_large
 from respkv.leader.internal_names import FETCH, INSIDE, MOVE, NOTHING, PUT, RELEASE, REMOVE, RESERVE, TAKE
 from respkv.resp.budget import Budget
 from respkv.resp.replies import blobs_in
@@ -54,7 +54,7 @@ def run_across(request: Request, command: Command) -> Steps:
     try:
         fetching = {key: _fetching(command, key) for key in keys}
         fetching[first] = [*reserving(request, first, token), FETCH, first]
-        yield from _fetch(request, records, fetching, instead=command.instead)
+        yield from _fetch(request, records, fetching, command=command)
         while True:
             reply, scratch = yield from _run_on_copies(request, command, records)
             _check_room(request, command, scratch)
@@ -79,7 +79,7 @@ def _run_on_copies(
     wanted: Iterable[bytes] = keys
     while True:
         fetching = {key: _fetching(command, key) for key in wanted if key not in records}
-        yield from _fetch(request, records, fetching, instead=command.instead)
+        yield from _fetch(request, records, fetching, command=command)
         scratch = Scratch(request, records)
         missing: set[bytes] = set()
         scratch.db.begin(None, resp=request.resp, missing=missing)
@@ -105,12 +105,9 @@ def _fetching(command: Command, key: bytes) -> list[bytes]:
 
 
 def _fetch(
-    request: Request, records: dict[bytes, bytes], commands: dict[bytes, list[bytes]], *, instead: str
+    request: Request, records: dict[bytes, bytes], commands: dict[bytes, list[bytes]], *, command: Command
 ) -> Generator[Step, Any, None]:
-    """Run the command for each key, and add the record in its reply to `records`.
-
-    `instead` is what the error recommends if a key does not fit in memory.
-    """
+    """Run the internal command for each key of `command`, and add the record in its reply to `records`."""
     budget = None
     if commands and len(records) + len(commands) > UNCOUNTED_KEYS_MAX:
         budget = request.context.limits.budget()
@@ -119,10 +116,20 @@ def _fetch(
         replies = yield from lead_or_raise(list(commands.values()), budget=budget)
     except ClientError as error:
         if str(error).startswith(TOO_LARGE):
-            raise too_large(instead, reason=", because it copies each of its keys, also a destination") from None
+            raise _too_large_to_copy(command, [*records, *commands]) from None
         raise
     for key, reply in zip(commands, replies, strict=True):
         (records[key],) = blobs_in(reply)
+
+
+def _too_large_to_copy(command: Command, keys: list[bytes]) -> ClientError:
+    """Return the error for a command of which one key does not fit in memory, with the remedies that can apply."""
+    remedies = [command.instead or IN_PARTS]
+    if command.is_write:
+        remedies.append("If the large key is a destination that you want to overwrite, DEL that key first")
+    if command.further_keys is None and len({prefix_of(key) for key in keys}) == 1:
+        remedies.append("Keys with the same {hash tag} have one leader, which needs no such copies")
+    return too_large(". ".join(remedies), reason=", because it fetches each of its keys from its leader")
 
 
 def _check_room(request: Request, command: Command, scratch: Scratch) -> None:

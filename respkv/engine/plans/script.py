@@ -71,6 +71,7 @@ TAKES_LONG: Final = b"*2\r\n" + NULL_ARRAY_2
 follows."""
 RESERVED_S: Final = 5.0
 """How long the keys of a script that takes long stay reserved if the node of its client is silent."""
+_WITHOUT_COPY: Final = " (use several shorter scripts, which need no copy)"
 COPIED_BYTES_MAX: Final = 256 << 20
 """The large collections of a script that takes long may have this length when they are packed."""
 _TOO_LONG: Final = f"it took longer than {FIXED_S_MAX * 1000:.0f} ms"
@@ -184,9 +185,9 @@ def why_not_copied(db: Keyspace, keys: list[bytes]) -> str:
     large = [db.collection(key) for key in set(keys) if elements.is_divided(key)]
     size = sum([each.packed_bytes() for each in large])
     if size > COPIED_BYTES_MAX:
-        return f", and its collections have more than {COPIED_BYTES_MAX >> 20} MiB"
+        return f", and its collections have more than {COPIED_BYTES_MAX >> 20} MiB{_WITHOUT_COPY}"
     if not db.fits(size, count=sum([each.count() for each in large])):
-        return ", and a copy of its collections does not fit in maxmemory"
+        return f", and a copy of its collections does not fit in maxmemory{_WITHOUT_COPY}"
     return ""
 
 
