@@ -133,6 +133,7 @@ class Batch:
         self._room = self._layers[-1].capacity - layers[self._layers[-1]]
         self._work = 0
         self._changed: dict[bytes, int] = {}
+        """The bits to set, by the name of their piece."""
         self.added: dict[Layer, int] = {}
         """How many items were added to each layer."""
 
@@ -155,7 +156,7 @@ class Batch:
         for _ in range(hashes):
             place = start % bits
             name = _name_of(prefix, place // _PIECE_BITS)
-            self._changed[name] = self._piece(name) | 1 << place % _PIECE_BITS
+            self._changed[name] = self._changed.get(name, 0) | 1 << place % _PIECE_BITS
             start = (start + step) & _MASK
         layer = self._layers[-1]
         self.added[layer] = self.added.get(layer, 0) + 1
@@ -166,8 +167,9 @@ class Batch:
     def write(self, part: Filter, *, is_merged: bool) -> None:
         for layer, count in self.added.items():
             part.count_items(layer, count, is_merged=is_merged)
-        for name, bits in self._changed.items():
-            part.put(name, _packed(bits))
+        # In this order, each page and each section of a filter that is not in memory is read once.
+        for name in sorted(self._changed):
+            part.put(name, _packed(self._changed[name] | _united(part.cells.get(name))))
 
     def _hashes_of(self, item: bytes) -> tuple[int, int]:
         self._work += len(item) // 8
@@ -189,7 +191,7 @@ class Batch:
         return False
 
     def _piece(self, name: bytes) -> int:
-        return self._changed.get(name) or _united(self._cells.get(name))
+        return self._changed.get(name, 0) | _united(self._cells.get(name))
 
     def _grow(self) -> bool:
         layer = next_layer(self._layers) if self._layers[-1].expansion else None
