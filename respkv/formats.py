@@ -169,6 +169,12 @@ PAGES: Final = Feature(
     "large collections that take more than half of `maxmemory` on some node",
     until="They stay in memory, and get `-OOM` when they fill it",
 )
+LONG_BITMAPS: Final = Feature(
+    8,
+    "a long bitmap in pieces, in a linearizable database or from `BITFIELD`",
+    "a `SETBIT` or `BITFIELD` that [would write pieces](commands.md#bitmaps-and-hyperloglogs) there",
+    until="They write the whole string",
+)
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
 """All of the above. The table in docs/upgrading.md is generated from it."""
 

@@ -212,6 +212,7 @@ class Keyspace(KeyChanges):
             collections=self.collections,
             outdated=self._outdated,
             limits=None if self.holds_copies else self.limits,
+            limits_bitmaps=not self.rules.is_decided,
         )
 
     # --- keys of any type
@@ -332,10 +333,15 @@ class Keyspace(KeyChanges):
         return self.holds_copies or self.limits.fits(size, count=count)
 
     def fits_whole(self, key: bytes) -> bool:
-        """Return whether one command may gather all elements of a key."""
+        """Return whether one command may gather all elements of a key.
+
+        A bitmap of a linearizable database always passes, because earlier releases served it at any length.
+        """
         if not self.limits.gathered_bytes_max or not self.store.elements.is_divided(key):
             return True
         collection = self.collection(key)
+        if self.rules.is_decided and collection.kind() == STRING:
+            return True
         return self.fits(collection.packed_bytes(), count=collection.count())
 
     def collection(self, key: bytes) -> Collection:

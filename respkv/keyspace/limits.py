@@ -46,12 +46,15 @@ class Limits:
         """The length of a reply that no client could get, because it would be closed."""
         self.gathered_bytes_max = 0
         """How many packed bytes of collections one command may read or remove. 0 is no limit."""
+        self.memory_bytes_max = 0
+        """`maxmemory`: how large a collection could be in the releases that kept all of it in memory."""
 
     def apply_settings(self, settings: Settings) -> None:
         self.bulk_bytes_max = settings.proto_max_bulk_len
         self.reply_bytes_max = (
             settings.client_output_buffer_limit.normal.hard_bytes or settings.clients_bytes_max or sys.maxsize
         )
+        self.memory_bytes_max = settings.maxmemory
         self.gathered_bytes_max = max(settings.maxmemory, GATHERED_BYTES_MIN) if settings.maxmemory else 0
 
     def fits(self, size: int, *, count: int) -> bool:

@@ -11,6 +11,7 @@ from respkv.datatypes.types import unions
 from respkv.datatypes.types.unions import BITMAP_PIECE_BYTES, StringView, has_only_pieces, is_union, view_of
 from respkv.errors import NO_PIECES, ClientError, WrongTypeError
 from respkv.keyspace.keyspace import Keyspace
+from respkv.keyspace.limits import BULK_BYTES_MAX
 from respkv.resp.numbers import INTEGER_MIN, parse_integer
 from respkv.versions import records
 from respkv.versions.records import (
@@ -24,6 +25,10 @@ from respkv.versions.records import (
     VALUE,
     VALUE_EXPIRING,
 )
+
+DECIDED_WHOLE_BYTES_MAX = 1 << 20
+"""In a linearizable database, a longer bitmap has pieces. It is not `Final`, because the simulator changes it in
+compiled files, too."""
 
 
 def view(db: Keyspace, key: bytes) -> StringView | None:
@@ -108,22 +113,43 @@ def resolve(db: Keyspace, key: bytes, value: bytes, seen: bytes) -> None:
 # --- bitmaps and HyperLogLogs
 
 
-def unites(db: Keyspace, key: bytes) -> bool:
-    """Return whether a key may get the cells of `datatypes.types.unions`. If not, it is written as a plain string."""
-    if not db.rules.merges_writes or db.keeps_siblings(key):
-        return False
+def unites(db: Keyspace, key: bytes, *, length: int = 0) -> bool:
+    """Return whether a key may get the cells of `datatypes.types.unions`. If not, it is written as a plain string.
+
+    A linearizable database has nothing to merge. It uses pieces only to avoid copying a bitmap of a great `length`.
+    """
     record = db.locate(key)[1]
-    return not (record and record[FORM_AT] == SIBLINGS) and db.features.want(formats.UNIONS)
+    if db.keeps_siblings(key) or (len(record) > 0 and record[FORM_AT] == SIBLINGS):
+        return False
+    if db.rules.merges_writes:
+        return db.features.want(formats.UNIONS)
+    return length > DECIDED_WHOLE_BYTES_MAX and db.features.want(formats.LONG_BITMAPS)
 
 
-def set_bit(db: Keyspace, key: bytes, offset: int, bit: int) -> None:
-    """Change one bit of a key that `unites`, and that holds a string or nothing."""
+def has_fields_in_pieces(db: Keyspace, key: bytes, found: StringView, *, length: int) -> bool:
+    """Return whether BITFIELD changes pieces of the string `found`, which is `length` bytes long afterwards.
+
+    Concurrent pieces are united by OR, which can make a number that nobody has written. So where writes merge, BITFIELD
+    writes the whole string while that fits in memory. A plain string that is too long already stays whole, too, because
+    GET would be refused for its pieces.
+    """
+    if not db.rules.merges_writes or not db.fits_whole(key):
+        return unites(db, key, length=length)
+    bytes_max = db.limits.gathered_bytes_max
+    if not bytes_max or length <= bytes_max or (found.length > bytes_max and not found.is_union):
+        return False
+    return unites(db, key) and db.features.want(formats.LONG_BITMAPS)
+
+
+def write_bits(db: Keyspace, key: bytes, bits: dict[int, int]) -> None:
+    """Set or clear bits, given by their offsets, of a key that `unites` and that holds a string or nothing."""
     record = db.locate(key)[1]
     # A replica that misses a later PERSIST drops a plain value when it expires, and no merge brings that back.
     may_be_dropped = len(record) > 0 and record[FORM_AT] == VALUE_EXPIRING
     part = write_string(db, key)
     count = len(part.touched.before)
-    unions.set_bit(part, offset, bit, keeps_base=not may_be_dropped)
+    for offset, bit in bits.items():
+        unions.set_bit(part, offset, bit, keeps_base=db.rules.merges_writes and not may_be_dropped)
     db.unions.note_written((len(part.touched.before) - count) * BITMAP_PIECE_BYTES)
 
 
@@ -134,7 +160,8 @@ def write_pieces(db: Keyspace, key: bytes, pieces: dict[bytes, bytes]) -> int:
     if not is_bitmap or min(pieces) < unions.PIECE:
         raise ClientError("only a bitmap has pieces")
     db.limits.check_length(max([unions.end_of(name, bits) for name, bits in pieces.items()]))
-    if not unites(db, key):
+    # Further pieces may follow, up to any length.
+    if not unites(db, key, length=BULK_BYTES_MAX):
         raise ClientError(NO_PIECES)
     part = write_string(db, key)
     for name, bits in pieces.items():

@@ -14,7 +14,7 @@ from respkv.keyspace.events import Event, Message
 from respkv.keyspace.limits import Limits, too_large
 from respkv.resp.budget import PART_BYTES
 from respkv.storage.store import Store
-from respkv.versions.records import LIST, STREAM, is_collection
+from respkv.versions.records import LIST, STREAM, STRING, is_collection
 
 
 class Undo:
@@ -30,6 +30,7 @@ class Undo:
         "_kept",
         "_last_record",
         "_limits",
+        "_limits_bitmaps",
         "_outdated",
         "_pairs",
         "_pairs_count",
@@ -46,9 +47,12 @@ class Undo:
         collections: dict[bytes, Collection],
         outdated: dict[bytes, None],
         limits: Limits | None = None,
+        limits_bitmaps: bool = True,
     ) -> None:
         """All but the store are fields of a `Keyspace`. Without `limits`, `check_sections` refuses nothing."""
         self._limits = limits
+        self._limits_bitmaps = limits_bitmaps
+        """False in a linearizable database (see `Keyspace.fits_whole`)."""
         self._scattered_count = 0
         """How many changed cells `written_bytes` has seen in keys that do not fit in memory."""
         self._store = store
@@ -116,6 +120,8 @@ class Undo:
             self._counted_cells[key] = changes, len(changes.after)
             # The changes of a list or a stream nearly always follow one another.
             is_scattered = part.cells.is_divided and kind not in (LIST, STREAM)
+            if kind == STRING and not self._limits_bitmaps:
+                is_scattered = False
             if is_scattered and limits is not None and not limits.fits(part.cells.size_bytes, count=part.cells.count):
                 self._scattered_count += new_count
             for name in islice(reversed(changes.after), new_count):

@@ -9,6 +9,9 @@ import pytest
 
 from respkv.config.settings import Settings
 from respkv.datatypes.elements import sections
+from respkv.datatypes.elements.cells import NO_VERSION
+from respkv.datatypes.kinds.filters import FILTER_KIND
+from respkv.datatypes.types.filters import Batch, Filter
 from respkv.engine.table import COMMANDS, find_with_subcommand
 from respkv.keyspace import limits
 from respkv.keyspace.limits import TOO_LARGE, Limits
@@ -66,7 +69,6 @@ USUAL_ON_BITMAPS = """
 SETBIT B 3276801 1 | GETBIT B 3276801 | BITCOUNT B 0 9000 | BITPOS B 1 | STRLEN B | GETRANGE B 409600 409700
 SUBSTR B 0 9 | BITFIELD B INCRBY u16 3276790 7 | BITFIELD_RO B GET u8 99 | OBJECT ENCODING B
 """
-"""In a linearizable database, a bitmap is a single record."""
 REPLACING = """
 DEL L | UNLINK H | SET S a | SETEX Z 9 a | PSETEX G 9000 a | MSET X a | MSETEX 1 F a | SUNIONSTORE B {k}few
 """
@@ -208,12 +210,12 @@ def wrong_replies(node: Cold, commands: list[list[str]], way: str) -> dict[str, 
 @pytest.mark.parametrize("way", ["alone", "transaction", "script", "linearizable"])
 def test_each_command_reads_a_few_sections_or_is_refused_and_says_what_to_use(way: str) -> None:
     if way == "linearizable":
-        node = Cold(World(1, db1_consistency="linearizable"), "LSHZGFX", database=1)
-        refused, usual = commands_in(REFUSED), commands_in(USUAL, REPLACING)
+        node = Cold(World(1, db1_consistency="linearizable"), "LSHZGFXB", database=1)
     else:
         node = Cold(World(1, notify_keyspace_events="KEA" if way == "transaction" else ""), "LSHZGFXB")
-        refused = commands_in(REFUSED, REFUSED_ON_BITMAPS, REFUSED_ACROSS if way == "alone" else "")
-        usual = commands_in(USUAL, USUAL_ON_BITMAPS, REPLACING)
+    on_bitmaps = "" if way == "linearizable" else REFUSED_ON_BITMAPS
+    refused = commands_in(REFUSED, on_bitmaps, REFUSED_ACROSS if way == "alone" else "")
+    usual = commands_in(USUAL, USUAL_ON_BITMAPS, REPLACING)
     versions = node.versions()
     assert wrong_refusals(node, refused, way) == {}
     assert node.versions() == versions
@@ -433,6 +435,47 @@ def test_a_long_script_does_not_copy_a_huge_key() -> None:
         assert "does not fit in maxmemory (use several shorter scripts" in str(reply)
         assert reads_count < READS_MAX
     assert node.client("LLEN", "{k}L") == COUNT
+
+
+def test_a_linearizable_database_refuses_nothing_on_a_bitmap() -> None:
+    """Earlier releases kept it as a plain string, whatever its length."""
+    node = Cold(World(1, db1_consistency="linearizable"), "B", database=1)
+    assert node.run(["BITCOUNT", "{k}B"])[0] == 300 * PIECE_BITS
+    assert node.run(["RENAME", "{k}B", "{k}out"], ["GET", "{k}out"])[0] == b"\xff" * (300 * 4096)
+    changes = [["SETBIT", "{k}out", str(number * PIECE_BITS), "0"] for number in range(300)]
+    assert node.run(["MULTI"], *changes, ["EXEC"])[0] == [1] * 300
+    assert node.run(["APPEND", "{k}out", "a"], ["MULTI"], changes[0], ["SETBIT", "{k}out", "1", "0"], ["EXEC"])[0] == [
+        0,
+        1,
+    ]
+
+
+def test_a_batch_reads_each_section_of_a_filter_about_once() -> None:
+    node = Cold(World(1), "F")
+    node.run(["TYPE", "{k}F"])
+    cache = node.elements.cache
+    cache.end_turn(bytes_max=1, is_behind=False)
+    cells = node.process.node.executor.keyspace.collection(b"{k}F").parts[FILTER_KIND.code].cells
+    part, items = Filter(cells), [b"n%d" % number for number in range(100)]
+    part.version, before = NO_VERSION, cache.reads_total
+    batch = Batch(part, part.layers())
+    assert all(map(batch.add, items))
+    batch.write(part, is_merged=False)
+    sections_count = len(cells.sections())
+    # The lookup of a new item nearly always ends at its first bit, which takes a page and a section.
+    assert cache.reads_total - before < 2.5 * len(items) + 1.2 * sections_count
+
+
+def test_dump_refuses_a_sparse_filter_only_if_it_could_not_stay_in_memory() -> None:
+    node = Cold(World(1), "F")
+    node_limits, stored_bytes = node.process.node.executor.limits, node.client("MEMORY", "USAGE", "{k}F")
+    node.client("BF.RESERVE", "{k}sparse", "0.1", 2_000_000)
+    node.client("BF.MADD", "{k}sparse", *range(100))
+    node_limits.gathered_bytes_max = node_limits.memory_bytes_max = stored_bytes
+    assert len(node.client("DUMP", "{k}sparse")) > 2 * stored_bytes
+    node_limits.memory_bytes_max = 1000
+    assert "BF.SCANDUMP" in str(node.client("DUMP", "{k}sparse"))[:300]
+    assert isinstance(node.client("DUMP", "{k}F"), bytes)
 
 
 def test_bitfield_changes_a_huge_bitmap_as_it_does_a_string() -> None:

@@ -10,8 +10,10 @@ from respkv.datatypes.collection import open_record
 from respkv.datatypes.elements import sections
 from respkv.datatypes.types import unions
 from respkv.datatypes.types.unions import BITMAP_PIECE_BYTES
+from respkv.keyspace import strings
 from respkv.versions.records import STRING
 from tests.support.beside_redis import END_TURN, compare, decoded
+from tests.support.harness import World
 from tests.support.keyspace_alone import Leader
 from tests.support.slow_scripts import with_slow_scripts
 
@@ -71,6 +73,25 @@ def test_random_commands_have_the_replies_of_redis(stock, monkeypatch, lines, ce
     for seed in range(20):
         rng = random.Random(seed)
         compare(stock, [draw(rng, lines) for _ in range(250)], resp=2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cells_max", [4, 256])
+def test_random_commands_have_the_same_replies_in_a_linearizable_database(cells_max, monkeypatch) -> None:
+    """Each batch is undone, and merged once it is chosen."""
+    monkeypatch.setattr(sections, "CELLS_MAX", cells_max)
+    monkeypatch.setattr(strings, "DECIDED_WHOLE_BYTES_MAX", 5000)
+    world, rng = World(3, db2_consistency="linearizable"), random.Random(cells_max)
+    available, linearizable = world.connect(), world.connect()
+    available("SELECT", 1)
+    linearizable("SELECT", 2)
+    lines = [*BITS, *["BITFIELD key INCRBY i13 bit number"] * 5]
+    for _ in range(150):
+        batch = [words for words in (draw(rng, lines) for _ in range(rng.randint(1, 6))) if words is not END_TURN]
+        if rng.random() < 0.3:
+            batch = [[b"MULTI"], *batch, [b"EXEC"]]
+        batch += [[b"GET", b"a"], [b"GET", b"b"]]
+        assert linearizable.ask(*batch) == available.ask(*batch)
 
 
 @pytest.mark.parametrize("line", ["SETBIT k 70000 1", "PFADD k a b"])

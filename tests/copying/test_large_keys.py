@@ -123,10 +123,17 @@ def test_each_type_arrives_in_small_pieces_as_with_one_restore(consistency: str)
         assert len(entries) == count
 
 
-@pytest.mark.parametrize(("consistency", "is_divided"), [("available", True), ("linearizable", False)])
+@pytest.mark.parametrize(
+    ("consistency", "first_format", "is_divided"),
+    [("available", 7, True), ("linearizable", 7, False), ("linearizable", 8, True)],
+)
 @pytest.mark.slow_cases
-def test_a_bitmap_arrives_in_pieces_where_it_can_have_them(consistency: str, *, is_divided: bool) -> None:
-    scene = Scene(nodes=2, directives={"db1-consistency": consistency})
+def test_a_bitmap_arrives_in_pieces_where_it_can_have_them(
+    consistency: str, first_format: int, *, is_divided: bool
+) -> None:
+    scene = Scene(
+        nodes=2, directives={"db1-consistency": consistency}, first_format=first_format, newest_format=first_format
+    )
     target, other = Target(scene, database=1), Target(scene, 1, database=1)
     bits = bytes(range(256)) * 200 + bytes(100_000) + b"\x01" + bytes(10_000)
     target.demand(b"SET", b"k", b"old")

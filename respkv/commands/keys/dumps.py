@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from respkv import formats
-from respkv.commands.shared.gathering import check_whole
+from respkv.commands.shared.gathering import check_expanded, check_whole
 from respkv.commands.shared.options import options_in
 from respkv.datatypes.dumps import dumped_string, restored
 from respkv.datatypes.elements.cells import NO_VERSION
@@ -34,6 +34,8 @@ def dump(db: Keyspace, words: list[bytes]) -> bytes:
     if code == STRING:
         return bulk(dumped_string(db.string(words[1]) or b""))
     kind = KINDS.visible[code]
+    if bits_bytes := kind.bits_bytes(db.collection(words[1])):
+        check_expanded(db, words, words[1], bits_bytes)
     part = db.read(words[1], kind)
     return db.nil if part is None else bulk(sealed(kind.dump(part, db.collection(words[1]).context)))
 

@@ -3,7 +3,7 @@
 Rule 1: A command that may read or remove any number of elements calls one of these checks before it changes anything.
 Its declaration says what to use `instead`. `tests/commands/test_huge_keys.py` tries that for all commands.
 Rule 2: A command that only walks through elements has the same limit, because it holds up its node meanwhile.
-Rule 3: No check refuses a command on a collection that fits as a whole.
+Rule 3: No check refuses a command on a collection that fits in `maxmemory` as a whole.
 Rule 4: A command that changes any number of named elements calls `check_named`. `Undo.check_sections` adds up those of
 a script or a transaction.
 """
@@ -47,6 +47,13 @@ def check_whole(db: Keyspace, words: list[bytes], key: bytes, *, kind: int = 0) 
         found = db.kind(key)
         if found and (found == kind or not kind):
             raise refusal(words)
+
+
+def check_expanded(db: Keyspace, words: list[bytes], key: bytes, size: int) -> None:
+    """Check a sparse collection that has `size` bytes with its zeros. One that is stored within `maxmemory` passes."""
+    collection = db.collection(key)
+    if collection.packed_bytes() > db.limits.memory_bytes_max and collection.is_divided():
+        check_size(db, words, size, count=collection.count())
 
 
 def check_several(db: Keyspace, words: list[bytes], parts: list[Cells], *, looked_up: int = -1) -> None:

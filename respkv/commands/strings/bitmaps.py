@@ -69,8 +69,8 @@ def setbit(db: Keyspace, words: list[bytes]) -> bytes:
     view = strings.view(db, key) or _EMPTY
     before, after = view.bit(offset), int(bit)
     if before != after or offset >> 3 >= view.length:
-        if strings.unites(db, key):
-            strings.set_bit(db, key, offset, after)
+        if strings.unites(db, key, length=max(view.length, (offset >> 3) + 1)):
+            strings.write_bits(db, key, {offset: after})
         else:
             buffer = bytearray(view.whole().ljust((offset >> 3) + 1, b"\0"))
             set_bits(buffer, offset, 1, after)
@@ -274,11 +274,12 @@ def bitfield(db: Keyspace, words: list[bytes]) -> bytes:
     ends = [operation.offset + operation.kind.size for operation in operations if operation.name != b"GET"]
     if not ends:
         return _read_fields(db, words[1], operations)
-    if not db.fits_whole(words[1]) and db.kind(words[1]) == STRING and strings.unites(db, words[1]):
+    view, length = strings.view(db, words[1]) or _EMPTY, (max(ends) + 7) >> 3
+    if strings.has_fields_in_pieces(db, words[1], view, length=max(view.length, length)):
         check_named(db, words[1], STRING, len({end // (8 * BITMAP_PIECE_BYTES) for end in ends}))
-        return _change_pieces(db, words[1], operations)
+        return _change_pieces(db, words[1], view, operations)
     old = db.string(words[1])
-    buffer = bytearray((old or b"").ljust((max(ends) + 7) >> 3, b"\0"))
+    buffer = bytearray((old or b"").ljust(length, b"\0"))
     replies = [_change(buffer, operation) for operation in operations]
     if (new := bytes(buffer)) != old:
         db.set_string(words[1], new, db.expire_at_ms(words[1]))
@@ -294,23 +295,25 @@ def _note_change(db: Keyspace, key: bytes, operations: list[_Operation], replies
         db.add_event(("setbit", key))
 
 
-def _change_pieces(db: Keyspace, key: bytes, operations: list[_Operation]) -> bytes:
-    """Run BITFIELD on a bitmap that does not fit in memory. It writes the changed bits as SETBIT would."""
+def _change_pieces(db: Keyspace, key: bytes, view: StringView, operations: list[_Operation]) -> bytes:
+    """Run BITFIELD on a long bitmap. It writes the changed bits as SETBIT would."""
     replies: list[int | None] = []
-    has_changed = False
+    changed: dict[int, int] = {}
     for operation in operations:
-        view = strings.view(db, key) or _EMPTY
         start, end = operation.offset >> 3, (operation.offset + operation.kind.size + 7) >> 3
-        old = view.read(start, end).ljust(end - start, b"\0")
-        buffer = bytearray(old)
+        places = range(8 * start, 8 * end)
+        buffer = bytearray(view.read(start, end).ljust(end - start, b"\0"))
+        for place in changed.keys() & places:
+            set_bits(buffer, place - places.start, 1, changed[place])
+        old = bytes(buffer)
         replies.append(_change(buffer, operation._replace(offset=operation.offset & 7)))
-        places = [at for at in range(8 * len(old)) if bits_between(old, at, at) != bits_between(buffer, at, at)]
-        if end > view.length and operation.name != b"GET":
-            places.append(8 * len(old) - 1)
-        for at in places:
-            strings.set_bit(db, key, 8 * start + at, bits_between(buffer, at, at))
-            has_changed = True
-    if has_changed:
+        grows = end > view.length and operation.name != b"GET"
+        for at, place in enumerate(places):
+            bit = bits_between(buffer, at, at)
+            if bit != bits_between(old, at, at) or (grows and place == places[-1]):
+                changed[place] = bit
+    if changed:
+        strings.write_bits(db, key, changed)
         _note_change(db, key, operations, replies)
     return array([db.nil if reply is None else integer(reply) for reply in replies])
 
