@@ -137,7 +137,8 @@ class Process(Machine):
         """When long scripts began and ended in its threads."""
         self._pauses: list[tuple[float, float]] = []
         self._mail: list[turns.Arrival] = []
-        self._busy_until = 0.0
+        self.busy_until = 0.0
+        """When the last turn ends."""
         self._due: float | None = None
         self._idle_turns = 0
         self._next_client_id = 0
@@ -161,7 +162,7 @@ class Process(Machine):
             return
         was_off, self.is_off = self.is_off, False
         self.incarnation += 1
-        self._mail, self._due, self._busy_until, self._idle_turns = [], None, 0.0, 0
+        self._mail, self._due, self.busy_until, self._idle_turns = [], None, 0.0, 0
         now = self._schedule.now
         if self.starts and not self.disk.files:
             self.ids.append(id_of(self._address, disk=len(self.ids)))
@@ -351,7 +352,7 @@ class Process(Machine):
         return (math.floor((when + self.monotonic_offset) / look_s) + 1) * look_s - self.monotonic_offset
 
     def _request_turn(self, when: float) -> None:
-        when = max(when, self._busy_until, self.stopped_until)
+        when = max(when, self.busy_until, self.stopped_until)
         if self._due is None or when < self._due:
             self._due = when
             self._schedule.at(when, self._run, self.incarnation, when)
@@ -378,10 +379,10 @@ class Process(Machine):
         except ProcessDied:
             return
         assert self.is_running(incarnation), "the node has caught the end of its process"
-        self._busy_until = now + self._rng.uniform(*self._scenario.turn_s)
+        self.busy_until = now + self._rng.uniform(*self._scenario.turn_s)
         if faults is not None:
             read_s = faults.end_turn(node)
-            self._busy_until += read_s
+            self.busy_until += read_s
             for number in range(1, int(read_s / BUSY_INTERVAL_S) + 1):
                 self._schedule.after(number * BUSY_INTERVAL_S, self._send_busy, incarnation)
         assert self._feed_copy is not None
@@ -391,7 +392,7 @@ class Process(Machine):
         if self.node is None:
             return
         if self._mail:
-            self._request_turn(self._busy_until)
+            self._request_turn(self.busy_until)
         else:
             wake_at = self.node.wake_at() - self.monotonic_offset
             is_idle = not arrivals and wake_at <= now

@@ -128,7 +128,7 @@ class World:
         for process in self.processes:
             if process.section_faults is not None and process.section_faults.read_s:
                 process.section_faults.read_s = 0.0
-                self.schedule.run_until(process._busy_until)  # noqa: SLF001
+                self.schedule.run_until(process.busy_until)
 
     # --- Clocks.
 
