@@ -27,8 +27,8 @@ from respkv.versions.records import (
 )
 
 DECIDED_WHOLE_BYTES_MAX = 1 << 20
-"""In a linearizable database, a longer bitmap has pieces. It is not `Final`, because the simulator changes it in
-compiled files, too."""
+"""In a linearizable database, a longer bitmap has pieces. It is not `Final`, because tests change it in compiled
+files, too."""
 
 
 def view(db: Keyspace, key: bytes) -> StringView | None:

@@ -11,7 +11,6 @@ from respkv.background import pace
 from respkv.datatypes import comparison
 from respkv.datatypes.elements import directory, sections
 from respkv.indexing import building, local_index, queries, slices
-from respkv.keyspace import strings
 from respkv.moments import large_rows, range_merge
 from respkv.repair import collection_sync, partition_transfer, spilled_runs
 from respkv.search import effort, index, segments
@@ -62,7 +61,6 @@ def drawn_sizes(scenario: Scenario) -> Iterator[None]:
         # So `REMOVALS_MIN` is the limit, whatever `maxmemory` is.
         drawn.append((open_collections, "REMOVALS_SHARE", 1 << 30))
         drawn += SMALL_BACKUPS
-        drawn.append((strings, "DECIDED_WHOLE_BYTES_MAX", 2))
     usual = [(module, name, getattr(module, name)) for module, name, _ in drawn]
     try:
         for module, name, value in drawn:

@@ -450,6 +450,13 @@ def test_a_linearizable_database_refuses_nothing_on_a_bitmap() -> None:
     ]
 
 
+def test_a_long_script_may_copy_any_bitmap_of_a_linearizable_database() -> None:
+    node = Cold(with_slow_scripts(1, db1_consistency="linearizable"), "B", database=1)
+    script = "for _ = 1, 700 do redis.call('PING') end return redis.call('SETBIT', KEYS[1], 9, 0)"
+    assert node.run(["EVAL", script, "1", "{k}B"])[0] == 1
+    assert node.client("GETRANGE", "{k}B", 0, 2) == b"\xff\xbf\xff"
+
+
 def test_a_batch_reads_each_section_of_a_filter_about_once() -> None:
     node = Cold(World(1), "F")
     node.run(["TYPE", "{k}F"])

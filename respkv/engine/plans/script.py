@@ -65,6 +65,7 @@ from respkv.resp.writer import NULL_ARRAY_2, bulk
 from respkv.scripting.machine import NO_MEMORY, Caller, Script
 from respkv.transport.bounds import bytes_in
 from respkv.transport.steps import Lead, Pause, Steps
+from respkv.versions.records import STRING
 
 TAKES_LONG: Final = b"*2\r\n" + NULL_ARRAY_2
 """The beginning of the reply of a script that has taken too long and was undone. No script can return this. A token
@@ -183,6 +184,9 @@ def why_not_copied(db: Keyspace, keys: list[bytes]) -> str:
     """Return the end of a sentence if the keys of a long script are too large to be copied, or nothing."""
     elements = scripts_in(db).node.elements
     large = [db.collection(key) for key in set(keys) if elements.is_divided(key)]
+    if db.rules.is_decided:
+        # Its bitmaps count as plain strings (see `Keyspace.fits_whole`).
+        large = [each for each in large if each.kind() != STRING]
     size = sum([each.packed_bytes() for each in large])
     if size > COPIED_BYTES_MAX:
         return f", and its collections have more than {COPIED_BYTES_MAX >> 20} MiB{_WITHOUT_COPY}"
