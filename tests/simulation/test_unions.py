@@ -180,6 +180,23 @@ def test_a_linearizable_database_has_them_too():
     assert replies == [1, 0, 1, b"A", 2]
 
 
+@pytest.mark.slow
+def test_a_long_bitmap_of_a_linearizable_database_reaches_the_replica_that_was_cut_off():
+    scene = Scene(directives={"db2-consistency": "linearizable"})
+    for index in range(3):
+        scene.ask(index, "SELECT 2")
+    fill(scene, "k")
+    for away, offset in ((0, 8), (1, 9), (2, 10)):
+        links = both_ways(away, (away + 1) % 3, (away + 2) % 3)
+        scene.cut(*links, breaks=True)
+        scene.run(6.0)
+        assert scene.ask((away + 1) % 3, f"SETBIT k {offset} 0", "BITFIELD k INCRBY u8 0 1") == [1, [away + 1]]
+        scene.mend(*links, breaks=True)
+        scene.wait_for_rest()
+    assert everywhere(scene, "GETRANGE k 0 2", "BITCOUNT k") == [b"\x03\x1f\xff", 8 * LONG_BYTES - 9]
+    scene.wait_until(lambda: not scene.differences())
+
+
 def test_bitmaps_leave_memory_and_are_evicted_like_other_keys():
     directives = {"maxmemory": "300000", "db1-maxmemory": "30000", "db1-maxmemory-policy": "allkeys-lru"}
     scene = Scene(nodes=1, directives=directives, memtable_bytes=1 << 14)
