@@ -140,8 +140,7 @@ class Process(Machine):
         self.busy_until = 0.0
         """When the last turn ends."""
         self._due: float | None = None
-        self._idle_turns = 0
-        self._next_client_id = 0
+        self._idle_turns = self._next_client_id = 0
         self._restart_after_s = 0.0
 
     def _new_section_faults(self) -> SectionFaults | None:
