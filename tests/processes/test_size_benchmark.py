@@ -60,7 +60,7 @@ def test_a_queue_of_several_times_maxmemory_survives_all_scenes(tmp_path, monkey
 
 
 def test_presorted_jobs_follow_the_order_of_their_hashes_and_keep_their_numbers():
-    jobs = Jobs(KINDS["presorted-zset"], job_bytes=40, expected_count=50)
+    jobs = Jobs(KINDS["presorted"], job_bytes=40, expected_count=50)
     made = [jobs._job(number) for number in range(60)]
     assert made[:50] == sorted(made[:50], key=xxh64_digest) != sorted(made[:50])
     assert [jobs._number(job) for job in made] == list(range(60))

@@ -120,7 +120,7 @@ KINDS: dict[str, Kind] = {
     "queue": Queue(),
     "stream": Stream(),
     "zset": Schedule(),
-    "presorted-zset": PresortedSchedule(),
+    "presorted": PresortedSchedule(),
 }
 
 
