@@ -171,7 +171,7 @@ PAGES: Final = Feature(
 )
 LONG_BITMAPS: Final = Feature(
     8,
-    "a long bitmap in pieces, in a linearizable database or from `BITFIELD`",
+    "a long bitmap in pieces in a linearizable database",
     "a `SETBIT` or `BITFIELD` that [would write pieces](commands.md#bitmaps-and-hyperloglogs) there",
     until="They write the whole string",
 )

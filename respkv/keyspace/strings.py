@@ -126,19 +126,13 @@ def unites(db: Keyspace, key: bytes, *, length: int = 0) -> bool:
     return length > DECIDED_WHOLE_BYTES_MAX and db.features.want(formats.LONG_BITMAPS)
 
 
-def has_fields_in_pieces(db: Keyspace, key: bytes, found: StringView, *, length: int) -> bool:
-    """Return whether BITFIELD changes pieces of the string `found`, which is `length` bytes long afterwards.
+def has_fields_in_pieces(db: Keyspace, key: bytes, *, length: int) -> bool:
+    """Return whether BITFIELD changes pieces of a string that is `length` bytes long afterwards.
 
     Concurrent pieces are united by OR, which can make a number that nobody has written. So where writes merge, BITFIELD
-    writes the whole string while that fits in memory. A plain string that is too long already stays whole, too, because
-    GET would be refused for its pieces.
+    writes the whole string, unless that has pieces already which do not fit in memory.
     """
-    if not db.rules.merges_writes or not db.fits_whole(key):
-        return unites(db, key, length=length)
-    bytes_max = db.limits.gathered_bytes_max
-    if not bytes_max or length <= bytes_max or (found.length > bytes_max and not found.is_union):
-        return False
-    return unites(db, key) and db.features.want(formats.LONG_BITMAPS)
+    return (not db.rules.merges_writes or not db.fits_whole(key)) and unites(db, key, length=length)
 
 
 def write_bits(db: Keyspace, key: bytes, bits: dict[int, int]) -> None:

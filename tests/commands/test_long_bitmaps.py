@@ -1,4 +1,4 @@
-"""Long bitmaps have pieces also in a linearizable database, and if only BITFIELD writes them."""
+"""Long bitmaps have pieces also in a linearizable database."""
 
 from __future__ import annotations
 
@@ -22,10 +22,9 @@ def client_of(world: World, database: int):
     return client
 
 
-@pytest.mark.parametrize("database", [1, 2], ids=["available", "linearizable"])
 @pytest.mark.parametrize("line", ["SETBIT k {} 1", "BITFIELD k SET u1 {} 1"])
-def test_a_far_bit_takes_one_piece(line: str, database: int) -> None:
-    client = client_of(World(3, **LINEARIZABLE), database)
+def test_a_far_bit_takes_one_piece(line: str) -> None:
+    client = client_of(World(3, **LINEARIZABLE), 2)
     for offset in (5, FAR, 6):
         assert client(*line.format(offset).split()) in (0, [0])
         assert client("MEMORY", "USAGE", "k") < 20_000
@@ -47,17 +46,18 @@ def test_a_string_that_was_too_long_already_can_still_be_read_whole(database: in
     assert client("GET", "k") == b"\1" + value[1:]
 
 
-def test_bitfield_writes_a_whole_string_as_long_as_that_fits() -> None:
+def test_bitfield_writes_a_whole_string_where_writes_merge() -> None:
     """Concurrent pieces would be united by OR, which makes a number that nobody has written."""
-    world = World(1, maxmemory="100mb")
+    world = World(1, maxmemory="3mb")
+    world.nodes[0].executor.limits.gathered_bytes_max = 1 << 20
     world.connect()("BITFIELD", "k", "INCRBY", "u8", 2 << 23, 3)
     assert not is_collection(world.nodes[0].store.get(b"k"))
 
 
 def test_bitfield_announces_a_long_bitmap_as_it_does_a_short_one() -> None:
-    world = World(1, maxmemory="3mb", notify_keyspace_events="KAn")
-    listener, client = world.connect(), world.connect()
-    listener("SUBSCRIBE", "__keyspace@0__:k")
+    world = World(1, notify_keyspace_events="KAn", **LINEARIZABLE)
+    listener, client = world.connect(), client_of(world, 2)
+    listener("SUBSCRIBE", "__keyspace@2__:k")
     client("BITFIELD", "k", "SET", "u8", FAR, 255, "SET", "u8", 0, 1)
     assert [listener.receive()[2] for _ in range(2)] == [b"new", b"setbit"]
 

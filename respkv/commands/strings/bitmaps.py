@@ -275,7 +275,7 @@ def bitfield(db: Keyspace, words: list[bytes]) -> bytes:
     if not ends:
         return _read_fields(db, words[1], operations)
     view, length = strings.view(db, words[1]) or _EMPTY, (max(ends) + 7) >> 3
-    if strings.has_fields_in_pieces(db, words[1], view, length=max(view.length, length)):
+    if strings.has_fields_in_pieces(db, words[1], length=max(view.length, length)):
         check_named(db, words[1], STRING, len({end // (8 * BITMAP_PIECE_BYTES) for end in ends}))
         return _change_pieces(db, words[1], view, operations)
     old = db.string(words[1])
