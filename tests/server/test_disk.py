@@ -175,18 +175,32 @@ async def test_log_segments_are_deleted_after_a_freeze(tmp_path: Path) -> None:
     directory.close()
 
 
+async def progress_between_steps(run, freeze: Freeze) -> set[int]:
+    """Return the numbers of batches after which the freeze has let other tasks run.
+
+    A task that looked for itself could miss one, because trio runs tasks in a random order.
+    """
+    seen = set()
+
+    class Watcher(trio.abc.Instrument):
+        def after_task_step(self, task) -> None:
+            seen.add(freeze.taken)
+
+    trio.lowlevel.add_instrument(Watcher())
+    with trio.fail_after(PATIENCE_S):
+        while not run.inbox.of(WRITTEN_OUT):
+            await trio.lowlevel.checkpoint()
+    return seen
+
+
 async def test_other_tasks_run_during_a_freeze(tmp_path: Path) -> None:
     async with running(tmp_path) as run:
         freeze = Freeze(
             [[(1, b"%d" % (500 * batch + number), bytes(50)) for number in range(500)] for batch in range(20)]
         )
         run.obey(freeze=freeze)
-        seen = []
-        with trio.fail_after(PATIENCE_S):
-            while not run.inbox.of(WRITTEN_OUT):
-                seen.append(freeze.taken)
-                await trio.lowlevel.checkpoint()
-        assert set(range(1, 21)) <= set(seen), "at most one batch at a time"
+        seen = await progress_between_steps(run, freeze)
+        assert set(range(1, 21)) <= seen, "at most one batch at a time"
         assert run.disk.statistics().rows_written_total == 10_000
 
 
@@ -195,11 +209,7 @@ async def test_a_freeze_that_is_behind_writes_several_batches_between_turns(tmp_
         freeze = Freeze([[(1, b"%d" % number, bytes(50))] for number in range(100)])
         freeze.rows_due = 90
         run.obey(freeze=freeze)
-        seen = set()
-        with trio.fail_after(PATIENCE_S):
-            while not run.inbox.of(WRITTEN_OUT):
-                seen.add(freeze.taken)
-                await trio.lowlevel.checkpoint()
+        seen = await progress_between_steps(run, freeze)
         assert len(seen & set(range(90))) < 30
         assert set(range(92, 101)) <= seen
 
