@@ -119,6 +119,8 @@ class ClusterState:
         """When the shared config or the ring was last sent to a peer, by the kind of message."""
         self.config_senders: set[NodeId] = set()
         """The peers whose shared config has arrived since the start."""
+        self.newer_epochs: dict[NodeId, int] = {}
+        """For each peer, the last epoch in its frames that was newer than the ring of this node."""
         self.was_removed = False
         """Whether the others removed this node from the ring while it was away, and have not added it again."""
         self.has_old_copies = self.is_founded and ring.is_outsider(me)
@@ -462,8 +464,10 @@ class ClusterState:
                 self.on_other_epoch(node, 0)
 
     def on_other_epoch(self, peer: NodeId, epoch: int) -> None:
-        """Send the ring to a peer whose frames carry an older epoch."""
-        if epoch < self.ring.epoch and self.is_founded and self._may_send(frames.RING, peer):
+        """Send the ring to a peer whose frames carry an older epoch, and note a newer one."""
+        if epoch > self.ring.epoch:
+            self.newer_epochs[peer] = epoch
+        elif epoch < self.ring.epoch and self.is_founded and self._may_send(frames.RING, peer):
             self.turn.post(peer, frames.RING, 0, self.ring.encoded)
 
     def is_member_since(self, peer: NodeId, epoch: int) -> bool:

@@ -4,6 +4,7 @@ import pytest
 
 from respkv.databases import linearizable_prefix
 from respkv.simulation.copies import held_record
+from respkv.simulation.network import Network
 from respkv.storage.small_files import COPIED_NAME
 from tests.simulation.scene import Scene, both_ways
 
@@ -241,8 +242,9 @@ def test_an_idle_cluster_saves_no_positions():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("count", [1, 2])
-def test_a_forgotten_node_serves_nothing_from_its_old_directory(count):
+@pytest.mark.parametrize(("count", "dial_s"), [(1, 0.0), (2, 0.0), (1, 0.8)])
+def test_a_forgotten_node_serves_nothing_from_its_old_directory(monkeypatch, count, dial_s):
+    """With `dial_s`, it hears the members before its own links are open, and so before they send it the ring."""
     scene = Scene(nodes=3 + count, directives=ALONE | {"replication-factor": str(3 + count)})
     scene.ask(0, *[f"SET {key} old" for key in DELETED])
     scene.run(1.0)
@@ -256,6 +258,8 @@ def test_a_forgotten_node_serves_nothing_from_its_old_directory(count):
         )
     assert scene.ask(0, *[f"DEL {key}" for key in DELETED]) == [1] * len(DELETED)
     scene.run(12.0)
+    dial = Network.dial
+    monkeypatch.setattr(Network, "dial", lambda *arguments: scene.world.schedule.after(dial_s, dial, *arguments))
     for process in forgotten:
         process.start()
     for _ in range(30):

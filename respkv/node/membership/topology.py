@@ -193,7 +193,7 @@ class Topology:
         near = self._live.near()
         if any(self._membership.application_value(node, published.CONFIG_HASH) is None for node in near):
             return False
-        if self._expects_first_answers():
+        if self._expects_first_answers() or self._expects_newer_ring():
             return False
         # Clients wait for this, and the next regular update may be a second away.
         self.recompute()
@@ -223,6 +223,17 @@ class Topology:
             if live.has_majority() and now >= self._first_asked_at + LINK_S:
                 unheard &= live.links
         return bool(unheard)
+
+    def _expects_newer_ring(self) -> bool:
+        """Return whether a returning node hears a peer with a newer ring, which may not have this node any more.
+
+        The peer sends that ring only after it has heard this node, whose own links may open much later.
+        """
+        cluster, state_of = self._cluster, self._membership.state_of
+        if not self._is_returning or cluster.was_removed:
+            return False
+        ahead = [peer for peer, epoch in cluster.newer_epochs.items() if epoch > cluster.ring.epoch]
+        return any(state_of(peer) in {MemberState.UP, MemberState.SUSPECT} for peer in ahead)
 
     def _knows_config(self, peers: frozenset[NodeId]) -> bool:
         """Return whether a returning node has learnt the flushes, users and indexes of its absence, or else ask.
