@@ -98,17 +98,15 @@ class ClusterState:
         """
         self.me, self.actor = me, actor
         self.settings, self.turn, self.clock = settings, turn, clock
-        self.ring = ring
+        self.ring, self.config = ring, config
         self.directory_format = max(directory_format, ring.format)
         """The format that a release must read to open this node's directory."""
-        self._save = save
-        self.config = config
+        self._save, self.live_peers = save, live_peers
         self._origins: Mapping[str, Origin] = {}
         self._offered_users: Mapping[str, bytes] = {}
         # This node's next timestamps are later, even if its wall clock was set back.
         clock.absorb(shared_config.newest_stamp(config))
         self.config_hash = shared_config.fingerprint(config)
-        self.live_peers = live_peers
         self._on_change, self._on_removed, self._start_again = on_change, on_removed, start_again
         self._config_file, self._ring_file = SavedFile(SHARED_CONFIG_FILE, save), SavedFile(RING_FILE, save)
         self.votes_file = SavedFile(VOTES_FILE, save)
