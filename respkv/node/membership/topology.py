@@ -225,7 +225,7 @@ class Topology:
         return bool(unheard)
 
     def _expects_newer_ring(self) -> bool:
-        """Return whether a returning node hears a peer with a newer ring, which may not have this node any more.
+        """Return whether a returning node hears a peer with a newer ring, from which it may have been removed.
 
         The peer sends that ring only after it has heard this node, whose own links may open much later.
         """
