@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
+from respkv.databases import linearizable_prefix, stored
 from respkv.simulation import copies, search_at_rest
 from respkv.simulation.clients import Reader
 from respkv.simulation.features import Feature
@@ -66,10 +67,24 @@ class Searches(Programs):
             return ""
         self._join([self._write_old(story) for story in self._stories], lambda: ended.append(True))
         world.wait(lambda: "" if ended else "writing", PREPARING_S, step_s=0.01)
-        obstacle = world.wait(lambda: next(copies.check_replicas(world), ""), PREPARING_S)
+        obstacle = world.wait(lambda: next(copies.check_replicas(world), "") or self._why_not_stored(), PREPARING_S)
         for story in self._stories:
             story.old_at = world.schedule.now
         return obstacle
+
+    def _why_not_stored(self) -> str:
+        """Name an old document of the linearizable database that a replica lacks.
+
+        `check_replicas` skips that database. Its replicas store and log a decided write only with the next proposal.
+        """
+        world = self.world
+        for story in self._stories:
+            if story.database == world.scenario.linearizable:
+                for key in (stored(linearizable_prefix(story.database), name) for name in story.old):
+                    for process in world.primaries(key):
+                        if not copies.held_record(process, key):
+                            return f"n{process.index} has not stored {key!r}"
+        return ""
 
     def _write_old(self, story: Story) -> Program:
         """Write the old documents. Most indexes are created in the same packet, before or after their documents."""

@@ -75,3 +75,9 @@ def test_every_pair_of_features_meets():
         if missing:
             missing -= played(seed, forced={feature for pair in sorted(missing)[:6] for feature in pair}).pairs
     assert missing == set()
+
+
+@pytest.mark.slow
+def test_faults_begin_after_all_replicas_have_the_old_documents_of_a_linearizable_database():
+    """In this seed, the leader is killed as soon as the faults begin."""
+    played(81427)
