@@ -17,7 +17,7 @@ from respkv.versions.records import ABSENT, is_identity
 class Inequality:
     """How the other copies of a collection differ from that of this node."""
 
-    __slots__ = ("ahead", "behind", "dispensable", "diverged", "lacking_count")
+    __slots__ = ("ahead", "behind", "dispensable", "diverged", "lacking_count", "spare_count")
 
     def __init__(self) -> None:
         self.ahead: set[NodeId] = set()
@@ -25,7 +25,9 @@ class Inequality:
         self.diverged: set[NodeId] = set()
         """Those of them that also lack writes."""
         self.dispensable: set[NodeId] = set()
-        """Those of them that are not alone with any acknowledged write, because a read quorum equals this node."""
+        """Those of them that are not alone with any acknowledged write: this node has all that a read quorum has."""
+        self.spare_count = 0
+        """How many more replicas have answered than such a read quorum needs."""
         self.behind: set[NodeId] = set()
         """Replicas that only lack something."""
         self.lacking_count = 0
@@ -76,7 +78,7 @@ def completed(
 
 
 def _count_lacking(batch: ReadBatch, peer: NodeId, found: list[Inequality]) -> None:
-    """Find out whether the replicas that are not behind are a quorum, and whether those that are equal are one.
+    """Find out whether the replicas that are not behind are a quorum, and whether those that are not ahead are one.
 
     If not, ask one more, which is faster than waiting for a repair.
     """
@@ -84,10 +86,13 @@ def _count_lacking(batch: ReadBatch, peer: NodeId, found: list[Inequality]) -> N
     answered = route.primary_set & {peer, *[node for node, _ in batch.answers]}
     needed = min(max(batch.quorum.r, batch.quorum.pr), len(answered))
     quorum, wants_more = batch.quorum, False
+    spare_count = len(answered) - max(quorum.r, quorum.pr, quorum.n - quorum.w + 1)
     for each in found:
-        each.lacking_count = max(needed - len(answered - each.behind), 0)
-        is_quorum = len(answered - each.behind - each.ahead) >= max(quorum.r, quorum.pr, quorum.n - quorum.w + 1)
+        is_quorum = len(answered & each.ahead) <= spare_count
+        each.spare_count = max(spare_count, 0)
         each.dispensable = each.ahead & answered if is_quorum else set()
+        # Commands may run without the writes of a dispensable replica, and then nobody gives it what it lacks.
+        each.lacking_count = max(needed - len(answered - each.behind - (each.dispensable & each.diverged)), 0)
         wants_more = wants_more or each.lacking_count > 0 or (len(each.diverged) > 0 and not is_quorum)
     is_last = batch.need == 1
     if is_last and wants_more and route.primary_set.intersection(route.read_peers) - answered:

@@ -10,15 +10,17 @@ and a command that reserves a key waits until this node has caught up.
 Rule 3: Commands wait for a replica that is behind only if there is no read quorum without it.
 Rule 4: A replica that is far behind can also be ahead: by a write that it had sent to no other before a crash, or by
 the removals of its own sync. Finding these takes as long as comparing all. So if there is a read quorum without this
-replica, commands wait only briefly, and then run as they did while it was down.
+replica, commands wait only briefly, and then run as they did while it was down. If the other replicas have to be made
+equal first, that does not wait for this replica either.
 Rule 5: A sync that commands have waited for goes on without them. It takes nothing before it has compared all, so one
 that ended with their patience would never take anything.
 """
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from itertools import takewhile
-from typing import Final
+from typing import Any, Final
 
 from respkv.background.local_node import LocalNode
 from respkv.coordinator.comparisons import Inequality
@@ -131,8 +133,8 @@ class CatchingUp:
         has_deputy = self._deputy(batch, ahead) is not None
         if not has_deputy or now >= self._far_behind_until.get(partition, 0.0):
             until = now + (PATIENCE_S if has_deputy else self._local.coordinator.request_timeout_s)
-            for key, peer in [(key, peer) for key, found in ahead.items() for peer in sorted(found.ahead)]:
-                if not (yield from self._collection_syncs.take(peer, key, until=until)):
+            for key, found in ahead.items():
+                if not (yield from self._take_key(key, found, has_deputy=has_deputy, until=until)):
                     break
             else:
                 # Replicas that agreed with this node before may lack what it has just got.
@@ -150,6 +152,30 @@ class CatchingUp:
             # The deputy's own version check finds that this node is behind, and starts the repair.
             yield from self._pass_on(batch, deputy, ahead)
         return b""
+
+    def _take_key(self, key: bytes, found: Inequality, *, has_deputy: bool, until: float) -> Generator[Any, Any, bool]:
+        """Take from the nodes that are ahead, and return whether that was done by the time `until`.
+
+        Without a deputy, the diverged replicas are compared side by side, and those that a read quorum can spare are
+        not awaited (rule 4). Only a sync can tell which of them is far behind.
+        """
+        primaries = self._local.table.routes[self._local.store.partition(key)].primary_set
+        is_raced = found.spare_count > 0 and not has_deputy
+        raced = [peer for peer in sorted(found.ahead & found.diverged) if is_raced and peer in primaries]
+        for peer in sorted(found.ahead.difference(raced)):
+            if not (yield from self._collection_syncs.take(peer, key, until=until)):
+                return False
+        needed_count = len(raced) - found.spare_count
+        if needed_count <= 0:
+            return True
+        replies: list[bytes] = []
+        for peer in raced:
+            self._local.operations.start(self._take_from(peer, key, until=until), on_done=replies.append)
+        yield Until(lambda: replies.count(OK) >= needed_count or len(replies) == len(raced), until)
+        return replies.count(OK) >= needed_count
+
+    def _take_from(self, peer: NodeId, key: bytes, *, until: float) -> Steps:
+        return OK if (yield from self._collection_syncs.take(peer, key, until=until)) else b""
 
     def _deputy(self, batch: CommandBatch, ahead: dict[bytes, Inequality]) -> NodeId | None:
         """Return the replica that can run the commands. A deputy has none of its own."""

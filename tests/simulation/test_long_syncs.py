@@ -119,6 +119,32 @@ def test_a_leader_returns_far_behind_with_a_write_that_nobody_has_got(hints: str
     assert scene.ask(1, f"LINDEX {key} {-COUNT - 1}") == [b"unacknowledged"]
 
 
+@pytest.mark.parametrize("writers", [[1], [2], [1, 2]], ids=str)
+def test_commands_do_not_wait_for_a_diverged_leader_while_the_others_differ_a_little(
+    writers: list[int],
+) -> None:
+    scene, key = filled(**{"max-hints-size": "1", "appendfsync": "always"})
+    scene.cut((0, 1), (0, 2))
+    assert scene.ask(0, "RESPKV QUORUM R 1 W 1 PR 0 PW 0", f"LSET {key} -1 unacknowledged") == [b"OK", b"OK"]
+    scene.process(0).kill()
+    scene.mend((0, 1), (0, 2))
+    scene.run(3.0)
+    push(scene, 1, key, range(COUNT, 2 * COUNT))
+    assert scene.ask(1, f"LTRIM {key} {COUNT - 100} -1") == [b"OK"]
+    scene.cut((1, 2))
+    scene.run(5.0)
+    for writer in writers:
+        replies = scene.ask(writer, "RESPKV QUORUM R 1 W 1 PR 0 PW 0", f"LSET {key} -{writer} alone", "RESET")
+        assert replies == [b"OK", b"OK", b"RESET"]
+    scene.mend((1, 2))
+    bring_back_leader(scene)
+    # The first command waits for the short sync of the other two.
+    assert scene.ask(0, f"LPOP {key}") == [b"%d" % (COUNT - 100)]
+    assert serve_until_equal(scene, key, first=COUNT - 99) > 3
+    scene.wait_for_rest()
+    assert [scene.ask(0, f"LINDEX {key} -{writer}") for writer in writers] == [[b"alone"]] * len(writers)
+
+
 def test_a_node_takes_a_large_collection_from_one_replica_and_shows_its_progress(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
