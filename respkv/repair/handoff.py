@@ -9,6 +9,7 @@ up just when a node returns (the hint storms of Scylla). No batch times out whil
 acknowledgement still counts. The pause does not grow after a refusal, and ends when the owner returns.
 Rule 3: between two batches it rests as long as all background work does after a piece of this size (see `pace`).
 Rule 4: hints for another region go to the node that leads their key there at present, and enter like other writes.
+Rule 5: a sync delivers a large collection. At most `SYNCS_MAX` run for one owner, because each keeps a copy open.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ BATCH_KEYS_MAX = 500
 BATCH_KEYS_FIRST = 32
 """The first batch is small, because the size of records that are on disk is not known before they are loaded."""
 BATCH_BYTES_MAX = 256 * 1024
+SYNCS_MAX = 32
 RECORD_BYTES_MIN = 200
 """A shorter record counts as this long for the pace. All nodes deliver at once, and the owner has to load each key."""
 ANSWER_S = 2.0
@@ -82,6 +84,9 @@ class _Flow:
         self.sent_bytes = 0
         self.unsendable_count = 0
         """How many records were too long since the last batch was sent."""
+        self.syncs_count = 0
+        self.waits_for_syncs = False
+        """Whether the last batch had only large collections, so that the end of their syncs ends the rest."""
 
     def timeout_s(self) -> float:
         return self.backoff.next_s + transfer_s(self.sent_bytes) * self.backoff.factor
@@ -207,7 +212,7 @@ class Handoff:
                 break
         # The cost of a hint is that of its write, which may be a short change of a long record.
         keys = self._load_queue.pieces(keys)[0]
-        flow.wake_at = math.inf
+        flow.wake_at, flow.waits_for_syncs = math.inf, False
         # Each write that has a hint by now is merged, or waits for the disk before this batch. So the batch will
         # contain it.
         batch = _Batch(self._hints.begin_delivery(owner, keys), {})
@@ -241,14 +246,17 @@ class Handoff:
             else:
                 pairs += (key, record)
                 batch.identities[key] = identity(record)
-        flow.keys_max = max(min(2 * (len(gone) + len(moved) + len(batch.identities)) + len(large), BATCH_KEYS_MAX), 1)
+        small_count = len(gone) + len(moved) + len(batch.identities)
+        flow.keys_max = max(min(2 * small_count + min(2 * len(large), SYNCS_MAX), BATCH_KEYS_MAX), 1)
         flow.wake_at = self._turn.now
         self._drop(owner, gone, reason="forgotten")
         self._hints.postpone(owner, large + unsendable)
         if not self._pass_on(owner, moved) or large == keys:
             flow.wake_at += REST_AFTER_FAILURE_S
+        flow.waits_for_syncs = large == keys
         for key in large:
-            self._send_large(owner, key, batch.delivery)
+            if flow.syncs_count < SYNCS_MAX:
+                self._send_large(owner, flow, key, batch.delivery)
         if pairs:
             self._post(owner, flow, batch, _encode(pairs))
         elif unsendable:
@@ -268,14 +276,18 @@ class Handoff:
         self.batches_total += 1
         self._turn.post(owner, frames.RELAY_HINTED if owner in self._far_members else frames.REPAIR, sequence, body)
 
-    def _send_large(self, owner: NodeId, key: bytes, delivery: int) -> None:
+    def _send_large(self, owner: NodeId, flow: _Flow, key: bytes, delivery: int) -> None:
         """Make a large collection equal to the owner's copy, and drop the hint then."""
-        batch = _Batch(delivery, {key: identity(self._store.get(key))})
+        batch, began_at = _Batch(delivery, {key: identity(self._store.get(key))}), self._turn.now
 
         def end(is_complete: bool) -> None:  # noqa: FBT001
+            flow.syncs_count -= 1
             if is_complete:
                 self._load_queue.when_loaded([key], partial(self._drop_delivered, owner, batch))
+                if flow.waits_for_syncs and not flow.syncs_count and flow.awaited is None:
+                    flow.wake_at = min(flow.wake_at, self._turn.now + self._pause_s(BATCH_BYTES_MAX, began_at))
 
+        flow.syncs_count += 1
         self._sync_collection(owner, key, end)
 
     def _await(self, flow: _Flow, sequence: int, batch: _Batch, *, size: int) -> None:

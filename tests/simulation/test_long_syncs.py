@@ -6,7 +6,8 @@ import pytest
 
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.comparison import Comparison
-from respkv.repair import collection_sync
+from respkv.datatypes.elements import sections
+from respkv.repair import collection_sync, handoff
 from respkv.repair.spilled_runs import SpilledRuns
 from respkv.simulation.copies import held_record
 from respkv.storage import open_collections
@@ -192,3 +193,27 @@ def test_workers_take_more_jobs_than_a_returned_node_can_remember(monkeypatch: p
     assert (has_refused, scene.node(away).store.elements.lagging) == (True, {})
     scene.wait_for_rest()
     assert (lengths(scene, key), scene.differences()) == ([COUNT] * 3, [])
+
+
+def test_hints_for_many_large_collections_are_delivered_quickly_by_a_limited_number_of_syncs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # A batch of only large collections never grew, and each such batch was followed by a rest of a second.
+    monkeypatch.setattr(handoff, "BATCH_KEYS_FIRST", 1)
+    monkeypatch.setattr(handoff, "SYNCS_MAX", 8)
+    monkeypatch.setattr(sections, "CELLS_MAX", 4)
+    scene = Scene(nodes=3, directives=QUIET)
+    scene.process(2).kill()
+    scene.run(3.0)
+    keys = [f"{{{scene.key_of(primary=0)}}}{number}" for number in range(60)]
+    assert scene.ask(0, *[f"SADD {key} a b c d e f g h i" for key in keys]) == [9] * len(keys)
+    scene.run(2.0)
+    scene.process(2).start()
+    counts = []
+
+    def is_delivered() -> bool:
+        counts.append(len(scene.node(0).collection_syncs._repairing))
+        return not scene.node(0).hints.rows
+
+    scene.wait_until(is_delivered, within_s=5.0, step_s=0.001)
+    assert (max(counts), scene.differences()) == (8, [])
