@@ -206,9 +206,12 @@ class FarComparisons:
         If that count of any near node has changed, schedule a comparison with that region.
         """
         local = self._local
+        given_up = local.hints.take_given_up()
         if not local.table.has_regions:
             return
         self._watch()
+        for node, since in given_up.items():
+            self._want(self._regions.keys() & {local.table.far_members.get(node, "")}, owed_since=since)
         counts: Counter[str] = Counter()
         for node, name in local.table.far_members.items():
             counts[name] += local.hints.refused_counts[node]

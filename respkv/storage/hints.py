@@ -57,6 +57,7 @@ class HintBook:
         """How many hints were refused for each owner."""
         self.statistics = HintStatistics()
         self._oldest: dict[NodeId, float] = {}
+        self._given_up_since: dict[NodeId, float] = {}
         self._changed: dict[tuple[NodeId, bytes], bool] = {}
         """The hints that were added (True) or dropped since the last freeze."""
         self._deliveries_count = 0
@@ -123,7 +124,14 @@ class HintBook:
 
     def give_up(self, owner: NodeId, keys: Iterable[bytes]) -> None:
         """Drop hints to save memory. The owner is compared with the other replicas, as if they had been refused."""
+        if owner in self._oldest:
+            self._given_up_since.setdefault(owner, self._oldest[owner])
         self._refuse(owner, len(self.drop(owner, keys, reason="space")))
+
+    def take_given_up(self) -> dict[NodeId, float]:
+        """Return the owners whose hints were given up since the last call, each with the time of its oldest hint."""
+        given_up, self._given_up_since = self._given_up_since, {}
+        return given_up
 
     def _put(self, owner: NodeId, key: bytes, cost: int, now: float) -> None:
         if owner not in self.rows:
