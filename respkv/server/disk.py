@@ -12,6 +12,8 @@ it (sync, reads of single keys, write_out) run in threads. Syncs and loads have 
 Rule 3: WRITTEN_OUT is reported after the results of all reads that began before `write_out` ended. The node may then
 drop the records from memory, and an older read may not have seen them in the tables.
 Rule 4: Errors are not handled: they end the process.
+Rule 5: The log is synced before RocksDB makes rows of a freeze durable, because they may have changed since the freeze
+began. Otherwise a power cut could keep a part of a command on several keys, and lose the log record with the rest.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ import math
 import threading
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from queue import Empty, SimpleQueue
@@ -44,7 +46,7 @@ from respkv.node.turns import (
 )
 from respkv.storage.directory import pack_watermark, state_path
 from respkv.storage.files import free_disk_bytes, write_atomic
-from respkv.storage.freeze import BATCH_ROWS, Freeze
+from respkv.storage.freeze import BATCH_ROWS, Freeze, Row
 from respkv.storage.log import CommitLog
 from respkv.storage.small_files import TABLES_DAMAGED_NAME
 from respkv.storage.tables import Tables
@@ -295,11 +297,12 @@ class Disk:
         began = resumed = time.thread_time()
         for batch in freeze.batches():
             took_s = time.thread_time() - resumed
-            took_s += await self._write(functools.partial(self._tables.write, batch))
+            batch_bytes = sum([len(key) + len(record or b"") for _, key, record in batch])
+            took_s += await self._write_batch(batch, batch_bytes)
             resumed = time.thread_time()
             self._rows_written_total += len(batch)
             self._crash_hook("after_batch")
-            written_bytes += sum([len(key) + len(record or b"") for _, key, record in batch])
+            written_bytes += batch_bytes
             is_behind = freeze.rows_count < freeze.rows_due
             if is_behind and resumed - began < FREEZE_SLICE_S:
                 continue
@@ -307,6 +310,7 @@ class Disk:
             may_rest = not is_behind and self._log.position - first_position < written_bytes
             await trio.sleep(FREEZE_REST * took_s if may_rest else 0.0)
             began = resumed = time.thread_time()
+        await trio.to_thread.run_sync(self._log.sync, limiter=self._threads)  # Rule 5.
         await self._write(functools.partial(self._tables.write_watermark, pack_watermark(self._log, segment)))
         await trio.to_thread.run_sync(self._tables.write_out, limiter=self._threads)
         self._flushes_total += 1
@@ -317,6 +321,18 @@ class Disk:
         self._drops_below = segment
         await trio.to_thread.run_sync(self._report_written_out, limiter=self._threads)
         self._begin(self._drops, segment)
+
+    async def _write_batch(self, batch: Sequence[Row], size: int) -> float:
+        """Write rows of a freeze, and keep rule 5. Returns how much processor time writing took."""
+        is_last = self._tables.may_fill_buffer(size, rows_count=len(batch))
+        if is_last:
+            await trio.to_thread.run_sync(self._log.sync, limiter=self._threads)
+        took_s = await self._write(functools.partial(self._tables.write, batch))
+        if is_last:
+            began = time.monotonic()
+            await trio.to_thread.run_sync(self._tables.end_buffer, limiter=self._threads)
+            self._write_stalls_total += int((time.monotonic() - began) / STALL_PAUSE_S)
+        return took_s
 
     def _report_written_out(self) -> None:
         for lock in self._loading:

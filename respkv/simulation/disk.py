@@ -1,8 +1,8 @@
 """A node's disk, and what is left on it after a crash.
 
 If only the process dies, the whole log is kept. After a power cut, the synced part of the log is kept and a random part
-of the rest. Of the rows that the tables have taken and not written out, a random part is kept in both cases. A small
-file changes when its save is reported.
+of the rest. Of the rows that the tables have taken and not written out, a random part is kept in both cases, and
+with a row of a freeze the log before it. A small file changes when its save is reported.
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ class Disk:
         self.synced = 0
         self.tables: dict[RowKey, bytes] = {}
         """The rows that were written out."""
-        self._unwritten: list[tuple[RowKey, bytes | None]] = []
+        self._unwritten: list[tuple[RowKey, bytes | None, int]] = []
         """The rows that were written since the last `_write_out`, in order."""
         self._visible: dict[RowKey, bytes] = {}
         """All rows, written out or not, as reads see them."""
@@ -159,7 +159,7 @@ class Disk:
         self._saves.clear()
         self._sync_wanted, self._is_syncing = 0, False
         self._write_out(self._rng.randint(0, len(self._unwritten)))
-        self._numbers -= {key for (partition, key), row in self._unwritten if partition == UNITS_PARTITION and row}
+        self._numbers -= {key for (partition, key), row, _ in self._unwritten if partition == UNITS_PARTITION and row}
         self._unwritten.clear()
         self._visible = dict(self.tables)
         if power_lost:
@@ -337,17 +337,18 @@ class Disk:
     def _scan(self, token: int, partition: int, first_hash: int, limit: int) -> None:
         self._report((turns.SCANNED, token, *self.scan(partition, first_hash=first_hash, rows_max=limit)))
 
-    def _write_rows(self, batch: Sequence[Row]) -> None:
+    def _write_rows(self, batch: Sequence[Row], *, log_end: int = 0) -> None:
         # A crash may tear a simulated batch, so the newest stamp goes first.
         for partition, key, record in (*self.newest.rows_with(batch), *batch):
-            self._write((partition, key), record)
+            self._write((partition, key), record, log_end=log_end)
 
-    def _write(self, key: RowKey, record: bytes | None) -> None:
+    def _write(self, key: RowKey, record: bytes | None, *, log_end: int = 0) -> None:
+        """The log is synced up to `log_end` before the row is written out."""
         if key[0] == UNITS_PARTITION and record is not None:
             if key[1] in self._numbers:
                 self._on_violation(f"number {int.from_bytes(key[1])} is used for a second row")
             self._numbers.add(key[1])
-        self._unwritten.append((key, record))
+        self._unwritten.append((key, record, log_end))
         _put(self._visible, key, record)
 
     def _purge(self, flush_stamps: dict[range, bytes]) -> None:
@@ -378,7 +379,7 @@ class Disk:
             self._take_batch(batch, batches, end)
 
     def _take_batch(self, batch: list[Row], batches: Iterator[list[Row]], end: int) -> None:
-        self._write_rows(batch)
+        self._write_rows(batch, log_end=self.end)
         self._after(BATCH_PAUSE_S * self.slowness, self._write_batch, batches, end)
         if any(row[0] == UNITS_PARTITION for row in batch):
             self.after_units()
@@ -391,7 +392,8 @@ class Disk:
         self._report((turns.WRITTEN_OUT,))
 
     def _write_out(self, count: int) -> None:
-        for key, record in self._unwritten[:count]:
+        for key, record, log_end in self._unwritten[:count]:
+            self.synced = max(self.synced, log_end)
             _put(self.tables, key, record)
         del self._unwritten[:count]
 

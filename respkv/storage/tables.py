@@ -66,6 +66,9 @@ OPEN_FILES_MIN: Final = 512
 _OPEN_FILES_MAX: Final = 16384
 # A freeze fills one buffer while two others are being written.
 _WRITE_BUFFERS_MAX: Final = 3
+_BUFFER_FULL_RATIO: Final = 0.8
+"""RocksDB takes memory for a write buffer in blocks of up to an eighth, and ends the buffer within its last block."""
+_BUFFER_BYTES_PER_ROW: Final = 64
 _LOG_FILE_BYTES_MAX: Final = 1 << 20
 # A file with this share of deletions is compacted, which frees its space. Changes of large collections delete one row
 # for each that they write, and must stay below it.
@@ -117,6 +120,7 @@ class Tables:
             self._rocksdb = rocksdict.Rdict(str(directory), opened, {"default": opened}, access)
         self._write_options = _write_options()
         self._open_files_max = options.open_files_max
+        self._buffer_bytes = options.write_buffer_bytes
         self._span = 1 << 8 * _PREFIX_BYTES
         """The width of the last range of prefixes that had to be narrowed because of its deleted rows."""
         self.cached_reads_total = 0
@@ -164,6 +168,18 @@ class Tables:
         one key, the last one counts.
         """
         return self.write_raw(sorted(_raw(batch) + _raw(self.newest.rows_with(batch)), key=itemgetter(0)))
+
+    def may_fill_buffer(self, size: int, *, rows_count: int) -> bool:
+        """Return whether RocksDB may begin to write its write buffer to a file after some more rows."""
+        used_bytes = self._number("cur-size-active-mem-table") + size + _BUFFER_BYTES_PER_ROW * rows_count
+        return used_bytes > _BUFFER_FULL_RATIO * self._buffer_bytes
+
+    def end_buffer(self) -> None:
+        """Let further rows go to a new write buffer. Call it in a thread: it waits while RocksDB is behind."""
+        # RocksDB ends a full buffer by itself.
+        if self._number("cur-size-active-mem-table") < self._buffer_bytes:
+            with _explained("flush the tables"):
+                self._rocksdb.flush(wait=False)
 
     def write_out(self) -> None:
         """Make everything durable that was written. Call it in a thread."""

@@ -463,3 +463,33 @@ async def test_an_idle_disk_is_measured_again_after_the_first_write(tmp_path: Pa
         assert len(run.inbox.of(PRESSURE)) == 2
         run.obey(log=[(1, b"record")])
         await run.inbox.wait_for(PRESSURE, count=3)
+
+
+async def test_no_row_of_a_freeze_becomes_durable_before_its_log_record(tmp_path: Path) -> None:
+    """Otherwise a power cut could leave the deletion of a RENAME in the tables, and its new key nowhere."""
+    async with running(tmp_path, options=TablesOptions(write_buffer_bytes=1 << 18)) as run:
+        positions, flushes, record = [], [], os.urandom(1000)
+
+        def look() -> None:
+            """Rows that have left RocksDB's write buffer may be durable."""
+            flushed_count = 10 * len(positions) - run.tables._number("num-entries-active-mem-table")
+            if flushed_count > 0:
+                flushes.append((flushed_count, run.log.synced_position >= positions[(flushed_count - 1) // 10]))
+
+        def batches() -> Iterator[Sequence[Row]]:
+            for batch in range(100):
+                look()
+                # A client changes the keys after the freeze has begun.
+                positions.append(run.log.append_all([(1, b"a later change")]))
+                yield [(1, b"%d" % (10 * batch + number), record) for number in range(10)]
+
+        freeze = Freeze([])
+        freeze.batches = batches
+        run.tables.newest.rows_with = lambda _: []
+        write_out = run.tables.write_out
+        run.tables.write_out = lambda: (flushes.append((0, run.log.synced_position == positions[-1])), write_out())
+        run.obey(freeze=freeze)
+        await run.inbox.wait_for(WRITTEN_OUT)
+        assert len(set(flushes)) > 3
+        assert all(is_logged for _, is_logged in flushes)
+        assert run.log.statistics()["syncs_total"] < 15

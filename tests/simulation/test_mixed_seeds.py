@@ -81,3 +81,17 @@ def test_every_pair_of_features_meets():
 def test_faults_begin_after_all_replicas_have_the_old_documents_of_a_linearizable_database():
     """In this seed, the leader is killed as soon as the faults begin."""
     played(81427)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "seed",
+    [
+        # A power cut left half of a move in the tables, because the log was not synced before its freeze.
+        82875,
+        # The lag to a region began anew when the hint for a dead key was given up.
+        83597,
+    ],
+)
+def test_a_paged_seed_that_failed_once(seed):
+    assert play(mostly_collections(draw_mixed(seed))).violations == []
