@@ -465,6 +465,7 @@ async def test_an_idle_disk_is_measured_again_after_the_first_write(tmp_path: Pa
         await run.inbox.wait_for(PRESSURE, count=3)
 
 
+@pytest.mark.slow
 async def test_no_row_of_a_freeze_becomes_durable_before_its_log_record(tmp_path: Path) -> None:
     """Otherwise a power cut could leave the deletion of a RENAME in the tables, and its new key nowhere."""
     async with running(tmp_path, options=TablesOptions(write_buffer_bytes=1 << 18)) as run:
