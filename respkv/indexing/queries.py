@@ -23,6 +23,7 @@ from respkv.leader.internal_names import DOCUMENT
 from respkv.resp.replies import blobs_in
 from respkv.search import replies
 from respkv.search.effort import Sliced
+from respkv.search.info import info_reply
 from respkv.search.matching import recheck
 from respkv.search.query_tree import Search
 from respkv.search.requests import parse_aggregate, parse_search
@@ -73,7 +74,7 @@ class Queries:
         answers = yield from self._coverage.ask(STATUS, target.question([]), target.partitions)
         statistics = add_statistics([answer.statistics for answer in answers])
         progress = min([answer.built_share for answer in answers])
-        return replies.info_reply(target.definition, statistics, progress, is_resp3=resp == 3)
+        return info_reply(target.definition, statistics, progress, is_resp3=resp == 3)
 
     def some_keys(self, target: Target, count: int) -> Generator[Step, Any, tuple[int, list[bytes]]]:
         """Return the number of documents in an index, and the stored names of up to `count` of them."""

@@ -22,5 +22,5 @@ A query:
 `ranking` keeps the best hits.
 `aggregation` runs the steps of an aggregation, and collects rows in `sinks`, with the `reducers` of GROUPBY.
 `results` has what travels between nodes, and merges it.
-`replies` encodes the replies.
+`replies` encodes the replies of queries, and `info` that of FT.INFO.
 """

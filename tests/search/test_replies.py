@@ -7,7 +7,7 @@ import struct
 
 import pytest
 
-from respkv.search.replies import info_reply
+from respkv.search.info import info_reply
 from tests.support.search import Shards, parsed, text_of, vector, words_in
 
 HASHES = (

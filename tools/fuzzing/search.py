@@ -13,6 +13,7 @@ from respkv.search.definitions import Definition, parse_definition
 from respkv.search.documents import Source
 from respkv.search.effort import finish
 from respkv.search.index import Index
+from respkv.search.info import info_reply
 from respkv.search.matching import recheck
 from respkv.search.requests import parse_aggregate, parse_search
 from respkv.search.results import Found, Partial, merge
@@ -78,7 +79,7 @@ def run_command(data: bytes) -> None:
         definition = parse_definition(b"i", words)
         with no_refusal():
             statistics = _filled(definition).statistics(_PARTITIONS, 0)
-            assert are_replies(replies.info_reply(definition, statistics, 1, True))
+            assert are_replies(info_reply(definition, statistics, 1, True))
         return
     for index in _indexes():
         assert are_replies(_reply(index, words, is_aggregation=name == b"AGGREGATE"))
