@@ -91,6 +91,11 @@ class Definition:
     fields: tuple[Field, ...]
     by_name: dict[bytes, Field]
 
+    @property
+    def needs_newer_format(self) -> bool:
+        """Whether release 0.6.0 would refuse or misread the definition. See `formats.NEWER_INDEXES`."""
+        return False
+
     def covers(self, key: bytes) -> bool:
         """Return whether a key, as clients know it, has one of the prefixes."""
         return key.startswith(self.prefixes)

@@ -26,7 +26,10 @@ _index_command = partial(command, group="search", waits=True, covers_cluster=Tru
 def create(request: Request) -> Steps:
     """Creates an index of the hashes or JSON documents whose keys have certain prefixes."""
     context, name, words = request.context, request.words[1], tuple(request.words[2:])
-    check_rights(request, parse_definition(name, words), READ)
+    definition = parse_definition(name, words)
+    check_rights(request, definition, READ)
+    if definition.needs_newer_format:
+        yield from context.upgrades.require(formats.NEWER_INDEXES, "this definition of an index")
     place = database_of(request.prefix), name
     if context.store.elements.is_full and place not in context.indexing.catalog.defined:
         raise context.store.elements.why_full()
