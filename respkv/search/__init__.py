@@ -7,6 +7,7 @@ What a client sends:
 `definitions` parses FT.CREATE.
 `requests` parses the options of FT.SEARCH and FT.AGGREGATE.
 `query_parser` parses a query into the nodes of `query_tree`.
+Its parts are `query_reader` (state and limits), `query_words`, `query_filters` and `query_stop_words`.
 `steps` parses the steps of an aggregation, and `expressions` those of APPLY and FILTER, which call `functions`.
 
 The index:

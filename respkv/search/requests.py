@@ -11,7 +11,9 @@ from respkv.errors import ClientError
 from respkv.search.arguments import Arguments, quoted, unsupported
 from respkv.search.definitions import NUMERIC, TEXT, VECTOR, Definition, Field, check_language
 from respkv.search.documents import Loaded, parse_loaded
-from respkv.search.query_parser import TERMS_MAX, field_named, parse_query, parse_range
+from respkv.search.query_filters import parse_range
+from respkv.search.query_parser import parse_query
+from respkv.search.query_reader import TERMS_MAX, field_named
 from respkv.search.query_tree import AllOf, Query, Search
 from respkv.search.results import HITS_MAX, UPGRADED_ONLY, too_many_hits
 from respkv.search.steps import Arrange, Pipeline, parse_step, plan

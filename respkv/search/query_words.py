@@ -1,0 +1,104 @@
+"""Parses the words and phrases of a query, and `*` and `ismissing`."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from respkv.errors import ClientError
+from respkv.search.arguments import quoted, unsupported
+from respkv.search.definitions import Field
+from respkv.search.query_reader import (
+    QUOTED,
+    QueryReader,
+    any_of,
+    field_named,
+)
+from respkv.search.query_tree import (
+    AnyOf,
+    Everything,
+    Literal,
+    Missing,
+    Node,
+    Part,
+    PartOfWord,
+    Phrase,
+    Word,
+)
+from respkv.search.results import Upgrade
+from respkv.search.words import WORD, folded, stem_of, unescaped, words_of
+
+_word: Final = re.compile(rb"(\*?)(\$?)(%b)(\*?)" % WORD).match
+_phrase: Final = re.compile(QUOTED).match
+_missing: Final = re.compile(rb"ismissing\s*+\(\s*+@(%b)\s*+\)" % WORD, re.IGNORECASE).match
+
+
+def text_atom(reader: QueryReader, fields: tuple[Field, ...] | None, sign: bytes) -> Node:
+    reader.count(terms=1)
+    text, start = reader.text, reader.position
+    if sign == b"%":
+        raise unsupported("fuzzy matching (%word%)")
+    if text.startswith(b"w'", start):
+        raise unsupported("wildcard matching (w'pattern')")
+    if found := _missing(text, start):
+        reader.position = found.end()
+        field = field_named(reader.definition, unescaped(found[1]), "")
+        if b"INDEXMISSING" not in field.flags:
+            raise ClientError(f"ismissing requires field {quoted(field.name)} to be defined with INDEXMISSING")
+        return Missing(field)
+    if sign == b"*" and not _word(text, start):
+        if reader.field_depth:
+            raise reader.error("a star needs some characters beside it")
+        reader.position += 1
+        return Everything()
+    if fields is None:
+        fields = reader.text_fields()
+    if found := _phrase(text, start):
+        reader.position = found.end()
+        return _phrase_node(reader, fields, reader.clause(found[0][1:-1]))
+    found = _word(text, start)
+    if not found:
+        raise reader.error()
+    # An apostrophe after a word is a separator, as in a document.
+    reader.position = found.end() + text.startswith(b"'", found.end())
+    return _word_node(reader, fields, found)
+
+
+def _word_node(reader: QueryReader, fields: tuple[Field, ...], found: re.Match[bytes]) -> Node:
+    """Return the node for a match of `_word`. Its groups are `*`, `$`, the word, and `*`."""
+    choices: list[Node] = []
+    for reading in reader.readings(b"$" + found[3]) if found[2] else [unescaped(found[3])]:
+        word = folded(reading)
+        if word and (found[1] or found[4]):
+            choices.append(PartOfWord(fields, Part(word, is_start=not found[1], is_end=not found[4])))
+        elif word not in reader.definition.stop_words:
+            choices.append(Word(fields, word, None if reader.is_verbatim else stem_of(word)))
+            if not (reader.is_verbatim or word.isascii()):
+                reader.upgrade = max(reader.upgrade, Upgrade.PREFERRED)
+        else:
+            choices.append(Literal(fields, [word], is_bare=reader.skips_stop_words and not found[2]))
+    return any_of(choices)
+
+
+def _literal(reader: QueryReader, fields: tuple[Field, ...], words: list[bytes]) -> Node:
+    reader.upgrade = Upgrade.REQUIRED
+    return Literal(fields, words) if words else AnyOf([])
+
+
+def _phrase_node(reader: QueryReader, fields: tuple[Field, ...], text: bytes) -> Node:
+    if not text:
+        if not any(b"INDEXEMPTY" in field.flags for field in fields):
+            raise ClientError("Use `INDEXEMPTY` in field creation in order to index and query for empty strings")
+        return Word(fields, b"", None)
+    choices: list[Node] = []
+    # Libraries escape the punctuation in a phrase, but not in the text that they store.
+    for reading in dict.fromkeys((text, unescaped(text))):
+        written = words_of(reading, frozenset())
+        words = [word for word in written if word not in reader.definition.stop_words]
+        if words and (reader.skips_stop_words or words == written):
+            choices.append(Phrase(fields, words) if len(words) > 1 else Word(fields, words[0], None))
+        elif written or not choices:
+            words = written
+            choices.append(_literal(reader, fields, words))
+        reader.count(terms=max(len(words) - 1, 0))
+    return any_of(choices)
