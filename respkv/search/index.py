@@ -25,7 +25,7 @@ from respkv.search.documents import Source, UnfitDocumentError, Values, Vectors,
 from respkv.search.effort import Effort, Sliced
 from respkv.search.query_tree import Search
 from respkv.search.requests import Aggregation
-from respkv.search.results import HITS_MAX, SPARE_MAX, Found, Partial, Statistics
+from respkv.search.results import HITS_MAX, SPARE_MAX, Found, Partial, Statistics, Usage
 from respkv.search.segments import NEVER, Segment, View
 
 DEAD_ROWS_MIN = 64
@@ -65,6 +65,8 @@ class Index:
         self._compaction: tuple[int, int] | None = None
         """The segment whose rows are being moved, and its next row."""
         self._retired: deque[tuple[Segment, Iterator[None]]] = deque()
+        self._compactions = 0
+        self._collected_bytes = 0
         self._failures: dict[int, int] = {}
         self._last_failure = (b"", b"")
 
@@ -170,7 +172,7 @@ class Index:
 
     def statistics(self, partitions: frozenset[int], now_ms: int) -> Statistics:
         failures = sum(count for partition, count in self._failures.items() if partition in partitions)
-        statistics = Statistics(0, 0, 0, self.memory_bytes, failures, *self._last_failure)
+        statistics = Statistics(0, 0, 0, self.memory_bytes, failures, *self._last_failure, self._usage())
         with self._views(partitions, now_ms=now_ms) as views:
             for view in views:
                 statistics.terms += sum(len(column.postings.lists) for column in view.segment.texts.values())
@@ -224,6 +226,14 @@ class Index:
         if rest:
             self._unfinished.append((segment, rest))
 
+    def _usage(self) -> Usage:
+        segments = self._segments.values()
+        searchable = sum([segment.searchable_bytes for segment in segments])
+        vectors = sum([segment.vector_bytes for segment in segments])
+        rows = max(0, sum([segment.memory_bytes for segment in segments]) - searchable - vectors)
+        words = sum([int(np.frombuffer(segment.lengths, np.int64).sum()) for segment in segments])
+        return Usage(searchable, vectors, rows, words, self._compactions, self._collected_bytes)
+
     def _kill(self, place: int) -> None:
         self._stamp += 1
         self._count -= 1
@@ -273,6 +283,8 @@ class Index:
             del self._open[is_led]
         if is_compacted:
             self._compaction = number, 0
+            self._compactions += 1
+            self._collected_bytes += self._segments[number].dead_bytes
 
     def _move_rows(self, number: int, row: int) -> None:
         segment, effort = self._segments[number], Effort()

@@ -68,6 +68,19 @@ class Partial(msgspec.Struct, array_like=True):
     """
 
 
+class Usage(msgspec.Struct, array_like=True, frozen=True):
+    """How one node's index uses its memory. Release 0.6.0 does not send this."""
+
+    searchable_bytes: int = 0
+    """The postings of words and tags, and the columns of numbers."""
+    vector_bytes: int = 0
+    row_bytes: int = 0
+    """The keys and values of the documents."""
+    words: int = 0
+    compactions: int = 0
+    collected_bytes: int = 0
+
+
 class Statistics(msgspec.Struct, array_like=True):
     """The figures for FT.INFO.
 
@@ -81,6 +94,7 @@ class Statistics(msgspec.Struct, array_like=True):
     failures: int = 0
     last_error: bytes = b""
     last_error_key: bytes = b""
+    usage: Usage = Usage()
 
 
 class Order(Protocol):
@@ -148,4 +162,5 @@ def add_statistics(parts: Iterable[Statistics]) -> Statistics:
         failures=sum(part.failures for part in parts),
         last_error=failed.last_error,
         last_error_key=failed.last_error_key,
+        usage=max(parts, key=attrgetter("memory_bytes"), default=Statistics()).usage,
     )

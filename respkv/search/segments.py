@@ -56,6 +56,7 @@ class Segment:
         self.live_by_partition: dict[int, int] = {}
         """The number of live rows in each partition. An entry stays when it reaches 0."""
         self.earliest_expiry_ms = NEVER
+        self.vector_bytes = 0
         self.readers = 0
         """The count of running queries that may still look at this segment."""
         self.memory_bytes = 1500 + 400 * len(definition.fields)
@@ -72,6 +73,10 @@ class Segment:
         self.texts = {field: TextColumn(field) for field in searchable if field.kind == TEXT}
         self.numbers = {field: NumberColumn() for field in definition.fields if field.kind == NUMERIC}
         self.vectors = {field: VectorColumn(field.space) for field in definition.fields if field.space}
+
+    @property
+    def searchable_bytes(self) -> int:
+        return self._searchable_bytes
 
     @property
     def is_full(self) -> bool:
@@ -103,7 +108,9 @@ class Segment:
             size += numbers.add(row, values[field.position])
         self._searchable_bytes += size
         for column, vector in zip(self.vectors.values(), vectors, strict=True):
-            size += column.add(vector)
+            vector_bytes = column.add(vector)
+            self.vector_bytes += vector_bytes
+            size += vector_bytes
             if vector is not None and vector.ndim > 1:
                 self._further_vectors += len(vector) - 1
         self._grow(row, size + _ROW_BYTES + len(key) + len(identity) + _size_of(values))

@@ -134,7 +134,8 @@ def test_info_shows_the_schema_and_the_failures():
     shards.put(b"bad", {b"v": b"short"})
     statistics = shards.indexes[0].statistics(shards.shares[0], 0)
     assert text_of(parsed(info_reply(shards.definition, statistics, 1, False))).startswith(
-        "[index_name i index_options [] index_definition [key_type HASH prefixes [] default_score 1] attributes ["
+        "[index_name i index_options [] index_definition [key_type HASH prefixes [] default_score 1 indexes_all false] "
+        "attributes ["
         "[identifier t attribute t type TEXT WEIGHT 1] [identifier u attribute u type TEXT WEIGHT 1 SORTABLE NOSTEM] "
         "[identifier g attribute g type TAG SEPARATOR ,] [identifier n attribute n type NUMERIC SORTABLE UNF] "
         "[identifier v attribute v type VECTOR algorithm FLAT data_type FLOAT32 dim 2 distance_metric COSINE]] "

@@ -13,7 +13,8 @@ from respkv.engine.context import Request
 from respkv.engine.declare import command
 from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.engine.spec import BOTH, READ
-from respkv.errors import SyntaxProblemError
+from respkv.errors import ClientError, SyntaxProblemError
+from respkv.indexing.catalog import NoIndexError
 from respkv.resp.writer import bulk, set_of
 from respkv.search.definitions import Definition, parse_definition
 from respkv.transport.steps import Step, Steps
@@ -55,7 +56,11 @@ def list_indexes(request: Request) -> bytes:
 @_index_command("FT.DROPINDEX index [DD]", flags="write", since="2.0.0", categories="dangerous")
 def drop_index(request: Request) -> Steps:
     """Deletes an index. With DD, it first deletes the documents in it."""
-    return _drop(request, deletes_keys=_has_option(request, b"DD"))
+    try:
+        return (yield from _drop(request, deletes_keys=_has_option(request, b"DD")))
+    except NoIndexError:
+        # redis-om for Node.js compares the whole reply with "Unknown index name", so it cannot begin with ERR.
+        raise ClientError("index name", code="Unknown") from None
 
 
 @_index_command("FT.DROP index [KEEPDOCS]", flags="write", since="1.0.0", categories="dangerous")
