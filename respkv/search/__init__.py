@@ -14,7 +14,8 @@ The index:
 `index` is the entry: it keeps documents in segments, compacts them, and starts queries.
 `documents` takes the values of the fields from a hash or a JSON document.
 `words` splits texts into words and tags, and finds stems.
-`segments` holds up to 16,384 rows, with their `columns`, `postings` and `vectors`.
+`places` parses the values of GEO fields and the circles of queries, and computes `geodistance`.
+`segments` holds up to 16,384 rows, with their `columns`, `place_column`, `postings` and `vectors`.
 
 A query:
 `effort` counts work, so that generators yield in time.

@@ -17,6 +17,7 @@ TAG: Final = "TAG"
 NUMERIC: Final = "NUMERIC"
 TEXT: Final = "TEXT"
 VECTOR: Final = "VECTOR"
+GEO: Final = "GEO"
 
 FIELDS_MAX: Final = 256
 DIMENSIONS_MAX: Final = 32_768
@@ -37,6 +38,7 @@ _FLAGS: Final = {
     TAG: frozenset(b"CASESENSITIVE WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING SORTABLE UNF NOINDEX".split()),
     TEXT: frozenset(b"NOSTEM WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING SORTABLE UNF NOINDEX".split()),
     NUMERIC: frozenset(b"INDEXMISSING SORTABLE UNF NOINDEX".split()),
+    GEO: frozenset(b"INDEXMISSING SORTABLE UNF NOINDEX".split()),
     VECTOR: frozenset([b"INDEXMISSING"]),
 }
 _TUNING: Final = {
@@ -94,7 +96,7 @@ class Definition:
     @property
     def needs_newer_format(self) -> bool:
         """Whether release 0.6.0 would refuse or misread the definition. See `formats.NEWER_INDEXES`."""
-        return False
+        return any(field.kind == GEO for field in self.fields)
 
     def covers(self, key: bytes) -> bool:
         """Return whether a key, as clients know it, has one of the prefixes."""
@@ -169,7 +171,7 @@ def _parse_field(arguments: Arguments, position: int, *, is_json: bool) -> Field
     if not arguments:
         raise ClientError(f"Field {quoted(name)} does not have a type")
     kind = as_text(arguments.word("SCHEMA").upper())
-    if kind in {"GEO", "GEOSHAPE"}:
+    if kind == "GEOSHAPE":
         raise unsupported(f"the field type {kind}")
     if kind not in _FLAGS:
         raise ClientError(f"Invalid field type for field {quoted(name)}")

@@ -11,14 +11,15 @@ from respkv.datatypes.json.texts import Json, decode_stored, encode
 from respkv.errors import ClientError, as_text
 from respkv.resp.numbers import parse_double
 from respkv.search.arguments import Arguments
-from respkv.search.definitions import NUMERIC, TAG, Definition, Field, Space
+from respkv.search.definitions import GEO, NUMERIC, TAG, Definition, Field, Space
+from respkv.search.places import parse_place
 from respkv.search.vectors import Vector, vector_from_bytes, vector_from_numbers
 
 Source: TypeAlias = dict[bytes, bytes] | bytes | Json
 """A hash, or a JSON document: its compact text, or its value."""
 Values = tuple[Any, ...]
-"""The indexed value of each field: None if it is missing, bytes for a tag or a text, a float for a number, and a
-tuple of these for several values in JSON.
+"""The indexed value of each field: None if it is missing, bytes for a tag, a text or a place, a float for a number,
+and a tuple of these for several values in JSON.
 
 A vector field has only True here; its numbers are in `Vectors`.
 """
@@ -79,6 +80,8 @@ def _from_hash(field: Field, source: Any) -> Any:
         return None
     if field.kind == NUMERIC:
         return parse_double(value, "Invalid numeric value")
+    if field.kind == GEO:
+        parse_place(value)
     return vector_from_bytes(field.space, value) if field.space else value
 
 
@@ -118,6 +121,8 @@ def _vectors(space: Space, found: list[Json]) -> Vector | None:
 
 def _scalar(field: Field, value: Json) -> bytes | float:
     if isinstance(value, str):
+        if field.kind == GEO:
+            parse_place(value.encode())
         if field.kind != NUMERIC:
             return value.encode()
     elif isinstance(value, bool):

@@ -12,6 +12,7 @@ from respkv.errors import ClientError, as_text
 from respkv.resp.numbers import parse_bound
 from respkv.search.arguments import quoted
 from respkv.search.definitions import lowered
+from respkv.search.places import geodistance
 
 Value = float | bytes | list[Any] | None
 
@@ -153,6 +154,7 @@ FUNCTIONS: Final[dict[bytes, tuple[Callable[..., Value], int, int]]] = {
     b"log": (arithmetic(lambda number: math.log(number) if number else -math.inf), 1, 1),
     b"log2": (arithmetic(lambda number: math.log2(number) if number else -math.inf), 1, 1),
     b"sqrt": (arithmetic(math.sqrt), 1, 1),
+    b"geodistance": (geodistance, 2, 4),
     b"exists": (lambda value: float(value is not None), 1, 1),
     b"case": (lambda condition, then, otherwise: then if is_true(condition) else otherwise, 3, 3),
     b"to_number": (arithmetic(float), 1, 1),

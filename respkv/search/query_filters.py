@@ -1,4 +1,4 @@
-"""Parses the comparisons, tags, ranges, vector clauses and attributes of a query."""
+"""Parses the comparisons, tags, ranges, circles, vector clauses and attributes of a query."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from typing import Final
 from respkv.errors import ClientError
 from respkv.resp.numbers import parse_double
 from respkv.search.arguments import Arguments, quoted, unsupported
-from respkv.search.definitions import NUMERIC, VECTOR, Field
+from respkv.search.definitions import GEO, NUMERIC, VECTOR, Field
+from respkv.search.places import parse_circle
 from respkv.search.query_reader import (
     QUOTED,
     TAGS_MAX,
@@ -21,6 +22,7 @@ from respkv.search.query_reader import (
 )
 from respkv.search.query_tree import (
     AnyOf,
+    Circle,
     Near,
     Node,
     Not,
@@ -147,8 +149,8 @@ def in_brackets(reader: QueryReader, name: bytes) -> Node:
         raise reader.error("a bracket is not closed")
     words = _bounds(reader.clause(found[1]))
     first = words[0].upper() if words else b""
-    if first in {b"WITHIN", b"CONTAINS", b"INTERSECTS", b"DISJOINT"} or len(words) == 4:
-        raise unsupported("searching for shapes and places")
+    if first in {b"WITHIN", b"CONTAINS", b"INTERSECTS", b"DISJOINT"}:
+        raise unsupported("searching for shapes")
     node: Node
     if first == b"VECTOR_RANGE" and len(words) == 3:
         radius = Arguments([reader.value(words[1])]).number("VECTOR_RANGE", most=math.inf)
@@ -159,10 +161,23 @@ def in_brackets(reader: QueryReader, name: bytes) -> Node:
     elif len(words) == 2 or (len(words) == 1 and not first.startswith(b"(")):
         field = field_named(reader.definition, name, NUMERIC)
         node = parse_range(field, [words[0], words[-1]], reader.parameters)
+    elif len(words) == 4 and first != b"VECTOR_RANGE":
+        field = field_named(reader.definition, name, GEO)
+        node = Circle(field, *parse_circle([_signed_value(reader, word) for word in words]))
     else:
-        raise reader.error("expected [min max] or [VECTOR_RANGE radius $vector]")
+        raise reader.error("expected [min max], [longitude latitude radius unit] or [VECTOR_RANGE radius $vector]")
     reader.position = found.end()
     return node
+
+
+def _signed_value(reader: QueryReader, word: bytes) -> bytes:
+    """Return a word, or the parameter that it names. `-$name` reverses the sign of the parameter."""
+    if not word.startswith((b"-$", b"+$")):
+        return reader.value(word)
+    value = reader.value(word[1:])
+    if word.startswith(b"+"):
+        return value
+    return b"+" + value[1:] if value.startswith(b"-") else b"-" + value.removeprefix(b"+")
 
 
 def _near(reader: QueryReader, name: bytes, word: bytes, radius: float | None) -> Near:

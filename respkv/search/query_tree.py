@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from respkv.datatypes.types.geohash import Place
 from respkv.search.definitions import Definition, Field
 from respkv.search.documents import Loaded
 from respkv.search.results import Upgrade
@@ -40,6 +41,15 @@ class Range:
     field: Field
     least: float
     most: float
+
+
+@dataclass(slots=True)
+class Circle:
+    """`@field:[longitude latitude radius unit]`."""
+
+    field: Field
+    center: Place
+    radius_m: float
 
 
 @dataclass(slots=True)
@@ -133,7 +143,7 @@ class AnyOf:
 
 
 TextNode = Word | PartOfWord | Phrase
-Node = Everything | Tags | Range | TextNode | Literal | Missing | Near | Not | Maybe | Weighted | AllOf | AnyOf
+Node = Everything | Tags | Range | Circle | TextNode | Literal | Missing | Near | Not | Maybe | Weighted | AllOf | AnyOf
 
 
 @dataclass(slots=True)

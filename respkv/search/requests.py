@@ -9,12 +9,13 @@ from typing import Final
 
 from respkv.errors import ClientError
 from respkv.search.arguments import Arguments, quoted, unsupported
-from respkv.search.definitions import NUMERIC, TEXT, VECTOR, Definition, Field, check_language
+from respkv.search.definitions import GEO, NUMERIC, TEXT, VECTOR, Definition, Field, check_language
 from respkv.search.documents import Loaded, parse_loaded
+from respkv.search.places import parse_circle
 from respkv.search.query_filters import parse_range
 from respkv.search.query_parser import parse_query
 from respkv.search.query_reader import TERMS_MAX, field_named
-from respkv.search.query_tree import AllOf, Query, Search
+from respkv.search.query_tree import AllOf, Circle, Node, Query, Search
 from respkv.search.results import HITS_MAX, UPGRADED_ONLY, too_many_hits
 from respkv.search.steps import Arrange, Pipeline, parse_step, plan
 
@@ -26,7 +27,7 @@ OPTIONS_MAX: Final = 128
 _SCORERS: Final = frozenset(b"BM25STD BM25 TFIDF".split())
 """All three mean BM25STD. redis-py sends TFIDF by default."""
 _LEFT_OUT: Final = frozenset(
-    b"HIGHLIGHT SUMMARIZE GEOFILTER INKEYS SLOP INORDER EXPANDER EXPLAINSCORE PAYLOAD WITHPAYLOADS WITHSORTKEYS "
+    b"HIGHLIGHT SUMMARIZE INKEYS SLOP INORDER EXPANDER EXPLAINSCORE PAYLOAD WITHPAYLOADS WITHSORTKEYS "
     b"WITHCURSOR WITHSCHEMA FORMAT".split()
 )
 
@@ -140,9 +141,8 @@ def parse_search(definition: Definition, words: Sequence[bytes]) -> Search:
         elif option == b"INFIELDS":
             names = dict.fromkeys(arguments.counted("INFIELDS", most=TERMS_MAX))
             options.fields = tuple([field_named(definition, name, TEXT) for name in names]) or None
-        elif option == b"FILTER":
-            field = field_named(definition, arguments.word("FILTER"), NUMERIC)
-            filters.append(parse_range(field, [arguments.word("FILTER"), arguments.word("FILTER")], {}))
+        elif option in {b"FILTER", b"GEOFILTER"}:
+            filters.append(_parse_filter(definition, option.decode(), arguments))
         else:
             options.take(option, arguments)
     query = options.parse(definition, text)
@@ -152,6 +152,14 @@ def parse_search(definition: Definition, words: Sequence[bytes]) -> Search:
     _set_order(search, sort_name, is_descending=is_descending)
     _set_returned(search, returned if has_content else ())
     return search
+
+
+def _parse_filter(definition: Definition, option: str, arguments: Arguments) -> Node:
+    """Parse the arguments of FILTER or GEOFILTER."""
+    field = field_named(definition, arguments.word(option), NUMERIC if option == "FILTER" else GEO)
+    if option == "FILTER":
+        return parse_range(field, [arguments.word(option), arguments.word(option)], {})
+    return Circle(field, *parse_circle([arguments.word(option) for _ in range(4)]))
 
 
 def _set_order(search: Search, name: bytes | None, *, is_descending: bool) -> None:

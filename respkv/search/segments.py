@@ -16,15 +16,16 @@ import numpy as np
 from numpy.typing import NDArray
 
 from respkv.search.columns import Mask, NumberColumn, TagColumn, TextColumn
-from respkv.search.definitions import NUMERIC, TAG, TEXT, Definition, Field
+from respkv.search.definitions import GEO, NUMERIC, TAG, TEXT, Definition, Field
 from respkv.search.documents import Values, Vectors
 from respkv.search.effort import Effort, Sliced
+from respkv.search.place_column import PlaceColumn
 from respkv.search.vectors import Rows, VectorColumn
 from respkv.search.words import pieces_of, words_of
 
 ROWS_MAX = 16_384
 SEARCHABLE_BYTES_MAX: Final = 10 << 20
-"""The limit on a segment's postings and numbers. It bounds the terms in a dictionary, and the entries of a term."""
+"""The limit on a segment's postings, numbers and places. It bounds the terms of a field, and a term's entries."""
 TEXT_BYTES_AT_ONCE = 8192
 """The words of a document with more text are indexed later, in pieces of this size."""
 NEVER: Final = 2**63 - 1
@@ -71,6 +72,7 @@ class Segment:
         searchable = [field for field in definition.fields if b"NOINDEX" not in field.flags]
         self.tags = {field: TagColumn(field) for field in searchable if field.kind == TAG}
         self.texts = {field: TextColumn(field) for field in searchable if field.kind == TEXT}
+        self.places = {field: PlaceColumn() for field in searchable if field.kind == GEO}
         self.numbers = {field: NumberColumn() for field in definition.fields if field.kind == NUMERIC}
         self.vectors = {field: VectorColumn(field.space) for field in definition.fields if field.space}
 
@@ -106,6 +108,8 @@ class Segment:
                 size += tags.add(row, values[field.position])
         for field, numbers in self.numbers.items():
             size += numbers.add(row, values[field.position])
+        for field, places in self.places.items():
+            size += places.add(row, values[field.position])
         self._searchable_bytes += size
         for column, vector in zip(self.vectors.values(), vectors, strict=True):
             vector_bytes = column.add(vector)

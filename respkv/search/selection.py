@@ -18,6 +18,7 @@ from respkv.search.postings import Entries, Postings
 from respkv.search.query_tree import (
     AllOf,
     AnyOf,
+    Circle,
     Everything,
     Literal,
     Maybe,
@@ -101,11 +102,8 @@ def _mask(view: View, node: Node, within: Mask | None, effort: Effort) -> Sliced
             return np.ones(view.count, np.bool_)
         case AllOf():
             return (yield from _all_mask(view, node, within, effort))
-        case Range():
-            column = view.segment.numbers[node.field]
-            if effort.spend(3 * len(column)):
-                yield
-            return column.between(node.least, node.most)[: view.count]
+        case Range() | Circle():
+            return (yield from _scanned_mask(view, node, effort))
         case Word() | PartOfWord() | Phrase() | AnyOf():
             return (yield from _any_mask(view, node, within, effort))
         case Not():
@@ -121,6 +119,17 @@ def _mask(view: View, node: Node, within: Mask | None, effort: Effort) -> Sliced
             rows = view.visible(np.arange(view.count) if within is None else within.nonzero()[0])
             _, is_near = yield from distances_of(view, node, rows, effort)
             return view.mask_of(rows[is_near])
+
+
+def _scanned_mask(view: View, node: Range | Circle, effort: Effort) -> Sliced[Mask | None]:
+    """Scan a column of numbers or of places."""
+    if isinstance(node, Circle):
+        rows = yield from view.segment.places[node.field].within(node.center, node.radius_m, effort)
+        return view.mask_of(rows) if len(rows) else None
+    column = view.segment.numbers[node.field]
+    if effort.spend(3 * len(column)):
+        yield
+    return column.between(node.least, node.most)[: view.count]
 
 
 def _all_mask(view: View, node: AllOf, within: Mask | None, effort: Effort) -> Sliced[Mask | None]:

@@ -9,7 +9,7 @@ from typing import Final
 
 from respkv.errors import ClientError
 from respkv.search.arguments import Arguments, quoted
-from respkv.search.definitions import NUMERIC, VECTOR, Definition
+from respkv.search.definitions import GEO, NUMERIC, VECTOR, Definition
 from respkv.search.documents import Loaded, parse_loaded
 from respkv.search.expressions import EXPRESSION_BYTES_MAX, TOKENS_MAX, Expression
 from respkv.search.query_tree import Query
@@ -230,10 +230,10 @@ def plan(pipeline: Pipeline, definition: Definition, query: Query, parameters: M
 
 
 def _keep_arrays_whole(pipeline: Pipeline, explicit: list[Loaded], read: set[bytes], query: Query) -> None:
-    """LOAD gives the JSON text of an array, as in Redis. A step that reads an array of numbers gets the first one."""
+    """LOAD gives the JSON text of an array, as in Redis. A step that reads numbers or places gets the first."""
     for item in explicit:
         field = item.field
-        if field and field.path and field.path.is_static and not (field.kind == NUMERIC and item.name in read):
+        if field and field.path and field.path.is_static and not (field.kind in {NUMERIC, GEO} and item.name in read):
             pipeline.loaded[item.name] = item._replace(is_whole=True)
             query.ask_for(Upgrade.PREFERRED)
 

@@ -40,6 +40,7 @@ Mixed seeds:
 `ledgers`         scripts and transactions with several writes, and the check that none runs halfway
 `unique_keys`     commands of several steps and changes of kind, and the check that "nothing was done" is true
 `filters`         clients of Bloom filters, and the check that no item is lost
+`naive_places`    the same as `naive_search`, for GEO fields
 `naive_search`    random schemas, documents and queries, and their answers from a look at every document
 `documents`       clients of JSON documents
 `document_stories`  what they did with one document, and the check of what a read shows

@@ -85,13 +85,13 @@ def test_a_backup_has_the_indexes_and_redis_loads_its_keys(pair, source, target,
 
 
 def test_an_index_that_is_refused_is_named_and_costs_nothing_else(source, tmp_path, capsys):
-    indexes = [files.Index(name, (b"SCHEMA", b"at", b"GEO"), 0) for name in (b"places", b"shop")]
+    indexes = [files.Index(name, (b"SCHEMA", b"at", b"GEOSHAPE"), 0) for name in (b"places", b"shop")]
     entry = files.packed_entry(b"item:2", 0, run(source, "DUMP item:1"))
     (tmp_path / "dump.rdb").write_bytes(b"".join(files.packed_file([*map(files.packed_index, indexes), entry])))
     assert respkv("restore", tmp_path / "dump.rdb", "--replace", "-p", source.port) == 1
     said = capsys.readouterr().out
     assert "not restored: the search index places, the search index shop: the cluster answered: " in said
-    assert "GEO" in said
+    assert "GEOSHAPE" in said
     assert indexes_of(source) == FILLED | {(0, b"shop"): 2}
 
 

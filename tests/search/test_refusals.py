@@ -12,7 +12,6 @@ from tests.support.search import Shards
 
 SCHEMA = "SCHEMA t TEXT g TAG n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
 DEFINITIONS = {
-    "GEO is not supported": "SCHEMA p GEO",
     "GEOSHAPE is not supported": "SCHEMA p GEOSHAPE",
     "PHONETIC is not supported": "SCHEMA t TEXT PHONETIC dm:en",
     "SVS-VAMANA is not supported": "SCHEMA v VECTOR SVS-VAMANA 0",
@@ -30,7 +29,7 @@ SEARCHES = {
     "`DISMAX` is not supported": "a SCORER DISMAX",
     "fuzzy matching": "%dog%",
     "wildcard matching": "\"w'd?g'\"",
-    "shapes and places": "'@p:[1 2 3 km]'",
+    "searching for shapes": "'@p:[WITHIN $shape]'",
     "$slop is not supported": "'(x y)=>{$slop: 1}'",
     "Unknown field `nope`": "@nope:{x}",
     "`t` is a TEXT field": "@t:{x}",
@@ -58,7 +57,7 @@ SEARCHES = {
 AGGREGATIONS = {
     "WITHCURSOR is not supported": "* WITHCURSOR",
     "`RANDOM_SAMPLE` is not supported": "* GROUPBY 0 REDUCE RANDOM_SAMPLE 2 n 1",
-    "`geodistance` is not supported": "* APPLY geodistance(1,2)",
+    "`matched_terms` is not supported": "* APPLY matched_terms(1)",
     "`n` not loaded nor in pipeline": "* GROUPBY 1 @g FILTER @n",
     "must be 0 when `num` is 0": "* LIMIT 5 0",
     "of LOAD are limited to 16384 bytes": "*" + (" LOAD 1 " + "x" * 4000) * 5,

@@ -8,7 +8,7 @@ from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.options import leading_flags
 from respkv.commands.sorted_sets.basic import named_scores, zadd
 from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
-from respkv.datatypes.types.geohash import Place, decode, distance, encode, geohash, is_valid
+from respkv.datatypes.types.geohash import UNITS_M, Place, decode, distance, encode, geohash, is_valid
 from respkv.datatypes.types.sorted_sets import SortedSet
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import WRITE
@@ -18,7 +18,6 @@ from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_double
 from respkv.resp.writer import array, bulk, null_array
 
-UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 _OPTIONS: Final = frozenset((b"NX", b"XX", b"CH"))
 
 

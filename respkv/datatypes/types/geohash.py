@@ -13,10 +13,11 @@ from typing import Final, NamedTuple
 
 LONGITUDE_MAX: Final = 180.0
 LATITUDE_MAX: Final = 85.05112878
-_POLE: Final = 90.0
+POLE: Final = 90.0
 _STEPS: Final = 26
 _SCORE_END: Final = 1 << 2 * _STEPS
-_EARTH_RADIUS_M: Final = 6372797.560856
+EARTH_RADIUS_M: Final = 6372797.560856
+UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 _EARTH_HALF_M: Final = 20037726.37
 """Half of the equator, in the projection that the cells come from."""
 _RADIAN: Final = math.pi / 180.0
@@ -57,7 +58,7 @@ def decode(score: float) -> Place:
 
 def geohash(place: Place) -> str:
     """Return the usual name of a place (geohash.org). Its last letter carries no information."""
-    bits = _interleaved(*_column_and_row(place, _STEPS, _POLE))
+    bits = _interleaved(*_column_and_row(place, _STEPS, POLE))
     return "".join([_ALPHABET[bits >> shift & 31] for shift in range(47, -1, -5)]) + "0"
 
 
@@ -66,11 +67,11 @@ def distance(one: Place, other: Place) -> float:
     half = math.sin((other.longitude * _RADIAN - one.longitude * _RADIAN) / 2)
     south, north = one.latitude * _RADIAN, other.latitude * _RADIAN
     if not half:
-        return _EARTH_RADIUS_M * abs(north - south)
+        return EARTH_RADIUS_M * abs(north - south)
     height = math.sin((north - south) / 2)
     share = height * height + math.cos(south) * math.cos(north) * half * half
     # Between opposite ends of the earth, rounding can make it greater than 1.
-    return 2.0 * _EARTH_RADIUS_M * math.asin(min(math.sqrt(share), 1.0))
+    return 2.0 * EARTH_RADIUS_M * math.asin(min(math.sqrt(share), 1.0))
 
 
 def _column_and_row(place: Place, steps: int, latitude_max: float) -> tuple[int, int]:
@@ -124,7 +125,7 @@ class Area:
     def distance_to(self, place: Place) -> float | None:
         """Return how far a place is from the center, or None if it is outside."""
         if self.is_box:
-            latitude_m = _EARTH_RADIUS_M * abs(self.center.latitude * _RADIAN - place.latitude * _RADIAN)
+            latitude_m = EARTH_RADIUS_M * abs(self.center.latitude * _RADIAN - place.latitude * _RADIAN)
             if (
                 latitude_m > self.half_height_m
                 or distance(place, Place(self.center.longitude, place.latitude)) > self.half_width_m
@@ -170,10 +171,10 @@ class Area:
 
     def quarters(self, low: int, high: int) -> list[tuple[int, int]]:
         """Divide the range of a cell into its quarters, and return those that touch the area."""
-        height = self.half_height_m / _EARTH_RADIUS_M / _RADIAN
+        height = self.half_height_m / EARTH_RADIUS_M / _RADIAN
         farthest = abs(self.center.latitude) + height
-        half_width = min(self.half_width_m / _EARTH_RADIUS_M / 2, math.pi / 2)
-        share = math.sin(half_width) / math.cos(farthest * _RADIAN) if farthest < _POLE else 1.0
+        half_width = min(self.half_width_m / EARTH_RADIUS_M / 2, math.pi / 2)
+        share = math.sin(half_width) / math.cos(farthest * _RADIAN) if farthest < POLE else 1.0
         width = 2 * math.asin(min(share, 1.0)) / _RADIAN
         size = (high - low) >> 2
         steps = _STEPS - (size.bit_length() >> 1)
@@ -207,8 +208,8 @@ class Area:
     def _bounds(self) -> tuple[float, float, float, float]:
         """Return the western, southern, eastern and northern end of the area."""
         longitude, latitude = self.center
-        height = self.half_height_m / _EARTH_RADIUS_M / _RADIAN
+        height = self.half_height_m / EARTH_RADIUS_M / _RADIAN
         # The side that is nearer to the pole spans more degrees.
         widest = latitude - height if latitude < 0 else latitude + height
-        width = self.half_width_m / _EARTH_RADIUS_M / math.cos(widest * _RADIAN) / _RADIAN
+        width = self.half_width_m / EARTH_RADIUS_M / math.cos(widest * _RADIAN) / _RADIAN
         return longitude - width, latitude - height, longitude + width, latitude + height
