@@ -22,7 +22,7 @@ from tools.programs import NPM_PACKAGES
 JOBS = 1000
 THREADS = 4
 PATIENCE_S = 120
-BULLMQ = [f"{name}@{version}" for name, version in NPM_PACKAGES.items()]
+BULLMQ = [f"{name}@{NPM_PACKAGES[name]}" for name in ("bullmq", "ioredis")]
 
 
 def lose_leader(cluster: Cluster, key: bytes, is_done: Callable[[int], bool]) -> None:

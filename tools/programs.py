@@ -71,8 +71,15 @@ NPM_PACKAGES = {
     "socket.io-client": "4",
     "@socket.io/redis-adapter": "8",
     "@socket.io/redis-streams-adapter": "0.3",
+    "redis4": "npm:redis@4.7.1",
+    "redis5": "npm:redis@5.12.5",
+    "redis-om": "0.4.7",
+    "@langchain/core": "1.5.1",
+    "@langchain/redis": "1.1.2",
+    "@langchain/langgraph-checkpoint": "1.2.3",
+    "@langchain/langgraph-checkpoint-redis": "1.0.11",
 }
-"""Libraries for Node.js, and their versions."""
+"""Libraries for Node.js, and their versions. With `npm:`, a package is installed under another name."""
 NODE_MODULES = SERVERS_FOLDER / "npm" / "node_modules"
 ENVIRONMENTS = {
     "search-libraries": (
