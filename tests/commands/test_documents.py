@@ -352,3 +352,11 @@ def test_concurrent_changes_are_merged_as_the_manual_says(regions):
         expected = result and ({} if first.startswith("SET $ ") else json.loads(start)) | json.loads(result)
         expected = expected and json.dumps(expected, separators=(",", ":")).encode()
         assert scene.ask(0, f"JSON.GET k{number}") == scene.ask(1, f"JSON.GET k{number}") == [expected], first
+
+
+@pytest.mark.parametrize(("document", "path", "rest"), [('{"a":1}', "$.a", b"{}"), ("[1]", "$[0]", b"[]")])
+def test_deleting_the_last_member_keeps_the_key(document, path, rest):
+    leader = Leader()
+    leader("JSON.SET", "k", "$", document)
+    assert leader("JSON.DEL", "k", path) == b":1\r\n"
+    assert decoded(leader("JSON.GET", "k")) == [rest]
