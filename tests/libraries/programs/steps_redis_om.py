@@ -2,7 +2,17 @@
 
 import datetime
 
-from redis_om import EmbeddedJsonModel, Field, HashModel, JsonModel, MigrationError, Migrator, get_redis_connection
+from redis_om import (
+    Coordinates,
+    EmbeddedJsonModel,
+    Field,
+    GeoFilter,
+    HashModel,
+    JsonModel,
+    MigrationError,
+    Migrator,
+    get_redis_connection,
+)
 
 JOINED = datetime.date(2020, 1, 2)
 
@@ -47,6 +57,12 @@ def use_documents(member, address):
     assert member.find().count() == 1
 
 
+def use_places(shop):
+    oslo = shop(at=(59.91, 10.75)).save()
+    shop(at=(60.39, 5.32)).save()
+    assert shop.find(shop.at == GeoFilter(longitude=10.7, latitude=59.9, radius=10, unit="km")).all() == [oslo]
+
+
 def run(url):
     connection = get_redis_connection(url=url)
 
@@ -73,6 +89,13 @@ def run(url):
         class Meta:
             database = connection
 
-    create_indexes(connection, (Customer, Member))
+    class Shop(JsonModel, index=True):
+        at: Coordinates = Field(index=True)
+
+        class Meta:
+            database = connection
+
+    create_indexes(connection, (Customer, Member, Shop))
+    use_places(Shop)
     use_hashes(Customer)
     use_documents(Member, Address)

@@ -8,7 +8,7 @@ from redisvl.extensions.message_history import MessageHistory, SemanticMessageHi
 from redisvl.extensions.router import Route, SemanticRouter
 from redisvl.index import SearchIndex
 from redisvl.query import CountQuery, FilterQuery, RangeQuery, TextQuery, VectorQuery
-from redisvl.query.filter import Num, Tag, Text
+from redisvl.query.filter import Geo, GeoRadius, Num, Tag, Text
 from redisvl.utils.vectorize import CustomVectorizer
 
 JOBS = ["dogs chase balls", "cats purr softly", "stock markets fell"]
@@ -23,6 +23,7 @@ def use_index(url, storage, algorithm):
             {"name": "user", "type": "tag"},
             {"name": "job", "type": "text"},
             {"name": "age", "type": "numeric", "attrs": {"sortable": True}},
+            {"name": "office", "type": "geo"},
             {"name": "embedding", "type": "vector", "attrs": vectors},
         ],
     }
@@ -31,6 +32,7 @@ def use_index(url, storage, algorithm):
     index.create(overwrite=True)
     pack = list if storage == "json" else lambda vector: array("f", vector).tobytes()
     staff = [{"user": f"u-{n}", "job": job, "age": 20 + n, "embedding": pack(embed(job))} for n, job in enumerate(JOBS)]
+    staff = [each | {"office": f"{10 + n},59.9"} for n, each in enumerate(staff)]
     assert len(index.load(staff, id_field="user")) == 3
 
     def users(query):
@@ -43,6 +45,9 @@ def use_index(url, storage, algorithm):
     assert users(VectorQuery(embed("cats purr"), "embedding", ["user"], filter_expression=others)) == ["u-2"]
     assert users(RangeQuery(embed("dogs chase"), "embedding", ["user"], distance_threshold=0.4)) == ["u-0"]
     assert users(FilterQuery(Text("job") % "purr*", ["user"])) == ["u-1"]
+    circle = GeoRadius(10.4, 59.9, 50, "km")
+    assert sorted(users(FilterQuery(Geo("office") == circle, ["user"]))) == ["u-0", "u-1"]
+    assert users(FilterQuery(Geo("office") != circle, ["user"])) == ["u-2"]
     assert users(TextQuery("the market", "job", return_fields=["user"])) == ["u-2"]
     assert index.query(CountQuery(Num("age") >= 21)) == 2
     pages = index.paginate(FilterQuery(Num("age") > 0, ["user"], sort_by="age"), page_size=2)
