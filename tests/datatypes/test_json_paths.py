@@ -121,7 +121,7 @@ def test_a_bad_text_is_refused_with_its_cause(text, error):
         ("$." + "a" * PATH_BYTES_MAX, "at most 4096 bytes"),
         ("$" + "[?@" * (NESTING_MAX + 1) + "]" * (NESTING_MAX + 1), "at most 16 levels"),
         ("$[?" + "(" * 2000, "at most 16 levels"),
-        ("$[?(@.a =~ 'x')]", r"regular expressions \(=~\) are not supported"),
+        ("$[?(@.a =~ 'x(?=y)')]", "do not support look-around"),
     ],
     ids=["long", "filters", "parentheses", "pattern"],
 )

@@ -2,6 +2,7 @@
 
 `texts`       JSON as clients send and get it, and its limits
 `selectors`   the parts of a path, and how they find values
+`regex_syntax` parses the regular expressions of `=~`, and `regex_automaton` searches with them in linear time
 `paths`       parses paths, with and without `$`
 `cells`       the names and values of the cells that hold a document
 `totals`      numbers that were incremented

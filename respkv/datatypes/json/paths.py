@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final, NoReturn
 
+from respkv.datatypes.json.regex_syntax import parse_regex
 from respkv.datatypes.json.selectors import (
     Comparison,
     Condition,
@@ -23,6 +24,7 @@ from respkv.datatypes.json.selectors import (
     Name,
     Operand,
     Query,
+    RegexMatch,
     Search,
     Selector,
     Slice,
@@ -52,7 +54,8 @@ _OPERATOR: Final = re.compile(r"==|!=|<=|>=|<|>")
 class Path:
     """A parsed path. It is shared by all commands that use the same text, and never changes."""
 
-    def __init__(self, selectors: list[Selector], *, given: str, text: str) -> None:
+    def __init__(self, selectors: list[Selector], *, given: str, text: str, has_regex: bool) -> None:
+        self.has_regex = has_regex
         self.given = given
         self.text = text
         """The path starting with `$`, even if it was given as a legacy path."""
@@ -106,7 +109,9 @@ def _parse(word: bytes) -> Path:
         raise ClientError("invalid JSON path: it is not UTF-8") from None
     if text != "$" and not text.startswith(("$.", "$[")):
         text = "$" if text == "." else f"${text}" if text.startswith(".") else f"$.{text}"
-    return Path(_Parser(text).whole_path(), given=given, text=text)
+    parser = _Parser(text)
+    selectors = parser.whole_path()
+    return Path(selectors, given=given, text=text, has_regex=parser.has_regex)
 
 
 class _Parser:
@@ -116,6 +121,7 @@ class _Parser:
         self._text = text
         self._at = 1
         self._nesting = 0
+        self.has_regex = False
 
     def whole_path(self) -> list[Selector]:
         selectors = self._selectors()
@@ -196,13 +202,22 @@ class _Parser:
             return condition
         left = self._operand()
         if self._take("=~"):
-            raise RefusalError("regular expressions (=~) are not supported in JSON paths")
+            return RegexMatch(text=left, pattern=self._pattern())
         operator = self._match(_OPERATOR)
         if operator:
             return Comparison(left=left, operator=operator, right=self._operand())
         if not isinstance(left, Query):
             self._fail("a comparison")
         return Exists(left)
+
+    def _pattern(self) -> Operand:
+        """Parse the right side of `=~`. A quoted expression is checked now, even if no value will be tested."""
+        self.has_regex = True
+        pattern = self._string()
+        if pattern is None:
+            return self._operand()
+        parse_regex(pattern)
+        return Constant(pattern)
 
     def _operand(self) -> Operand:
         if self._take("@"):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
+from respkv.datatypes.json.regex_automaton import Automaton
 from respkv.datatypes.json.texts import Json
 from respkv.errors import RefusalError
 
@@ -27,6 +28,11 @@ class Search:
     def __init__(self) -> None:
         self.root: Json = None
         self._steps_left = STEPS_MAX
+        self._automata: dict[str, Automaton] | None = None
+
+    @property
+    def steps_spent(self) -> int:
+        return STEPS_MAX - self._steps_left
 
     def charge(self, steps: int) -> None:
         self._steps_left -= steps
@@ -36,6 +42,14 @@ class Search:
     def charge_members(self, location: Location, count: int) -> None:
         """Charge for some members of a container. Deep ones cost more, because each gets a copy of the location."""
         self.charge(count * (1 + len(location) // 16))
+
+    def has_match(self, pattern: str, text: str) -> bool:
+        """Return whether a regular expression matches anywhere in a text."""
+        if self._automata is None:
+            self._automata = {}
+        if pattern not in self._automata:
+            self._automata[pattern] = Automaton(pattern, self.charge)
+        return self._automata[pattern].is_found_in(text, self.charge)
 
     def run(self, selectors: list[Selector], start: Json) -> list[Match]:
         matches: list[Match] = [((), start)]
@@ -237,6 +251,19 @@ class Comparison(Condition):
         if left is None:
             return self._operator == "<="
         return bool(left < right if self._operator == "<" else left <= right)
+
+
+class RegexMatch(Condition):
+    """`=~`. It is false unless both sides are strings."""
+
+    def __init__(self, *, text: Operand, pattern: Operand) -> None:
+        self._text = text
+        self._pattern = pattern
+
+    def holds(self, current: Json, search: Search) -> bool:
+        text, pattern = self._text.value_for(current, search), self._pattern.value_for(current, search)
+        search.charge(1)
+        return isinstance(text, str) and isinstance(pattern, str) and search.has_match(pattern, text)
 
 
 def are_equal(left: Json, right: Json, search: Search) -> bool:
