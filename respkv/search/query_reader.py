@@ -79,7 +79,15 @@ class QueryReader:
         self.upgrade = Upgrade.NEEDLESS
         self.position = self.terms = self.tags = self.size = 0
         self.ranges: list[Near] = []
+        self.is_grouped_differently = False
+        """Whether this is a query of dialect 1 that has another meaning in dialect 2."""
         self.count(size=len(text))
+
+    def rewind(self) -> None:
+        """Prepare to parse the query again."""
+        self.position = self.terms = self.tags = 0
+        self.size = len(self.text)
+        self.ranges = []
 
     def peek(self) -> bytes:
         """Skip blanks, and return the next byte."""

@@ -228,7 +228,7 @@ def test_a_script_that_meets_a_limit_of_respkv_is_undone():
         World(1),
         """
         0 JSON.SET k $ [1] -> OK
-        0 EVAL "redis.call('JSON.ARRPOP', 'k') redis.pcall('JSON.DEL', 'k', '$[?' .. string.rep('(', 17))" 1 k -> ... nothing was done
+        0 EVAL "redis.call('JSON.ARRPOP','k') redis.pcall('JSON.DEL','k',('a'):rep(5000))" 1 k -> ... nothing was done
         0 JSON.GET k -> [1]
         """,
     )

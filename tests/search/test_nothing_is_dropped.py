@@ -116,15 +116,6 @@ def test_stop_words_are_found_across_the_pieces_of_a_long_text(monkeypatch):
 
 @pytest.mark.parametrize(
     "query",
-    ["@name:james brown", "@name:james | brown", "-dean james", "-dean | ada", "~dean james", 'two | "dean" james'],
-)
-def test_dialect_1_is_refused_where_it_groups_terms_differently(staff, query):
-    with pytest.raises(ClientError, match="DIALECT 1 is not supported for"):
-        keys_of(staff, query, "DIALECT 1")
-
-
-@pytest.mark.parametrize(
-    "query",
     [
         "@name:(james brown)",
         "(@name:james) brown",
