@@ -6,6 +6,7 @@ What a client sends:
 `arguments` reads the words of a command.
 `definitions` parses FT.CREATE.
 `requests` parses the options of FT.SEARCH and FT.AGGREGATE.
+`markup` parses HIGHLIGHT and SUMMARIZE, and `highlighting` applies them to a reply.
 `query_parser` parses a query into the nodes of `query_tree`.
 Its parts are `query_reader` (state and limits), `query_words`, `query_filters` and `query_stop_words`.
 `steps` parses the steps of an aggregation, and `expressions` those of APPLY and FILTER, which call `functions`.
@@ -20,6 +21,7 @@ The index:
 A query:
 `effort` counts work, so that generators yield in time.
 `selection` finds the rows of a segment that match. `matching` checks a single document again.
+`fuzzy` finds similar words, and `proximity` obeys SLOP and INORDER.
 `scoring` computes BM25.
 `ranking` keeps the best hits.
 `aggregation` runs the steps of an aggregation, and collects rows in `sinks`, with the `reducers` of GROUPBY.

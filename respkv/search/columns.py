@@ -47,9 +47,12 @@ class TagColumn:
 class TextColumn:
     """The rows and positions of each word. The empty word stands for an empty text."""
 
-    __slots__ = ("_forms", "_has_stems", "postings")
+    __slots__ = ("_ends", "_forms", "_has_stems", "_language", "postings")
 
-    def __init__(self, field: Field) -> None:
+    def __init__(self, field: Field, language: str) -> None:
+        self._language = language
+        self._ends = array("i")
+        """For each row, the position behind its last word. Rows after the last one with a text have no entry."""
         self._has_stems = b"NOSTEM" not in field.flags
         self._forms: dict[bytes, tuple[bytes, ...]] = {}
         """The words of each stem, other than the stem itself."""
@@ -58,13 +61,23 @@ class TextColumn:
     def add(self, row: int, words: list[bytes], position: int) -> int:
         new_words: list[bytes] = []
         size = self.postings.add(words, row << POSITION_BITS | position, 1, new_words)
+        ends = self._ends
+        if row >= len(ends):
+            added = ends.itemsize * (row + 1 - len(ends))
+            ends.frombytes(bytes(added))
+            size += added
+        ends[row] = position + len(words)
         if self._has_stems:
             for word in new_words:
-                stem = stem_of(word)
+                stem = stem_of(word, self._language)
                 if stem != word:
                     self._forms[stem] = (*self._forms.get(stem, ()), word)
                     size += _STEM_BYTES
         return size
+
+    def ends_of(self, rows: Rows) -> NDArray[np.intc]:
+        """Return the position behind the last word of each row, or 0 for a row without a text."""
+        return np.append(np.frombuffer(self._ends, np.intc), np.intc(0)).take(rows, mode="clip")
 
     def forms_of(self, word: bytes, stem: bytes) -> tuple[bytes, ...]:
         """Return the word and all other words with the same stem, without duplicates."""

@@ -19,6 +19,14 @@ TEXT: Final = "TEXT"
 VECTOR: Final = "VECTOR"
 GEO: Final = "GEO"
 
+ENGLISH: Final = "english"
+LANGUAGES: Final = frozenset(
+    b"arabic armenian basque catalan danish dutch english finnish french german greek hindi hungarian indonesian irish "
+    b"italian lithuanian nepali norwegian portuguese romanian russian serbian spanish swedish tamil turkish "
+    b"yiddish".split()
+)
+"""The languages for which both Redis and PyStemmer have a stemmer."""
+
 FIELDS_MAX: Final = 256
 DIMENSIONS_MAX: Final = 32_768
 DEFINITION_BYTES_MAX: Final = 16 * 1024
@@ -92,11 +100,13 @@ class Definition:
     stop_words: frozenset[bytes]
     fields: tuple[Field, ...]
     by_name: dict[bytes, Field]
+    language: str
+    allows_highlights: bool
 
     @property
     def needs_newer_format(self) -> bool:
         """Whether release 0.6.0 would refuse or misread the definition. See `formats.NEWER_INDEXES`."""
-        return any(field.kind == GEO for field in self.fields)
+        return self.language != ENGLISH or any(field.kind == GEO for field in self.fields)
 
     def covers(self, key: bytes) -> bool:
         """Return whether a key, as clients know it, has one of the prefixes."""
@@ -111,6 +121,7 @@ def parse_definition(name: bytes, words: Sequence[bytes]) -> Definition:
         raise ClientError(f"the definition of an index is limited to {DEFINITION_BYTES_MAX} bytes")
     arguments = Arguments(words)
     is_json, score, stop_words = False, 1.0, STOP_WORDS
+    language, allows_highlights = ENGLISH, True
     prefixes: tuple[bytes, ...] = ()
     while not arguments.skip(b"SCHEMA"):
         if not arguments:
@@ -129,14 +140,18 @@ def parse_definition(name: bytes, words: Sequence[bytes]) -> Definition:
         elif option == b"STOPWORDS":
             stop_words = frozenset(map(lowered, arguments.counted("STOPWORDS", most=1024)))
         elif option == b"LANGUAGE":
-            check_language(arguments.word("LANGUAGE"))
+            language = parse_language(arguments.word("LANGUAGE"))
+        elif option == b"NOHL":
+            allows_highlights = False
         elif option in _INDEX_OPTIONS_LEFT_OUT:
             raise unsupported(f"{option.decode()} in FT.CREATE")
-        elif option not in {b"MAXTEXTFIELDS", b"NOHL"}:
+        elif option != b"MAXTEXTFIELDS":
             raise ClientError(f"Unknown argument {quoted(word)}")
     by_name = _parse_schema(arguments, is_json=is_json)
     fields = tuple(by_name.values())
-    return Definition(name, tuple(words), is_json, prefixes or (b"",), score, stop_words, fields, by_name)
+    return Definition(
+        name, tuple(words), is_json, prefixes or (b"",), score, stop_words, fields, by_name, language, allows_highlights
+    )
 
 
 def lowered(text: bytes) -> bytes:
@@ -147,9 +162,12 @@ def lowered(text: bytes) -> bytes:
     return as_text(text).lower().replace("\u03c2", "\u03c3").encode("utf-8", "surrogateescape")
 
 
-def check_language(language: bytes) -> None:
-    if language.lower() != b"english":
-        raise ClientError(f"LANGUAGE {quoted(language)} is not supported, only english")
+def parse_language(word: bytes) -> str:
+    language = word[:100].lower()
+    if language not in LANGUAGES:
+        choices = b", ".join(sorted(LANGUAGES)).decode()
+        raise ClientError(f"LANGUAGE {quoted(word)} is not supported, only {choices}")
+    return language.decode()
 
 
 def _parse_schema(arguments: Arguments, *, is_json: bool) -> dict[bytes, Field]:

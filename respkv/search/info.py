@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from respkv.databases import shown
 from respkv.resp import writer
-from respkv.search.definitions import STOP_WORDS, TAG, TEXT, Definition, Field
+from respkv.search.definitions import ENGLISH, STOP_WORDS, TAG, TEXT, Definition, Field
 from respkv.search.results import Statistics
 
 _MEGABYTE: Final = 2**20
@@ -58,6 +58,8 @@ def _index_definition(definition: Definition) -> dict[str, Any]:
         "key_type": "JSON" if definition.is_json else "HASH",
         "prefixes": list(map(_status, definition.prefixes)),
     }
+    if definition.language != ENGLISH:
+        facts["default_language"] = definition.language
     return facts | {"default_score": definition.score, "indexes_all": "false"}
 
 

@@ -6,7 +6,7 @@ Rule: Never return a numpy view of a posting list. An `array` cannot grow while 
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 import numpy as np
@@ -83,6 +83,18 @@ class Postings:
         if effort.spend(2 * (len(joined) - position)):
             yield
         return terms
+
+    def vocabulary(self, size: int) -> Iterator[bytes]:
+        """Yield all terms in pieces of at most `size` bytes, with 0xff around each term. Longer terms are left out."""
+        joined, start = self._joined, 0
+        while start < len(joined) - 1:
+            end = joined.rfind(_BETWEEN, start + 1, start + size)
+            if end < 0:
+                start = joined.find(_BETWEEN, start + 1)
+                yield _BETWEEN
+            else:
+                yield bytes(joined[start : end + 1])
+                start = end
 
     def release(self) -> bool:
         """Free some terms. Returns whether there were any."""

@@ -12,6 +12,7 @@ from respkv.resp.numbers import parse_double
 from respkv.search.arguments import Arguments, quoted, unsupported
 from respkv.search.definitions import GEO, NUMERIC, VECTOR, Field
 from respkv.search.places import parse_circle
+from respkv.search.proximity import set_attribute
 from respkv.search.query_reader import (
     QUOTED,
     TAGS_MAX,
@@ -31,6 +32,7 @@ from respkv.search.query_tree import (
     Tags,
     Weighted,
 )
+from respkv.search.results import Upgrade
 from respkv.search.vectors import is_finite, vector_from_bytes
 from respkv.search.words import tag_of, unescaped
 
@@ -73,7 +75,10 @@ def with_attributes(reader: QueryReader, node: Node) -> Node:
             weight = Arguments([value]).number("$weight")
         elif name == b"$YIELD_DISTANCE_AS" and isinstance(node, Near) and value:
             _name_distance(reader, node, value)
-        elif name in {b"$SLOP", b"$INORDER", b"$PHONETIC"}:
+        elif name in {b"$SLOP", b"$INORDER"}:
+            reader.upgrade = Upgrade.REQUIRED
+            set_attribute(node, name, value)
+        elif name == b"$PHONETIC":
             raise unsupported(b"the attribute " + name.lower())
         elif name in {b"$EPSILON", b"$EF_RUNTIME", b"$BATCH_SIZE", b"$SHARD_K_RATIO"} and isinstance(node, Near):
             Arguments([value]).number(name.decode())

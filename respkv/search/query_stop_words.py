@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from respkv.search.query_tree import (
     AllOf,
     AnyOf,
+    Fuzzy,
     Literal,
     Maybe,
     Node,
@@ -48,7 +49,7 @@ def _has_word(node: Node, of_choices: Callable[[Iterable[bool]], bool]) -> bool:
         return bool(node.children) and combine(_has_word(child, of_choices) for child in node.children)
     if isinstance(node, Weighted):
         return _has_word(node.child, of_choices)
-    return isinstance(node, (Word, PartOfWord, Phrase))
+    return isinstance(node, (Word, PartOfWord, Fuzzy, Phrase))
 
 
 def skip_stop_words(nodes: list[Node], of_choices: Callable[[Iterable[bool]], bool]) -> list[Node]:

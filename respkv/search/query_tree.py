@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import dataclasses
 from dataclasses import dataclass
 
 from respkv.datatypes.types.geohash import Place
 from respkv.search.definitions import Definition, Field
 from respkv.search.documents import Loaded
+from respkv.search.markup import Style
 from respkv.search.results import Upgrade
 from respkv.search.vectors import Vector
 
@@ -68,6 +70,15 @@ class PartOfWord:
 
     fields: tuple[Field, ...]
     part: Part
+
+
+@dataclass(slots=True)
+class Fuzzy:
+    """`%word%`: all words within a Levenshtein distance of this one, in any of some fields."""
+
+    fields: tuple[Field, ...]
+    word: bytes
+    distance: int
 
 
 @dataclass(slots=True)
@@ -133,6 +144,13 @@ class AllOf:
     """`a b`."""
 
     children: list[Node]
+    """In the order of evaluation."""
+    written: list[Node] | None = None
+    """The children in the order of the query, if that may differ."""
+    slop: int | None = None
+    """How many other words may stand between the children. None sets no limit."""
+    is_in_order: bool | None = None
+    """None means that the query has no `$inorder` here."""
 
 
 @dataclass(slots=True)
@@ -142,7 +160,7 @@ class AnyOf:
     children: list[Node]
 
 
-TextNode = Word | PartOfWord | Phrase
+TextNode = Word | PartOfWord | Fuzzy | Phrase
 Node = Everything | Tags | Range | Circle | TextNode | Literal | Missing | Near | Not | Maybe | Weighted | AllOf | AnyOf
 
 
@@ -179,6 +197,8 @@ class Search:
     returned: list[Loaded] | None = None
     """The items of RETURN or LOAD. None means the whole document, and an empty list means only keys."""
     needs_documents: bool = True
+    styles: dict[bytes, Style] = dataclasses.field(default_factory=dict)
+    """The texts that HIGHLIGHT or SUMMARIZE changes, by their names in the reply."""
     is_aggregated: bool = False
     """Whether its hits are the input of FT.AGGREGATE."""
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from respkv.errors import ClientError
+from respkv.errors import ClientError, as_text
 from respkv.search.arguments import quoted, unsupported
 from respkv.search.definitions import Field
+from respkv.search.fuzzy import CHARACTERS_MAX
 from respkv.search.query_reader import (
     QUOTED,
     QueryReader,
@@ -17,6 +18,7 @@ from respkv.search.query_reader import (
 from respkv.search.query_tree import (
     AnyOf,
     Everything,
+    Fuzzy,
     Literal,
     Missing,
     Node,
@@ -28,6 +30,9 @@ from respkv.search.query_tree import (
 from respkv.search.results import Upgrade
 from respkv.search.words import WORD, folded, stem_of, unescaped, words_of
 
+FUZZY_WORDS_MAX: Final = 64
+
+_fuzzy: Final = re.compile(rb"(%%{1,3})\s*+(\$?)(%b)\s*+\1" % WORD).match
 _word: Final = re.compile(rb"(\*?)(\$?)(%b)(\*?)" % WORD).match
 _phrase: Final = re.compile(QUOTED).match
 _missing: Final = re.compile(rb"ismissing\s*+\(\s*+@(%b)\s*+\)" % WORD, re.IGNORECASE).match
@@ -36,8 +41,6 @@ _missing: Final = re.compile(rb"ismissing\s*+\(\s*+@(%b)\s*+\)" % WORD, re.IGNOR
 def text_atom(reader: QueryReader, fields: tuple[Field, ...] | None, sign: bytes) -> Node:
     reader.count(terms=1)
     text, start = reader.text, reader.position
-    if sign == b"%":
-        raise unsupported("fuzzy matching (%word%)")
     if text.startswith(b"w'", start):
         raise unsupported("wildcard matching (w'pattern')")
     if found := _missing(text, start):
@@ -53,6 +56,8 @@ def text_atom(reader: QueryReader, fields: tuple[Field, ...] | None, sign: bytes
         return Everything()
     if fields is None:
         fields = reader.text_fields()
+    if sign == b"%":
+        return _fuzzy_node(reader, fields)
     if found := _phrase(text, start):
         reader.position = found.end()
         return _phrase_node(reader, fields, reader.clause(found[0][1:-1]))
@@ -72,11 +77,29 @@ def _word_node(reader: QueryReader, fields: tuple[Field, ...], found: re.Match[b
         if word and (found[1] or found[4]):
             choices.append(PartOfWord(fields, Part(word, is_start=not found[1], is_end=not found[4])))
         elif word not in reader.definition.stop_words:
-            choices.append(Word(fields, word, None if reader.is_verbatim else stem_of(word)))
+            choices.append(
+                Word(fields, word, None if reader.is_verbatim else stem_of(word, reader.definition.language))
+            )
             if not (reader.is_verbatim or word.isascii()):
                 reader.upgrade = max(reader.upgrade, Upgrade.PREFERRED)
         else:
             choices.append(Literal(fields, [word], is_bare=reader.skips_stop_words and not found[2]))
+    return any_of(choices)
+
+
+def _fuzzy_node(reader: QueryReader, fields: tuple[Field, ...]) -> Node:
+    found = _fuzzy(reader.text, reader.position)
+    if not found:
+        raise reader.error("a fuzzy word needs the same number of % on both sides, from one to three")
+    reader.position = found.end()
+    reader.upgrade = Upgrade.REQUIRED
+    reader.fuzzy_words += 1
+    if reader.fuzzy_words > FUZZY_WORDS_MAX:
+        raise ClientError(f"a query is limited to {FUZZY_WORDS_MAX} fuzzy words")
+    words = [folded(each) for each in (reader.readings(b"$" + found[3]) if found[2] else [unescaped(found[3])])]
+    if len(as_text(words[0])) > CHARACTERS_MAX:
+        raise ClientError(f"a fuzzy word is limited to {CHARACTERS_MAX} characters")
+    choices: list[Node] = [Fuzzy(fields, word, len(found[1])) for word in words if word]
     return any_of(choices)
 
 

@@ -13,6 +13,7 @@ from respkv.search.aggregation import Outcome, join_documents, join_partials
 from respkv.search.documents import Loaded, Reader, Source
 from respkv.search.effort import Effort, Sliced, consumed
 from respkv.search.functions import Value, as_bytes
+from respkv.search.highlighting import marked
 from respkv.search.query_tree import Search
 from respkv.search.requests import Aggregation
 from respkv.search.results import Hit, Partial
@@ -61,7 +62,10 @@ def search_reply(search: Search, total: int, page: Page, is_resp3: bool) -> Slic
             content, count = _Output(), 0
             for name, value, cost in _content(search, hit, source, key=key):
                 if name is not None:
-                    content.add(writer.bulk(name) + writer.bulk(value, resp))
+                    text = value
+                    if value and name in search.styles:
+                        text = yield from marked(search, search.styles[name], value, source, effort=effort)
+                    content.add(writer.bulk(name) + writer.bulk(text, resp))
                     count += 1
                 if effort.spend(cost + 2 * len(value or b"")):
                     yield

@@ -9,9 +9,11 @@ from typing import Final
 
 from respkv.errors import ClientError
 from respkv.search.arguments import Arguments, quoted, unsupported
-from respkv.search.definitions import GEO, NUMERIC, TEXT, VECTOR, Definition, Field, check_language
+from respkv.search.definitions import GEO, NUMERIC, TEXT, VECTOR, Definition, Field, parse_language
 from respkv.search.documents import Loaded, parse_loaded
+from respkv.search.markup import Markup
 from respkv.search.places import parse_circle
+from respkv.search.proximity import apply_options, parse_slop
 from respkv.search.query_filters import parse_range
 from respkv.search.query_parser import parse_query
 from respkv.search.query_reader import TERMS_MAX, field_named
@@ -27,8 +29,7 @@ OPTIONS_MAX: Final = 128
 _SCORERS: Final = frozenset(b"BM25STD BM25 TFIDF".split())
 """All three mean BM25STD. redis-py sends TFIDF by default."""
 _LEFT_OUT: Final = frozenset(
-    b"HIGHLIGHT SUMMARIZE INKEYS SLOP INORDER EXPANDER EXPLAINSCORE PAYLOAD WITHPAYLOADS WITHSORTKEYS "
-    b"WITHCURSOR WITHSCHEMA FORMAT".split()
+    b"INKEYS EXPANDER EXPLAINSCORE PAYLOAD WITHPAYLOADS WITHSORTKEYS WITHCURSOR WITHSCHEMA FORMAT".split()
 )
 
 
@@ -54,6 +55,9 @@ class _QueryOptions:
     has_stop_words: bool = True
     is_dialect_1: bool = False
     fields: tuple[Field, ...] | None = None
+    language: str = ""
+    slop: int | None = None
+    is_in_order: bool = False
     count: int = 0
 
     def next_option(self, arguments: Arguments) -> bytes:
@@ -81,7 +85,11 @@ class _QueryOptions:
         elif option == b"NOSTOPWORDS":
             self.has_stop_words = False
         elif option == b"LANGUAGE":
-            check_language(arguments.word("LANGUAGE"))
+            self.language = parse_language(arguments.word("LANGUAGE"))
+        elif option == b"SLOP":
+            self.slop = parse_slop(arguments.word("SLOP"), "SLOP")
+        elif option == b"INORDER":
+            self.is_in_order = True
         elif option == b"TIMEOUT":
             arguments.integer("TIMEOUT")
         elif option in _LEFT_OUT:
@@ -101,8 +109,9 @@ class _QueryOptions:
             raise ClientError("Duplicate parameter in PARAMS")
 
     def parse(self, definition: Definition, text: bytes) -> Query:
-        return parse_query(
-            definition,
+        # LANGUAGE stems only the words of the query. Their stems are compared with those that the index has.
+        query = parse_query(
+            dataclasses.replace(definition, language=self.language) if self.language else definition,
             text,
             self.parameters,
             is_verbatim=self.is_verbatim,
@@ -110,6 +119,8 @@ class _QueryOptions:
             is_dialect_1=self.is_dialect_1,
             fields=self.fields,
         )
+        apply_options(query.root, self.slop, is_in_order=self.is_in_order)
+        return query
 
 
 def parse_search(definition: Definition, words: Sequence[bytes]) -> Search:
@@ -119,7 +130,7 @@ def parse_search(definition: Definition, words: Sequence[bytes]) -> Search:
     sort_name: bytes | None = None
     has_content, has_scores, is_descending = True, False, False
     returned: Sequence[bytes] | None = None
-    filters = []
+    filters, markup = [], Markup()
     while arguments:
         option = options.next_option(arguments)
         if option == b"LIMIT":
@@ -138,6 +149,8 @@ def parse_search(definition: Definition, words: Sequence[bytes]) -> Search:
             has_content = False
         elif option == b"WITHSCORES":
             has_scores = True
+        elif option in {b"HIGHLIGHT", b"SUMMARIZE"}:
+            markup.take(option, arguments, definition)
         elif option == b"INFIELDS":
             names = dict.fromkeys(arguments.counted("INFIELDS", most=TERMS_MAX))
             options.fields = tuple([field_named(definition, name, TEXT) for name in names]) or None
@@ -151,6 +164,7 @@ def parse_search(definition: Definition, words: Sequence[bytes]) -> Search:
     search = Search(definition, query, offset if limit else 0, limit, has_scores=has_scores)
     _set_order(search, sort_name, is_descending=is_descending)
     _set_returned(search, returned if has_content else ())
+    search.styles = markup.styles(definition, search.returned)
     return search
 
 

@@ -14,7 +14,7 @@ from typing import Final
 import numpy as np
 
 from respkv.search.effort import Effort, Sliced
-from respkv.search.query_tree import AllOf, AnyOf, Maybe, Node, PartOfWord, Phrase, Search, TextNode, Weighted, Word
+from respkv.search.query_tree import AllOf, AnyOf, Maybe, Node, Search, TextNode, Weighted
 from respkv.search.segments import View
 from respkv.search.selection import occurrences
 from respkv.search.vectors import Floats, Rows
@@ -78,7 +78,7 @@ def prepare_scorer(search: Search, views: list[View], effort: Effort) -> Sliced[
 
 
 def _words(node: Node, weight: float) -> Iterator[tuple[TextNode, float]]:
-    if isinstance(node, (Word, PartOfWord, Phrase)):
+    if isinstance(node, TextNode):
         yield node, weight
     elif isinstance(node, (AllOf, AnyOf)):
         for child in node.children:

@@ -71,7 +71,7 @@ class Segment:
         """The eight bytes after the common prefix of each key, so that numpy can break most ties."""
         searchable = [field for field in definition.fields if b"NOINDEX" not in field.flags]
         self.tags = {field: TagColumn(field) for field in searchable if field.kind == TAG}
-        self.texts = {field: TextColumn(field) for field in searchable if field.kind == TEXT}
+        self.texts = {field: TextColumn(field, definition.language) for field in searchable if field.kind == TEXT}
         self.places = {field: PlaceColumn() for field in searchable if field.kind == GEO}
         self.numbers = {field: NumberColumn() for field in definition.fields if field.kind == NUMERIC}
         self.vectors = {field: VectorColumn(field.space) for field in definition.fields if field.space}
@@ -230,11 +230,13 @@ def _flags_of(partitions: frozenset[int]) -> Mask:
 class View:
     """A segment as one query sees it."""
 
-    __slots__ = ("_now_ms", "_partitions", "_stamp", "count", "segment")
+    __slots__ = ("_now_ms", "_partitions", "_stamp", "count", "segment", "similar_words")
 
     def __init__(self, segment: Segment, *, stamp: int, partitions: frozenset[int], now_ms: int) -> None:
         self.segment = segment
         self.count = len(segment.keys)
+        self.similar_words: dict[tuple[Field, bytes, int], list[bytes]] = {}
+        """The terms that a fuzzy word has matched, by field, word and distance, so that scoring needs no new scan."""
         self._stamp = stamp
         self._partitions = partitions
         self._now_ms = now_ms

@@ -11,15 +11,18 @@ from typing import Final
 
 import numpy as np
 
-from respkv.search.columns import POSITION_BITS, Mask
+from respkv.search.columns import POSITION_BITS, Mask, TextColumn
 from respkv.search.definitions import Field
 from respkv.search.effort import Effort, Sliced
+from respkv.search.fuzzy import similar_words
 from respkv.search.postings import Entries, Postings
+from respkv.search.proximity import Proximity
 from respkv.search.query_tree import (
     AllOf,
     AnyOf,
     Circle,
     Everything,
+    Fuzzy,
     Literal,
     Maybe,
     Missing,
@@ -42,6 +45,7 @@ from respkv.search.words import pieces_of, words_of
 
 NO_ROWS: Final[Rows] = np.zeros(0, np.intp)
 _TERMS_AT_ONCE: Final = 2048
+_REMEMBERED_TERMS_MAX: Final = 256
 _NODE_NS: Final = 15_000
 _TEXT_PIECE_BYTES: Final = 8192
 _NO_WORDS: Final[frozenset[bytes]] = frozenset()
@@ -71,17 +75,49 @@ def distances_of(view: View, near: Near, rows: Rows, effort: Effort) -> Sliced[t
 
 def occurrences(view: View, node: TextNode, field: Field, effort: Effort) -> Sliced[Entries | None]:
     """Return a row for each time that a word or a phrase occurs in a field. Some may be newer than the view."""
+    entries = yield from _places(view, node, field, effort)
+    return None if entries is None else entries >> POSITION_BITS
+
+
+def terms_of(column: TextColumn, node: Word | PartOfWord | Fuzzy, effort: Effort) -> Sliced[Sequence[bytes]]:
+    """Return the terms that a node stands for in a column."""
+    if isinstance(node, Word):
+        return _forms(column, node)
+    if isinstance(node, PartOfWord):
+        return (yield from _expanded(column.postings, node.part, effort))
+    return (yield from similar_words(column.postings, node.word, node.distance, effort))
+
+
+def _forms(column: TextColumn, node: Word) -> tuple[bytes, ...]:
+    return (node.word,) if node.stem is None else column.forms_of(node.word, node.stem)
+
+
+def _similar(view: View, node: Fuzzy, field: Field, effort: Effort) -> Sliced[list[bytes]]:
+    known = view.similar_words.get((field, node.word, node.distance))
+    if known is not None:
+        return known
+    terms = yield from similar_words(view.segment.texts[field].postings, node.word, node.distance, effort)
+    if len(terms) <= _REMEMBERED_TERMS_MAX:
+        view.similar_words[field, node.word, node.distance] = terms
+    return terms
+
+
+def _places(view: View, node: TextNode, field: Field, effort: Effort) -> Sliced[Entries | None]:
+    """Return the postings of a word in a field, or those of the first word of a phrase."""
     column = view.segment.texts[field]
     if isinstance(node, Word):
-        entries = column.postings.entries((node.word,) if node.stem is None else column.forms_of(node.word, node.stem))
+        entries = column.postings.entries(_forms(column, node))
     elif isinstance(node, PartOfWord):
         terms = yield from _expanded(column.postings, node.part, effort)
+        entries = yield from _entries(column.postings, terms, effort)
+    elif isinstance(node, Fuzzy):
+        terms = yield from _similar(view, node, field, effort)
         entries = yield from _entries(column.postings, terms, effort)
     else:
         entries = yield from _phrase_entries(column.postings, node, effort)
     if effort.spend(3000 if entries is None else _NODE_NS + 10 * len(entries)):
         yield
-    return None if entries is None else entries >> POSITION_BITS
+    return entries
 
 
 def _have_vectors(view: View, field: Field) -> Mask:
@@ -104,7 +140,7 @@ def _mask(view: View, node: Node, within: Mask | None, effort: Effort) -> Sliced
             return (yield from _all_mask(view, node, within, effort))
         case Range() | Circle():
             return (yield from _scanned_mask(view, node, effort))
-        case Word() | PartOfWord() | Phrase() | AnyOf():
+        case Word() | PartOfWord() | Fuzzy() | Phrase() | AnyOf():
             return (yield from _any_mask(view, node, within, effort))
         case Not():
             mask = yield from _mask(view, node.child, within, effort)
@@ -140,6 +176,8 @@ def _all_mask(view: View, node: AllOf, within: Mask | None, effort: Effort) -> S
         if within is not None:
             mask &= within
         within = mask
+    if within is not None and (node.slop is not None or node.is_in_order):
+        return (yield from Proximity(view, effort, _mask, _places).narrow(node, within))
     return within
 
 

@@ -8,23 +8,26 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Final
+from functools import cache
+from typing import Any, Final
 
 import Stemmer
 
-from respkv.search.definitions import Field, lowered
+from respkv.search.definitions import ENGLISH, Field, lowered
 
 SEPARATORS: Final = bytes(range(33)) + b"\x7f!\"#$%&'()*+,-./:;<=>?@[]^`{|}~"
 """All ASCII characters except letters, digits, the underscore and the backslash."""
 WORD: Final = rb"(?>(?:[^%b\\]++|\\[\s\S])+)" % re.escape(SEPARATORS)
 STEM_BYTES: Final = range(4, 65)
-"""The lengths of the words that are stemmed. Shorter words have no stem, as in Redis."""
+"""The lengths of the words that are stemmed. Shorter words have no stem, as in Redis.
+
+In languages other than English the upper limit counts characters, because a letter may take three bytes.
+"""
 
 _TO_BLANKS: Final = bytes.maketrans(SEPARATORS, b" " * len(SEPARATORS))
 _find_words: Final = re.compile(WORD).findall
 _find_end: Final = re.compile(rb"(?<!\\)[%b]" % re.escape(SEPARATORS)).search
 _ESCAPE: Final = re.compile(rb"\\([\s!-/:-@\[-`{-~])")
-_stemmer: Final = Stemmer.Stemmer("english", 0)
 
 
 def folded(text: bytes) -> bytes:
@@ -60,15 +63,24 @@ def pieces_of(text: bytes, size: int) -> Iterator[bytes]:
         start = end
 
 
-def stem_of(word: bytes) -> bytes:
-    if len(word) not in STEM_BYTES or not (word.isascii() or _is_utf8(word)):
+def stem_of(word: bytes, language: str = ENGLISH) -> bytes:
+    if not (len(word) in STEM_BYTES if word.isascii() else _has_stem(word, language)):
         return word
-    stem: bytes = _stemmer.stemWord(word)
-    return stem
+    stem: bytes = _stemmer(language).stemWord(word)
+    # Some stemmers take a whole word for an ending. The empty word stands for an empty text.
+    return stem or word
 
 
-def _is_utf8(word: bytes) -> bool:
-    return word.decode(errors="ignore").encode() == word
+def _has_stem(word: bytes, language: str) -> bool:
+    """Return whether a word that is not ASCII is UTF-8, and has a length that is stemmed."""
+    text = word.decode(errors="ignore")
+    length = len(word) if language == ENGLISH else len(text)
+    return len(word) >= STEM_BYTES.start and length < STEM_BYTES.stop and text.encode() == word
+
+
+@cache
+def _stemmer(language: str) -> Any:
+    return Stemmer.Stemmer(language, 0)
 
 
 def tag_of(field: Field, text: bytes) -> bytes:

@@ -45,7 +45,7 @@ def test_the_words_are_those_that_made_the_index():
     ("reply", "named"),
     [
         (info(TAG, definition="filter 1==1"), "FILTER"),
-        (info(TAG, definition="default_language german"), "german"),
+        (info(TAG, definition="default_language chinese"), "chinese"),
         (info(TAG, definition="score_field sc"), "SCORE_FIELD"),
         (info(TAG, options="NOFREQS"), "NOFREQS"),
         (info("identifier sh attribute sh type GEOSHAPE coord_system FLAT"), "GEOSHAPE"),
@@ -104,7 +104,7 @@ def test_the_reply_of_valkey_keeps_its_meaning():
         ({"punctuation": b",."}, "PUNCTUATION"),
         ({"min_stem_size": 6}, "MINSTEMSIZE"),
         ({"with_offsets": b"0"}, "NOOFFSETS"),
-        ({"language": b"german"}, "german"),
+        ({"language": b"chinese"}, "chinese"),
     ],
 )
 def test_options_of_valkey_that_respkv_lacks_are_named(option, named):
