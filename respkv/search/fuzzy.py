@@ -11,16 +11,30 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from respkv.errors import as_text
+from respkv.errors import ClientError, as_text
 from respkv.search.effort import Effort, Sliced
 from respkv.search.postings import Postings
+from respkv.search.query_tree import AllOf, AnyOf, Fuzzy, Maybe, Node, Not, Weighted
 
 CHARACTERS_MAX: Final = 64
 """The limit on the length of a fuzzy word. Each character needs one bit."""
+WORDS_MAX: Final = 64
+"""The limit on the fuzzy words of a query. Each one scans the vocabulary of all its fields."""
 PIECE_BYTES = 65_536
 _BETWEEN: Final = 0xDCFF
 """The code of the byte 0xff, which separates the words of a vocabulary."""
 _ONE: Final = np.uint64(1)
+
+
+def check_fuzzy_words(root: Node) -> None:
+    if _count(root) > WORDS_MAX:
+        raise ClientError(f"a query is limited to {WORDS_MAX} fuzzy words")
+
+
+def _count(node: Node) -> int:
+    if isinstance(node, (AllOf, AnyOf)):
+        return sum(map(_count, node.children))
+    return _count(node.child) if isinstance(node, (Not, Maybe, Weighted)) else int(isinstance(node, Fuzzy))
 
 
 def similar_words(postings: Postings, word: bytes, distance: int, effort: Effort) -> Sliced[list[bytes]]:

@@ -30,8 +30,6 @@ from respkv.search.query_tree import (
 from respkv.search.results import Upgrade
 from respkv.search.words import WORD, folded, stem_of, unescaped, words_of
 
-FUZZY_WORDS_MAX: Final = 64
-
 _fuzzy: Final = re.compile(rb"(%%{1,3})\s*+(\$?)(%b)\s*+\1" % WORD).match
 _word: Final = re.compile(rb"(\*?)(\$?)(%b)(\*?)" % WORD).match
 _phrase: Final = re.compile(QUOTED).match
@@ -93,9 +91,6 @@ def _fuzzy_node(reader: QueryReader, fields: tuple[Field, ...]) -> Node:
         raise reader.error("a fuzzy word needs the same number of % on both sides, from one to three")
     reader.position = found.end()
     reader.upgrade = Upgrade.REQUIRED
-    reader.fuzzy_words += 1
-    if reader.fuzzy_words > FUZZY_WORDS_MAX:
-        raise ClientError(f"a query is limited to {FUZZY_WORDS_MAX} fuzzy words")
     words = [folded(each) for each in (reader.readings(b"$" + found[3]) if found[2] else [unescaped(found[3])])]
     if len(as_text(words[0])) > CHARACTERS_MAX:
         raise ClientError(f"a fuzzy word is limited to {CHARACTERS_MAX} characters")

@@ -11,6 +11,7 @@ from respkv.errors import ClientError
 from respkv.search.arguments import Arguments, quoted, unsupported
 from respkv.search.definitions import GEO, NUMERIC, TEXT, VECTOR, Definition, Field, parse_language
 from respkv.search.documents import Loaded, parse_loaded
+from respkv.search.fuzzy import check_fuzzy_words
 from respkv.search.markup import Markup
 from respkv.search.places import parse_circle
 from respkv.search.proximity import apply_options, parse_slop
@@ -119,6 +120,7 @@ class _QueryOptions:
             is_dialect_1=self.is_dialect_1,
             fields=self.fields,
         )
+        check_fuzzy_words(query.root)
         apply_options(query.root, self.slop, is_in_order=self.is_in_order)
         return query
 
