@@ -30,6 +30,7 @@ KEY_US: Final = 40
 FIELD_US: Final = 10
 BYTES_PER_US: Final = 50
 TEXT_BYTES_PER_US: Final = 4
+PATH_STEPS_PER_US: Final = 25
 """Estimates of the time to index a document. Pure code has no clock to measure it."""
 LOADED_MAX: Final = 100
 """How many keys are loaded from the tables at once."""
@@ -138,7 +139,7 @@ class LocalIndex:
     def _read_slice(self, count: int) -> None:
         self._is_loading, self.has_changed, left_us = False, True, SLICE_US
         while count and left_us > 0 and not self.is_closed:
-            key = self._noted.popleft()
+            key, steps = self._noted.popleft(), self.rows.path_steps
             try:
                 size = self._read(self._partitions.pop(key), key)
             except Exception as error:
@@ -146,6 +147,7 @@ class LocalIndex:
                 self._on_bug(error)
                 size = 0
             left_us -= KEY_US + FIELD_US * len(self._names) + size // self._bytes_per_us
+            left_us -= (self.rows.path_steps - steps) // PATH_STEPS_PER_US
             count -= 1
 
     def _read(self, partition: int, key: bytes) -> int:

@@ -9,6 +9,8 @@ What a client sends:
 `markup` parses HIGHLIGHT and SUMMARIZE, and `highlighting` applies them to a reply.
 `query_parser` parses a query into the nodes of `query_tree`.
 Its parts are `query_reader` (state and limits), `query_words`, `query_filters` and `query_stop_words`.
+`query_dialect_1` groups terms as that dialect does, and `query_groups` has what the two grammars share.
+`all_matches` shows the values of JSON as dialect 3 does.
 `steps` parses the steps of an aggregation, and `expressions` those of APPLY and FILTER, which call `functions`.
 
 The index:

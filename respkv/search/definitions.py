@@ -106,7 +106,8 @@ class Definition:
     @property
     def needs_newer_format(self) -> bool:
         """Whether release 0.6.0 would refuse or misread the definition. See `formats.NEWER_INDEXES`."""
-        return self.language != ENGLISH or any(field.kind == GEO for field in self.fields)
+        has_regex = any(field.path and field.path.has_regex for field in self.fields)
+        return has_regex or self.language != ENGLISH or any(field.kind == GEO for field in self.fields)
 
     def covers(self, key: bytes) -> bool:
         """Return whether a key, as clients know it, has one of the prefixes."""

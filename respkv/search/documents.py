@@ -32,6 +32,9 @@ VALUES_MAX: Final = 4096
 """The limit on the number of tags and array elements in a document, and on the number of vectors in one field."""
 LOADED_BYTES_MAX: Final = 16 * 1024
 """The limit on the total size of the arguments of RETURN or LOAD."""
+MATCHES_BYTES_MAX = 4 << 20
+"""The limit on the array of a path that has several matches. A path can match one value many times."""
+PATH_STEP_NS: Final = 40
 TRUE: Final = bytes(bytearray(b"true"))
 FALSE: Final = bytes(bytearray(b"false"))
 """The tags for JSON's booleans. A reply shows them as 1 and 0, and uses `is` to distinguish them from strings."""
@@ -42,12 +45,13 @@ class UnfitDocumentError(Exception):
     """A value does not fit its field, so the document cannot be indexed."""
 
 
-def extract(definition: Definition, source: Source) -> tuple[Values, Vectors]:
+def extract(definition: Definition, source: Source, walk: Walk | None = None) -> tuple[Values, Vectors]:
     """Return the values and vectors of all fields. Raises UnfitDocumentError if the document cannot be indexed."""
     values: list[Any] = []
     vectors: Vectors = []
     size = count = 0
-    walk = Walk() if definition.is_json else None
+    if walk is None and definition.is_json:
+        walk = Walk()
     if isinstance(source, bytes):
         source = decode_stored(source)
     for field in definition.fields:
@@ -174,6 +178,8 @@ class Loaded(NamedTuple):
     path: Path | None
     is_whole: bool = False
     """Whether an aggregation gets all values of an array, and not only the first."""
+    has_all_matches: bool = False
+    """Whether the value is the JSON array of all matches of the path, as in dialect 3."""
 
 
 def parse_loaded(definition: Definition, words: Sequence[bytes], option: str) -> list[Loaded]:
@@ -223,6 +229,8 @@ class Reader:
         if not self._is_json:
             value = self._source.get(item.field.identifier if item.field else item.identifier)
             return [] if value is None else [value]
+        if item.path and item.has_all_matches:
+            return self._all_matches(item.path)
         if item.path and item.path.is_root and self._text and self._text.startswith((b"{", b"[")):
             return [self._text]
         found = self._values(item.path) if item.path else []
@@ -248,6 +256,20 @@ class Reader:
         value = whole_value(value) if item.is_whole else shown_value(value)
         return [] if value is None else [value]
 
+    def _all_matches(self, path: Path) -> list[Any]:
+        if path.is_root and self._text:
+            return [b"[%b]" % self._text]
+        texts: list[bytes] = []
+        size = 0
+        for value in self._values(path):
+            text = encode(value)
+            size += len(text) + 1
+            if texts and size > MATCHES_BYTES_MAX:
+                raise ClientError(f"the matches of a path in a document are limited to {MATCHES_BYTES_MAX} bytes")
+            texts.append(text)
+        self.cost_ns += _JSON_BYTE_NS * size + 300 * len(texts)
+        return [b"[%b]" % b",".join(texts)] if texts else []
+
     def _values(self, path: Path) -> list[Json]:
         if isinstance(self._source, bytes):
             self.cost_ns += _JSON_BYTE_NS * len(self._source)
@@ -255,5 +277,7 @@ class Reader:
         if path.is_static:
             return path.values(self._source)
         self._walk = self._walk or Walk()
-        self.cost_ns += 10_000 + 100 * len(self._text or b"")
-        return path.values(self._source, self._walk)
+        steps = self._walk.steps_spent
+        values = path.values(self._source, self._walk)
+        self.cost_ns += 10_000 + max(100 * len(self._text or b""), PATH_STEP_NS * (self._walk.steps_spent - steps))
+        return values

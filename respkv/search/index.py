@@ -19,6 +19,7 @@ from typing import Final
 
 import numpy as np
 
+from respkv.datatypes.json.selectors import Search as Walk
 from respkv.search import aggregation, ranking
 from respkv.search.definitions import Definition
 from respkv.search.documents import Source, UnfitDocumentError, Values, Vectors, are_same, extract
@@ -66,6 +67,8 @@ class Index:
         """The segment whose rows are being moved, and its next row."""
         self._retired: deque[tuple[Segment, Iterator[None]]] = deque()
         self._compactions = 0
+        self.path_steps = 0
+        """The work of the JSON paths of all documents so far. A regular expression can make a short document costly."""
         self._collected_bytes = 0
         self._failures: dict[int, int] = {}
         self._last_failure = (b"", b"")
@@ -82,13 +85,16 @@ class Index:
         A document that cannot be indexed is removed, and counted as a failure. Returns the reason, or an empty string
         on success.
         """
+        walk = Walk() if self.definition.is_json else None
         try:
-            values, vectors = extract(self.definition, source)
+            values, vectors = extract(self.definition, source, walk)
         except UnfitDocumentError as error:
             self._failures[partition] = self._failures.get(partition, 0) + 1
             self._last_failure = str(error).encode("utf-8", "surrogateescape"), key[:1024]
             self.remove(key)
             return str(error)
+        finally:
+            self.path_steps += walk.steps_spent if walk else 0
         expires_ms = min(expires_ms or NEVER, NEVER)
         places = self._places[hash(key) & _SHARD_MASK]
         place = places.get(key)

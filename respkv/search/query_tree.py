@@ -196,6 +196,8 @@ class Search:
     is_descending: bool = False
     returned: list[Loaded] | None = None
     """The items of RETURN or LOAD. None means the whole document, and an empty list means only keys."""
+    has_all_matches: bool = False
+    """Whether the reply shows the values of JSON as arrays of all matches, as in dialect 3."""
     needs_documents: bool = True
     styles: dict[bytes, Style] = dataclasses.field(default_factory=dict)
     """The texts that HIGHLIGHT or SUMMARIZE changes, by their names in the reply."""

@@ -10,6 +10,7 @@ from respkv.errors import RefusalError
 from respkv.resp import writer
 from respkv.resp.numbers import format_double
 from respkv.search.aggregation import Outcome, join_documents, join_partials
+from respkv.search.all_matches import shown_row
 from respkv.search.documents import Loaded, Reader, Source
 from respkv.search.effort import Effort, Sliced, consumed
 from respkv.search.functions import Value, as_bytes
@@ -92,7 +93,10 @@ def _content(
     if items is None:
         for name, text in distances.items():
             yield name, text, 2000
-        items = [Loaded(field.name, field.name, field, field.path)] if field and search.definition.is_json else []
+        items = []
+        if field and search.definition.is_json:
+            is_array = search.has_all_matches and b"SORTABLE" not in field.flags
+            items = [Loaded(field.name, field.name, field, field.path, has_all_matches=is_array)]
     for item in items if distances else ():
         if item.identifier in distances:
             yield item.name, distances[item.identifier], 2000
@@ -105,7 +109,7 @@ def _content(
         cost = reader.cost_ns // max(len(fields), 1)
         for name, text in fields.items():
             if name not in distances:
-                yield name, text, cost
+                yield name, b"[%b]" % text if search.has_all_matches else text, cost
 
 
 def _text_of(value: Any) -> bytes | None:
@@ -128,7 +132,7 @@ def _rows_reply(outcome: Outcome, *, is_resp3: bool) -> Sliced[bytes]:
     (total, rows), resp, effort, output = outcome, 3 if is_resp3 else 2, Effort(), _Output()
     output.add(_HEAD_3 % (total, len(rows)) if is_resp3 else b"*%d\r\n:%d\r\n" % (1 + len(rows), total))
     for row in consumed(rows):
-        pairs = [(writer.bulk(name), _encoded(value, resp)) for name, value in row.items() if name != TIE]
+        pairs = [(writer.bulk(name), _encoded(value, resp)) for name, value in shown_row(row).items() if name != TIE]
         content = writer.mapping(pairs, resp)
         output.add(b"%%2\r\n%b%b%b" % (_CONTENT_3, content, _VALUES_3) if is_resp3 else content)
         if effort.spend(2000 + 1500 * len(pairs) + 5 * len(content)):

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from respkv.errors import ClientError
+from respkv.search.all_matches import load_all_matches, return_all_matches
 from respkv.search.arguments import Arguments, quoted, unsupported
 from respkv.search.definitions import GEO, NUMERIC, TEXT, VECTOR, Definition, Field, parse_language
 from respkv.search.documents import Loaded, parse_loaded
@@ -54,7 +55,7 @@ class _QueryOptions:
     parameters: dict[bytes, bytes] = dataclasses.field(default_factory=dict)
     is_verbatim: bool = False
     has_stop_words: bool = True
-    is_dialect_1: bool = False
+    dialect: int = 2
     fields: tuple[Field, ...] | None = None
     language: str = ""
     slop: int | None = None
@@ -71,10 +72,7 @@ class _QueryOptions:
 
     def take(self, option: bytes, arguments: Arguments) -> None:
         if option == b"DIALECT":
-            dialect = arguments.integer("DIALECT", least=1, most=4)
-            if dialect > 2:
-                raise unsupported(f"DIALECT {dialect}")
-            self.is_dialect_1 = dialect == 1
+            self.dialect = arguments.integer("DIALECT", least=1, most=4)
         elif option == b"PARAMS":
             self._take_parameters(arguments.counted("PARAMS", most=2 * PARAMETERS_MAX))
         elif option == b"SCORER":
@@ -117,7 +115,7 @@ class _QueryOptions:
             self.parameters,
             is_verbatim=self.is_verbatim,
             has_stop_words=self.has_stop_words,
-            is_dialect_1=self.is_dialect_1,
+            is_dialect_1=self.dialect == 1,
             fields=self.fields,
         )
         check_fuzzy_words(query.root)
@@ -167,6 +165,8 @@ def parse_search(definition: Definition, words: Sequence[bytes]) -> Search:
     _set_order(search, sort_name, is_descending=is_descending)
     _set_returned(search, returned if has_content else ())
     search.styles = markup.styles(definition, search.returned)
+    if options.dialect > 2 and definition.is_json:
+        return_all_matches(search)
     return search
 
 
@@ -220,6 +220,8 @@ def parse_aggregate(definition: Definition, words: Sequence[bytes]) -> Aggregati
     plan(pipeline, definition, query, options.parameters)
     search = Search(definition, query, 0, HITS_MAX + 1, has_scores=pipeline.has_scores, is_best_first=False)
     search.is_aggregated = True
+    if options.dialect > 2 and definition.is_json:
+        load_all_matches(search, pipeline)
     if not definition.is_json and not pipeline.loads_all:
         search.returned = list(pipeline.loaded.values())
     _set_order(search, None, is_descending=False)

@@ -24,7 +24,6 @@ DEFINITIONS = {
     "limited to 256 fields": "SCHEMA " + " ".join(f"f{number} TAG" for number in range(257)),
 }
 SEARCHES = {
-    "DIALECT 3 is not supported": "a DIALECT 3",
     "`DISMAX` is not supported": "a SCORER DISMAX",
     "wildcard matching": "\"w'd?g'\"",
     "searching for shapes": "'@p:[WITHIN $shape]'",
