@@ -61,12 +61,15 @@ def parse_query(
     *,
     is_verbatim: bool = False,
     has_stop_words: bool = True,
-    is_dialect_1: bool = False,
+    dialect: int = 2,
     fields: tuple[Field, ...] | None = None,
 ) -> Query:
-    """Parse a query. Words are searched in `fields`, or in all TEXT fields if that is None."""
+    """Parse a query. Words are searched in `fields`, or in all TEXT fields if that is None.
+
+    `dialect` is 0 if the client has named none.
+    """
     reader = QueryReader(
-        definition, text, parameters, is_verbatim=is_verbatim, has_stop_words=has_stop_words, is_dialect_1=is_dialect_1
+        definition, text, parameters, is_verbatim=is_verbatim, has_stop_words=has_stop_words, dialect=dialect
     )
     return _query(reader, fields)
 

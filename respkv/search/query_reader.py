@@ -64,14 +64,15 @@ class QueryReader:
         *,
         is_verbatim: bool,
         has_stop_words: bool,
-        is_dialect_1: bool,
+        dialect: int,
     ) -> None:
         self.definition = definition
         self.text = text
         self.parameters = parameters
         self.is_verbatim = is_verbatim
         self.skips_stop_words = has_stop_words
-        self.is_dialect_1 = is_dialect_1
+        self.is_dialect_1 = dialect == 1
+        self.names_dialect = dialect != 0
         self.in_fields: tuple[Field, ...] | None = None
         """The fields that INFIELDS names."""
         self.field_depth = 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import islice
 from typing import Final
 
 from respkv.errors import ClientError, as_text
@@ -11,11 +12,13 @@ from respkv.search.definitions import Field
 from respkv.search.fuzzy import CHARACTERS_MAX
 from respkv.search.query_reader import (
     QUOTED,
+    TERMS_MAX,
     QueryReader,
     any_of,
     field_named,
 )
 from respkv.search.query_tree import (
+    AllOf,
     AnyOf,
     Everything,
     Fuzzy,
@@ -31,7 +34,8 @@ from respkv.search.results import Upgrade
 from respkv.search.words import WORD, folded, stem_of, unescaped, words_of
 
 _fuzzy: Final = re.compile(rb"(%%{1,3})\s*+(\$?)(%b)\s*+\1" % WORD).match
-_word: Final = re.compile(rb"(\*?)(\$?)(%b)(\*?)" % WORD).match
+_STARRED_WORD: Final = re.compile(rb"(\*?)(\$?)(%b)(\*?)" % WORD)
+_word: Final = _STARRED_WORD.match
 _phrase: Final = re.compile(QUOTED).match
 _missing: Final = re.compile(rb"ismissing\s*+\(\s*+@(%b)\s*+\)" % WORD, re.IGNORECASE).match
 
@@ -58,7 +62,9 @@ def text_atom(reader: QueryReader, fields: tuple[Field, ...] | None, sign: bytes
         return _fuzzy_node(reader, fields)
     if found := _phrase(text, start):
         reader.position = found.end()
-        return _phrase_node(reader, fields, reader.clause(found[0][1:-1]))
+        inner = reader.clause(found[0][1:-1])
+        node = _between_apostrophes(reader, fields, inner) if sign == b"'" else None
+        return _phrase_node(reader, fields, inner) if node is None else node
     found = _word(text, start)
     if not found:
         raise reader.error()
@@ -96,6 +102,26 @@ def _fuzzy_node(reader: QueryReader, fields: tuple[Field, ...]) -> Node:
         raise ClientError(f"a fuzzy word is limited to {CHARACTERS_MAX} characters")
     choices: list[Node] = [Fuzzy(fields, word, len(found[1])) for word in words if word]
     return any_of(choices)
+
+
+def _between_apostrophes(reader: QueryReader, fields: tuple[Field, ...], text: bytes) -> Node | None:
+    """Return the node for `'words'` if the apostrophes are mere punctuation, or None if they enclose a phrase.
+
+    They are punctuation in dialect 1, which is the default of Redis, and redis-om for Node.js relies on that. So a
+    single word also has its stem and its stars in a query without a dialect.
+    """
+    if (reader.names_dialect and not reader.is_dialect_1) or b"\\" in text or b"$" in text:
+        return None
+    written = list(islice(_STARRED_WORD.finditer(text), TERMS_MAX + 1))
+    if len(written) > 1 and not reader.is_dialect_1:
+        return None
+    nodes = [_word_node(reader, fields, found) for found in written]
+    kept = [node for node in nodes if not isinstance(node, Literal)]
+    if not kept or (len(kept) < len(nodes) and not reader.skips_stop_words):
+        return None
+    reader.count(terms=len(written) - 1)
+    reader.upgrade = max(reader.upgrade, Upgrade.PREFERRED)
+    return kept[0] if len(kept) == 1 else AllOf(kept)
 
 
 def _literal(reader: QueryReader, fields: tuple[Field, ...], words: list[bytes]) -> Node:

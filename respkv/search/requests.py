@@ -55,7 +55,8 @@ class _QueryOptions:
     parameters: dict[bytes, bytes] = dataclasses.field(default_factory=dict)
     is_verbatim: bool = False
     has_stop_words: bool = True
-    dialect: int = 2
+    dialect: int = 0
+    """0 if the query names none."""
     fields: tuple[Field, ...] | None = None
     language: str = ""
     slop: int | None = None
@@ -115,7 +116,7 @@ class _QueryOptions:
             self.parameters,
             is_verbatim=self.is_verbatim,
             has_stop_words=self.has_stop_words,
-            is_dialect_1=self.dialect == 1,
+            dialect=self.dialect,
             fields=self.fields,
         )
         check_fuzzy_words(query.root)

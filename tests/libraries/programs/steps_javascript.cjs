@@ -87,7 +87,8 @@ async function redisOm(url) {
     await books.save({ title: "Steam engines", pages: 410, shelves: ["old", "large"], isLent: false });
     const pages = async (search) => (await search.return.all()).map((book) => book.pages);
     assert.deepEqual(await pages(books.search().sortDescending("pages")), [410, 90]);
-    assert.deepEqual(await pages(books.search().where("title").matches("engines").and("pages").gt(100)), [410]);
+    assert.deepEqual(await pages(books.search().where("title").matches("engine").and("pages").gt(100)), [410]);
+    assert.deepEqual(await pages(books.search().where("title").matches("bre*")), [90]);
     assert.deepEqual(await pages(books.search().where("shelves").contains("old").and("isLent").false()), [410]);
     assert.deepEqual(await pages(books.search().where("bought").before(new Date("2021-01-01"))), [90]);
     await books.remove(first[EntityId]);
