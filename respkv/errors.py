@@ -136,6 +136,8 @@ class OutOfMemoryError(RefusalError):
     text = "command not allowed when used memory > 'maxmemory'."
 
 
+NAME_IS_ALIAS: Final = "Index name conflicts with an existing alias"
+"""The error of FT.CREATE, which restores and imports look for."""
 INDEXES_TAKE = "Search indexes take"
 """In an `OutOfMemoryError` for which they are to blame."""
 

@@ -54,6 +54,7 @@ MODULES: Final = (
     "filters",
     "search.indexes",
     "search.queries",
+    "search.schemas",
     "sets",
     "sorted_sets.algebra",
     "sorted_sets.ranges",

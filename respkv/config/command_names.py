@@ -63,9 +63,9 @@ vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim xackd
 _OF_BUILT_IN_MODULES = """
 bf.add bf.card bf.debug bf.exists bf.info bf.insert bf.loadchunk bf.madd bf.mexists bf.reserve bf.scandump
 ft._aliasaddifnx ft._aliasdelifx ft._alterifnx ft._createifnx ft._dropifx ft._dropindexifx ft._list ft.add ft.aggregate
-ft.aliasadd ft.aliasdel ft.aliasupdate ft.alter ft.config ft.create ft.cursor ft.debug ft.del ft.dictadd ft.dictdel
-ft.dictdump ft.drop ft.dropindex ft.explain ft.explaincli ft.get ft.hybrid ft.info ft.mget ft.profile ft.safeadd
-ft.search ft.spellcheck ft.sugadd ft.sugdel ft.sugget ft.suglen ft.synadd ft.syndump ft.synupdate ft.tagvals
+ft.aliasadd ft.aliasdel ft.aliaslist ft.aliasupdate ft.alter ft.config ft.create ft.cursor ft.debug ft.del ft.dictadd
+ft.dictdel ft.dictdump ft.drop ft.dropindex ft.explain ft.explaincli ft.get ft.hybrid ft.info ft.mget ft.profile
+ft.safeadd ft.search ft.spellcheck ft.sugadd ft.sugdel ft.sugget ft.suglen ft.synadd ft.syndump ft.synupdate ft.tagvals
 json.arrappend json.arrindex json.arrinsert json.arrlen json.arrpop json.arrtrim json.clear json.debug
 json.debug|help json.debug|memory json.del json.forget json.get json.merge json.mget json.mset json.numincrby
 json.nummultby json.numpowby json.objkeys json.objlen json.resp json.set json.strappend json.strlen json.toggle
@@ -93,7 +93,7 @@ _LEFT_OUT: Final = {
     r"(ts|timeseries)\..+": "respkv has no time series",
     _VECTOR_SETS: "respkv has no vector sets. FT.CREATE and FT.SEARCH find nearest vectors",
     r"(_?ft|search)\..+": "of the search commands, respkv has FT.CREATE, FT.SEARCH, FT.AGGREGATE, FT.INFO, "
-    "FT.DROPINDEX, FT.DROP and FT._LIST",
+    "FT.ALTER, FT.ALIASADD, FT.ALIASUPDATE, FT.ALIASDEL, FT.ALIASLIST, FT.DROPINDEX, FT.DROP and FT._LIST",
     r"bf\.debug": "respkv shows the layers of a Bloom filter only as totals, with BF.INFO",
 }
 """Why commands of the modules of Redis 8 are refused, by a pattern for their names."""

@@ -27,7 +27,7 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.rpc import is_error
 from respkv.errors import ClientError, NoQuorumError, QuorumTimeoutError, error_from
 from respkv.ids import NodeId
-from respkv.indexing.catalog import Catalog, NoIndexError
+from respkv.indexing.catalog import Catalog
 from respkv.indexing.questions import (
     BEHIND,
     LOADING,
@@ -146,8 +146,7 @@ class Coverage:
             if failures or (again and local.turn.now < stale_from):
                 yield Pause(local.turn.now + backoff.failed())
                 shares = self._next_round(missing, refused, is_decided=is_decided)
-            if (question.database, question.name) not in self._catalog.defined:
-                raise NoIndexError(question.name)
+            self._catalog.check_unchanged(question)
 
     def _behind(self, *, is_decided: bool) -> frozenset[NodeId]:
         return frozenset() if is_decided else self._local.live.behind()

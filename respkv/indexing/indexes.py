@@ -4,6 +4,8 @@ Rule 1: An index has all documents that the node holds, so the node can answer a
 Rule 2: Indexes cannot be evicted from memory. Once they fill `maxmemory`, leaders refuse writes that add to indexed
 keys (see `OpenCollections.pins`). Existing keys and writes replicated from other leaders cannot be refused. So when its
 indexes are far beyond the limit, the node discards the largest one, and other replicas have to answer.
+Rule 3: After FT.ALTER, the former index stays until the wider one is built, and answers the queries that need no new
+field. If the two do not fit, the wider one is discarded.
 """
 
 from __future__ import annotations
@@ -20,6 +22,10 @@ from respkv.errors import ClientError, OutOfMemoryError, as_text
 from respkv.indexing.building import Build
 from respkv.indexing.catalog import Place
 from respkv.indexing.local_index import LocalIndex
+from respkv.indexing.questions import FIND, STATUS, Question
+from respkv.indexing.stand_ins import can_answer
+from respkv.search.alterations import is_wider
+from respkv.search.definitions import NUMBER_BYTES, Definition
 from respkv.storage.changes import Change
 
 KEPT_S: Final = 60.0
@@ -45,12 +51,14 @@ class Indexes:
         self._on_bug = local.operations.internal_error
         self._defined: Mapping[Place, Words] = {}
         self._current: dict[Place, LocalIndex] = {}
+        self._former: dict[Place, LocalIndex] = {}
+        """The built indexes that stand in for wider ones (rule 3)."""
         self._kept: dict[LocalIndex, float] = {}
         """Dropped indexes, and until when they are kept."""
         self._failures: dict[Place, tuple[ClientError, float]] = {}
         """Why this node lacks a defined index, and when it may try again."""
         self._listened: list[LocalIndex] = []
-        """The indexes that get changes from the feed: those in `_current` and in `_kept`."""
+        """The indexes that get changes from the feed: those in `_current`, `_former` and `_kept`."""
         self._by_database: dict[int, tuple[tuple[bytes, ...], list[LocalIndex]]] = {}
         """For each database, the key prefixes of all its indexes in `_listened`, and those indexes."""
         self._freeing: deque[Iterator[None]] = deque()
@@ -70,8 +78,42 @@ class Indexes:
             self.follow_definitions(self._defined)
         return self._current.get(place)
 
+    def stand_in(self, method: str, question: Question) -> LocalIndex | None:
+        """Return the former index, if it can answer a question in place of the wider one (rule 3)."""
+        former = self._former.get((question.database, question.name))
+        if former is None or (wider := former.wider) is None or wider.digest != question.digest:
+            return None
+        if method == STATUS.name:
+            return None if wider.is_closed else former
+        is_able = can_answer(former.definition, wider.definition, question.words, is_aggregation=method != FIND.name)
+        return former if is_able else None
+
+    def check_room(self, place: Place, wider: Definition) -> None:
+        """Raise OutOfMemoryError unless a wider index fits beside the present one.
+
+        The estimate is the present size, and a vector in each document for each new vector field. Other nodes hold
+        about as many documents as this one.
+        """
+        index = self._former.get(place) or self._current.get(place)
+        if not self._maxmemory:
+            return
+        if index is None:
+            raise OutOfMemoryError("the index does not fit into maxmemory as it is. Raise that first")
+        spaces = [each.space for each in wider.fields if each.space and each.name not in index.definition.by_name]
+        count = index.rows.statistics(frozenset(range(self._store.layout.count)), self._turn.wall_ms).documents
+        needed = index.memory_bytes + count * sum([each.dimensions * NUMBER_BYTES[each.number_type] for each in spaces])
+        # These are freed: dropped indexes, and an unfinished build for an earlier FT.ALTER.
+        freed = sum([each.memory_bytes for each in (*self._kept, index.wider) if each and not each.is_closed])
+        free = self._maxmemory - self._store.elements.pinned_bytes() + freed
+        if needed > free:
+            raise OutOfMemoryError(
+                f"FT.ALTER builds a second copy of the index, which needs about {needed} bytes, but maxmemory leaves "
+                f"{max(free, 0)}. Raise it, or drop the index and create it again"
+            )
+
     def _is_wanted(self, index: LocalIndex) -> bool:
-        return index in self._kept or self._current.get((index.database, index.definition.name)) is index
+        place = index.database, index.definition.name
+        return index in self._kept or index in (self._current.get(place), self._former.get(place))
 
     def covers(self, key: bytes) -> bool:
         """Return whether a key has the prefix of an index."""
@@ -93,13 +135,15 @@ class Indexes:
         self._failures = {
             place: why for place, why in self._failures.items() if defined.get(place) == self._defined[place]
         }
-        for place in list(self._current):
-            if defined.get(place) != self._defined[place]:
-                self._kept[self._current.pop(place)] = self._turn.now + KEPT_S
+        changed = [place for place in self._current if defined.get(place) != self._defined[place]]
+        replaced = {place: self._current.pop(place) for place in changed}
+        self._kept |= dict.fromkeys(replaced.values(), self._turn.now + KEPT_S)
+        self._former = {place: index for place, index in self._former.items() if place in defined}
         self._defined = defined
         for place, words in defined.items():
             if place not in self._current and place not in self._failures:
                 self._add(place, words)
+                self._choose_former(place, replaced.get(place))
         for index in list(self._kept)[:-KEPT_MAX]:
             del self._kept[index]
         self._on_change()
@@ -117,6 +161,17 @@ class Indexes:
         index.lead(self._led)
         self._current[place] = index
 
+    def _choose_former(self, place: Place, replaced: LocalIndex | None) -> None:
+        """Keep the widest built index that can stand in for a new one."""
+        wider, former = self._current.get(place), self._former.pop(place, None)
+        if wider is None or wider.is_built:
+            return
+        for index in (former, replaced):
+            if index is not None and is_wider(wider.definition, than=index.definition):
+                self._kept.pop(index, None)
+                if index.is_built:
+                    self._former[place], index.wider = index, wider
+
     def _fail(self, place: Place, reason: ClientError, *, retry_at: float) -> None:
         text = f"node {self._local.me[:8]} lacks the index '{as_text(place[1])}': {reason}"
         self._failures[place] = ClientError(text, code=reason.code), retry_at
@@ -125,7 +180,7 @@ class Indexes:
     def _on_change(self) -> None:
         had_any, grouped = bool(self._listened), dict[int, list[LocalIndex]]()
         self._freeing.extend([index.close() for index in self._listened if not self._is_wanted(index)])
-        self._listened = [*self._current.values(), *self._kept]
+        self._listened = [*self._current.values(), *self._former.values(), *self._kept]
         for index in self._listened:
             grouped.setdefault(index.database, []).append(index)
         self._by_database = {
@@ -147,10 +202,14 @@ class Indexes:
 
     def _on_built(self, _: bytes) -> None:
         self._is_building = False
+        if built := [place for place, index in self._current.items() if index.is_built and place in self._former]:
+            for place in built:
+                del self._former[place]
+            self._on_change()
 
     def follow_routes(self, led: frozenset[int]) -> None:
         self._led = led
-        for index in self._current.values():
+        for index in (*self._current.values(), *self._former.values()):
             index.lead(led)
 
     def follow_settings(self) -> None:
@@ -180,6 +239,7 @@ class Indexes:
         """
         flushed = {self._store.layout.database(partitions.start) for partitions in flush_stamps}
         self._current = {place: index for place, index in self._current.items() if index.database not in flushed}
+        self._former = {place: index for place, index in self._former.items() if index.database not in flushed}
         self._kept = {index: until for index, until in self._kept.items() if index.database not in flushed}
         self.follow_definitions(self._defined)
 
@@ -229,8 +289,10 @@ class Indexes:
             self._kept = {}
             self._on_change()
         elif limit and used > limit + max(limit, EXCESS_BYTES_MIN):
-            place = max(self._current, key=lambda each: self._current[each].memory_bytes)
-            del self._current[place]
+            wider = {place: index for place, index in self._current.items() if place in self._former}
+            indexes = wider or self._current | self._former
+            place = max(indexes, key=lambda each: indexes[each].memory_bytes)
+            del (self._current if place in self._current else self._former)[place]
             reason = OutOfMemoryError("it does not fit into maxmemory. Raise that, or drop an index")
             self._fail(place, reason, retry_at=self._turn.now + RETRY_S)
             self._on_change()

@@ -130,6 +130,7 @@ class Indexing:
             self._from_start &= building
         return {
             "indexes": len(defined),
+            "index_aliases": len(self.catalog.aliases),
             "indexes_building": len(building),
             "indexes_building_since_start": len(self._from_start or ()),
             "indexes_lacking": indexes.lacking_count() if indexes else len(defined) - len(building),

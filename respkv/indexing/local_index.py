@@ -81,6 +81,13 @@ class LocalIndex:
         """The fraction of the database that the initial scan has covered."""
         self.is_built = False
         self.is_closed = False
+        self.wider: LocalIndex | None = None
+        """After FT.ALTER, the index that replaces this one once it is built."""
+
+    @property
+    def progress(self) -> float:
+        """The fraction of the build that FT.INFO shows."""
+        return (self.wider or self).built_share
 
     @property
     def backlog(self) -> int:

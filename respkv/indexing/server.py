@@ -105,7 +105,8 @@ class IndexServer:
         """Return the answer to one of the RPCs in `questions`."""
         give_up_at = self._turn.now + QUERY_TIMEOUTS * self._local.coordinator.request_timeout_s
         partitions, is_led = self._check_share(question)
-        index = self._index_for(question)
+        former = self._indexes.stand_in(name, question)
+        index = former or self._index_for(question)
         work = _work_for(name, question, index, partitions=partitions, turn=self._turn)
         is_decided = question.database in self._local.cluster.ring.linearizable
         takes_stale = question.takes_stale or is_decided
@@ -121,7 +122,7 @@ class IndexServer:
         with closing(work):
             answer = yield from self._slices.run(work, give_up_at=give_up_at)
         self._check_share(question)
-        if self._index_for(question) is not index:
+        if index.is_closed or (former is None and self._index_for(question) is not index):
             raise self._refusal("has begun to build the index again")
         return answer
 
@@ -202,7 +203,7 @@ def _work_for(
     if index.is_closed:
         raise NoQuorumError(f"the index '{as_text(definition.name)}' was dropped on a node")
     if name == STATUS.name:
-        return STATUS.encode_answer(Status(rows.statistics(partitions, turn.wall_ms), index.built_share))
+        return STATUS.encode_answer(Status(rows.statistics(partitions, turn.wall_ms), index.progress))
     if name == REDUCE.name:
         aggregation = parse_aggregate(definition, question.words)
         return REDUCE.encode_answer((yield from rows.reduce(aggregation, partitions=partitions, now_ms=turn.wall_ms)))

@@ -1,6 +1,8 @@
 """Merging the definitions of indexes."""
 
 import random
+from functools import partial, reduce
+from itertools import permutations
 
 import msgspec
 import pytest
@@ -53,3 +55,24 @@ def test_a_config_without_indexes_has_the_bytes_of_earlier_formats():
     )
     assert len(msgspec.msgpack.decode(shared_config.encode(config))) == len(config.__struct_fields__) - 2
     assert shared_config.decode(shared_config.encode(indexed)) == indexed != config
+
+
+def test_additions_merge_in_any_order_and_end_with_their_index():
+    index = Entry(0, b"i", 1, (b"x",))
+    base = changed(NO_INDEXES, [index], is_known_to_all=False)
+
+    def after(stamp, words):
+        return changed(base, [Entry(0, b"i", stamp, words)], is_known_to_all=True)
+
+    def merged(configs):
+        result = reduce(partial(merge, flush_stamps={}), configs)
+        assert are_valid(result)
+        return result
+
+    altered = [base, after(2, index.adding((b"a",))), after(4, index.adding((b"b",)))]
+    for configs in permutations(altered):
+        assert merged(configs).additions() == {(0, b"i"): [(b"a",), (b"b",)]}
+    for words in ((), (b"y",)):
+        for configs in permutations([*altered, after(3, words)]):
+            assert merged(configs).entries == (Entry(0, b"i", 3, words),)
+    assert merge(altered[2], NO_INDEXES, flush_stamps={0: 3}).entries == ()

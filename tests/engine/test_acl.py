@@ -51,7 +51,7 @@ def test_the_categories_are_those_of_redis_and_of_the_modules_that_are_built_in(
 
 @pytest.mark.parametrize(
     ("name", "missing"),
-    [("ts.add", "time series"), ("CF.ADD", "cuckoo"), ("VADD", "vector sets"), ("FT.ALTER", "respkv has FT.CREATE")],
+    [("ts.add", "time series"), ("CF.ADD", "cuckoo"), ("VADD", "vector sets"), ("FT.SUGADD", "respkv has FT.CREATE")],
 )
 def test_commands_of_other_modules_are_refused_by_name(name: str, missing: str) -> None:
     reply = World().connect().ask(f"{name} k 1").decode()

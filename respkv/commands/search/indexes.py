@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, Final
 
 from respkv import formats
-from respkv.commands.search.queries import begin_query, check_rights, named_index
+from respkv.commands.search.queries import begin_query, check_rights, named_index, run_query
 from respkv.databases import database_of
 from respkv.engine.context import Request
 from respkv.engine.declare import command
@@ -32,16 +32,16 @@ def create(request: Request) -> Steps:
     if definition.needs_newer_format:
         yield from context.upgrades.require(formats.NEWER_INDEXES, "this definition of an index")
     place = database_of(request.prefix), name
-    if context.store.elements.is_full and place not in context.indexing.catalog.defined:
+    catalog = context.indexing.catalog
+    if context.store.elements.is_full and place not in catalog.defined and place not in catalog.aliases:
         raise context.store.elements.why_full()
-    return (yield from context.indexing.catalog.create(place, words))
+    return (yield from catalog.create(place, words))
 
 
 @_index_command("FT.INFO index", flags="readonly", since="1.0.0", tips="nondeterministic_output")
 def info(request: Request) -> Steps:
     """Returns the definition of an index, and how many documents it has."""
-    queries, target = yield from begin_query(request, named_index(request))
-    return (yield from queries.info(target, resp=request.resp))
+    return run_query(request, lambda queries, target: queries.info(target, resp=request.resp))
 
 
 @_index_command("FT._LIST", flags="readonly", since="2.0.0", tips="nondeterministic_output_order")

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from respkv.commands.keys.scan import pass_barrier
 from respkv.databases import database_of
@@ -13,6 +13,7 @@ from respkv.engine.context import Request
 from respkv.engine.declare import command
 from respkv.engine.spec import READ
 from respkv.engine.table import COMMANDS
+from respkv.errors import ClientError
 from respkv.indexing.questions import Target, digest_of
 from respkv.search.definitions import Definition
 from respkv.transport.steps import Step, Steps
@@ -20,6 +21,8 @@ from respkv.transport.steps import Step, Steps
 if TYPE_CHECKING:
     from respkv.indexing.queries import Queries
 
+DEFINITIONS_MAX: Final = 8
+"""How many successive definitions of its index one query tries."""
 _query_command = partial(
     command, group="search", flags="readonly", tips="nondeterministic_output_order", waits=True, covers_cluster=True
 )
@@ -47,15 +50,29 @@ def begin_query(request: Request, definition: Definition) -> Generator[Step, Any
     return queries, Target(database_of(request.prefix), definition, digest, partitions, context.limits.budget())
 
 
+def run_query(request: Request, ask: Callable[[Queries, Target], Steps]) -> Steps:
+    """Run a query on the index of a command. If it fails after the name got another meaning, run it again.
+
+    So neither FT.ALTER nor the drop of an index whose alias has just moved makes a query fail.
+    """
+    definition = named_index(request)
+    for _ in range(DEFINITIONS_MAX - 1):
+        try:
+            return (yield from ask(*(yield from begin_query(request, definition))))
+        except ClientError:
+            before, definition = definition, named_index(request)
+            if definition is before:
+                raise
+    return (yield from ask(*(yield from begin_query(request, definition))))
+
+
 @_query_command("FT.SEARCH index query [option ...]", since="1.0.0")
 def search(request: Request) -> Steps:
     """Returns the documents that match a query."""
-    queries, target = yield from begin_query(request, named_index(request))
-    return (yield from queries.search(target, request.words[2:], resp=request.resp))
+    return run_query(request, lambda queries, target: queries.search(target, request.words[2:], resp=request.resp))
 
 
 @_query_command("FT.AGGREGATE index query [step ...]", since="1.1.0")
 def aggregate(request: Request) -> Steps:
     """Groups, computes and sorts the values of the documents that match a query."""
-    queries, target = yield from begin_query(request, named_index(request))
-    return (yield from queries.aggregate(target, request.words[2:], resp=request.resp))
+    return run_query(request, lambda queries, target: queries.aggregate(target, request.words[2:], resp=request.resp))
