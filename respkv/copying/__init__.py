@@ -19,7 +19,8 @@ Reading from a Redis, a Valkey or a cluster of respkv:
 `redis_libraries`  reads the function libraries of a source, and copies them to the cluster
 `redis_indexes`    reads the definitions of search indexes, and creates them in the cluster
 `index_words`      rebuilds the arguments of FT.CREATE from FT.INFO
-`index_extras`     reports the aliases, synonyms and dictionaries that are not copied with an index
+`index_aliases`    reads the aliases of indexes
+`index_extras`     reports the synonyms, dictionaries and unlisted aliases that are not copied with an index
 
 Writing into the cluster:
 `redis_target`     writes keys and functions

@@ -6,11 +6,13 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from respkv.config.index_definitions import IndexDefinitions
 from respkv.copying.reporter import Reporter
 from respkv.copying.tally import ONLY_NEWEST, Tally
 from respkv.datatypes.rdb import files
 from respkv.moments.cut import ConsistentCut
 from respkv.moments.export import entries_of
+from respkv.search.alterations import widened
 from respkv.storage.files import replace_file
 
 
@@ -30,8 +32,7 @@ def write_cut(cut: ConsistentCut, path: Path, tally: Tally, reporter: Reporter, 
                 yield files.packed_author(saved_by)
             yield from map(files.packed_linearizable, cut.ring.linearizable)
             yield from _libraries(cut, tally)
-            for entry in cut.config.indexes.defined():
-                yield files.packed_index(files.Index(entry.name, entry.words, entry.database))
+            yield from map(files.packed_index, _indexes(cut.config.indexes))
             database = None
             for entries in entries_of(cut, scratch):
                 if entries.database != database:
@@ -46,6 +47,13 @@ def write_cut(cut: ConsistentCut, path: Path, tally: Tally, reporter: Reporter, 
 
         replace_file(path, files.packed_file(records()))
     tally.enter(0)
+
+
+def _indexes(definitions: IndexDefinitions) -> Iterator[files.Index]:
+    additions, aliases = definitions.additions(), definitions.aliases()
+    for database, name, _, words in definitions.defined():
+        own = tuple([alias for (number, alias), index in aliases.items() if (number, index) == (database, name)])
+        yield files.Index(name, widened(name, words, additions.get((database, name), [])), database, own)
 
 
 def _libraries(cut: ConsistentCut, tally: Tally) -> Iterator[bytes]:

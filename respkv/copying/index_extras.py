@@ -1,6 +1,7 @@
-"""Reports the search features of a source that are not copied: aliases, synonyms, dictionaries, PHONETIC, TEMPORARY.
+"""Reports the search features of a source that are not copied.
 
-respkv lacks them, and FT.INFO does not show them.
+These are synonyms, dictionaries, PHONETIC and TEMPORARY, which respkv lacks, and aliases that the source does not list.
+FT.INFO shows none of them.
 
 Rule: A feature that is known to be in use counts as a failure. Features that the source cannot list get one warning.
 """
@@ -8,16 +9,17 @@ Rule: A feature that is known to be in use counts as a failure. Features that th
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Final
 
 from redis.exceptions import NoPermissionError
 
 from respkv.client.connection import pairs_of
 from respkv.client.redis_node import RedisNode
+from respkv.copying.index_aliases import aliases_of
 from respkv.copying.reporter import Reporter
-from respkv.copying.tally import Tally, show_keys
+from respkv.copying.tally import Tally
 
-_NO_ALIASES: Final = "respkv has no aliases. Let the clients use the name of the index"
+_NO_ALIASES: Final = "the source does not list them. Send FT.ALIASADD to the cluster for each"
 _NO_SYNONYMS: Final = "respkv has no synonyms, so queries find fewer documents"
 
 
@@ -47,10 +49,8 @@ class Extras:
         for number, listed in names.items():
             tally.enter(number)
             node = source.in_database(number)
-            if (aliases := _aliases_of(node, listed)) is None:
+            if aliases_of(node, listed) is None:
                 unseen += _name_counted_aliases(info, tally)
-            elif aliases:
-                tally.fail_in_part(f"the aliases {show_keys(aliases, len(aliases))}".encode(), _NO_ALIASES)
             for name in listed if is_redis(info) else ():
                 (synonyms,) = node.ask([b"FT.SYNDUMP", name])
                 if isinstance(synonyms, NoPermissionError):
@@ -66,21 +66,6 @@ class Extras:
                 f"warning: the source does not show {', '.join(dict.fromkeys(unseen))}. "
                 "If its indexes use any of these, they arrive without them"
             )
-
-
-def _aliases_of(node: RedisNode, names: list[bytes]) -> list[bytes] | None:
-    """Return the aliases of some indexes, or None if the server cannot list them.
-
-    Redis does so for each index, from 8.10 on. Valkey and MemoryDB list pairs of an alias and its index.
-    """
-    replies = node.ask(*[[b"FT.ALIASLIST", name] for name in names])
-    if all(isinstance(reply, list) for reply in replies):
-        return [alias for reply in replies for alias in reply]
-    for reply in node.ask([b"FT.ALIASLIST"], [b"FT._ALIASLIST"]):
-        if isinstance(reply, list):
-            words: list[Any] = [word for each in reply for word in (each if isinstance(each, list) else [each])]
-            return words[::2]
-    return None
 
 
 def _name_counted_aliases(info: Mapping[str, str], tally: Tally) -> list[str]:

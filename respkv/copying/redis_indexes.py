@@ -1,4 +1,4 @@
-"""Reads the definitions of the search indexes of a source, and creates them in the cluster.
+"""Reads the definitions of the search indexes of a source with their aliases, and creates them in the cluster.
 
 Rule: An index that cannot be copied is reported, and the copy goes on. No key depends on it.
 """
@@ -12,12 +12,14 @@ from typing import Any, Final
 from respkv import formats
 from respkv.client.connection import pairs_of, refusal_of
 from respkv.client.redis_node import RedisNode, is_unknown
+from respkv.copying.index_aliases import aliases_of
 from respkv.copying.index_extras import Extras, is_redis
 from respkv.copying.index_words import are_equivalent, words_in
 from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
 from respkv.databases import DATABASES
 from respkv.datatypes.rdb.files import Index
+from respkv.errors import NAME_IS_ALIAS
 
 _RIGHTS: Final = "The user needs +ft._list +ft.info"
 
@@ -62,18 +64,22 @@ def _says_it_has_none(node: RedisNode) -> bool:
 
 
 def read_indexes(node: RedisNode, names: Mapping[int, list[bytes]], tally: Tally, *, prefix: bytes) -> list[Index]:
-    """Return the definitions of some indexes. Their names, and those of their keys, get a prefix."""
+    """Return the definitions of some indexes. Their names, aliases and keys get a prefix."""
     indexes: list[Index] = []
     for number, listed in names.items():
         tally.enter(number)
         database = node.in_database(number)
+        aliases = aliases_of(database, listed)
+        if aliases is None and int(node.info().get("respkv_index_aliases", 0)):
+            tally.fail_in_part(b"the aliases of search indexes", "The user needs +ft.aliaslist")
         for name in listed:
+            own = tuple([prefix + alias for alias in aliases[name]]) if aliases else ()
             (reply,) = database.ask([b"FT.INFO", name])
             if isinstance(reply, Exception):
                 tally.fail_in_part(shown_index(name), f"{node.address} answered: {refusal_of(reply)}")
                 continue
             try:
-                indexes.append(Index(prefix + name, words_in(reply, prefix=prefix), number))
+                indexes.append(Index(prefix + name, words_in(reply, prefix=prefix), number, own))
             except ValueError as error:
                 tally.fail_in_part(shown_index(name), str(error))
     tally.enter(0)
@@ -86,17 +92,34 @@ def _read_back(cluster: RedisNode, name: bytes) -> Index | None:
 
 
 def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
-    """Create an index in the selected database, in place of a different one. Return whether it is there."""
-    creation = [b"FT.CREATE", index.name, *index.words]
+    """Create an index in the selected database, in place of a different one or of an alias with its name.
+
+    The aliases of a replaced index stay. Returns whether the index is there with all its aliases.
+    """
+    creation, aliases = [b"FT.CREATE", index.name, *index.words], index.aliases
     (reply,) = cluster.ask(creation)
-    # The cluster validates the arguments before it gives this error, so FT.CREATE will succeed after the drop.
-    if str(reply) == "Index already exists":
+    # The cluster validates the arguments before it gives these errors, so FT.CREATE will succeed after the drop.
+    if str(reply) == NAME_IS_ALIAS:
+        reply = cluster.ask([b"FT.ALIASDEL", index.name], creation, together=2)[1]
+    elif str(reply) == "Index already exists":
         if (other := _read_back(cluster, index.name)) and are_equivalent(other, index):
-            return True
-        reply = cluster.ask([b"FT.DROPINDEX", index.name], creation, together=2)[1]
+            reply, aliases = b"OK", tuple([alias for alias in aliases if alias not in other.aliases])
+        else:
+            reply = cluster.ask([b"FT.DROPINDEX", index.name], creation, together=2)[1]
+            aliases = tuple(dict.fromkeys(aliases + (other.aliases if other else ())))
     if isinstance(reply, Exception):
         tally.fail(shown_index(index.name), f"the cluster answered: {refusal_of(reply)}")
-    return not isinstance(reply, Exception)
+        return False
+    return _change_aliases(cluster, [[b"FT.ALIASUPDATE", alias, index.name] for alias in aliases], tally)
+
+
+def _change_aliases(cluster: RedisNode, commands: list[list[bytes]], tally: Tally) -> bool:
+    """Send commands whose first argument is an alias. Return whether all have succeeded."""
+    replies = [(command[1], cluster.ask(command)[0]) for command in commands]
+    refused = [(alias, reply) for alias, reply in replies if isinstance(reply, Exception)]
+    for alias, reply in refused:
+        tally.fail_in_part(b"the alias " + alias, f"the cluster answered: {refusal_of(reply)}")
+    return not refused
 
 
 class Indexes:
@@ -142,13 +165,18 @@ class Indexes:
         return [place for place in places if place[1].startswith(self._prefix) and place not in self._listed]
 
     def _write(self, indexes: Mapping[Place, Index], tally: Tally) -> Iterator[bytes]:
+        wanted = {(number, alias) for (number, _), index in indexes.items() for alias in index.aliases}
         for place, index in indexes.items():
             tally.enter(index.database)
             cluster = self._in_database(place[0])
+            written, present = self._written.get(place), _read_back(cluster, index.name)
             # A client of the cluster may have dropped or replaced it.
-            if self._written.get(place) == (index, _read_back(cluster, index.name)):
+            if written == (index, present):
                 continue
-            if write_index(cluster, index, tally):
+            # Only copied aliases are deleted. One that has moved to another index is updated with that index.
+            copied = set(written[0].aliases) & set(present.aliases) if written and present else set()
+            gone = [[b"FT.ALIASDEL", alias] for alias in sorted(copied) if (place[0], alias) not in wanted]
+            if _change_aliases(cluster, gone, tally) and write_index(cluster, index, tally):
                 self._written[place] = index, _read_back(cluster, index.name)
                 yield index.name
         tally.enter(0)
@@ -156,6 +184,10 @@ class Indexes:
     def drop(self, place: Place, tally: Tally) -> bool:
         """Drop an index of the cluster, and return whether that has changed anything."""
         cluster = self._in_database(place[0])
+        if place[1] not in cluster.demand(b"FT._LIST"):
+            # The name may be an alias by now, and FT.DROPINDEX would drop the index behind it.
+            self._written.pop(place, None)
+            return False
         (reply,) = cluster.ask([b"FT.DROPINDEX", place[1]])
         if isinstance(reply, Exception) and place[1] in cluster.demand(b"FT._LIST"):
             tally.fail(b"the deletion of " + shown_index(place[1]), f"the cluster answered: {refusal_of(reply)}")

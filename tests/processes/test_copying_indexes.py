@@ -158,6 +158,48 @@ def test_followed_indexes_are_created_replaced_and_dropped(source, target, monke
     assert indexes_of(target).keys() == {(0, b"own"), (0, b"shop")}
 
 
+@pytest.mark.parametrize("way", ["moment", "scan", "archive", "import"])
+def test_aliases_and_added_fields_are_carried(pair, source, target, tmp_path, monkeypatch, way):
+    if way == "archive":
+        wait_archived([source])
+    run(source, "HSET item:1 price 3", "FT.ALTER shop SCHEMA ADD price NUMERIC", "FT.ALIASADD live shop")
+    run(target, "FT.CREATE own SCHEMA n NUMERIC", "FT.ALIASADD shop own", "FT.ALIASADD live own")
+    if way == "import":
+        command = ["import", f"redis://{HOST}:{source.port}"]
+    elif way == "archive":
+        command = ["restore", pair[2], "--at", show_time(now_ms()), "--yes"]
+        run(source, "FT.ALIASDEL live")
+        wait_archived([source])
+    else:
+        command = ["restore", tmp_path / "dump.rdb"]
+        with monkeypatch.context() as patch:
+            if way == "scan":
+                forbid_moments(pair[0], patch)
+            assert respkv("backup", command[1], "-p", source.port) == 0
+    assert respkv(*command, "-p", target.port) == 0
+    assert run(target, "FT.SEARCH live * NOCONTENT FILTER price 3 3") == [1, b"item:1"]
+    assert run(target, "FT.ALIASLIST shop") == [b"live"]
+
+
+def test_followed_aliases_move_and_end_and_those_of_the_cluster_stay(source, target, capsys):
+    indexes, tally = Indexes(RedisNode(Address(HOST, target.port)), TERMINAL, prefix=b""), Tally("copied")
+
+    def copied(*lines):
+        run(source, *lines)
+        indexes.copy(RedisNode(Address(HOST, source.port)), None, tally)
+        assert tally.failed_count == 0
+        return {name: run(target, f"FT.ALIASLIST {name.decode()}") for name in run(target, "FT._LIST")}
+
+    assert copied("FT.ALIASADD a shop", "FT.ALIASADD b shop") == {b"shop": [b"a", b"b"]}
+    run(target, "FT.ALIASADD own shop")
+    changes = ("FT.CREATE two SCHEMA t TAG", "FT.ALIASUPDATE a two", "FT.ALIASDEL b", "FT.ALTER shop SCHEMA ADD u TAG")
+    assert copied(*changes) == {b"shop": [b"own"], b"two": [b"a"]}
+    assert copied("FT.DROPINDEX shop", "FT.ALIASADD shop two") == {b"two": [b"a", b"shop"]}
+    run(source, "ACL SETUSER blind on >x ~* +@all -ft.aliaslist")
+    assert respkv("import", f"redis://blind:x@{HOST}:{source.port}", "-p", target.port) == 1
+    assert "+ft.aliaslist" in capsys.readouterr().out
+
+
 def test_a_large_filter_is_imported_and_restored_whole(source, target, tmp_path):
     run(
         source,

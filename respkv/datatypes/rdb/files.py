@@ -63,6 +63,8 @@ _SKIPPED: Final = {
 _LINEARIZABLE: Final = b"respkv-linearizable"
 _BITMAP: Final = b"respkv-bitmap"
 _INDEX: Final = b"respkv-index"
+_ALIAS: Final = b"respkv-alias"
+"""An alias of the index in the next `_INDEX` record."""
 
 
 class Entry(NamedTuple):
@@ -117,6 +119,7 @@ class Index(NamedTuple):
     words: tuple[bytes, ...]
     """The arguments of FT.CREATE behind the name."""
     database: int
+    aliases: tuple[bytes, ...] = ()
 
 
 class Omission(NamedTuple):
@@ -172,17 +175,18 @@ def packed_bitmap_mark() -> bytes:
 
 
 def packed_index(index: Index) -> bytes:
-    """Return the record of a search index. Redis skips it."""
+    """Return the records of a search index and its aliases. Redis skips them."""
     value = encoding.length(index.database) + b"".join(map(encoding.string, (index.name, *index.words)))
-    return bytes((_FACT,)) + encoding.string(_INDEX) + encoding.string(value)
+    facts = [*[(_ALIAS, alias) for alias in index.aliases], (_INDEX, value)]
+    return b"".join([bytes((_FACT,)) + encoding.string(name) + encoding.string(text) for name, text in facts])
 
 
-def _index_in(value: bytes) -> Index:
+def _index_in(value: bytes, aliases: tuple[bytes, ...]) -> Index:
     reader = encoding.Reader(value)
     database, name, words = reader.length(), reader.string(), []
     while reader.position < len(value):
         words.append(reader.string())
-    return Index(name, tuple(words), database)
+    return Index(name, tuple(words), database, aliases)
 
 
 def is_saved_by(start: bytes, node: str) -> bool:
@@ -242,6 +246,7 @@ class File:
         self._release = release
         self._is_valkey = bool(header[2])
         self.position = len(HEADER)
+        self._aliases: list[bytes] = []
         self.linearizable: set[int] = set()
         """The databases that were linearizable, as far as the file has been read."""
 
@@ -308,8 +313,11 @@ class File:
         return encoding.sealed(bytes((number,)) + self._data[start : reader.position])
 
     def _fact(self, name: bytes, reader: encoding.Reader) -> Iterator[Index]:
-        if name == _INDEX:
-            yield _index_in(reader.string())
+        if name == _ALIAS:
+            self._aliases.append(reader.string())
+        elif name == _INDEX:
+            aliases, self._aliases = tuple(self._aliases), []
+            yield _index_in(reader.string(), aliases)
         elif name != _LINEARIZABLE:
             reader.skip_string()
         elif (number := reader.string()).isdigit():
