@@ -4,7 +4,7 @@ Importing `definitions` or `results` loads neither numpy nor the stemmer, so a n
 
 What a client sends:
 `arguments` reads the words of a command.
-`definitions` parses FT.CREATE.
+`definitions` parses FT.CREATE, and `alterations` FT.ALTER.
 `requests` parses the options of FT.SEARCH and FT.AGGREGATE.
 `markup` parses HIGHLIGHT and SUMMARIZE, and `highlighting` applies them to a reply.
 `query_parser` parses a query into the nodes of `query_tree`.

@@ -30,9 +30,10 @@ class Arguments:
     def __bool__(self) -> bool:
         return self.position < len(self._words)
 
-    def peek(self) -> bytes:
-        """Return the next word in upper case, or empty bytes at the end."""
-        return self._words[self.position][:100].upper() if self.position < len(self._words) else b""
+    def peek(self, ahead: int = 0) -> bytes:
+        """Return the next word, or one further ahead, in upper case. Returns empty bytes at the end."""
+        position = self.position + ahead
+        return self._words[position][:100].upper() if position < len(self._words) else b""
 
     def skip(self, keyword: bytes) -> bool:
         """Take the next word if it is this keyword."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Final
 
 from respkv.datatypes.json.paths import Path, parse_path
@@ -49,6 +50,7 @@ _FLAGS: Final = {
     GEO: frozenset(b"INDEXMISSING SORTABLE UNF NOINDEX".split()),
     VECTOR: frozenset([b"INDEXMISSING"]),
 }
+_OPTIONS_WITH_VALUES: Final = frozenset([(TAG, b"SEPARATOR"), (TEXT, b"WEIGHT"), (TEXT, b"PHONETIC")])
 _TUNING: Final = {
     b"FLAT": (b"INITIAL_CAP", b"BLOCK_SIZE"),
     b"HNSW": (b"INITIAL_CAP", b"BLOCK_SIZE", b"M", b"EF_CONSTRUCTION", b"EF_RUNTIME", b"EPSILON"),
@@ -106,6 +108,8 @@ class Definition:
     @property
     def needs_newer_format(self) -> bool:
         """Whether release 0.6.0 would refuse or misread the definition. See `formats.NEWER_INDEXES`."""
+        if any((one.kind, after.identifier.upper()) in _OPTIONS_WITH_VALUES for one, after in pairwise(self.fields)):
+            return True
         has_regex = any(field.path and field.path.has_regex for field in self.fields)
         return has_regex or self.language != ENGLISH or any(field.kind == GEO for field in self.fields)
 
@@ -199,6 +203,8 @@ def _parse_field(arguments: Arguments, position: int, *, is_json: bool) -> Field
     while True:
         if arguments.peek() in _FLAGS[kind]:
             flags.add(arguments.word("SCHEMA").upper())
+        elif as_text(arguments.peek(ahead=1)) in {"AS", *_FLAGS}:
+            break  # The next field may be called weight or separator.
         elif kind == TAG and arguments.skip(b"SEPARATOR"):
             separator = arguments.word("SEPARATOR")
             if len(separator) != 1:
