@@ -54,7 +54,7 @@ def is_joining_and(reader: QueryReader, node: Node, start: int) -> bool:
 def intersection(children: list[Node]) -> Node:
     kept = skip_stop_words(children, all)
     # Costly nodes come last, so that they read only the rows that the other nodes have matched.
-    return AllOf(sorted(kept, key=_is_costly)) if len(kept) > 1 else kept[0]
+    return AllOf(sorted(kept, key=_is_costly), kept) if len(kept) > 1 else kept[0]
 
 
 def _is_costly(node: Node) -> bool:

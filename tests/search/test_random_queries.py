@@ -7,12 +7,13 @@ import random
 import pytest
 
 from respkv.datatypes.json.texts import encode
-from respkv.search import effort, index, ranking, segments, vectors
+from respkv.search import effort, index, proximity, ranking, segments, vectors
 from respkv.search.effort import finish
 from respkv.search.matching import recheck
 from respkv.search.requests import parse_search
 from respkv.search.results import Hit
-from respkv.simulation.naive_search import draw_aggregation, draw_document, draw_schema, draw_search
+from respkv.simulation.naive_search import FAMILIES, PLURAL, draw_aggregation, draw_document, draw_schema, draw_search
+from tests.support.naive_words import WordQuery
 from tests.support.search import PARTITIONS, Shards
 
 
@@ -97,3 +98,25 @@ def test_a_single_document_is_checked_as_the_naive_filter_does(seed):
         assert (hit is not None) == question.matches(document), (question.words, document)
         verdicts.add(hit is None)
     assert verdicts == {True, False}
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("small_sizes")
+@pytest.mark.parametrize("seed", range(6))
+def test_fuzzy_words_and_proximity_between_changes_agree_with_the_naive_filter(monkeypatch, seed):
+    monkeypatch.setattr(proximity, "WORDS_AT_ONCE", 60)
+    churn, totals = Churn(seed), set()
+    schema, families = churn.schema, (*FAMILIES[:-1], (*FAMILIES[-1], PLURAL))
+    stemmed = {name: "NOSTEM" not in schema.flags[name] for name in schema.named("TEXT")}
+    for _ in range(100):
+        churn.change()
+    for _ in range(15):
+        query, expected = WordQuery(churn.rng, families, stemmed), set()
+        for key, document in churn.shards.documents.items():
+            values = schema.values(document)
+            if values is not None and query.matches({name: values.get(name, []) for name in stemmed}):
+                expected.add(key)
+        words = [*query.words, b"NOCONTENT", b"LIMIT", b"0", b"100"]
+        assert set(churn.shards.ask(b"FT.SEARCH", words, run=churn.run_between_changes)[1:]) == expected, words
+        totals.add(len(expected))
+    assert len(totals) > 3
