@@ -20,6 +20,9 @@ from respkv.copying.tally import Tally
 from respkv.databases import DATABASES
 from respkv.datatypes.rdb.files import Index
 from respkv.errors import NAME_IS_ALIAS
+from respkv.search.approximation import words_to_recreate
+from respkv.search.arguments import quoted
+from respkv.search.definitions import EXACT
 
 _RIGHTS: Final = "The user needs +ft._list +ft.info"
 
@@ -96,8 +99,12 @@ def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
 
     The aliases of a replaced index stay. Returns whether the index is there with all its aliases.
     """
-    creation, aliases = [b"FT.CREATE", index.name, *index.words], index.aliases
+    creation, aliases = [b"FT.CREATE", index.name, *words_to_recreate(index.name, index.words)], index.aliases
     (reply,) = cluster.ask(creation)
+    if str(reply).removeprefix("ERR ") == f"Unknown argument {quoted(EXACT)}":
+        # The node runs an earlier release, in which every index is exact.
+        creation = [b"FT.CREATE", index.name, *index.words]
+        (reply,) = cluster.ask(creation)
     # The cluster validates the arguments before it gives these errors, so FT.CREATE will succeed after the drop.
     if str(reply) == NAME_IS_ALIAS:
         reply = cluster.ask([b"FT.ALIASDEL", index.name], creation, together=2)[1]

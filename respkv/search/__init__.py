@@ -5,6 +5,7 @@ Importing `definitions` or `results` loads neither numpy nor the stemmer, so a n
 What a client sends:
 `arguments` reads the words of a command.
 `definitions` parses FT.CREATE, and `alterations` FT.ALTER.
+`approximation` decides whether a new index searches vectors approximately.
 `requests` parses the options of FT.SEARCH and FT.AGGREGATE.
 `markup` parses HIGHLIGHT and SUMMARIZE, and `highlighting` applies them to a reply.
 `query_parser` parses a query into the nodes of `query_tree`.
@@ -24,6 +25,7 @@ A query:
 `effort` counts work, so that generators yield in time.
 `selection` finds the rows of a segment that match. `matching` checks a single document again.
 `fuzzy` finds similar words, and `proximity` obeys SLOP and INORDER.
+`signs` narrows down the vectors that an approximate search measures.
 `scoring` computes BM25.
 `ranking` keeps the best hits.
 `aggregation` runs the steps of an aggregation, and collects rows in `sinks`, with the `reducers` of GROUPBY.

@@ -6,7 +6,7 @@ Rule: This file imports neither numpy nor the stemmer. Every node parses definit
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Final
 
@@ -27,6 +27,9 @@ LANGUAGES: Final = frozenset(
     b"yiddish".split()
 )
 """The languages for which both Redis and PyStemmer have a stemmer."""
+
+APPROXIMATE: Final = b"APPROXIMATEVECTORS"
+EXACT: Final = b"EXACTVECTORS"
 
 FIELDS_MAX: Final = 256
 DIMENSIONS_MAX: Final = 32_768
@@ -54,7 +57,11 @@ _OPTIONS_WITH_VALUES: Final = frozenset([(TAG, b"SEPARATOR"), (TEXT, b"WEIGHT"),
 _TUNING: Final = {
     b"FLAT": (b"INITIAL_CAP", b"BLOCK_SIZE"),
     b"HNSW": (b"INITIAL_CAP", b"BLOCK_SIZE", b"M", b"EF_CONSTRUCTION", b"EF_RUNTIME", b"EPSILON"),
+    b"SVS-VAMANA": tuple(
+        b"GRAPH_MAX_DEGREE CONSTRUCTION_WINDOW_SIZE SEARCH_WINDOW_SIZE EPSILON TRAINING_THRESHOLD REDUCE".split()
+    ),
 }
+_COMPRESSIONS: Final = ("LVQ8", "LVQ4", "LVQ4X4", "LVQ4X8", "LEANVEC4X8", "LEANVEC8X8")
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +73,13 @@ class Space:
     dimensions: int
     metric: str
     tuning: dict[bytes, float]
-    """Options such as M and EF_RUNTIME. FT.INFO shows them, but they have no effect: every search is exact."""
+    """Options such as M and EF_RUNTIME. Only those of `breadth` have an effect."""
+    is_approximate: bool = False
+
+    @property
+    def breadth(self) -> float:
+        """How many rows of a segment an approximate search has to measure at least."""
+        return self.tuning.get(b"EF_RUNTIME", self.tuning.get(b"SEARCH_WINDOW_SIZE", 0.0))
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -106,8 +119,15 @@ class Definition:
     allows_highlights: bool
 
     @property
+    def is_approximate(self) -> bool:
+        """Whether some vector field is. See `approximation`."""
+        return any(field.space and field.space.is_approximate for field in self.fields)
+
+    @property
     def needs_newer_format(self) -> bool:
         """Whether release 0.6.0 would refuse or misread the definition. See `formats.NEWER_INDEXES`."""
+        if self.is_approximate or any(field.space and field.space.algorithm == "SVS-VAMANA" for field in self.fields):
+            return True
         if any((one.kind, after.identifier.upper()) in _OPTIONS_WITH_VALUES for one, after in pairwise(self.fields)):
             return True
         has_regex = any(field.path and field.path.has_regex for field in self.fields)
@@ -128,11 +148,13 @@ def parse_definition(name: bytes, words: Sequence[bytes]) -> Definition:
     is_json, score, stop_words = False, 1.0, STOP_WORDS
     language, allows_highlights = ENGLISH, True
     prefixes: tuple[bytes, ...] = ()
+    is_approximate = False
     while not arguments.skip(b"SCHEMA"):
         if not arguments:
             raise ClientError("No schema found")
         word = arguments.word("FT.CREATE")
         option = word.upper()
+        is_approximate |= option == APPROXIMATE
         if option == b"ON":
             kind = arguments.word("ON")
             if kind.upper() not in {b"HASH", b"JSON"}:
@@ -150,9 +172,10 @@ def parse_definition(name: bytes, words: Sequence[bytes]) -> Definition:
             allows_highlights = False
         elif option in _INDEX_OPTIONS_LEFT_OUT:
             raise unsupported(f"{option.decode()} in FT.CREATE")
-        elif option != b"MAXTEXTFIELDS":
+        elif option not in {b"MAXTEXTFIELDS", APPROXIMATE}:
             raise ClientError(f"Unknown argument {quoted(word)}")
     by_name = _parse_schema(arguments, is_json=is_json)
+    by_name = _with_approximate_vectors(by_name) if is_approximate else by_name
     fields = tuple(by_name.values())
     return Definition(
         name, tuple(words), is_json, prefixes or (b"",), score, stop_words, fields, by_name, language, allows_highlights
@@ -221,12 +244,22 @@ def _parse_field(arguments: Arguments, position: int, *, is_json: bool) -> Field
     return Field(position, name, identifier, path, kind, frozenset(flags), separator, weight, space)
 
 
+def _with_approximate_vectors(fields: dict[bytes, Field]) -> dict[bytes, Field]:
+    changed = {
+        name: replace(field, space=replace(field.space, is_approximate=True))
+        for name, field in fields.items()
+        if field.space and field.space.algorithm != "FLAT"
+    }
+    if not changed:
+        raise ClientError(f"{APPROXIMATE.decode()} needs a vector field with HNSW or SVS-VAMANA")
+    return fields | changed
+
+
 def _parse_space(arguments: Arguments) -> Space:
     algorithm = arguments.word("VECTOR").upper()
-    if algorithm == b"SVS-VAMANA":
-        raise unsupported(algorithm)
     if algorithm not in _TUNING:
-        raise ClientError(f"Bad arguments for vector similarity algorithm: {quoted(algorithm)} is not FLAT or HNSW")
+        problem = f"{quoted(algorithm)} is not FLAT, HNSW or SVS-VAMANA"
+        raise ClientError(f"Bad arguments for vector similarity algorithm: {problem}")
     options = Arguments(arguments.counted("VECTOR", most=100))
     number_type, dimensions, metric, tuning = "", 0, "", {}
     while options:
@@ -237,6 +270,8 @@ def _parse_space(arguments: Arguments) -> Space:
             dimensions = options.integer("DIM", least=1, most=DIMENSIONS_MAX)
         elif option == b"DISTANCE_METRIC":
             metric = _one_of(options, "DISTANCE_METRIC", ("COSINE", "IP", "L2"))
+        elif option == b"COMPRESSION" and algorithm == b"SVS-VAMANA":
+            _one_of(options, "COMPRESSION", _COMPRESSIONS)
         elif option in _TUNING[algorithm]:
             tuning[option] = options.number(option.decode())
         else:

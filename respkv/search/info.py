@@ -10,10 +10,15 @@ from typing import Any, Final
 
 from respkv.databases import shown
 from respkv.resp import writer
-from respkv.search.definitions import ENGLISH, STOP_WORDS, TAG, TEXT, Definition, Field
+from respkv.search.definitions import APPROXIMATE, ENGLISH, STOP_WORDS, TAG, TEXT, Definition, Field
 from respkv.search.results import Statistics
 
 _MEGABYTE: Final = 2**20
+_TUNING: Final = {
+    "HNSW": {"M": 16, "ef_construction": 200, "ef_runtime": 10},
+    "SVS-VAMANA": {"graph_max_degree": 32, "construction_window_size": 200},
+}
+"""The options of vector fields that FT.INFO shows, with their defaults in Redis."""
 _FLAGS: Final = b"CASESENSITIVE SORTABLE UNF NOSTEM NOINDEX WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING".split()
 
 
@@ -21,7 +26,7 @@ def info_reply(definition: Definition, statistics: Statistics, progress: float, 
     """Return the reply to FT.INFO. `progress` is the fraction of the keys that the index has read."""
     info: dict[str, Any] = {
         "index_name": _status(definition.name),
-        "index_options": [],
+        "index_options": [APPROXIMATE.decode()] * definition.is_approximate,
         "index_definition": _index_definition(definition),
         "attributes": [_attribute(field, is_resp3=is_resp3) for field in definition.fields],
         **_sizes(statistics),
@@ -111,9 +116,10 @@ def _attribute(field: Field, *, is_resp3: bool) -> object:
     elif space := field.space:
         facts |= {"algorithm": space.algorithm, "data_type": space.number_type, "dim": space.dimensions}
         facts["distance_metric"] = space.metric
-        if space.algorithm == "HNSW":
-            for name, usual in (("M", 16), ("ef_construction", 200), ("ef_runtime", 10)):
-                facts[name] = int(space.tuning.get(name.upper().encode(), usual))
+        for name, usual in _TUNING.get(space.algorithm, {}).items():
+            facts[name] = int(space.tuning.get(name.upper().encode(), usual))
+        if space.algorithm == "SVS-VAMANA":
+            facts["compression"] = "NO_COMPRESSION"
     flags = [flag.decode() for flag in _FLAGS if flag in field.flags]
     return {**facts, "flags": flags} if is_resp3 else [*(part for pair in facts.items() for part in pair), *flags]
 

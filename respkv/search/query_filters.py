@@ -41,6 +41,9 @@ _bracket: Final = re.compile(rb"\[([^\]]*+)\]").match
 _operand: Final = re.compile(rb"[^\s()|]++").match
 _bounds: Final = re.compile(rb"\(\s*+[^\s,(]*+|[^\s,(]++").findall
 _attributes: Final = re.compile(rb"\s*+=>\s*+\{([^}]*+)\}").match
+_TUNING: Final = frozenset(
+    b"EF_RUNTIME EPSILON BATCH_SIZE SEARCH_WINDOW_SIZE SEARCH_BUFFER_CAPACITY USE_SEARCH_HISTORY".split()
+)
 _PARAMETER: Final = re.compile(rb"\$\w+")
 _parameters_in: Final = re.compile(rb"(?<!\\)\$(\w++)").findall
 
@@ -80,11 +83,21 @@ def with_attributes(reader: QueryReader, node: Node) -> Node:
             set_attribute(node, name, value)
         elif name == b"$PHONETIC":
             raise unsupported(b"the attribute " + name.lower())
-        elif name in {b"$EPSILON", b"$EF_RUNTIME", b"$BATCH_SIZE", b"$SHARD_K_RATIO"} and isinstance(node, Near):
-            Arguments([value]).number(name.decode())
+        elif name[:1] == b"$" and (name[1:] in _TUNING or name == b"$SHARD_K_RATIO") and isinstance(node, Near):
+            _tune(node, name, value)
         elif name != b"$HYBRID_POLICY" or not isinstance(node, Near):
             raise ClientError(f"Invalid attribute {quoted(attribute.strip())}")
     return node if weight is None else Weighted(node, weight)
+
+
+def _tune(near: Near, option: bytes, value: bytes) -> None:
+    name = option.upper().removeprefix(b"$")
+    if name != b"USE_SEARCH_HISTORY":
+        number = Arguments([value]).number(option.decode())
+        if name in {b"EF_RUNTIME", b"SEARCH_WINDOW_SIZE"}:
+            near.breadth = number
+    elif value.upper() not in {b"ON", b"OFF", b"AUTO"}:
+        raise ClientError(f"Bad arguments for {option.decode()}: {quoted(value)} is not one of ON, OFF, AUTO")
 
 
 def _name_distance(reader: QueryReader, near: Near, name: bytes) -> None:
@@ -208,8 +221,8 @@ def nearest_clause(reader: QueryReader, words: list[bytes]) -> tuple[int, Near]:
         value = reader.value(word)
         if option.upper() in {b"AS", b"YIELD_DISTANCE_AS"} and value:
             _name_distance(reader, near, unescaped(value))
-        elif option.upper() in {b"EF_RUNTIME", b"EPSILON", b"BATCH_SIZE"}:
-            Arguments([value]).number(option.decode())
+        elif option.upper() in _TUNING:
+            _tune(near, option, value)
         elif option.upper() != b"HYBRID_POLICY":
             raise ClientError(f"Error parsing vector similarity parameters: Invalid option {quoted(option)}")
     with_attributes(reader, near)

@@ -115,6 +115,8 @@ class Near:
     radius: float | None
     name: bytes = b""
     """The name of the distance in the reply."""
+    breadth: float = 0.0
+    """EF_RUNTIME or SEARCH_WINDOW_SIZE. See `Space.breadth`."""
 
 
 @dataclass(slots=True)

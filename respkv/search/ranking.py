@@ -148,7 +148,9 @@ class Best:
         is_descending = search.is_descending
         if search.query.nearest is not None:
             near: Near = search.query.distances[0]
-            numbers = yield from view.segment.vectors[near.field].distances(near.vector, rows, effort)
+            rows, numbers = yield from view.segment.vectors[near.field].candidates(
+                near.vector, rows, effort, hits=search.query.nearest, breadth=near.breadth
+            )
             is_descending = False
         elif field and field.kind != NUMERIC:
             yield from self._offer_texts(place, rows, field, effort)

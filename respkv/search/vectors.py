@@ -1,5 +1,7 @@
 """Holds the vectors of one field in one segment, and measures distances exactly.
 
+In an approximate field, `signs` first narrows down the rows that a KNN query measures.
+
 Rule: A distance must depend only on the two vectors, so that replicas agree. `numpy.vecdot` satisfies this. A matrix
 product does not: its rounding depends on the position of the row.
 """
@@ -13,6 +15,7 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
+from respkv.search import signs
 from respkv.search.definitions import NUMBER_BYTES, Space
 from respkv.search.effort import Effort, Sliced
 
@@ -24,6 +27,7 @@ Rows = NDArray[np.intp]
 BLOCK_ROWS = 4096
 _BLOCK_BYTES_MAX: Final = 8 << 20
 _CACHED_BYTES: Final = 96 << 10
+_SIGNS_BYTES_AT_ONCE: Final = 2 << 20
 _SQUARES: Final = (1e-18, 1e18)
 """The range of squared lengths in which no step of a cosine overflows or underflows in 32 bits."""
 _SENT_AS: Final = {"FLOAT32": "<f4", "FLOAT64": "<f8", "FLOAT16": "<f2", "INT8": "i1", "UINT8": "u1"}
@@ -85,7 +89,7 @@ def _rescaled(vectors: Vector) -> Vector:
 class VectorColumn:
     """The vectors of each row. A row with several has the distance of its nearest one, as in Redis."""
 
-    __slots__ = ("_first", "_further", "_further_ends", "_several", "present")
+    __slots__ = ("_breadth", "_first", "_further", "_further_ends", "_several", "_sign_bytes", "_signs", "present")
 
     def __init__(self, space: Space) -> None:
         self._first = _Blocks(space)
@@ -94,17 +98,21 @@ class VectorColumn:
         """The rows that have more than one vector."""
         self._further_ends = array("q", [0])
         """The further vectors of `_several[i]` lie between the entries i and i + 1."""
+        self._breadth = space.breadth
+        self._sign_bytes = signs.bytes_per_row(space)
+        self._signs = signs.Signs(space) if self._sign_bytes else None
+        """A query computes the bits that are missing, many at a time."""
         self.present = bytearray()
 
     def add(self, vector: Vector | None) -> int:
         """Append a row, and return the bytes that it takes."""
         self.present.append(vector is not None)
         if vector is None or vector.ndim == 1:
-            return self._first.add(vector)
+            return self._first.add(vector) + self._sign_bytes
         size = self._first.add(vector[0]) + sum([self._further.add(each) for each in vector[1:]])
         self._several.append(len(self.present) - 1)
         self._further_ends.append(self._further.count)
-        return size + 16
+        return size + 16 + self._sign_bytes
 
     def get(self, row: int) -> Vector | None:
         if not self.present[row]:
@@ -135,6 +143,35 @@ class VectorColumn:
         if effort.spend(30_000 + 50 * (len(rows) + len(self._several))):
             yield
         return distances
+
+    def candidates(
+        self, target: Vector, rows: Rows, effort: Effort, *, hits: int, breadth: float
+    ) -> Sliced[tuple[Rows, Floats]]:
+        """Return those of `rows` that may be among the `hits` nearest, and their exact distances.
+
+        These are all of them, unless the field is approximate. `breadth`, unless it is 0, replaces `Space.breadth`.
+        """
+        size = max(signs.SHORTLIST_MIN, signs.SHORTLIST_PER_HIT * hits, breadth or self._breadth)
+        if self._signs and not self._several and len(rows) >= signs.ROWS_PER_CANDIDATE * size:
+            yield from self._learn_signs(self._signs, int(rows[-1]) + 1, effort)
+            if self._signs.ranks_by_angle:
+                differing = yield from self._signs.differing(target, effort)
+                if len(rows) < len(differing):
+                    differing = differing[rows]
+                places = (differing <= np.partition(differing, int(size))[int(size)]).nonzero()[0]
+                distances = yield from self._first.distances(target, rows[places], effort)
+                if len(places) == len(rows) or signs.is_convincing(distances, differing[places], hits):
+                    return rows[places], distances
+        return rows, (yield from self.distances(target, rows, effort))
+
+    def _learn_signs(self, bits: signs.Signs, count: int, effort: Effort) -> Sliced[None]:
+        yield from self._first.rescale_extremes(count, effort)
+        while bits.count < count and bits.ranks_by_angle:
+            vectors = self._first.run(bits.count, count)
+            present = np.frombuffer(self.present[bits.count : bits.count + len(vectors)], np.bool_)
+            bits.extend(vectors, present, room=self._first.count)
+            if effort.spend(50_000 + vectors.nbytes):
+                yield
 
 
 class _Blocks:
@@ -171,6 +208,16 @@ class _Blocks:
         number, place = divmod(row, self._block_rows)
         vector: Vector = self._blocks[number][place]
         return vector
+
+    def run(self, start: int, stop: int) -> Vector:
+        """Return the first vectors between two rows: as many as lie in one block and can be handled in one slice."""
+        number, place = divmod(start, self._block_rows)
+        return self._blocks[number][place : place + min(stop - start, _SIGNS_BYTES_AT_ONCE // self._row_bytes)]
+
+    def rescale_extremes(self, count: int, effort: Effort) -> Sliced[None]:
+        """Make sure that the first `count` vectors can be normalised, if only their directions matter."""
+        if self._metric == "COSINE":
+            yield from self._learn_squares(count, effort)
 
     def release(self) -> bool:
         """Free one block. Returns whether there was one."""

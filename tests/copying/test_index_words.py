@@ -7,6 +7,7 @@ import pytest
 from respkv.copying.index_words import are_equivalent, words_in
 from respkv.datatypes.rdb.files import Index
 from respkv.errors import ClientError
+from respkv.search.approximation import words_to_recreate
 from respkv.search.definitions import parse_definition
 from tests.support.harness import World
 
@@ -124,9 +125,11 @@ def test_the_reply_of_respkv_gives_the_same_index_and_no_other():
             "ON JSON SCHEMA $.a[*] AS a TAG INDEXEMPTY",
             "SCHEMA v VECTOR HNSW 6 TYPE FLOAT16 DIM 3 DISTANCE_METRIC IP",
             "SCHEMA v VECTOR HNSW 6 TYPE FLOAT16 DIM 4 DISTANCE_METRIC IP",
+            "APPROXIMATEVECTORS SCHEMA v VECTOR HNSW 6 TYPE FLOAT16 DIM 4 DISTANCE_METRIC IP",
+            "APPROXIMATEVECTORS SCHEMA v VECTOR SVS-VAMANA 8 TYPE FLOAT16 DIM 4 DISTANCE_METRIC IP COMPRESSION LVQ8",
         ]
     ):
-        assert client("FT.CREATE", number, *split(text)) == b"OK"
+        assert client("FT.CREATE", number, *words_to_recreate(b"i", split(text))) == b"OK"
         indexes.append((Index(b"i", tuple(split(text)), 0), Index(b"i", words_in(client("FT.INFO", number)), 0)))
     for original, own in indexes:
         assert [rebuilt for _, rebuilt in indexes if are_equivalent(original, rebuilt)] == [own]

@@ -14,7 +14,6 @@ SCHEMA = "SCHEMA t TEXT g TAG n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTA
 DEFINITIONS = {
     "GEOSHAPE is not supported": "SCHEMA p GEOSHAPE",
     "PHONETIC is not supported": "SCHEMA t TEXT PHONETIC dm:en",
-    "SVS-VAMANA is not supported": "SCHEMA v VECTOR SVS-VAMANA 0",
     "FILTER in FT.CREATE is not supported": "FILTER @n>1 SCHEMA t TEXT",
     "`chinese` is not supported": "LANGUAGE chinese SCHEMA t TEXT",
     "LANGUAGE_FIELD in FT.CREATE is not supported": "LANGUAGE_FIELD l SCHEMA t TEXT",

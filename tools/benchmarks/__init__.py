@@ -9,6 +9,7 @@ commands.
 `archive` measures what the archive costs clients.
 `json_scripts` measures `cjson` in scripts.
 `documents` measures JSON documents beside hashes, and `search` an index.
+`recall` is a program of its own, which compares approximate with exact vector search.
 `cache` measures the hit rate of a cache, and whether its memory and its disk level off.
 `follow` measures how long writers stop when a Redis moves in.
 `size/` measures nodes with much more data than memory, and how that data moves.

@@ -16,6 +16,7 @@ from respkv.engine.spec import BOTH, READ
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.indexing.catalog import NoIndexError
 from respkv.resp.writer import bulk, set_of
+from respkv.search.approximation import without_exact, words_to_store
 from respkv.search.definitions import Definition, parse_definition
 from respkv.transport.steps import Step, Steps
 
@@ -26,8 +27,9 @@ _index_command = partial(command, group="search", waits=True, covers_cluster=Tru
 @_index_command("FT.CREATE index definition ...", flags="write denyoom", since="1.0.0", needs=formats.SEARCH)
 def create(request: Request) -> Steps:
     """Creates an index of the hashes or JSON documents whose keys have certain prefixes."""
-    context, name, words = request.context, request.words[1], tuple(request.words[2:])
-    definition = parse_definition(name, words)
+    context, name, given = request.context, request.words[1], request.words[2:]
+    definition = parse_definition(name, without_exact(given))
+    marked = words_to_store(definition, is_exact=len(definition.words) < len(given))
     check_rights(request, definition, READ)
     if definition.needs_newer_format:
         yield from context.upgrades.require(formats.NEWER_INDEXES, "this definition of an index")
@@ -35,6 +37,7 @@ def create(request: Request) -> Steps:
     catalog = context.indexing.catalog
     if context.store.elements.is_full and place not in catalog.defined and place not in catalog.aliases:
         raise context.store.elements.why_full()
+    words = marked if context.upgrades.has(formats.NEWER_INDEXES) else definition.words
     return (yield from catalog.create(place, words))
 
 
