@@ -52,6 +52,7 @@ MODULES: Final = (
     "keys.dumps",
     "server.sync",
     "filters",
+    "search.aggregations",
     "search.indexes",
     "search.queries",
     "search.schemas",

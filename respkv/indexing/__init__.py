@@ -11,5 +11,6 @@ An index is never logged, sent or repaired. Only its definition is shared (`conf
 `stand_ins` decides which queries the former index answers after FT.ALTER.
 `questions` declares the RPCs. `coverage` chooses the replicas to ask, and `server` answers on a replica.
 `queries` coordinates a query: it asks replicas, merges their hits, and checks the page with the usual quorum.
+`walks` goes through any number of hits in rounds. `cursor_store` keeps the state of cursors on several nodes.
 `slices` spreads long work over turns of the event loop.
 """

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from respkv.background.local_node import LocalNode
 from respkv.errors import ClientError
 from respkv.indexing.catalog import Catalog, Place
+from respkv.indexing.cursor_store import CursorStore
 from respkv.indexing.questions import FIND, GATHER, LOADING, REDUCE, STATUS, Question
 from respkv.indexing.slices import Slices
 from respkv.leader.executor import Executor
@@ -52,6 +53,7 @@ class Indexing:
         self._executor = executor
         self._run_in_thread = run_in_thread
         self.catalog = Catalog(local)
+        self.cursors = CursorStore(local)
         self._slices = Slices(local.turn)
         self.parts: Parts | None = None
         self._started_at = local.turn.now
@@ -62,6 +64,8 @@ class Indexing:
 
     def follow_config(self) -> None:
         has_changed = self.catalog.follow_config()
+        if has_changed:
+            self.cursors.keep_only(self.catalog.defined)
         if self._from_start is None:
             self._from_start = set(self.catalog.defined)
         if self.parts is not None:
@@ -139,16 +143,20 @@ class Indexing:
         }
 
     def rpc_handlers(self) -> list[RpcHandler]:
-        return [method.served_by(partial(self._serve, method.name)) for method in (FIND, GATHER, REDUCE, STATUS)]
+        served = [method.served_by(partial(self._serve, method.name)) for method in (FIND, GATHER, REDUCE, STATUS)]
+        return [*served, *self.cursors.rpc_handlers()]
 
     def _serve(self, name: str, request: RpcRequest, question: Question) -> None:
         self._local.operations.start(self._built().server.answer(name, question), on_done=request.answer)
 
     def next_due(self) -> float:
-        return math.inf if self.parts is None else min(self._slices.next_due(), self.parts.indexes.next_due())
+        if self.parts is None:
+            return math.inf
+        return min(self._slices.next_due(), self.parts.indexes.next_due(), self.cursors.next_due)
 
     def tick(self) -> None:
         assert self.parts is not None
         if self.parts.indexes.next_due() <= self._local.turn.now:
             self.parts.indexes.tick()
         self._slices.tick()
+        self.cursors.expire()

@@ -8,26 +8,36 @@ it left out may belong in the page. Then the query is repeated on all nodes with
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Generator, Sequence
 from typing import Any, Final
 
+import msgspec
+
 from respkv.background.local_node import LocalNode
 from respkv.databases import shown
-from respkv.errors import OverloadedError, error_from
+from respkv.errors import ClientError, OverloadedError, RefusalError, error_from
 from respkv.indexing import documents
 from respkv.indexing.catalog import Catalog
 from respkv.indexing.coverage import Coverage
+from respkv.indexing.cursor_store import Cursor, Rows
 from respkv.indexing.questions import FIND, GATHER, REDUCE, STATUS, Question, Target
 from respkv.indexing.slices import Slices
+from respkv.indexing.walks import Page, Walk, check_reach
 from respkv.leader.internal_names import DOCUMENT
+from respkv.resp.budget import Budget
 from respkv.resp.replies import blobs_in
-from respkv.search import replies
-from respkv.search.effort import Sliced
+from respkv.search import replies, results
+from respkv.search.aggregation import Intake, Outcome, join_documents, join_partials
+from respkv.search.effort import Effort, Sliced, consumed
+from respkv.search.expressions import Row
 from respkv.search.info import info_reply
 from respkv.search.matching import recheck
 from respkv.search.query_tree import Search
-from respkv.search.requests import parse_aggregate, parse_search
-from respkv.search.results import SPARE_MAX, Found, Hit, add_statistics, merge
+from respkv.search.requests import Aggregation, parse_aggregate, parse_search
+from respkv.search.results import SPARE_MAX, Found, Hit, Progress, TooManyHitsError, add_statistics, merge
+from respkv.search.sinks import TIE, is_about_rows
+from respkv.search.walk_plan import WalkPlan, has_filter, plan_walk
 from respkv.transport.rpc_methods import RpcMethod
 from respkv.transport.steps import Lead, Step, Steps
 
@@ -44,8 +54,6 @@ The number also allows for the time to read the documents: a node that leads the
 without yielding.
 """
 HITS_PER_SLICE: Final = 5000
-Page = list[tuple[Hit, bytes, Any]]
-"""Each hit, with its key as clients know it, and its document."""
 
 
 class Queries:
@@ -53,22 +61,103 @@ class Queries:
 
     def __init__(self, local: LocalNode, catalog: Catalog, slices: Slices) -> None:
         self._coverage = Coverage(local, catalog)
+        self._cluster = local.cluster
         self._slices = slices
 
     def search(self, target: Target, words: list[bytes], *, resp: int) -> Steps:
         search = parse_search(target.definition, words)
-        total, page = yield from self._page(FIND, target, search, words)
+        reach_max = self._cluster.settings.search_max_search_results
+        try:
+            total, page = yield from self._page(FIND, target, search, words)
+        except TooManyHitsError:
+            walk = self._walk(target, search, words)
+            page = yield from walk.search_page(search, reach_max)
+            total = walk.total
+        check_reach(min(total, search.reach), reach_max)
         return (yield from self._slices.run(replies.search_reply(search, total, page, is_resp3=resp == 3)))
 
-    def aggregate(self, target: Target, words: list[bytes], *, resp: int) -> Steps:
+    def parse_aggregation(self, target: Target, words: list[bytes]) -> tuple[Aggregation, list[bytes]]:
+        """Return an aggregation, and its words for the replicas, which lack WITHCURSOR."""
         request = parse_aggregate(target.definition, words)
-        if request.needs_documents:
+        cursor = request.cursor
+        return request, words if cursor is None else words[: cursor.start] + words[cursor.end :]
+
+    def aggregate(self, target: Target, request: Aggregation, words: list[bytes], *, resp: int) -> Steps:
+        """Return the reply of an aggregation without a cursor."""
+        reply, rows_max = replies.RowsReply(is_resp3=resp == 3), self._cluster.settings.search_max_aggregate_results
+        plan = plan_walk(request)
+        try:
+            total, rows = yield from self._outcome(target, request, words, plan)
+        except ClientError as error:
+            if plan is None or not (isinstance(error, TooManyHitsError) or is_about_rows(error)):
+                raise
+            walk, count = self._walk(target, request.search, words), rows_max + 1 if rows_max >= 0 else sys.maxsize
+            progress = yield from self._add_rows(reply, walk, request, Progress(), count=count)
+            total = reply.count if has_filter(plan.behind) else progress.passed
+            if not (has_filter(plan.behind) or (has_filter(plan.before) and plan.is_sorted_by_index)):
+                total = walk.total
+        else:
+            yield from self._slices.run(reply.add(rows))
+        if 0 <= rows_max < reply.count:
+            raise RefusalError(f"LIMIT exceeds maximum of {rows_max} (search-max-aggregate-results). Use a cursor")
+        return (yield from self._slices.run(reply.whole(total)))
+
+    def rows_to_store(
+        self, target: Target, request: Aggregation, words: list[bytes]
+    ) -> Generator[Step, Any, Rows | None]:
+        """Return all rows for a new cursor if they have no stable order (see `walk_plan`), and otherwise None."""
+        if plan_walk(request) is not None:
+            return None
+        _, rows = yield from self._outcome(target, request, words, None)
+        return (yield from self._slices.run(_packed(rows)))
+
+    def cursor_page(
+        self, target: Target, cursor: Cursor, rows: Rows | None, *, resp: int
+    ) -> Generator[Step, Any, tuple[bytes, Progress]]:
+        """Return the encoded page that begins at `cursor.progress`, and where the next one begins."""
+        reply = replies.RowsReply(is_resp3=resp == 3)
+        if rows is None:
+            request = parse_aggregate(target.definition, cursor.words)
+            walk = self._walk(target, request.search, cursor.words)
+            progress = yield from self._add_rows(reply, walk, request, cursor.progress, count=cursor.count)
+        else:
+            start = cursor.progress.passed
+            page = yield from self._slices.run(_unpacked(rows[start : start + cursor.count]))
+            yield from self._slices.run(reply.add(page))
+            progress = Progress(passed=start + reply.count, is_done=start + reply.count == len(rows))
+        return (yield from self._slices.run(reply.whole(reply.count))), progress
+
+    def _add_rows(
+        self, reply: replies.RowsReply, walk: Walk, request: Aggregation, progress: Progress, *, count: int
+    ) -> Generator[Step, Any, Progress]:
+        plan = plan_walk(request)
+        if plan is None:
+            raise RefusalError("the index has changed, so the cursor cannot continue")
+        while reply.count < count and not progress.is_done:
+            rows, progress = yield from walk.rows(request, plan, progress, count - reply.count)
+            yield from self._slices.run(reply.add(rows))
+        return progress
+
+    def _outcome(
+        self, target: Target, request: Aggregation, words: list[bytes], plan: WalkPlan | None
+    ) -> Generator[Step, Any, Outcome]:
+        """Return all rows of an aggregation. Raises ClientError if they are so many that they need a walk."""
+        if not request.needs_documents:
+            upgrade = request.search.query.upgrade
+            partials = yield from self._coverage.ask(REDUCE, target.question(words), target.partitions, upgrade)
+            return (yield from self._slices.run(join_partials(request, partials)))
+        try:
             total, page = yield from self._page(GATHER, target, request.search, words)
-            reply = replies.aggregate_documents_reply(request, total, page, is_resp3=resp == 3)
-            return (yield from self._slices.run(reply))
-        upgrade = request.search.query.upgrade
-        partials = yield from self._coverage.ask(REDUCE, target.question(words), target.partitions, upgrade)
-        return (yield from self._slices.run(replies.aggregate_reply(request, partials, is_resp3=resp == 3)))
+        except TooManyHitsError:
+            if plan and (plan.arrange.limit is None or plan.arrange.offset + plan.arrange.limit > results.HITS_MAX):
+                raise
+            intake = Intake(request, request.pipeline.steps)
+            yield from self._walk(target, request.search, words).feed(intake)
+            return (yield from self._slices.run(intake.finish()))
+        return (yield from self._slices.run(join_documents(request, total, page)))
+
+    def _walk(self, target: Target, search: Search, words: list[bytes]) -> Walk:
+        return Walk(self._coverage, self._slices, target, words, check=_Checks(target, search, self._slices).read)
 
     def info(self, target: Target, *, resp: int) -> Steps:
         answers = yield from self._coverage.ask(STATUS, target.question([]), target.partitions)
@@ -94,6 +183,25 @@ class Queries:
             if not any(checks.has_run_short(found, spare) for found in founds):
                 return total, [(hit, shown(hit.key), checks.sources[hit.key]) for hit in hits]
         raise OverloadedError("the documents change faster than the query can read them. Try again")
+
+
+def _packed(rows: list[Row]) -> Sliced[Rows]:
+    effort, packed = Effort(), []
+    for row in consumed(rows):
+        del row[TIE]
+        packed.append(msgspec.msgpack.encode(row))
+        if effort.spend(1500 + len(packed[-1])):
+            yield
+    return packed
+
+
+def _unpacked(packed: Rows) -> Sliced[list[Row]]:
+    effort, rows = Effort(), []
+    for row in packed:
+        rows.append(msgspec.msgpack.decode(row))
+        if effort.spend(1500 + 2 * len(row)):
+            yield
+    return rows
 
 
 class _Checks:
@@ -122,6 +230,13 @@ class _Checks:
             if (yield from self._check(unchecked)):
                 return merged.total, page
             ahead = 2 * ahead + 1
+
+    def read(self, hits: list[Hit], budget: Budget) -> Generator[Step, Any, Page]:
+        """Check hits, and return those that still match. The results are not kept."""
+        self._budget = budget
+        yield from self._check(hits)
+        checked, sources, self._hits, self.sources = self._hits, self.sources, {}, {}
+        return [(now, shown(hit.key), sources[hit.key]) for hit in hits if (now := checked[hit.key])]
 
     def has_run_short(self, found: Found, spare: int) -> bool:
         """Return whether more of a node's hits have changed than it sent spares (rule 2)."""

@@ -13,7 +13,7 @@ from respkv.errors import RefusalError
 from respkv.ids import NodeId
 from respkv.resp.budget import Budget
 from respkv.search.definitions import Definition
-from respkv.search.results import SPARE_MAX, Found, Partial, Statistics
+from respkv.search.results import SPARE_MAX, Found, Partial, Statistics, Window
 from respkv.transport.rpc_methods import RpcMethod, packed
 
 QUERY_TIMEOUTS: Final = 3
@@ -27,7 +27,7 @@ Clients never see it: if no other replica answers, the coordinator asks again wi
 """
 
 
-class Question(msgspec.Struct, array_like=True):
+class Question(msgspec.Struct, array_like=True, omit_defaults=True):
     """A request to search some partitions of an index."""
 
     database: int
@@ -46,6 +46,8 @@ class Question(msgspec.Struct, array_like=True):
     """How many hits are wanted."""
     spare: Annotated[int, msgspec.Meta(ge=0, le=SPARE_MAX)]
     """How many of the `count` hits are spares. The K of a KNN clause is raised by this number."""
+    window: Window | None = None
+    """Release 0.6.0 ignores this field, so a question with a window needs `Upgrade.REQUIRED`."""
 
 
 class Target(NamedTuple):

@@ -43,6 +43,7 @@ from respkv.indexing.slices import Slices
 from respkv.repair.hint_survey import HINTS_HELD
 from respkv.search.effort import Sliced
 from respkv.search.requests import parse_aggregate, parse_search
+from respkv.search.walk_plan import narrow_search, narrow_steps
 from respkv.transport.steps import Pause, Result, Step, Steps, Until
 from respkv.transport.turn import Turn
 
@@ -199,19 +200,25 @@ def _work_for(
     name: str, question: Question, index: LocalIndex, *, partitions: frozenset[int], turn: Turn
 ) -> Sliced[bytes]:
     """Compute the answer in slices. This is a generator, so nothing runs before the first slice."""
-    rows, definition = index.rows, index.definition
+    rows, definition, window = index.rows, index.definition, question.window
     if index.is_closed:
         raise NoQuorumError(f"the index '{as_text(definition.name)}' was dropped on a node")
     if name == STATUS.name:
         return STATUS.encode_answer(Status(rows.statistics(partitions, turn.wall_ms), index.progress))
     if name == REDUCE.name:
         aggregation = parse_aggregate(definition, question.words)
+        if window is not None:
+            narrow_steps(aggregation, window, question.count)
         return REDUCE.encode_answer((yield from rows.reduce(aggregation, partitions=partitions, now_ms=turn.wall_ms)))
-    search = (
-        parse_aggregate(definition, question.words).search
-        if name == GATHER.name
-        else parse_search(definition, question.words)
-    )
+    if name == GATHER.name:
+        aggregation = parse_aggregate(definition, question.words)
+        search = aggregation.search if window is None else narrow_search(aggregation, window)
+    else:
+        search = parse_search(definition, question.words)
+        if window is not None:
+            search.after = window.hit
+            if window.is_by_key:
+                search.has_scores, search.is_best_first = True, False
     if search.query.nearest is not None:
         search.query.nearest += question.spare
     found = yield from rows.find(search, partitions=partitions, now_ms=turn.wall_ms, count=question.count)

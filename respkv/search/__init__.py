@@ -29,6 +29,7 @@ A query:
 `scoring` computes BM25.
 `ranking` keeps the best hits.
 `aggregation` runs the steps of an aggregation, and collects rows in `sinks`, with the `reducers` of GROUPBY.
+`walk_plan` decides whether an aggregation can continue behind a row, and `positions` finds the hits behind a position.
 `results` has what travels between nodes, and merges it.
 `replies` encodes the replies of queries, and `info` that of FT.INFO.
 """

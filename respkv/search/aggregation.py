@@ -8,13 +8,14 @@ they send their K nearest rows, because only the K nearest of the whole cluster 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, Final
 
 from respkv.databases import shown
+from respkv.errors import RefusalError
 from respkv.search.documents import Loaded, Reader, Source, shown_value, whole_value
 from respkv.search.effort import Effort, Sliced, consumed
 from respkv.search.expressions import Row
-from respkv.search.functions import is_true
+from respkv.search.functions import is_true, size_of
 from respkv.search.ranking import best_rows, measure
 from respkv.search.requests import Aggregation
 from respkv.search.results import HITS_MAX, Hit, Partial
@@ -25,6 +26,7 @@ from respkv.search.sinks import TIE, Groups, Listing, too_many_rows
 from respkv.search.steps import KEY, SCORE, Arrange, Compute, Group, Step
 from respkv.search.vectors import Rows
 
+PAGE_BYTES_MAX: Final = 128 << 20
 Outcome = tuple[int, list[Row]]
 """The number of rows before the last SORTBY or LIMIT was applied, and the resulting rows."""
 
@@ -32,12 +34,13 @@ Outcome = tuple[int, list[Row]]
 class _Stage:
     """A run of APPLY and FILTER steps, and the GROUPBY, SORTBY or LIMIT after it. The last stage may have none."""
 
-    def __init__(self, steps: Sequence[Step]) -> None:
+    def __init__(self, steps: Sequence[Step], *, is_grouped: bool = False) -> None:
         count = next((place for place, step in enumerate(steps) if not isinstance(step, Compute)), len(steps))
         self._computed = [step for step in steps[:count] if isinstance(step, Compute)]
         self._last = last = steps[count] if count < len(steps) else None
         self.rest = steps[count + 1 :]
-        self.sink = Groups(last) if isinstance(last, Group) else Listing(last if isinstance(last, Arrange) else None)
+        arrange = last if isinstance(last, Arrange) else None
+        self.sink = Groups(last) if isinstance(last, Group) else Listing(arrange, is_grouped=is_grouped)
 
     def take(self, rows: Iterable[Row], effort: Effort, *, is_computed: bool = False) -> Sliced[None]:
         sink, computed = self.sink, [] if is_computed else self._computed
@@ -134,6 +137,72 @@ def join_documents(
     return (yield from _run(stage.rest, total if request.search.limit > HITS_MAX else matches_count, rows, effort))
 
 
+class Intake:
+    """Some steps of an aggregation on the coordinator, which get their input in several parts."""
+
+    def __init__(self, request: Aggregation, steps: Sequence[Step]) -> None:
+        self._request = request
+        self._stage = _Stage(steps)
+        self._effort = Effort()
+        self._total = 0
+
+    def take(self, documents: Sequence[tuple[Hit, bytes, Source | None]]) -> Sliced[None]:
+        request, effort = self._request, self._effort
+        for hit, key, source in documents:
+            row = yield from _loaded_row(request, hit, Reader(request.search.definition, source), effort, key=key)
+            row[TIE] = key
+            yield from self._stage.take([row], effort)
+
+    def take_partials(self, partials: Sequence[Partial]) -> Sliced[None]:
+        for partial in partials:
+            self._total += partial.total - len(partial.rows)
+            yield from self._stage.take(partial.rows, self._effort, is_computed=True)
+
+    def first_rows(self) -> Sliced[Outcome]:
+        """Return the outcome of the steps up to the first SORTBY or LIMIT. Each row keeps its key as `TIE`."""
+        partial = yield from self._stage.share(self._effort)
+        return self._total + partial.total, partial.rows
+
+    def finish(self) -> Sliced[Outcome]:
+        """Return the outcome of all steps."""
+        total, rows = yield from self._stage.finish(self._effort)
+        return (yield from _run(self._stage.rest, total, rows, self._effort))
+
+
+def rows_of(
+    request: Aggregation, documents: Sequence[tuple[Hit, bytes, Source | None]], steps: Sequence[Compute]
+) -> Sliced[list[Row]]:
+    """Return the rows of documents after some APPLY and FILTER steps, in the same order."""
+    effort, rows = Effort(), []
+    for hit, key, source in documents:
+        row = yield from _loaded_row(request, hit, Reader(request.search.definition, source), effort, key=key)
+        row[TIE] = key
+        rows.append(row)
+    return (yield from compute(steps, rows))
+
+
+def compute(steps: Sequence[Compute], rows: list[Row]) -> Sliced[list[Row]]:
+    """Run APPLY and FILTER steps, and keep the order of the rows."""
+    effort, kept, size = Effort(), [], 0
+    for row in rows:
+        for step in steps:
+            value, cost = step.expression.evaluate(row)
+            if effort.spend(cost + 300 * len(row)):
+                yield
+            if step.name is not None:
+                row[step.name] = value
+            elif not is_true(value):
+                break
+        else:
+            kept.append(row)
+            size += size_of(list(row.values()))
+            if size > PAGE_BYTES_MAX:
+                raise RefusalError(f"the rows of a page are limited to {PAGE_BYTES_MAX} bytes")
+            if effort.spend(1000 + 300 * len(row)):
+                yield
+    return kept
+
+
 def _loaded_row(request: Aggregation, hit: Hit, reader: Reader, effort: Effort, *, key: bytes) -> Sliced[Row]:
     row = _measured_row(request, hit.score, hit.distances)
     for item in request.pipeline.loaded.values():
@@ -151,7 +220,7 @@ def _loaded_row(request: Aggregation, hit: Hit, reader: Reader, effort: Effort, 
 
 def _run(steps: Sequence[Step], total: int, rows: list[Row], effort: Effort) -> Sliced[Outcome]:
     while steps:
-        stage = _Stage(steps)
+        stage = _Stage(steps, is_grouped=True)
         yield from stage.take(consumed(rows), effort)
         is_only_applied = all(isinstance(step, Compute) and step.name is not None for step in steps)
         count, rows = yield from stage.finish(effort)

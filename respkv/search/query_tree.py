@@ -9,7 +9,7 @@ from respkv.datatypes.types.geohash import Place
 from respkv.search.definitions import Definition, Field
 from respkv.search.documents import Loaded
 from respkv.search.markup import Style
-from respkv.search.results import Upgrade
+from respkv.search.results import Position, Upgrade
 from respkv.search.vectors import Vector
 
 
@@ -203,8 +203,8 @@ class Search:
     needs_documents: bool = True
     styles: dict[bytes, Style] = dataclasses.field(default_factory=dict)
     """The texts that HIGHLIGHT or SUMMARIZE changes, by their names in the reply."""
-    is_aggregated: bool = False
-    """Whether its hits are the input of FT.AGGREGATE."""
+    after: Position | None = None
+    """If set, only the hits that sort behind this position match."""
 
     @property
     def is_ordered_after_knn(self) -> bool:

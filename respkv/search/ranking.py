@@ -14,6 +14,7 @@ import numpy as np
 from respkv.search.definitions import NUMERIC, Field, lowered
 from respkv.search.documents import first_value
 from respkv.search.effort import Effort, Sliced, sort_in_slices
+from respkv.search.positions import are_behind
 from respkv.search.query_tree import Near, Search
 from respkv.search.results import Found, Hit
 from respkv.search.scoring import Scorer, prepare_scorer
@@ -164,6 +165,13 @@ class Best:
             numbers[~has_distance] = np.nan
         elif self.scorer and search.is_best_first:
             numbers, is_descending = (yield from self.scorer.scores(view, rows, effort)), True
+        if search.after is not None:
+            signed: Any = np.zeros(len(rows)) if numbers is None else -numbers if is_descending else numbers
+            is_behind = are_behind(view.segment, rows, signed, search.after)
+            if effort.spend(150 * len(rows)):
+                yield
+            self.total -= len(rows) - int(is_behind.sum())
+            rows, numbers = rows[is_behind], None if numbers is None else numbers[is_behind]
         if numbers is None:
             if len(rows) > self._count + _FEW:
                 rows = rows[_least(view.segment.key_order(rows), self._count)]
@@ -210,6 +218,10 @@ class Best:
             ]
             if effort.spend(1200 * len(run)):
                 yield
+            if (after := self._search.after) is not None:
+                self.total -= len(run)
+                run = [candidate for candidate in run if candidate[:3] > after]
+                self.total += len(run)
             if self._keep(run, effort):
                 yield
 

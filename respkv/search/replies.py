@@ -129,16 +129,49 @@ def aggregate_documents_reply(request: Aggregation, total: int, page: Page, is_r
 
 
 def _rows_reply(outcome: Outcome, *, is_resp3: bool) -> Sliced[bytes]:
-    (total, rows), resp, effort, output = outcome, 3 if is_resp3 else 2, Effort(), _Output()
-    output.add(_HEAD_3 % (total, len(rows)) if is_resp3 else b"*%d\r\n:%d\r\n" % (1 + len(rows), total))
-    for row in consumed(rows):
-        pairs = [(writer.bulk(name), _encoded(value, resp)) for name, value in shown_row(row).items() if name != TIE]
-        content = writer.mapping(pairs, resp)
-        output.add(b"%%2\r\n%b%b%b" % (_CONTENT_3, content, _VALUES_3) if is_resp3 else content)
-        if effort.spend(2000 + 1500 * len(pairs) + 5 * len(content)):
-            yield
-    output.add(_TAIL_3 * is_resp3)
-    return output.whole()
+    reply = RowsReply(is_resp3=is_resp3)
+    yield from reply.add(outcome[1])
+    return (yield from reply.whole(outcome[0]))
+
+
+class RowsReply:
+    """The reply of an aggregation, whose rows can come in several parts."""
+
+    def __init__(self, *, is_resp3: bool) -> None:
+        self._is_resp3 = is_resp3
+        self._parts: list[bytes] = []
+        self.size = 0
+        self.count = 0
+
+    def add(self, rows: list[dict[bytes, Value]]) -> Sliced[None]:
+        """Encode rows, and empty their list."""
+        is_resp3, resp, effort = self._is_resp3, 3 if self._is_resp3 else 2, Effort()
+        run: list[bytes] = []
+        for row in consumed(rows):
+            pairs = [
+                (writer.bulk(name), _encoded(value, resp)) for name, value in shown_row(row).items() if name != TIE
+            ]
+            content = writer.mapping(pairs, resp)
+            run.append(b"%%2\r\n%b%b%b" % (_CONTENT_3, content, _VALUES_3) if is_resp3 else content)
+            self.count += 1
+            self.size += len(run[-1])
+            if self.size > REPLY_BYTES_MAX:
+                raise _too_long()
+            if effort.spend(2000 + 1500 * len(pairs) + 5 * len(content)):
+                self._parts.append(b"".join(run))
+                run = []
+                yield
+        self._parts.append(b"".join(run))
+
+    def whole(self, total: int) -> Sliced[bytes]:
+        output, effort = _Output(), Effort()
+        output.add(_HEAD_3 % (total, self.count) if self._is_resp3 else b"*%d\r\n:%d\r\n" % (1 + self.count, total))
+        for part in consumed(self._parts):
+            output.add(part)
+            if effort.spend(len(part)):
+                yield
+        output.add(_TAIL_3 * self._is_resp3)
+        return output.whole()
 
 
 def _encoded(value: Value, resp: int) -> bytes:

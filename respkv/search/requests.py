@@ -20,7 +20,7 @@ from respkv.search.query_filters import parse_range
 from respkv.search.query_parser import parse_query
 from respkv.search.query_reader import TERMS_MAX, field_named
 from respkv.search.query_tree import AllOf, Circle, Node, Query, Search
-from respkv.search.results import HITS_MAX, UPGRADED_ONLY, too_many_hits
+from respkv.search.results import HITS_MAX, UPGRADED_ONLY, TooManyHitsError
 from respkv.search.steps import Arrange, Pipeline, parse_step, plan
 
 __all__ = ["Aggregation", "Search", "parse_aggregate", "parse_search"]
@@ -31,8 +31,20 @@ OPTIONS_MAX: Final = 128
 _SCORERS: Final = frozenset(b"BM25STD BM25 TFIDF".split())
 """All three mean BM25STD. redis-py sends TFIDF by default."""
 _LEFT_OUT: Final = frozenset(
-    b"INKEYS EXPANDER EXPLAINSCORE PAYLOAD WITHPAYLOADS WITHSORTKEYS WITHCURSOR WITHSCHEMA FORMAT".split()
+    b"INKEYS EXPANDER EXPLAINSCORE PAYLOAD WITHPAYLOADS WITHSORTKEYS WITHSCHEMA FORMAT".split()
 )
+
+
+@dataclass(slots=True)
+class CursorOptions:
+    """WITHCURSOR."""
+
+    start: int
+    end: int
+    """Where the option begins and ends among the words."""
+    count: int = 1000
+    idle_ms: int = 0
+    """0 means `search-cursor-max-idle`."""
 
 
 @dataclass(slots=True)
@@ -41,6 +53,7 @@ class Aggregation:
 
     search: Search
     pipeline: Pipeline
+    cursor: CursorOptions | None = None
 
     @property
     def needs_documents(self) -> bool:
@@ -197,7 +210,7 @@ def _set_order(search: Search, name: bytes | None, *, is_descending: bool) -> No
             if search.sort_field.kind == VECTOR:
                 raise ClientError(f"cannot sort by the vector field {quoted(name)}. Sort by a distance")
     if query.nearest is not None and query.nearest > HITS_MAX:
-        raise too_many_hits()
+        raise TooManyHitsError
 
 
 def _set_returned(search: Search, words: Sequence[bytes] | None) -> None:
@@ -213,14 +226,18 @@ def parse_aggregate(definition: Definition, words: Sequence[bytes]) -> Aggregati
     arguments, options = Arguments(words), _QueryOptions()
     text = arguments.word("FT.AGGREGATE")
     pipeline = Pipeline()
+    cursor: CursorOptions | None = None
     while arguments:
         option = options.next_option(arguments)
-        if not parse_step(pipeline, option, arguments):
+        if option == b"WITHCURSOR":
+            if cursor is not None:
+                raise ClientError("WITHCURSOR can be given only once")
+            cursor = _parse_cursor(arguments)
+        elif not parse_step(pipeline, option, arguments):
             options.take(option, arguments)
     query = options.parse(definition, text)
     plan(pipeline, definition, query, options.parameters)
     search = Search(definition, query, 0, HITS_MAX + 1, has_scores=pipeline.has_scores, is_best_first=False)
-    search.is_aggregated = True
     if options.dialect > 2 and definition.is_json:
         load_all_matches(search, pipeline)
     if not definition.is_json and not pipeline.loads_all:
@@ -228,7 +245,18 @@ def parse_aggregate(definition: Definition, words: Sequence[bytes]) -> Aggregati
     _set_order(search, None, is_descending=False)
     if pipeline.needs_documents and query.nearest is None:
         _leave_first_page_to_the_index(search, pipeline)
-    return Aggregation(search, pipeline)
+    return Aggregation(search, pipeline, cursor)
+
+
+def _parse_cursor(arguments: Arguments) -> CursorOptions:
+    cursor = CursorOptions(arguments.position - 1, arguments.position)
+    for _ in range(2):
+        if arguments.skip(b"COUNT"):
+            cursor.count = arguments.integer("COUNT") or cursor.count
+        elif arguments.skip(b"MAXIDLE"):
+            cursor.idle_ms = arguments.integer("MAXIDLE")
+    cursor.end = arguments.position
+    return cursor
 
 
 def _leave_first_page_to_the_index(search: Search, pipeline: Pipeline) -> None:

@@ -16,7 +16,7 @@ import msgspec
 from respkv.errors import RefusalError
 
 HITS_MAX: Final = 10_000
-"""The limit on the hits that a search can page through, and on the rows that an aggregation can collect."""
+"""The limit on the hits or rows of one round of a query. `indexing.walks` gets more in several rounds."""
 SPARE_MAX: Final = 2000
 """How many more hits a node can be asked for, to replace those that no longer match."""
 
@@ -46,6 +46,34 @@ class Hit(msgspec.Struct, array_like=True, order=True, gc=False):
     score: float
     distances: tuple[float | None, ...]
     """The distances that the query names."""
+
+
+Position = tuple[bool, float | bytes, bytes]
+"""The fields by which hits are sorted: `is_last`, `rank` and `key`."""
+
+
+def position_of(hit: Hit) -> Position:
+    return hit.is_last, hit.rank, hit.key
+
+
+class Window(msgspec.Struct, array_like=True):
+    """Narrows a question to what sorts behind a position. The total of the answer then counts only that."""
+
+    hit: Position | None = None
+    row: dict[bytes, Any] | None = None
+    """The values by which an aggregation has sorted a row, including `sinks.TIE`."""
+    is_by_key: bool = False
+    """Whether hits are sorted by key, whatever the query says."""
+
+
+class Progress(msgspec.Struct, array_like=True):
+    """How far a walk through the rows of an aggregation has come. `hit` and `row` are as in `Window`."""
+
+    hit: Position | None = None
+    row: dict[bytes, Any] | None = None
+    passed: int = 0
+    """How many rows have entered LIMIT, including those that it skips."""
+    is_done: bool = False
 
 
 class Found(msgspec.Struct, array_like=True):
@@ -109,25 +137,16 @@ class Order(Protocol):
     @property
     def is_ordered_after_knn(self) -> bool: ...
 
-    @property
-    def is_aggregated(self) -> bool: ...
 
+class TooManyHitsError(RefusalError):
+    """A query needs more hits than one round has."""
 
-def too_many_hits() -> RefusalError:
-    return RefusalError(
-        f"a query can reach its first {HITS_MAX} hits. Narrow it, or page through a range of a NUMERIC field"
-    )
-
-
-def _too_many_documents() -> RefusalError:
-    return RefusalError(
-        f"an aggregation that loads what is not indexed is limited to {HITS_MAX} documents. "
-        "Narrow the query, or LOAD only fields of the index"
-    )
+    def __init__(self) -> None:
+        super().__init__(f"KNN, and one round of a query, can reach its first {HITS_MAX} hits")
 
 
 def merge(search: Order, founds: Iterable[Found]) -> Found:
-    """Join the answers for different partitions. Raises RefusalError if the page lies beyond HITS_MAX."""
+    """Join the answers for different partitions. Raises TooManyHitsError if the page lies beyond HITS_MAX."""
     total = 0
     hits: list[Hit] = []
     for found in founds:
@@ -136,7 +155,7 @@ def merge(search: Order, founds: Iterable[Found]) -> Found:
     if search.nearest is not None:
         total = min(total, search.nearest)
     if min(total, search.reach) > HITS_MAX:
-        raise _too_many_documents() if search.is_aggregated else too_many_hits()
+        raise TooManyHitsError
     if search.is_ordered_after_knn:
         hits.sort(key=_nearness)
         del hits[total:]

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import math
+import re
 from itertools import product
 from typing import Any, Final
 
 import msgspec
 
-from respkv.errors import RefusalError
+from respkv.errors import ClientError, RefusalError
 from respkv.search.definitions import lowered
 from respkv.search.effort import Effort, Sliced, consumed, sort_in_slices
 from respkv.search.expressions import Row
@@ -150,10 +151,13 @@ class _Descending:
 class Listing:
     """Rows in order. With SORTBY or LIMIT, it keeps only those that can be on the page."""
 
-    def __init__(self, step: Arrange | None) -> None:
+    def __init__(self, step: Arrange | None, *, is_grouped: bool = False) -> None:
+        """`is_grouped` means that the rows come from a GROUPBY, which has limited their number."""
+        self._rows_max = GROUPS_MAX if is_grouped else HITS_MAX
         self._keys = step.keys if step else []
         self._folded = step.folded if step else frozenset()
-        self._reach = HITS_MAX + 1
+        self._after = self._order_of(step.after) if step and step.after else None
+        self._reach = self._rows_max + 1
         if step and step.limit is not None:
             self._reach = min(self._reach, step.offset + step.limit if step.limit else 0)
         self._entries: list[tuple[list[Any], Row]] = []
@@ -167,19 +171,25 @@ class Listing:
 
     def add(self, row: Row) -> int:
         """Add a row, and return the estimated cost in nanoseconds."""
+        order = self._order_of(row)
+        if self._after is not None and not self._after < order:
+            return 1000 + 1000 * len(self._keys)
         self.total += 1
-        if self._reach > HITS_MAX and self.total > HITS_MAX:
+        if self._reach > self._rows_max and self.total > self._rows_max:
             raise too_many_rows()
-        order: list[Any] = []
-        for name, is_descending in self._keys:
-            kind, value = order_of(_folded(row.get(name)) if name in self._folded else row.get(name))
-            order += kind, value if not is_descending else -value if kind == 0 else _Descending(value)
-        order.append(row[TIE])
         if self._reach and (self._worst is None or order < self._worst):
             self._entries.append((order, row))
             self._bytes += size_of(list(row.values()))
             return 2000 + 1000 * len(self._keys) + 300 * len(row)
         return 1000 + 1000 * len(self._keys)
+
+    def _order_of(self, row: Row) -> list[Any]:
+        order: list[Any] = []
+        for name, is_descending in self._keys:
+            kind, value = order_of(_folded(row.get(name)) if name in self._folded else row.get(name))
+            order += kind, value if not is_descending else -value if kind == 0 else _Descending(value)
+        order.append(row[TIE])
+        return order
 
     def cut(self, effort: Effort) -> Sliced[list[Row]]:
         """Sort the rows, drop those beyond the end of the page, and return the others."""
@@ -200,6 +210,11 @@ class Listing:
 
 def too_many_rows() -> RefusalError:
     return RefusalError(
-        f"an aggregation is limited to {HITS_MAX} rows, including those that LIMIT skips. Narrow the query, or ask for "
-        "fewer with LIMIT. Only a GROUPBY that is the last step can return more"
+        f"an aggregation is limited to {HITS_MAX} rows, including those that LIMIT skips, if it sorts by a score or a "
+        "distance, or has a second SORTBY or LIMIT. Narrow the query, or sort once by fields"
     )
+
+
+def is_about_rows(error: ClientError) -> bool:
+    """Return whether an error, which may come from another node, says that a `Listing` is full."""
+    return re.match(r"an aggregation is limited to \d+ rows|the rows of an aggregation are", str(error)) is not None

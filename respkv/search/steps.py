@@ -11,7 +11,7 @@ from respkv.errors import ClientError
 from respkv.search.arguments import Arguments, quoted
 from respkv.search.definitions import GEO, NUMERIC, VECTOR, Definition
 from respkv.search.documents import Loaded, parse_loaded
-from respkv.search.expressions import EXPRESSION_BYTES_MAX, TOKENS_MAX, Expression
+from respkv.search.expressions import EXPRESSION_BYTES_MAX, TOKENS_MAX, Expression, Row
 from respkv.search.query_tree import Query
 from respkv.search.reducers import Reducer, parse_reducer
 from respkv.search.results import Upgrade
@@ -56,6 +56,8 @@ class Arrange:
     has_max: bool = False
     folded: frozenset[bytes] = frozenset()
     """The properties that it compares in lower case. Set by `plan`."""
+    after: Row | None = None
+    """If set, the step sees only the rows that sort behind this one."""
 
 
 Step = Compute | Group | Arrange

@@ -51,7 +51,7 @@ SEARCHES = {
     "limited to 262144 bytes": "$p|" * 300 + "x PARAMS 2 p " + "x" * 1000,
 }
 AGGREGATIONS = {
-    "WITHCURSOR is not supported": "* WITHCURSOR",
+    "WITHCURSOR can be given only once": "* WITHCURSOR COUNT 1 WITHCURSOR",
     "`RANDOM_SAMPLE` is not supported": "* GROUPBY 0 REDUCE RANDOM_SAMPLE 2 n 1",
     "`matched_terms` is not supported": "* APPLY matched_terms(1)",
     "`n` not loaded nor in pipeline": "* GROUPBY 1 @g FILTER @n",
@@ -101,22 +101,13 @@ def test_a_result_over_a_limit_is_an_error_and_is_not_cut(monkeypatch, module, l
         shards.ask(command, words)
 
 
-@pytest.mark.parametrize(
-    ("module", "words", "cause"),
-    [
-        (results, "* LOAD 1 other GROUPBY 0 REDUCE COUNT 0", "loads what is not indexed is limited to 7 documents"),
-        (sinks, "* GROUPBY 1 n LIMIT 6 2", "limited to 7 rows, including those that LIMIT skips"),
-        (sinks, "* GROUPBY 1 n FILTER @n>=0", "Only a GROUPBY that is the last step can return more"),
-    ],
-)
-def test_an_aggregation_that_is_too_large_is_told_why(monkeypatch, module, words, cause):
+@pytest.mark.parametrize("steps", ["", "LIMIT 0 8", "FILTER @n>=0"])
+def test_the_steps_behind_groupby_take_as_many_rows_as_there_are_groups(monkeypatch, steps):
     shards = Shards(SCHEMA)
     for number in range(8):
         shards.put(b"%d" % number, {b"n": b"%d" % number})
-    monkeypatch.setattr(module, "HITS_MAX", 7)
-    with pytest.raises(ClientError, match=cause):
-        shards.ask(b"FT.AGGREGATE", words)
-    assert shards.ask(b"FT.AGGREGATE", "* GROUPBY 1 n")[0] == 8
+    monkeypatch.setattr(sinks, "HITS_MAX", 7)
+    assert len(shards.ask(b"FT.AGGREGATE", f"* GROUPBY 1 n {steps}")[1:]) == 8
 
 
 def test_a_query_is_told_that_a_path_lacks_a_name():

@@ -1,5 +1,6 @@
 """The commands of search. They answer for the whole database on any node (see the package `indexing`).
 
-`indexes` creates, describes and drops indexes. `queries` has FT.SEARCH and FT.AGGREGATE.
+`indexes` creates, describes and drops indexes. `queries` has FT.SEARCH.
+`aggregations` has FT.AGGREGATE and FT.CURSOR.
 `schemas` has FT.ALTER and the commands for aliases.
 """

@@ -1,4 +1,4 @@
-"""FT.SEARCH and FT.AGGREGATE."""
+"""FT.SEARCH, and how every query finds its index and begins."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 DEFINITIONS_MAX: Final = 8
 """How many successive definitions of its index one query tries."""
-_query_command = partial(
+query_command = partial(
     command, group="search", flags="readonly", tips="nondeterministic_output_order", waits=True, covers_cluster=True
 )
 
@@ -66,13 +66,7 @@ def run_query(request: Request, ask: Callable[[Queries, Target], Steps]) -> Step
     return (yield from ask(*(yield from begin_query(request, definition))))
 
 
-@_query_command("FT.SEARCH index query [option ...]", since="1.0.0")
+@query_command("FT.SEARCH index query [option ...]", since="1.0.0")
 def search(request: Request) -> Steps:
     """Returns the documents that match a query."""
     return run_query(request, lambda queries, target: queries.search(target, request.words[2:], resp=request.resp))
-
-
-@_query_command("FT.AGGREGATE index query [step ...]", since="1.1.0")
-def aggregate(request: Request) -> Steps:
-    """Groups, computes and sorts the values of the documents that match a query."""
-    return run_query(request, lambda queries, target: queries.aggregate(target, request.words[2:], resp=request.resp))

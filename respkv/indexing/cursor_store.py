@@ -1,0 +1,203 @@
+"""Keeps the state of cursors on several nodes of a region, so that any node can continue one. Pure.
+
+Rule 1: After each page, the state goes to all nodes that have a copy, and to further ones until there are `COPIES`.
+Rule 2: Each read asks all live nodes, because the local copy may be outdated.
+Rule 3: Saving never fails. Otherwise a read could fail after it has advanced some copies.
+Rule 4: The state is only in memory. A cursor is lost if all nodes with a copy stop between two reads.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Container, Generator
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from respkv.background.local_node import LocalNode
+from respkv.coordinator.rpc import is_error
+from respkv.errors import NoQuorumError, RefusalError
+from respkv.ids import NodeId
+from respkv.search.results import Progress
+from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
+from respkv.transport.steps import RpcRequest, Step
+
+COPIES: Final = 3
+CURSOR_BYTES_MAX: Final = 16 << 20
+"""The limit on the query, the position and the stored rows of one cursor."""
+BYTES_MAX: Final = 128 << 20
+"""The limit on all cursors of a node."""
+CURSORS_MAX: Final = 10_000
+ENDED_MS: Final = 30_000
+"""How long a cursor is kept after its last page, in case the client has to ask for that page again."""
+Rows = list[bytes]
+"""Rows that were computed when the cursor was opened, each in msgpack."""
+
+
+class Cursor(msgspec.Struct, array_like=True, kw_only=True):
+    """The state of a cursor. The ID that a client gets consists of `number` and `tag`."""
+
+    number: int
+    version: int = 0
+    database: int
+    index: bytes
+    definition_length: int
+    definition_digest: int
+    """The digest of the first `definition_length` words of the definition. FT.ALTER only appends words."""
+    user: bytes
+    words: list[bytes]
+    count: int
+    idle_ms: int
+    has_rows: bool = False
+    tag: int = 0
+    progress: Progress
+    """Where the page of `tag` begins."""
+    asked_tag: int = -1
+    asked_progress: Progress | None = None
+    """Where the latest page began. The client asked for it with `asked_tag`."""
+    reader: str = ""
+    """The connection that got the latest page."""
+    reuses_id: bool = False
+    """Whether the client ignores new IDs, and keeps sending the same one."""
+    is_deleted: bool = False
+
+    @property
+    def is_open(self) -> bool:
+        return not (self.is_deleted or self.progress.is_done)
+
+
+class _Copy(NamedTuple):
+    cursor: Cursor
+    rows: Rows | None
+    size: int
+    expires_at: float
+
+
+FETCH: Final = RpcMethod("cursor-fetch", argument=packed(int), answer=packed(list[Cursor]))
+"""Returns the copy of a cursor, or an empty list."""
+FETCH_ROWS: Final = RpcMethod("cursor-rows", argument=packed(int), answer=packed(Rows))
+KEEP: Final = RpcMethod("cursor-keep", argument=packed(tuple[Cursor, Rows | None]), answer=packed(bool))
+"""Returns whether the node has stored the copy. The rows are sent only to nodes that have no copy yet."""
+
+
+def _size_of(cursor: Cursor, rows: Rows | None) -> int:
+    return 1000 + len(msgspec.msgpack.encode(cursor)) + (sum(map(len, rows)) + 40 * len(rows) if rows else 0)
+
+
+class CursorStore:
+    """The copies of cursors on this node, and the access to those on others."""
+
+    def __init__(self, local: LocalNode) -> None:
+        self._local = local
+        self._copies: dict[int, _Copy] = {}
+        self._bytes = 0
+        self.next_due = math.inf
+        """No copy expires earlier."""
+
+    def check_room(self, cursor: Cursor, rows: Rows | None) -> None:
+        """Raise a RefusalError if this node cannot open another cursor."""
+        self.expire()
+        size, limit = _size_of(cursor, rows), self._local.cluster.settings.search_index_cursor_limit
+        if size > CURSOR_BYTES_MAX:
+            raise RefusalError(f"a cursor is limited to {CURSOR_BYTES_MAX} bytes of query and stored rows. Use LIMIT")
+        place = cursor.database, cursor.index
+        held = [copy.cursor for copy in self._copies.values()]
+        if sum([each.is_open and (each.database, each.index) == place for each in held]) >= limit:
+            raise RefusalError(
+                f"Too many cursors allocated for index: the limit is {limit} (search-index-cursor-limit). "
+                "Delete unused ones with FT.CURSOR DEL"
+            )
+        if not self._make_room(size):
+            raise RefusalError(f"the cursors of a node are limited to {CURSORS_MAX}, and to {BYTES_MAX} bytes")
+
+    def fetch(self, number: int) -> Generator[Step, Any, dict[NodeId, Cursor]]:
+        """Return the copies of a cursor by node (rule 2). Raises NoQuorumError if only silent nodes can have one."""
+        answers = yield FETCH.to([self._local.me, *self._peers()], number)
+        copies = {node: answer[0] for node, answer in answers.items() if answer and not is_error(answer)}
+        if not copies and None in answers.values():
+            raise NoQuorumError("a node that may have the cursor did not answer. Try again")
+        return copies
+
+    def fetch_rows(self, number: int, holders: list[NodeId]) -> Generator[Step, Any, Rows]:
+        """Return the stored rows of a cursor. Raises NoQuorumError."""
+        if (copy := self._copies.get(number)) and copy.rows:
+            return copy.rows
+        for node in holders:
+            answer = (yield FETCH_ROWS.to([node], number))[node]
+            if answer and not is_error(answer):
+                rows: Rows = answer
+                return rows
+        raise NoQuorumError("no node with the rows of the cursor has answered. Try again")
+
+    def save(self, cursor: Cursor, rows: Rows | None, holders: list[NodeId]) -> Generator[Step, Any, None]:
+        """Store a new state (rules 1 and 3). `holders` are the nodes that have a copy."""
+        me, peers = self._local.me, self._peers()
+        start = cursor.number % max(len(peers), 1)
+        others = [node for node in peers[start:] + peers[:start] if node not in holders]
+        missing = COPIES - self._keep(cursor, rows)
+        if known := [node for node in holders if node != me]:
+            missing -= list((yield KEEP.to(known, (cursor, None))).values()).count(True)
+        while missing > 0 and others and not cursor.is_deleted:
+            asked, others = others[:missing], others[missing:]
+            missing -= list((yield KEEP.to(asked, (cursor, rows))).values()).count(True)
+
+    def keep_only(self, indexes: Container[tuple[int, bytes]]) -> None:
+        """Forget the cursors of indexes that were dropped."""
+        for number, copy in list(self._copies.items()):
+            if (copy.cursor.database, copy.cursor.index) not in indexes:
+                self._forget(number)
+
+    def expire(self) -> None:
+        now = self._local.turn.now
+        if now >= self.next_due:
+            for number in [number for number, copy in self._copies.items() if copy.expires_at <= now]:
+                self._forget(number)
+            self.next_due = min([copy.expires_at for copy in self._copies.values()], default=math.inf)
+
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [FETCH.served_by(self._on_fetch), FETCH_ROWS.served_by(self._on_rows), KEEP.served_by(self._on_keep)]
+
+    def _on_fetch(self, request: RpcRequest, number: int) -> None:
+        self.expire()
+        copy = self._copies.get(number)
+        request.answer(FETCH.encode_answer([copy.cursor] if copy else []))
+
+    def _on_rows(self, request: RpcRequest, number: int) -> None:
+        copy = self._copies.get(number)
+        request.answer(FETCH_ROWS.encode_answer((copy.rows or []) if copy else []))
+
+    def _on_keep(self, request: RpcRequest, argument: tuple[Cursor, Rows | None]) -> None:
+        request.answer(KEEP.encode_answer(self._keep(*argument)))
+
+    def _peers(self) -> list[NodeId]:
+        local = self._local
+        return sorted(local.live.near() - {local.me})
+
+    def _keep(self, cursor: Cursor, rows: Rows | None) -> bool:
+        if old := self._copies.get(cursor.number):
+            if old.cursor.is_deleted or (old.cursor.version >= cursor.version and not cursor.is_deleted):
+                return False
+            rows = old.rows
+            self._forget(cursor.number)
+        if cursor.is_deleted:
+            rows = None
+        elif cursor.has_rows and rows is None:
+            return False
+        size = _size_of(cursor, rows)
+        if not self._make_room(size):
+            return False
+        idle_ms = cursor.idle_ms if cursor.is_open else min(cursor.idle_ms, ENDED_MS)
+        copy = self._copies[cursor.number] = _Copy(cursor, rows, size, self._local.turn.now + idle_ms / 1000)
+        self._bytes += size
+        self.next_due = min(self.next_due, copy.expires_at)
+        return True
+
+    def _make_room(self, size: int) -> bool:
+        """Return whether another copy fits. If necessary, forget the cursors that have ended."""
+        if len(self._copies) >= CURSORS_MAX or self._bytes + size > BYTES_MAX:
+            for number in [number for number, copy in self._copies.items() if not copy.cursor.is_open]:
+                self._forget(number)
+        return len(self._copies) < CURSORS_MAX and self._bytes + size <= BYTES_MAX
+
+    def _forget(self, number: int) -> None:
+        self._bytes -= self._copies.pop(number).size
