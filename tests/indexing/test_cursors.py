@@ -23,7 +23,7 @@ AGGREGATIONS = [
     "* LOAD 2 @__key size SORTBY 2 @size DESC MAX 3",
     "* LOAD 1 size GROUPBY 1 @size REDUCE COUNT 0 AS c",
     "* GROUPBY 1 @__key REDUCE SUM 1 @n AS s SORTBY 2 @s DESC MAX 100",
-    "@n:[100 200]",
+    "unicorn",
 ]
 SEARCHES = [
     "* LIMIT 0 100",
