@@ -29,6 +29,7 @@ from respkv.resp.budget import Budget
 from respkv.resp.replies import blobs_in
 from respkv.search import replies, results
 from respkv.search.aggregation import Intake, Outcome, join_documents, join_partials
+from respkv.search.definitions import parse_definition
 from respkv.search.effort import Effort, Sliced, consumed
 from respkv.search.expressions import Row
 from respkv.search.info import info_reply
@@ -118,6 +119,7 @@ class Queries:
         reply = replies.RowsReply(is_resp3=resp == 3)
         if rows is None:
             request = parse_aggregate(target.definition, cursor.words)
+            _check_added_fields(request, cursor)
             walk = self._walk(target, request.search, cursor.words)
             progress = yield from self._add_rows(reply, walk, request, cursor.progress, count=cursor.count)
         else:
@@ -131,8 +133,7 @@ class Queries:
         self, reply: replies.RowsReply, walk: Walk, request: Aggregation, progress: Progress, *, count: int
     ) -> Generator[Step, Any, Progress]:
         plan = plan_walk(request)
-        if plan is None:
-            raise RefusalError("the index has changed, so the cursor cannot continue")
+        assert plan is not None
         while reply.count < count and not progress.is_done:
             rows, progress = yield from walk.rows(request, plan, progress, count - reply.count)
             yield from self._slices.run(reply.add(rows))
@@ -183,6 +184,16 @@ class Queries:
             if not any(checks.has_run_short(found, spare) for found in founds):
                 return total, [(hit, shown(hit.key), checks.sources[hit.key]) for hit in hits]
         raise OverloadedError("the documents change faster than the query can read them. Try again")
+
+
+def _check_added_fields(request: Aggregation, cursor: Cursor) -> None:
+    """Refuse if FT.ALTER has added a field that the cursor loads, because the rows may now sort differently."""
+    definition = request.search.definition
+    if len(definition.words) > cursor.definition_length:
+        earlier = parse_definition(definition.name, definition.words[: cursor.definition_length])
+        for item in request.pipeline.loaded.values():
+            if item.field and item.field.name not in earlier.by_name:
+                raise RefusalError("FT.ALTER has added a field that the cursor loads. Start the aggregation again")
 
 
 def _packed(rows: list[Row]) -> Sliced[Rows]:

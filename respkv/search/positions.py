@@ -15,6 +15,7 @@ from respkv.search.vectors import Floats, Rows
 def are_behind(segment: Segment, rows: Rows, ranks: Floats, position: Position) -> Any:
     """Return a mask of the rows that sort behind a position. The rank NaN sorts last, and ties go by key."""
     is_last, rank, key = position
+    assert not isinstance(rank, bytes)
     is_missing = np.isnan(ranks)
     mask = np.zeros(len(rows), np.bool_) if is_last else is_missing | (ranks > rank)
     tied = (is_missing if is_last else ranks == rank).nonzero()[0]
@@ -27,7 +28,7 @@ def _have_greater_keys(segment: Segment, rows: Rows, key: bytes) -> Any:
     """Bisect by `Segment.key_order`. Only the keys with one of the two numbers at the boundary are compared."""
     keys, order = segment.keys, segment.key_order(rows)
     places = np.argsort(order)
-    boundary = bisect_right(places, key, key=lambda place: keys[rows[place]])  # type: ignore[call-overload]
+    boundary = bisect_right(places, key, key=lambda place: keys[rows[place]])
     low, high = order[places[max(boundary - 1, 0)]], order[places[min(boundary, len(rows) - 1)]]
     mask = order > high
     unsure = ((order == low) | (order == high)).nonzero()[0]
