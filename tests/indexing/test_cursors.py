@@ -172,3 +172,15 @@ def test_the_directives_limit_replies_but_not_cursors():
     assert "search-max-search-results" in str(scene.ask(1, "FT.SEARCH i * LIMIT 11 10"))
     assert "search-max-aggregate-results" in str(scene.ask(1, "FT.AGGREGATE i *"))
     assert len(walked(scene, "*", 30)) == COUNT
+
+
+def test_a_walk_through_an_alias_survives_a_new_field_that_it_does_not_load():
+    scene = filled()
+    scene.ask(0, "FT.ALIASADD a i")
+    _, cursor = scene.ask(0, "FT.AGGREGATE a * LOAD 1 @__key WITHCURSOR COUNT 40")[0]
+    _, by_size = scene.ask(0, "FT.AGGREGATE a * LOAD 1 size SORTBY 1 @size MAX 99 WITHCURSOR COUNT 40")[0]
+    scene.ask(0, "FT.ALTER i SCHEMA ADD size NUMERIC")
+    scene.wait_for_rest()
+    page, end = scene.ask(1, f"FT.CURSOR READ a {cursor}")[0]
+    assert (keys_in(page), end) == (KEYS[40:], 0)
+    assert "FT.ALTER has added a field" in str(scene.ask(1, f"FT.CURSOR READ a {by_size}"))
