@@ -18,7 +18,7 @@ from respkv.background.local_node import LocalNode
 from respkv.coordinator.rpc import is_error
 from respkv.errors import NoQuorumError, RefusalError
 from respkv.ids import NodeId
-from respkv.search.results import Progress
+from respkv.search.results import CursorCounts, Progress
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Step
 
@@ -93,6 +93,12 @@ class CursorStore:
         self._bytes = 0
         self.next_due = math.inf
         """No copy expires earlier."""
+
+    def counts(self, database: int, index: bytes) -> CursorCounts:
+        self.expire()
+        places = [(copy.cursor.database, copy.cursor.index) for copy in self._copies.values() if copy.cursor.is_open]
+        limit = self._local.cluster.settings.search_index_cursor_limit
+        return CursorCounts(len(places), places.count((database, index)), limit)
 
     def check_room(self, cursor: Cursor, rows: Rows | None) -> None:
         """Raise a RefusalError if this node cannot open another cursor."""

@@ -36,7 +36,7 @@ from respkv.search.info import info_reply
 from respkv.search.matching import recheck
 from respkv.search.query_tree import Search
 from respkv.search.requests import Aggregation, parse_aggregate, parse_search
-from respkv.search.results import SPARE_MAX, Found, Hit, Progress, TooManyHitsError, add_statistics, merge
+from respkv.search.results import SPARE_MAX, CursorCounts, Found, Hit, Progress, TooManyHitsError, add_statistics, merge
 from respkv.search.sinks import TIE, is_about_rows
 from respkv.search.walk_plan import WalkPlan, has_filter, plan_walk
 from respkv.transport.rpc_methods import RpcMethod
@@ -160,11 +160,11 @@ class Queries:
     def _walk(self, target: Target, search: Search, words: list[bytes]) -> Walk:
         return Walk(self._coverage, self._slices, target, words, check=_Checks(target, search, self._slices).read)
 
-    def info(self, target: Target, *, resp: int) -> Steps:
+    def info(self, target: Target, cursors: CursorCounts, *, resp: int) -> Steps:
         answers = yield from self._coverage.ask(STATUS, target.question([]), target.partitions)
         statistics = add_statistics([answer.statistics for answer in answers])
         progress = min([answer.built_share for answer in answers])
-        return info_reply(target.definition, statistics, progress, is_resp3=resp == 3)
+        return info_reply(target.definition, statistics, progress, is_resp3=resp == 3, cursors=cursors)
 
     def some_keys(self, target: Target, count: int) -> Generator[Step, Any, tuple[int, list[bytes]]]:
         """Return the number of documents in an index, and the stored names of up to `count` of them."""

@@ -11,9 +11,10 @@ from typing import Any, Final
 from respkv.databases import shown
 from respkv.resp import writer
 from respkv.search.definitions import APPROXIMATE, ENGLISH, STOP_WORDS, TAG, TEXT, Definition, Field
-from respkv.search.results import Statistics
+from respkv.search.results import CursorCounts, Statistics
 
 _MEGABYTE: Final = 2**20
+_NO_CURSORS: Final = CursorCounts()
 _TUNING: Final = {
     "HNSW": {"M": 16, "ef_construction": 200, "ef_runtime": 10},
     "SVS-VAMANA": {"graph_max_degree": 32, "construction_window_size": 200},
@@ -22,7 +23,14 @@ _TUNING: Final = {
 _FLAGS: Final = b"CASESENSITIVE SORTABLE UNF NOSTEM NOINDEX WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING".split()
 
 
-def info_reply(definition: Definition, statistics: Statistics, progress: float, is_resp3: bool) -> bytes:  # noqa: FBT001
+def info_reply(
+    definition: Definition,
+    statistics: Statistics,
+    progress: float,
+    is_resp3: bool,  # noqa: FBT001
+    *,
+    cursors: CursorCounts = _NO_CURSORS,
+) -> bytes:
     """Return the reply to FT.INFO. `progress` is the fraction of the keys that the index has read."""
     info: dict[str, Any] = {
         "index_name": _status(definition.name),
@@ -34,7 +42,12 @@ def info_reply(definition: Definition, statistics: Statistics, progress: float, 
         "indexing": int(progress < 1),
         "percent_indexed": float(progress),
         "gc_stats": _gc_stats(statistics),
-        "cursor_stats": {"global_idle": 0, "global_total": 0, "index_capacity": 0, "index_total": 0},
+        "cursor_stats": {
+            "global_idle": cursors.total,
+            "global_total": cursors.total,
+            "index_capacity": cursors.limit,
+            "index_total": cursors.of_index,
+        },
     }
     if definition.stop_words is not STOP_WORDS:
         info["stopwords_list"] = sorted(definition.stop_words)

@@ -96,6 +96,15 @@ class Partial(msgspec.Struct, array_like=True):
     """
 
 
+class CursorCounts(msgspec.Struct, frozen=True):
+    """The open cursors of which one node has a copy."""
+
+    total: int = 0
+    of_index: int = 0
+    limit: int = 0
+    """The limit on `of_index`."""
+
+
 class Usage(msgspec.Struct, array_like=True, frozen=True):
     """How one node's index uses its memory. Release 0.6.0 does not send this."""
 

@@ -44,7 +44,13 @@ def create(request: Request) -> Steps:
 @_index_command("FT.INFO index", flags="readonly", since="1.0.0", tips="nondeterministic_output")
 def info(request: Request) -> Steps:
     """Returns the definition of an index, and how many documents it has."""
-    return run_query(request, lambda queries, target: queries.info(target, resp=request.resp))
+    counts = request.context.indexing.cursors.counts
+    return run_query(
+        request,
+        lambda queries, target: queries.info(
+            target, counts(target.database, target.definition.name), resp=request.resp
+        ),
+    )
 
 
 @_index_command("FT._LIST", flags="readonly", since="2.0.0", tips="nondeterministic_output_order")
