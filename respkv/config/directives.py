@@ -461,6 +461,9 @@ class Scripts:
 class Search:
     """Search."""
 
+    search_default_dialect = Integer("2", minimum=1, maximum=4, is_shared=True)
+    """The dialect of a query that has no DIALECT. Redis's default is 1. Set it to 1 for programs that rely on how that
+    dialect groups terms, as in `@name:james brown`."""
     search_max_search_results = Integer("1000000", minimum=-1, maximum=INT64_MAX, is_shared=True)
     """How many hits FT.SEARCH can reach, including those that LIMIT skips. -1: no limit. Lower it to refuse deep pages,
     which take time in proportion to their offset. Cursors are not limited."""

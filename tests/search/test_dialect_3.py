@@ -1,4 +1,4 @@
-"""DIALECT 3 and 4 show all matches of a path, and `search-default-dialect` chooses the dialect."""
+"""DIALECT 3 and 4 show all matches of a path."""
 
 from __future__ import annotations
 

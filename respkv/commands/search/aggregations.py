@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from respkv.commands.search.queries import begin_query, check_rights, query_command, run_query
+from respkv.commands.search.queries import begin_query, check_rights, query_command, query_words, run_query
 from respkv.databases import database_of
 from respkv.engine.context import Request
 from respkv.engine.spec import READ
@@ -41,7 +41,7 @@ def aggregate(request: Request) -> Steps:
 
 def _aggregate(request: Request, queries: Queries, target: Target) -> Steps:
     definition, context = target.definition, request.context
-    aggregation, words = queries.parse_aggregation(target, request.words[2:])
+    aggregation, words = queries.parse_aggregation(target, query_words(request))
     options = aggregation.cursor
     if options is None:
         return (yield from queries.aggregate(target, aggregation, words, resp=request.resp))

@@ -34,6 +34,13 @@ def check_rights(request: Request, definition: Definition, access: str) -> None:
     check_prefixes(request.context, request.connection, entry, definition.prefixes, access=access)
 
 
+def query_words(request: Request) -> list[bytes]:
+    """Return the query and its options. They name the default dialect, so that the replicas use that of this node."""
+    dialect, (text, *options) = request.context.settings.search_default_dialect, request.words[2:]
+    # A DIALECT of the client comes later, and so it wins.
+    return [text, *options] if dialect == 2 else [text, b"DIALECT", b"%d" % dialect, *options]
+
+
 def named_index(request: Request, access: str = READ) -> Definition:
     """Return the index of a command. Raises ClientError if there is none, or if the user may not use it."""
     definition = request.context.indexing.catalog.find((database_of(request.prefix), request.words[1]))
@@ -69,4 +76,5 @@ def run_query(request: Request, ask: Callable[[Queries, Target], Steps]) -> Step
 @query_command("FT.SEARCH index query [option ...]", since="1.0.0")
 def search(request: Request) -> Steps:
     """Returns the documents that match a query."""
-    return run_query(request, lambda queries, target: queries.search(target, request.words[2:], resp=request.resp))
+    words = query_words(request)
+    return run_query(request, lambda queries, target: queries.search(target, words, resp=request.resp))
