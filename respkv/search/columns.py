@@ -22,6 +22,8 @@ Mask = NDArray[np.bool_]
 POSITION_BITS: Final = 32
 """A posting of a word is one integer: the row in the high bits, and the position in the text in these low bits."""
 _STEM_BYTES: Final = 130
+_FORMS_IN_TUPLE: Final = 8
+"""A tuple is smaller than a list, but is copied for each new word."""
 
 
 class TagColumn:
@@ -54,8 +56,8 @@ class TextColumn:
         self._ends = array("i")
         """For each row, the position behind its last word. Rows after the last one with a text have no entry."""
         self._has_stems = b"NOSTEM" not in field.flags
-        self._forms: dict[bytes, tuple[bytes, ...]] = {}
-        """The words of each stem, other than the stem itself."""
+        self._forms: dict[bytes, tuple[bytes, ...] | list[bytes]] = {}
+        """The words of each stem, other than the stem itself. In a language such as Turkish there can be thousands."""
         self.postings = Postings()
 
     def add(self, row: int, words: list[bytes], position: int) -> int:
@@ -71,7 +73,11 @@ class TextColumn:
             for word in new_words:
                 stem = stem_of(word, self._language)
                 if stem != word:
-                    self._forms[stem] = (*self._forms.get(stem, ()), word)
+                    forms = self._forms.get(stem, ())
+                    if isinstance(forms, list):
+                        forms.append(word)
+                    else:
+                        self._forms[stem] = (*forms, word) if len(forms) < _FORMS_IN_TUPLE else [*forms, word]
                     size += _STEM_BYTES
         return size
 

@@ -162,10 +162,10 @@ class Proximity:
         if not len(left) or not len(right):
             return left if len(left) else right
         # The stable sort merges two ascending runs in linear time.
-        both = np.sort(np.concatenate((left, right)), kind="stable")
+        both: Entries = np.sort(np.concatenate((left, right)), kind="stable")
         if self._effort.spend(20_000 + 20 * len(both)):
             yield
-        return both[np.append(True, both[1:] != both[:-1])]
+        return both.compress(np.append(True, both[1:] != both[:-1]))
 
     def _compare(self, node: AllOf, terms: list[Entries]) -> Sliced[Mask]:
         """Try each place as the start of the span, and take the nearest place of each term from there."""

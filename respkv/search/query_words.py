@@ -116,7 +116,7 @@ def _between_apostrophes(reader: QueryReader, fields: tuple[Field, ...], text: b
     if len(written) > 1 and not reader.is_dialect_1:
         return None
     nodes = [_word_node(reader, fields, found) for found in written]
-    kept = [node for node in nodes if not isinstance(node, Literal)]
+    kept: list[Node] = [node for node in nodes if not isinstance(node, Literal)]
     if not kept or (len(kept) < len(nodes) and not reader.skips_stop_words):
         return None
     reader.count(terms=len(written) - 1)

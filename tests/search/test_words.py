@@ -111,6 +111,11 @@ def test_the_language_of_a_query_stems_only_its_own_words():
     assert found(english, "Kindern LANGUAGE german") == [1]
 
 
+def test_a_stem_can_have_many_forms():
+    forms = "kitaplar kitapları kitaplarım kitaplarımız kitaplarda kitaplardan kitapta kitaptan kitabı kitaplarımızda"  # noqa: RUF001
+    assert found(holding(*forms.split(), options="LANGUAGE turkish"), "kitap") == list(range(10))
+
+
 def test_the_two_forms_of_sigma_have_one_stem():
     assert found(holding("άνθρωποι", options="LANGUAGE greek"), "άνθρωπος") == [0]
 

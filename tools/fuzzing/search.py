@@ -48,6 +48,8 @@ _SEARCHES = (
     r"""'@g:{a | B\ c | "b" | a* | $p} | @n:[(1 +inf] | @n!=3 | ismissing(@n)' SORTBY g DESC RETURN 4 t $.x AS y""",
     "'(*)=>[KNN 3 @v $v EF_RUNTIME 5 AS d]' SORTBY n RETURN 2 d __key DIALECT 2",
     "'@v:[VECTOR_RANGE inf $v]=>{$YIELD_DISTANCE_AS: d} | @t:\"\"' SORTBY d INFIELDS 1 t FILTER n -inf 5 VERBATIM",
+    "'(%dug% %%$p%%)=>{$slop: 2; $inorder: true} | (ru* (dog | @g:{a}))' SLOP 1 INORDER LANGUAGE german",
+    "'dog ~%word%' RETURN 1 t HIGHLIGHT FIELDS 1 t TAGS < > SUMMARIZE FRAGS 2 LEN 3 SEPARATOR .",
 )
 _AGGREGATIONS = (
     "* GROUPBY 2 @g @n REDUCE COUNT 0 AS c REDUCE AVG 1 n REDUCE STDDEV 1 n REDUCE TOLIST 1 t SORTBY 2 @c DESC MAX 2",
