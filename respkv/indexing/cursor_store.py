@@ -73,9 +73,8 @@ class _Copy(NamedTuple):
     expires_at: float
 
 
-FETCH: Final = RpcMethod("cursor-fetch", argument=packed(int), answer=packed(list[Cursor]))
-"""Returns the copy of a cursor, or an empty list."""
-FETCH_ROWS: Final = RpcMethod("cursor-rows", argument=packed(int), answer=packed(Rows))
+FETCH: Final = RpcMethod("cursor-fetch", argument=packed(tuple[int, bool]), answer=packed(tuple[Cursor | None, Rows]))
+"""Returns the copy of a cursor if the node has one. The argument is its number, and whether to send its rows."""
 KEEP: Final = RpcMethod("cursor-keep", argument=packed(tuple[Cursor, Rows | None]), answer=packed(bool))
 """Returns whether the node has stored the copy. The rows are sent only to nodes that have no copy yet."""
 
@@ -118,8 +117,8 @@ class CursorStore:
 
     def fetch(self, number: int) -> Generator[Step, Any, dict[NodeId, Cursor]]:
         """Return the copies of a cursor by node (rule 2). Raises NoQuorumError if only silent nodes can have one."""
-        answers = yield FETCH.to([self._local.me, *self._peers()], number)
-        copies = {node: answer[0] for node, answer in answers.items() if answer and not is_error(answer)}
+        answers = yield FETCH.to([self._local.me, *self._peers()], (number, False))
+        copies = {node: answer[0] for node, answer in answers.items() if answer and not is_error(answer) and answer[0]}
         if not copies and None in answers.values():
             raise NoQuorumError("a node that may have the cursor did not answer. Try again")
         return copies
@@ -129,9 +128,9 @@ class CursorStore:
         if (copy := self._copies.get(number)) and copy.rows:
             return copy.rows
         for node in holders:
-            answer = (yield FETCH_ROWS.to([node], number))[node]
-            if answer and not is_error(answer):
-                rows: Rows = answer
+            answer = (yield FETCH.to([node], (number, True)))[node]
+            if answer and not is_error(answer) and answer[1]:
+                rows: Rows = answer[1]
                 return rows
         raise NoQuorumError("no node with the rows of the cursor has answered. Try again")
 
@@ -161,16 +160,13 @@ class CursorStore:
             self.next_due = min([copy.expires_at for copy in self._copies.values()], default=math.inf)
 
     def rpc_handlers(self) -> list[RpcHandler]:
-        return [FETCH.served_by(self._on_fetch), FETCH_ROWS.served_by(self._on_rows), KEEP.served_by(self._on_keep)]
+        return [FETCH.served_by(self._on_fetch), KEEP.served_by(self._on_keep)]
 
-    def _on_fetch(self, request: RpcRequest, number: int) -> None:
+    def _on_fetch(self, request: RpcRequest, argument: tuple[int, bool]) -> None:
         self.expire()
+        number, wants_rows = argument
         copy = self._copies.get(number)
-        request.answer(FETCH.encode_answer([copy.cursor] if copy else []))
-
-    def _on_rows(self, request: RpcRequest, number: int) -> None:
-        copy = self._copies.get(number)
-        request.answer(FETCH_ROWS.encode_answer((copy.rows or []) if copy else []))
+        request.answer(FETCH.encode_answer((copy.cursor, (wants_rows and copy.rows) or []) if copy else (None, [])))
 
     def _on_keep(self, request: RpcRequest, argument: tuple[Cursor, Rows | None]) -> None:
         request.answer(KEEP.encode_answer(self._keep(*argument)))

@@ -41,6 +41,7 @@ from respkv.indexing.questions import (
 )
 from respkv.indexing.slices import Slices
 from respkv.repair.hint_survey import HINTS_HELD
+from respkv.search.definitions import NUMERIC
 from respkv.search.effort import Sliced
 from respkv.search.requests import parse_aggregate, parse_search
 from respkv.search.walk_plan import narrow_search, narrow_steps
@@ -219,6 +220,9 @@ def _work_for(
             search.after = window.hit
             if window.is_by_key:
                 search.has_scores, search.is_best_first = True, False
+    is_by_text = search.sort_field is not None and search.sort_field.kind != NUMERIC
+    if search.after is not None and isinstance(search.after[1], bytes) != is_by_text:
+        raise PeerProtocolError("asks for the hits behind a position in another order")
     if search.query.nearest is not None:
         search.query.nearest += question.spare
     found = yield from rows.find(search, partitions=partitions, now_ms=turn.wall_ms, count=question.count)

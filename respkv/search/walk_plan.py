@@ -15,6 +15,7 @@ from respkv.search.definitions import NUMERIC, Field
 from respkv.search.query_tree import Search
 from respkv.search.requests import Aggregation
 from respkv.search.results import Window
+from respkv.search.sinks import TIE
 from respkv.search.steps import Arrange, Compute
 
 
@@ -70,4 +71,6 @@ def narrow_steps(request: Aggregation, window: Window, count: int) -> None:
     plan = plan_walk(request)
     if plan is None:
         raise PeerProtocolError("asks for a page of rows that have no stable order")
+    if window.row is not None and not isinstance(window.row.get(TIE), bytes):
+        raise PeerProtocolError("asks for the rows behind a row without a key")
     request.pipeline.steps = [*plan.before, plan.page(window, count)]
