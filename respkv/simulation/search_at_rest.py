@@ -1,6 +1,6 @@
 """Checks the indexes of a healed cluster at rest.
 
-Rule 1: all nodes have the same definitions.
+Rule 1: all nodes have the same definitions and aliases.
 Rule 2: every node answers random queries as the naive filter does over the documents that clients can read.
 Rule 3: the index of each node has exactly the documents of its store, including those that no query asks this node for.
 """
@@ -36,17 +36,23 @@ def check_definitions(world: World, stories: list[Story]) -> Iterator[str]:
     """Check rule 1. Without faults, the last change of each index also has to be the one in force."""
 
     def difference() -> str:
-        defined = {process.index: sorted(node.indexing.catalog.defined.items()) for process, node in world.nodes()}
-        return "" if len(set(map(tuple, defined.values()))) == 1 else f"nodes have different indexes: {defined}"
+        catalogs = {process.index: node.indexing.catalog for process, node in world.nodes()}
+        defined = {index: (*each.defined.items(), *each.aliases.items()) for index, each in catalogs.items()}
+        return "" if len(set(defined.values())) == 1 else f"nodes have different indexes: {defined}"
 
     if text := world.wait(difference, CATCH_UP_S):
         yield text
     for story in stories if is_calm(world, "") else ():
-        if story.definitions and all(each.outcome is Outcome.DONE for each in story.definitions):
+        changes = story.schema_changes
+        if story.definitions and all(each.outcome is Outcome.DONE for each in (*story.definitions, *changes)):
             last, (_, node) = story.definitions[-1], world.nodes()[0]
             words = node.indexing.catalog.defined.get((story.database, story.name))
-            if words != (tuple(last.words[2:]) if last.words[0] == b"FT.CREATE" else None):
-                yield f"an index ends as {words}, after {last}"
+            added = [word for each in changes if each.words[0] == b"FT.ALTER" for word in each.words[4:]]
+            if words != ((*last.words[2:], *added) if last.words[0] == b"FT.CREATE" else None):
+                yield f"an index ends as {words}, after {[last, *changes]}"
+            aliases = set(node.indexing.catalog.aliases_of((story.database, story.name)))
+            if aliases != {each.words[1] for each in changes if each.words[0] != b"FT.ALTER"}:
+                yield f"an index ends with the aliases {sorted(aliases)}, after {[last, *changes]}"
 
 
 def check_index(world: World, story: Story, rng: random.Random) -> Iterator[str]:

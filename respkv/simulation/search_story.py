@@ -53,9 +53,11 @@ class Story:
     """The documents that were on all replicas before the first fault. They never change."""
     old_at: float = 0.0
     changes: dict[bytes, list[Change]] = field(default_factory=dict)
-    """The writes of the other documents. Refused requests are left out, here and in the next two lists."""
+    """The writes of the other documents. Refused requests are left out, here and in the next three lists."""
     definitions: list[Request] = field(default_factory=list)
     """FT.CREATE, FT.DROPINDEX and FLUSHDB, one after the other."""
+    schema_changes: list[Request] = field(default_factory=list)
+    """FT.ALTER, FT.ALIASADD and FT.ALIASUPDATE since the last of `definitions`."""
     flushes: list[Request] = field(default_factory=list)
     queries: list[Query] = field(default_factory=list)
 
@@ -69,6 +71,14 @@ class Story:
         start = "$." * self.schema.is_json
         others = f"{start}{MARK} AS {MARK} TAG {start}none AS none{variant} NUMERIC".encode().split()
         return [b"FT.CREATE", self.name, *self.schema.words(self.prefix), *others]
+
+    def alteration(self, name: str) -> list[bytes]:
+        """Return an FT.ALTER that indexes the mark under a further name."""
+        return [
+            b"FT.ALTER",
+            self.name,
+            *f"SCHEMA ADD {'$.' * self.schema.is_json}{MARK} AS {name} TAG".encode().split(),
+        ]
 
 
 def is_calm(world: World, region: str) -> bool:

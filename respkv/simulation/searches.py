@@ -1,4 +1,4 @@
-"""Clients that write documents, query indexes, and create, drop and flush indexes. `search_story` has their rules."""
+"""Clients that write documents, and create, alter, query, drop and flush indexes. `search_story` has their rules."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
+from respkv import formats
 from respkv.databases import linearizable_prefix, stored
 from respkv.simulation import copies, search_at_rest
 from respkv.simulation.clients import Reader
@@ -35,6 +36,8 @@ from respkv.simulation.world import World
 OLD_DOCUMENTS: Final = 8
 WRITES, QUERIES, DEFINITIONS = 16, 6, 1.5
 """About this many of each fit into the load, in all indexes together."""
+SCHEMA_CHANGES: Final = 4
+"""How often FT.ALTER or an alias changes an index before it is dropped, in the seeds that have these."""
 KEYS: Final = 3
 """A writer changes this many documents in turn."""
 BURST: Final = 12
@@ -59,6 +62,8 @@ class Searches(Programs):
             for number, database in enumerate(dict.fromkeys(rng.choices(databases, k=count)))
         ]
         self._numbers = itertools.count(1)
+        is_drawn = random.Random(f"schemas {scenario.seed}").random() < 0.4
+        self._changes_schemas = is_drawn and formats.NEWER_INDEXES.is_in(scenario.first_format)
 
     def prepare(self) -> str:
         """Write the old documents, and wait until all replicas have them. Returns the problem, or an empty string."""
@@ -264,7 +269,11 @@ class Searches(Programs):
         """Create the index, and drop or flush it, in turn. The index exists for most of the time."""
         while True:
             exists = bool(story.definitions) and story.definitions[-1].words[0] == b"FT.CREATE"
-            yield self.pause(DEFINITIONS if exists else 8 * DEFINITIONS)
+            if exists and self._changes_schemas:
+                for _ in range(SCHEMA_CHANGES):
+                    yield from self._change_schema(story)
+            else:
+                yield self.pause(DEFINITIONS if exists else 8 * DEFINITIONS)
             if self.is_over:
                 return
             ending = [b"FLUSHDB"] if story.database == self.world.scenario.searched else [b"FT.DROPINDEX", story.name]
@@ -272,7 +281,29 @@ class Searches(Programs):
             for request in (yield from self.call(story.database, [words])):
                 if request.outcome is not Outcome.REFUSED:
                     story.definitions.append(request)
+                    story.schema_changes.clear()
                     story.flushes += [request] * (words[0] == b"FLUSHDB")
+
+    def _change_schema(self, story: Story) -> Program:
+        """Add a field or an alias, and use it at once on any node of the region to ask for the old documents."""
+        rng, number = self.rng, next(self._numbers)
+        yield self.pause((SCHEMA_CHANGES + 1) * DEFINITIONS)
+        if self.is_over:
+            return
+        question, name = _draw_census(rng, story.schema, OLD), story.name
+        if rng.random() < 0.6:
+            words = story.alteration(f"{MARK}{number}")
+            question = replace(question, words=[f"@{MARK}{number}:{{{OLD}}}".encode(), *question.words[1:]])
+        else:
+            name += b"-alias%d" % rng.randrange(2)
+            words = [rng.choice((b"FT.ALIASADD", b"FT.ALIASUPDATE")), name, story.name]
+        for change in (yield from self.call(story.database, [words])):
+            if change.outcome is not Outcome.REFUSED:
+                story.schema_changes.append(change)
+            if change.outcome is Outcome.DONE:
+                asking = [question.command, name, *question.words]
+                requests = yield from self.call(story.database, [asking], region=change.region)
+                self._note(story, requests, question, is_about_old=True)
 
     def check(self) -> Iterator[str]:
         for story in self._stories:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from respkv.indexing import coverage
+from respkv.indexing.indexes import Indexes
 from respkv.indexing.queries import _Checks
 from respkv.indexing.questions import pack_partitions, unpack_partitions
 from respkv.indexing.server import IndexServer
@@ -75,3 +76,16 @@ def page_is_not_checked() -> list[Patch]:
 def query_does_not_wait_for_its_index() -> list[Patch]:
     """A node answers before its index has read the keys that have changed, or whose fields have expired."""
     return [(IndexServer, "_wait_for_index", _at_once)]
+
+
+@bug("altered index is not built", features={Feature.INDEXES})
+def altered_index_is_not_built() -> list[Patch]:
+    """After FT.ALTER, the wider index answers at once, and has only the documents that are written from then on."""
+    choose_former = Indexes._choose_former
+
+    def skip_build(self, place, replaced):
+        choose_former(self, place, replaced)
+        if (former := self._former.pop(place, None)) is not None:
+            former.wider.is_built = True
+
+    return [(Indexes, "_choose_former", skip_build)]
