@@ -151,4 +151,5 @@ def _meaning(index: Index) -> object:
         (each.name, each.identifier, each.kind, each.flags, each.separator, each.weight) for each in definition.fields
     ]
     spaces = [replace(each.space, tuning={}) for each in definition.fields if each.space]
-    return definition.is_json, set(definition.prefixes), definition.score, definition.stop_words, fields, spaces
+    of_words = definition.language, definition.stop_words
+    return definition.is_json, set(definition.prefixes), definition.score, of_words, fields, spaces

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from respkv.errors import ClientError
 from respkv.search.arguments import Arguments, quoted
-from respkv.search.definitions import DEFINITION_BYTES_MAX, FIELDS_MAX, Definition, Field, parse_definition
+from respkv.search.definitions import APPROXIMATE, DEFINITION_BYTES_MAX, FIELDS_MAX, Definition, Field, parse_definition
 
 Words = tuple[bytes, ...]
 
@@ -34,8 +34,12 @@ def parse_alteration(definition: Definition, words: Sequence[bytes]) -> Words:
 
 
 def _fields_in(definition: Definition, added: Words) -> tuple[Field, ...]:
-    kind = b"JSON" if definition.is_json else b"HASH"
-    return parse_definition(definition.name, (b"ON", kind, b"SCHEMA", *added)).fields
+    """Return the fields that some words describe, as they are once they belong to a definition."""
+    words = (b"ON", b"JSON" if definition.is_json else b"HASH", b"SCHEMA", *added)
+    fields = parse_definition(definition.name, words).fields
+    if definition.is_approximate and any(field.space and field.space.algorithm != "FLAT" for field in fields):
+        return parse_definition(definition.name, (APPROXIMATE, *words)).fields
+    return fields
 
 
 def widened(name: bytes, words: Words, additions: Sequence[Words]) -> Words:

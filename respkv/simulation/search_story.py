@@ -74,11 +74,8 @@ class Story:
 
     def alteration(self, name: str) -> list[bytes]:
         """Return an FT.ALTER that indexes the mark under a further name."""
-        return [
-            b"FT.ALTER",
-            self.name,
-            *f"SCHEMA ADD {'$.' * self.schema.is_json}{MARK} AS {name} TAG".encode().split(),
-        ]
+        start = "$." * self.schema.is_json
+        return [b"FT.ALTER", self.name, *f"SCHEMA ADD {start}{MARK} AS {name} TAG".encode().split()]
 
 
 def is_calm(world: World, region: str) -> bool:

@@ -181,6 +181,16 @@ def test_aliases_and_added_fields_are_carried(pair, source, target, tmp_path, mo
     assert run(target, "FT.ALIASLIST shop") == [b"live"]
 
 
+def test_an_import_carries_newer_options_and_replaces_an_index_in_another_language(source, target):
+    schema = "SCHEMA t TEXT at GEO v VECTOR SVS-VAMANA 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"
+    run(source, f"FT.CREATE new LANGUAGE german {schema}", "HSET town t katzen at 10,50")
+    run(target, f"FT.CREATE new {schema}")
+    assert respkv("import", f"redis://{HOST}:{source.port}", "-p", target.port) == 0
+    assert run(target, "FT.SEARCH new katz NOCONTENT GEOFILTER at 10 50 1 km") == [1, b"town"]
+    assert b"german" in run(target, "FT.INFO new")[5]
+    assert b"SVS-VAMANA" in run(target, "FT.INFO new")[7][2]
+
+
 def test_followed_aliases_move_and_end_and_those_of_the_cluster_stay(source, target, capsys):
     indexes, tally = Indexes(RedisNode(Address(HOST, target.port)), TERMINAL, prefix=b""), Tally("copied")
 

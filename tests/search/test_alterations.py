@@ -41,3 +41,14 @@ def test_concurrent_alterations_stay_within_the_limit_of_fields():
 @pytest.mark.parametrize(("schema", "is_newer"), [("t TEXT weight NUMERIC", True), ("t TAG weight NUMERIC", False)])
 def test_a_field_with_the_name_of_an_option_needs_the_newer_format(schema, is_newer):
     assert parse_definition(b"i", words_in(f"SCHEMA {schema}")).needs_newer_format == is_newer
+
+
+@pytest.mark.parametrize("mark", ["", "APPROXIMATEVECTORS"])
+def test_an_added_vector_field_is_approximate_if_those_of_its_index_are(mark):
+    space = "VECTOR HNSW 6 TYPE FLOAT32 DIM 4 DISTANCE_METRIC L2"
+    definition = parse_definition(b"i", words_in(f"{mark} SCHEMA v {space}"))
+    added = parse_alteration(definition, words_in(f"SCHEMA ADD w {space}"))
+    wider = parse_definition(b"i", widened(b"i", definition.words, [added]))
+    assert has_added(wider, added)
+    assert is_wider(wider, than=definition)
+    assert wider.by_name[b"w"].space.is_approximate == bool(mark)

@@ -40,6 +40,7 @@ SHOWN_BY = {
 SEEDS_MAX = 12
 """Every change of the node changes what a seed does, so the next seeds are tried as well."""
 MIXED_SHOWN_BY = {
+    "altered index is not built": (16, 46, 101),
     "blank is not masked": (60, 21),
     "change of kind waits for no write": (58, 28, 148, 347),
     "copy passes for the original": (2, 28, 65),
