@@ -461,17 +461,17 @@ class Scripts:
 class Search:
     """Search."""
 
-    search_default_dialect = Integer("2", minimum=1, maximum=4, is_shared=True)
+    search_default_dialect = Choice("2", choices=("1", "2", "3", "4"), is_shared=True)
     """The dialect of a query that has no DIALECT. Redis's default is 1. Set it to 1 for programs that rely on how that
     dialect groups terms, as in `@name:james brown`."""
-    search_max_search_results = Integer("1000000", minimum=-1, maximum=INT64_MAX, is_shared=True)
+    search_max_search_results = Integer("1000000", minimum=-1, maximum=INT64_MAX, unit="hits", is_shared=True)
     """How many hits FT.SEARCH can reach, including those that LIMIT skips. -1: no limit. Lower it to refuse deep pages,
     which take time in proportion to their offset. Cursors are not limited."""
-    search_max_aggregate_results = Integer("2147483648", minimum=-1, maximum=INT64_MAX, is_shared=True)
+    search_max_aggregate_results = Integer("2147483648", minimum=-1, maximum=INT64_MAX, unit="rows", is_shared=True)
     """How many rows FT.AGGREGATE returns without a cursor. -1: no limit. Lower it to make clients use cursors."""
     search_cursor_max_idle = Integer("300000", minimum=1, maximum=INT64_MAX, unit="milliseconds", is_shared=True)
     """How long an unused cursor is kept. MAXIDLE can only shorten this. Raise it if clients take long for a page."""
-    search_index_cursor_limit = Integer("128", maximum=INT64_MAX, is_shared=True)
+    search_index_cursor_limit = Integer("128", maximum=INT64_MAX, unit="cursors", is_shared=True)
     """How many open cursors of one index a node may hold before it refuses to open another. Each cursor is held by at
     least three nodes. Raise it if many clients read with cursors at once."""
 

@@ -38,7 +38,7 @@ def query_words(request: Request) -> list[bytes]:
     """Return the query and its options. They name the default dialect, so that the replicas use that of this node."""
     dialect, (text, *options) = request.context.settings.search_default_dialect, request.words[2:]
     # A DIALECT of the client comes later, and so it wins.
-    return [text, *options] if dialect == 2 else [text, b"DIALECT", b"%d" % dialect, *options]
+    return [text, *options] if dialect == "2" else [text, b"DIALECT", dialect.encode(), *options]
 
 
 def named_index(request: Request, access: str = READ) -> Definition:
