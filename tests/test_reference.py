@@ -42,7 +42,7 @@ def first_column_of_errors() -> str:
 def test_the_page_of_errors_has_exactly_the_words_that_clients_can_get() -> None:
     likely = [source for source in sources() if re.search(r'code ?= ?"|b"-[A-Z]', source)]  # parsing all takes seconds
     raised = {word for source in likely for word in error_words(ast.parse(source))}
-    assert set(re.findall(r"`-([A-Z]+)`", first_column_of_errors())) == raised - ONLY_BETWEEN_NODES
+    assert set(re.findall(r"`-([A-Za-z]+)`", first_column_of_errors())) == raised - ONLY_BETWEEN_NODES
 
 
 def test_the_texts_on_the_page_of_errors_are_those_of_the_code() -> None:
