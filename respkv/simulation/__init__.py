@@ -47,6 +47,7 @@ Mixed seeds:
 `searches`        clients that write documents, ask indexes, and create, drop and flush them
 `search_story`    what they did, and which states of a document a query may see
 `search_promises` the checks of what queries returned
+`search_walks`    clients that read indexes through cursors, and the checks of their rows
 `search_at_rest`  the checks of definitions, answers and indexes at rest
 `small_steps`     lets a few documents take many turns, segments and rounds, and a few rows many pieces of a move
 `orderly_changes` an operator who changes the ring or restarts nodes in order

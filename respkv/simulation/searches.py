@@ -65,6 +65,10 @@ class Searches(Programs):
         is_drawn = random.Random(f"schemas {scenario.seed}").random() < 0.4
         self._changes_schemas = is_drawn and formats.NEWER_INDEXES.is_in(scenario.first_format)
 
+    @property
+    def stories(self) -> list[Story]:
+        return self._stories
+
     def prepare(self) -> str:
         """Write the old documents, and wait until all replicas have them. Returns the problem, or an empty string."""
         world, ended = self.world, list[bool]()

@@ -31,6 +31,7 @@ from respkv.simulation.orderly_changes import OrderlyChanges
 from respkv.simulation.process import Process
 from respkv.simulation.programs import Programs
 from respkv.simulation.region_promises import LOCAL_KINDS, Comparisons, check_local_service, note_spreading
+from respkv.simulation.search_walks import Walks
 from respkv.simulation.searches import Searches
 from respkv.simulation.stock import Stock
 from respkv.simulation.subscribers import Subscribers
@@ -72,7 +73,7 @@ class ShortRun:
         """What runs beside the workload."""
         self._searches = Searches(world)
         if Feature.INDEXES in world.scenario.features:
-            self._beside.append(self._searches)
+            self._beside += [self._searches, Walks(world, self._searches.stories)]
         self._beside.append(self._stock)
         if world.scenario.features:
             self._beside.append(OrderlyChanges(world, random.Random(f"orderly {world.scenario.seed}")))
