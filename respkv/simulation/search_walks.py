@@ -41,7 +41,7 @@ class Walks(Programs):
     """Walks through the indexes of `searches`."""
 
     def __init__(self, world: World, stories: list[Story]) -> None:
-        super().__init__(world, random.Random(f"walks {world.scenario.seed}"))
+        super().__init__(world, random.Random(f"cursors {world.scenario.seed}"))
         self._stories = stories if self.rng.random() < DRAWN_SHARE else []
         self.ended: list[Walk] = []
         self._lost: list[tuple[Story, Request]] = []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from respkv.commands.search import aggregations
 from respkv.indexing import coverage
 from respkv.indexing.indexes import Indexes
 from respkv.indexing.queries import _Checks
@@ -89,3 +90,14 @@ def altered_index_is_not_built() -> list[Patch]:
             former.wider.is_built = True
 
     return [(Indexes, "_choose_former", skip_build)]
+
+
+@bug("cursor repeats a page", features={Feature.INDEXES})
+def cursor_repeats_a_page() -> list[Patch]:
+    """The state of a cursor is saved with the position at which its first page began."""
+    advanced = aggregations._advanced
+
+    def stay_once(request, cursor, progress):
+        return advanced(request, cursor, progress if cursor.version or progress.is_done else cursor.progress)
+
+    return [(aggregations, "_advanced", stay_once)]
