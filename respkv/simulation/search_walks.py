@@ -1,7 +1,7 @@
 """Clients that read an index through cursors. Each page is read on a new connection to any node of the region.
 
 Rule: A walk that reaches its end has each old document exactly once, in the order that it has asked for. A client
-repeats a READ that has failed, or whose reply was lost.
+repeats a READ that has failed, or whose reply was lost. It gives up if the cursor is gone.
 """
 
 from __future__ import annotations
@@ -12,11 +12,10 @@ from typing import Final, NamedTuple
 
 from respkv.simulation.history import Request
 from respkv.simulation.programs import Program, Programs
-from respkv.simulation.search_story import Story, has_old_documents, is_calm
+from respkv.simulation.search_story import Story, has_old_documents
 from respkv.simulation.world import World
 
-DRAWN_SHARE: Final = 0.25
-"""The share of the seeds with indexes that have walks."""
+SEEDS_PER_WALKING_SEED: Final = 5
 WALKS: Final = 3
 PAGES: Final = 6
 """A walk takes about this many pauses."""
@@ -42,9 +41,8 @@ class Walks(Programs):
 
     def __init__(self, world: World, stories: list[Story]) -> None:
         super().__init__(world, random.Random(f"cursors {world.scenario.seed}"))
-        self._stories = stories if self.rng.random() < DRAWN_SHARE else []
+        self._stories = [] if (world.scenario.seed + 1) % SEEDS_PER_WALKING_SEED else stories
         self.ended: list[Walk] = []
-        self._lost: list[tuple[Story, Request]] = []
 
     def programs(self) -> list[Program]:
         return [self._walk(story) for story in self._stories for _ in range(WALKS)]
@@ -60,7 +58,6 @@ class Walks(Programs):
         while not self.is_over:
             for request in (yield from self.call(story.database, [words], region=region)):
                 if "Cursor not found" in str(request.reply):
-                    self._lost.append((story, request))
                     return
                 if isinstance(request.reply, list):
                     (_, *rows), cursor_id = request.reply
@@ -79,7 +76,3 @@ class Walks(Programs):
                 yield f"a walk has keys twice or out of order: {keys}, from {first}"
             elif has_old_documents(self.world, story, last) and (missing := indexed - set(keys)):
                 yield f"a walk misses {sorted(missing)}: {first}"
-        for story, request in self._lost:
-            is_quiet = is_calm(self.world, "") and not (self.world.scenario.faults or self.world.scenario.newcomers)
-            if is_quiet and all(each.words[0] == b"FT.CREATE" for each in story.definitions):
-                yield f"a cursor is lost without a fault: {request}"

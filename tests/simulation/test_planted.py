@@ -44,6 +44,7 @@ MIXED_SHOWN_BY = {
     "blank is not masked": (60, 21),
     "change of kind waits for no write": (58, 28, 148, 347),
     "copy passes for the original": (2, 28, 65),
+    "cursor repeats a page": (14, 54, 84),
     "filter has the layers of one side": (113, 64, 85),
     "freeze leaves no entry": (27, 1),
     "last section stays in the tables": (20,),
