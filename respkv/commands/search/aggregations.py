@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from respkv.commands.search.queries import begin_query, check_rights, query_command, query_words, run_query
+from respkv.commands.search.queries import begin_query, check_rights, query_words, run_query
 from respkv.databases import database_of
 from respkv.engine.context import Request
+from respkv.engine.declare import command
 from respkv.engine.spec import READ
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.ids import NodeId
@@ -31,9 +32,12 @@ if TYPE_CHECKING:
 _TAG_BITS: Final = 20
 _NUMBER_BITS: Final = 33
 """An ID has 53 bits in all, because JavaScript rounds larger integers."""
+_query_command = partial(
+    command, group="search", flags="readonly", tips="nondeterministic_output_order", waits=True, covers_cluster=True
+)
 
 
-@query_command("FT.AGGREGATE index query [step ...]", since="1.1.0")
+@_query_command("FT.AGGREGATE index query [step ...]", since="1.1.0")
 def aggregate(request: Request) -> Steps:
     """Groups, computes and sorts the values of the documents that match a query."""
     return run_query(request, partial(_aggregate, request))
@@ -68,7 +72,7 @@ def _aggregate(request: Request, queries: Queries, target: Target) -> Steps:
     return _reply(page, cursor)
 
 
-@query_command("FT.CURSOR action index cursor [option ...]", since="1.1.0")
+@_query_command("FT.CURSOR action index cursor [option ...]", since="1.1.0")
 def use_cursor(request: Request) -> Steps:
     """Reads the next rows of an aggregation (READ, with the option COUNT), or deletes its cursor (DEL)."""
     action, name, id_word, *options = request.words[1:]

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 DEFINITIONS_MAX: Final = 8
 """How many successive definitions of its index one query tries."""
-query_command = partial(
+_query_command = partial(
     command, group="search", flags="readonly", tips="nondeterministic_output_order", waits=True, covers_cluster=True
 )
 
@@ -73,7 +73,7 @@ def run_query(request: Request, ask: Callable[[Queries, Target], Steps]) -> Step
     return (yield from ask(*(yield from begin_query(request, definition))))
 
 
-@query_command("FT.SEARCH index query [option ...]", since="1.0.0")
+@_query_command("FT.SEARCH index query [option ...]", since="1.0.0")
 def search(request: Request) -> Steps:
     """Returns the documents that match a query."""
     words = query_words(request)
