@@ -29,7 +29,6 @@ from respkv.resp.budget import Budget
 from respkv.resp.replies import blobs_in
 from respkv.search import replies, results
 from respkv.search.aggregation import Intake, Outcome, join_documents, join_partials
-from respkv.search.definitions import parse_definition
 from respkv.search.effort import Effort, Sliced, consumed
 from respkv.search.expressions import Row
 from respkv.search.info import info_reply
@@ -119,7 +118,6 @@ class Queries:
         reply = replies.RowsReply(is_resp3=resp == 3)
         if rows is None:
             request = parse_aggregate(target.definition, cursor.words)
-            _check_added_fields(request, cursor)
             walk = self._walk(target, request.search, cursor.words)
             progress = yield from self._add_rows(reply, walk, request, cursor.progress, count=cursor.count)
         else:
@@ -184,16 +182,6 @@ class Queries:
             if not any(checks.has_run_short(found, spare) for found in founds):
                 return total, [(hit, shown(hit.key), checks.sources[hit.key]) for hit in hits]
         raise OverloadedError("the documents change faster than the query can read them. Try again")
-
-
-def _check_added_fields(request: Aggregation, cursor: Cursor) -> None:
-    """Refuse if FT.ALTER has added a field that the cursor loads, because the rows may now sort differently."""
-    definition = request.search.definition
-    if len(definition.words) > cursor.definition_length:
-        earlier = parse_definition(definition.name, definition.words[: cursor.definition_length])
-        for item in request.pipeline.loaded.values():
-            if item.field and item.field.name not in earlier.by_name:
-                raise RefusalError("FT.ALTER has added a field that the cursor loads. Start the aggregation again")
 
 
 def _packed(rows: list[Row]) -> Sliced[Rows]:

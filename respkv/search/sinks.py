@@ -211,7 +211,8 @@ class Listing:
 def too_many_rows() -> RefusalError:
     return RefusalError(
         f"an aggregation is limited to {HITS_MAX} rows, including those that LIMIT skips, if it sorts by a score or a "
-        "distance, or has a second SORTBY or LIMIT. Narrow the query, or sort once by fields"
+        "distance, or if a SORTBY or LIMIT is followed by another one or by GROUPBY. Narrow the query, or sort once by "
+        "fields"
     )
 
 

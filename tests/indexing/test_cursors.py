@@ -174,13 +174,16 @@ def test_the_directives_limit_replies_but_not_cursors():
     assert len(walked(scene, "*", 30)) == COUNT
 
 
-def test_a_walk_through_an_alias_survives_a_new_field_that_it_does_not_load():
+def test_a_new_field_ends_a_walk_with_an_error_unless_its_rows_are_stored():
+    """A new field can change which documents match, or leave some out of the index."""
     scene = filled()
     scene.ask(0, "FT.ALIASADD a i")
-    _, cursor = scene.ask(0, "FT.AGGREGATE a * LOAD 1 @__key WITHCURSOR COUNT 40")[0]
-    _, by_size = scene.ask(0, "FT.AGGREGATE a * LOAD 1 size SORTBY 1 @size MAX 99 WITHCURSOR COUNT 40")[0]
+    _, cursor = scene.ask(0, "FT.AGGREGATE a * LOAD 1 @__key WITHCURSOR COUNT 20")[0]
+    _, stored = scene.ask(0, "FT.AGGREGATE a * LOAD 1 @__key GROUPBY 1 @__key WITHCURSOR COUNT 40")[0]
+    page, cursor = scene.ask(1, f"FT.CURSOR READ a {cursor}")[0]
+    assert keys_in(page) == KEYS[20:40]
     scene.ask(0, "FT.ALTER i SCHEMA ADD size NUMERIC")
     scene.wait_for_rest()
-    page, end = scene.ask(1, f"FT.CURSOR READ a {cursor}")[0]
+    assert "FT.ALTER has changed the index" in str(scene.ask(1, f"FT.CURSOR READ a {cursor}"))
+    page, end = scene.ask(1, f"FT.CURSOR READ a {stored}")[0]
     assert (keys_in(page), end) == (KEYS[40:], 0)
-    assert "FT.ALTER has added a field" in str(scene.ask(1, f"FT.CURSOR READ a {by_size}"))

@@ -17,7 +17,7 @@ from respkv.databases import database_of
 from respkv.engine.context import Request
 from respkv.engine.declare import command
 from respkv.engine.spec import READ
-from respkv.errors import ClientError, SyntaxProblemError
+from respkv.errors import ClientError, RefusalError, SyntaxProblemError
 from respkv.ids import NodeId
 from respkv.indexing.cursor_store import Cursor, Rows
 from respkv.indexing.questions import Target, digest_of
@@ -122,6 +122,9 @@ def _read(request: Request, cursor_id: int, count: int) -> Steps:
     if not cursor.is_open or digest_of(definition.words[: cursor.definition_length]) != cursor.definition_digest:
         raise ClientError(not_found)
     check_rights(request, definition, READ)
+    if len(definition.words) > cursor.definition_length and not cursor.has_rows:
+        # A new field can change which documents match and their order, or leave some out of the index.
+        raise RefusalError("FT.ALTER has changed the index of the cursor. Start the aggregation again")
     queries, target = yield from begin_query(request, definition)
     cursor = replace(cursor, count=count or cursor.count, asked_tag=tag, asked_progress=cursor.progress)
     rows: Rows | None = None
