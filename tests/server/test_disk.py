@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
+import time
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from pathlib import Path
@@ -16,7 +17,7 @@ from xxhash import xxh64_intdigest
 
 from respkv.errors import DamageError, StorageError
 from respkv.node.turns import LOADED, LOG_DURABLE, PRESSURE, SAVED, SCANNED, WRITTEN_OUT, Arrival, Departures
-from respkv.server.disk import KEYS_PER_LOAD, Disk
+from respkv.server.disk import KEYS_PER_LOAD, STALL_PAUSE_S, Disk
 from respkv.storage.directory import DataDirectory, state_path
 from respkv.storage.files import read_checked
 from respkv.storage.log import CommitLog
@@ -379,8 +380,26 @@ async def test_reported_space_excludes_what_a_compaction_needs(tmp_path: Path) -
         assert room_bytes == statistics.free_bytes - log_bytes - run.tables.compaction_bytes_max(log_bytes)
 
 
+async def test_refused_write_is_counted_as_a_stall_and_repeated(tmp_path: Path) -> None:
+    async with running(tmp_path) as run:
+        write, refusals = run.tables.write, [False, False, False]
+        run.tables.write = lambda batch: refusals.pop() if refusals else write(batch)
+        run.obey(freeze=Freeze([[(1, b"first", b"x")], [(1, b"second", b"y")]]))
+        await run.inbox.wait_for(WRITTEN_OUT)
+        assert sorted(run.tables.rows()) == [(1, b"first", b"x"), (1, b"second", b"y")]
+        assert run.disk.statistics().write_stalls_total == 3
+
+
+async def test_wait_for_a_new_write_buffer_is_counted_as_stalls(tmp_path: Path) -> None:
+    async with running(tmp_path, options=TablesOptions(write_buffer_bytes=1 << 16)) as run:
+        run.tables.end_buffer = lambda: time.sleep(3.5 * STALL_PAUSE_S)
+        run.obey(freeze=Freeze([[(1, b"key", bytes(1 << 16))]]))
+        await run.inbox.wait_for(WRITTEN_OUT)
+        assert run.disk.statistics().write_stalls_total >= 3
+
+
 @pytest.mark.slow
-async def test_stall_is_counted_and_ends(tmp_path: Path) -> None:
+async def test_freeze_of_many_write_buffers_is_written_whole(tmp_path: Path) -> None:
     async with running(tmp_path, options=TablesOptions(write_buffer_bytes=1 << 16)) as run:
         record = os.urandom(3_000)
         run.obey(
@@ -390,8 +409,6 @@ async def test_stall_is_counted_and_ends(tmp_path: Path) -> None:
         )
         await run.inbox.wait_for(WRITTEN_OUT)
         assert len(list(run.tables.rows())) == 6_000
-        statistics = run.disk.statistics()
-        assert statistics.write_stalls_total > 0
 
 
 # ------------------------------------------------------------------ failures
