@@ -46,15 +46,7 @@ class _Stage:
         sink, computed = self.sink, [] if is_computed else self._computed
         listing = sink if isinstance(sink, Listing) else None
         for row in rows:
-            for step in computed:
-                value, cost = step.expression.evaluate(row)
-                if effort.spend(cost + 300 * len(row)):
-                    yield
-                if step.name is not None:
-                    row[step.name] = value
-                elif not is_true(value):
-                    break
-            else:
+            if not computed or (yield from _compute_row(computed, row, effort)):
                 if effort.spend(sink.add(row) + 300 * len(row)):
                     yield
                 if listing and listing.needs_cut:
@@ -185,15 +177,7 @@ def compute(steps: Sequence[Compute], rows: list[Row]) -> Sliced[list[Row]]:
     """Run APPLY and FILTER steps, and keep the order of the rows."""
     effort, kept, size = Effort(), [], 0
     for row in rows:
-        for step in steps:
-            value, cost = step.expression.evaluate(row)
-            if effort.spend(cost + 300 * len(row)):
-                yield
-            if step.name is not None:
-                row[step.name] = value
-            elif not is_true(value):
-                break
-        else:
+        if (yield from _compute_row(steps, row, effort)):
             kept.append(row)
             size += size_of(list(row.values()))
             if size > PAGE_BYTES_MAX:
@@ -201,6 +185,19 @@ def compute(steps: Sequence[Compute], rows: list[Row]) -> Sliced[list[Row]]:
             if effort.spend(1000 + 300 * len(row)):
                 yield
     return kept
+
+
+def _compute_row(steps: Sequence[Compute], row: Row, effort: Effort) -> Sliced[bool]:
+    """Add the values of the APPLY steps to a row. Returns whether the row passes all FILTER steps."""
+    for step in steps:
+        value, cost = step.expression.evaluate(row)
+        if effort.spend(cost + 300 * len(row)):
+            yield
+        if step.name is not None:
+            row[step.name] = value
+        elif not is_true(value):
+            return False
+    return True
 
 
 def _loaded_row(request: Aggregation, hit: Hit, reader: Reader, effort: Effort, *, key: bytes) -> Sliced[Row]:

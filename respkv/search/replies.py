@@ -9,15 +9,13 @@ from typing import Any, Final
 from respkv.errors import RefusalError
 from respkv.resp import writer
 from respkv.resp.numbers import format_double
-from respkv.search.aggregation import Outcome, join_documents, join_partials
 from respkv.search.all_matches import shown_row
 from respkv.search.documents import Loaded, Reader, Source
 from respkv.search.effort import Effort, Sliced, consumed
 from respkv.search.functions import Value, as_bytes
 from respkv.search.highlighting import marked
 from respkv.search.query_tree import Search
-from respkv.search.requests import Aggregation
-from respkv.search.results import Hit, Partial
+from respkv.search.results import Hit
 from respkv.search.sinks import TIE
 from respkv.search.steps import KEY
 
@@ -116,22 +114,6 @@ def _text_of(value: Any) -> bytes | None:
     if isinstance(value, float):
         return format_double(value)
     return b"%d" % value if isinstance(value, int) else value
-
-
-def aggregate_reply(request: Aggregation, partials: Sequence[Partial], is_resp3: bool) -> Sliced[bytes]:  # noqa: FBT001
-    """Finish an aggregation from the partial results of the nodes."""
-    return (yield from _rows_reply((yield from join_partials(request, partials)), is_resp3=is_resp3))
-
-
-def aggregate_documents_reply(request: Aggregation, total: int, page: Page, is_resp3: bool) -> Sliced[bytes]:  # noqa: FBT001
-    """Run an aggregation that needs documents. `total` and the page are those of `request.search`."""
-    return (yield from _rows_reply((yield from join_documents(request, total, page)), is_resp3=is_resp3))
-
-
-def _rows_reply(outcome: Outcome, *, is_resp3: bool) -> Sliced[bytes]:
-    reply = RowsReply(is_resp3=is_resp3)
-    yield from reply.add(outcome[1])
-    return (yield from reply.whole(outcome[0]))
 
 
 class RowsReply:

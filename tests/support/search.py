@@ -10,6 +10,7 @@ import msgspec
 
 from respkv.datatypes.json.texts import encode
 from respkv.search import replies
+from respkv.search.aggregation import join_documents, join_partials
 from respkv.search.definitions import parse_definition
 from respkv.search.effort import finish
 from respkv.search.index import Index
@@ -47,6 +48,12 @@ def parsed(reply):
     return value
 
 
+def _rows_reply(joining, *, is_resp3):
+    (total, rows), reply = finish(joining), replies.RowsReply(is_resp3=is_resp3)
+    finish(reply.add(rows))
+    return finish(reply.whole(total))
+
+
 class Shards:
     """Each index holds its own partitions and those of the next one, and is asked for its own."""
 
@@ -77,7 +84,7 @@ class Shards:
         request = parse_aggregate(self.definition, words) if command == b"FT.AGGREGATE" else None
         if request and not request.needs_documents:
             partials = run([index.reduce(request, partitions=share, now_ms=self.now_ms) for index, share in asked])
-            return finish(replies.aggregate_reply(request, [carried(each, Partial) for each in partials], is_resp3))
+            return _rows_reply(join_partials(request, [carried(each, Partial) for each in partials]), is_resp3=is_resp3)
         search = request.search if request else parse_search(self.definition, words)
         works = [index.find(search, partitions=share, now_ms=self.now_ms, count=search.reach) for index, share in asked]
         found = merge(search, [carried(each, Found) for each in run(works)])
@@ -87,5 +94,5 @@ class Shards:
             for hit in found.hits[search.offset : search.reach]
         ]
         if request:
-            return finish(replies.aggregate_documents_reply(request, found.total, page, is_resp3))
+            return _rows_reply(join_documents(request, found.total, page), is_resp3=is_resp3)
         return finish(replies.search_reply(search, found.total, page, is_resp3))

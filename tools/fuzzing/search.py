@@ -9,9 +9,10 @@ import msgspec
 
 from respkv.resp.replies import are_replies
 from respkv.search import replies
+from respkv.search.aggregation import Outcome, join_documents, join_partials
 from respkv.search.definitions import Definition, parse_definition
 from respkv.search.documents import Source
-from respkv.search.effort import finish
+from respkv.search.effort import Sliced, finish
 from respkv.search.index import Index
 from respkv.search.info import info_reply
 from respkv.search.matching import recheck
@@ -103,13 +104,19 @@ def _indexes() -> list[Index]:
     return [_filled(parse_definition(b"i", text.encode().split())) for text in _SCHEMAS]
 
 
+def _rows_reply(joining: Sliced[Outcome], *, is_resp3: bool) -> bytes:
+    (total, rows), reply = finish(joining), replies.RowsReply(is_resp3=is_resp3)
+    finish(reply.add(rows))
+    return finish(reply.whole(total))
+
+
 def _reply(index: Index, words: list[bytes], *, is_aggregation: bool) -> bytes:
     definition, sources = index.definition, _sources(index.definition)
     request = parse_aggregate(definition, words) if is_aggregation else None
     if request and not request.needs_documents:
         packed = msgspec.msgpack.encode(finish(index.reduce(request, partitions=_PARTITIONS, now_ms=0)))
         partials = [msgspec.msgpack.decode(packed, type=Partial) for _ in range(2)]
-        return finish(replies.aggregate_reply(request, partials, definition.is_json))
+        return _rows_reply(join_partials(request, partials), is_resp3=definition.is_json)
     search = request.search if request else parse_search(definition, words)
     with no_refusal():
         packed = msgspec.msgpack.encode(
@@ -120,5 +127,5 @@ def _reply(index: Index, words: list[bytes], *, is_aggregation: bool) -> bytes:
             assert finish(recheck(search, hit, sources[hit.key])), "a hit does not match by itself"
     page = [(hit, hit.key, sources[hit.key]) for hit in found.hits]
     if request:
-        return finish(replies.aggregate_documents_reply(request, found.total, page, definition.is_json))
+        return _rows_reply(join_documents(request, found.total, page), is_resp3=definition.is_json)
     return finish(replies.search_reply(search, found.total, page, definition.is_json))
