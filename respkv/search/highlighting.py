@@ -33,7 +33,7 @@ from respkv.search.query_tree import (
     Word,
 )
 from respkv.search.selection import terms_of
-from respkv.search.words import WORD, folded, pieces_of, unescaped
+from respkv.search.words import WORD, words_by_piece
 
 MARKED_BYTES_MAX = 16 << 20
 """The limit on one text with its tags."""
@@ -116,23 +116,28 @@ def _wanted(node: Node) -> Iterator[Word | PartOfWord | Fuzzy | Phrase | Literal
 
 
 def _find_words(search: Search, fields: tuple[Field, ...], text: bytes, effort: Effort) -> Sliced[_Words]:
-    words, offset = _Words(), 0
-    for piece in pieces_of(text, PIECE_BYTES):
-        first, terms = len(words.starts), []
+    words, offset, first = _Words(), 0, 0
+    for piece, terms in words_by_piece(text, PIECE_BYTES):
+        if effort.spend(300 * len(piece)):
+            yield
         for found in _words_in(piece):
-            words.starts.append(offset + found.start())
-            words.ends.append(offset + found.end())
-            terms.append(unescaped(folded(found[0])))
-            if effort.spend(2000 + 20 * len(terms[-1])):
+            if words.ends and words.ends[-1] == offset + found.start():
+                # A long word continues from the previous piece.
+                words.ends[-1] = offset + found.end()
+            else:
+                words.starts.append(offset + found.start())
+                words.ends.append(offset + found.end())
+            if effort.spend(1200):
                 yield
         matching: set[bytes] = set()
-        for field in fields:
+        for field in fields if terms else ():
             matching |= yield from _matching(search, field, terms, effort)
         for number, term in enumerate(terms, first):
             if term in matching:
                 words.matches.append(number)
                 words.hashes.append(hash(term))
         offset += len(piece)
+        first += len(terms)
     return words
 
 
@@ -144,7 +149,7 @@ def _matching(search: Search, field: Field, terms: list[bytes], effort: Effort) 
     for start in range(0, len(indexed), 512):
         some = indexed[start : start + 512]
         column.add(0, some, start)
-        if effort.spend(4000 * len(some)):
+        if effort.spend(4000 * len(some) + 5 * sum(map(len, some))):
             yield
     for node in _wanted(search.query.root):
         if field in node.fields:

@@ -21,7 +21,7 @@ from respkv.search.documents import Values, Vectors
 from respkv.search.effort import Effort, Sliced
 from respkv.search.place_column import PlaceColumn
 from respkv.search.vectors import Rows, VectorColumn
-from respkv.search.words import pieces_of, words_of
+from respkv.search.words import words_by_piece, words_of
 
 ROWS_MAX = 16_384
 SEARCHABLE_BYTES_MAX: Final = 10 << 20
@@ -130,7 +130,7 @@ class Segment:
             if value is not None:
                 position = 0
                 for text in (value,) if type(value) is bytes else value:
-                    position += self._add_words(row, field, text, position) + _VALUE_GAP
+                    position += self._add_text(row, field, text, position) + _VALUE_GAP
         return None
 
     def renew(self, row: int, *, identity: bytes, expires_ms: int) -> None:
@@ -165,8 +165,11 @@ class Segment:
             del self.values[-1024:], self.keys[-1024:], self.identities[-1024:]
             yield
 
-    def _add_words(self, row: int, field: Field, text: bytes, position: int) -> int:
+    def _add_text(self, row: int, field: Field, text: bytes, position: int) -> int:
         words = words_of(text, self._stop_words) if text else [b""] * (b"INDEXEMPTY" in field.flags)
+        return self._add_words(row, field, words, position)
+
+    def _add_words(self, row: int, field: Field, words: list[bytes], position: int) -> int:
         size = self.texts[field].add(row, words, position)
         self._searchable_bytes += size
         self._grow(row, size)
@@ -184,8 +187,10 @@ class Segment:
         for field in self.texts:
             value, position = self.values[row][field.position], 0
             for text in (value,) if type(value) is bytes else value or ():
-                for piece in pieces_of(text, TEXT_BYTES_AT_ONCE) if text else (text,):
-                    position += self._add_words(row, field, piece, position)
+                if not text:
+                    position += self._add_text(row, field, text, position)
+                for piece, words in words_by_piece(text, TEXT_BYTES_AT_ONCE, self._stop_words):
+                    position += self._add_words(row, field, words, position)
                     if effort.spend(3000 + 250 * len(piece)):
                         yield
                 position += _VALUE_GAP

@@ -41,7 +41,7 @@ from respkv.search.query_tree import (
 )
 from respkv.search.segments import View
 from respkv.search.vectors import Floats, Rows
-from respkv.search.words import pieces_of, words_of
+from respkv.search.words import words_by_piece
 
 NO_ROWS: Final[Rows] = np.zeros(0, np.intp)
 _TERMS_AT_ONCE: Final = 2048
@@ -204,12 +204,12 @@ def _literal_mask(view: View, node: Literal, within: Mask | None, effort: Effort
             value = view.segment.values[row][field.position]
             for text in (value,) if type(value) is bytes else value or ():
                 words: list[bytes] = []
-                for piece in pieces_of(text, _TEXT_PIECE_BYTES):
-                    words = words[-len(node.words) :] + words_of(piece, _NO_WORDS)
-                    if wanted in b"\xff%b\xff" % b"\xff".join(words):
+                for piece, added in words_by_piece(text, _TEXT_PIECE_BYTES):
+                    words = words[-len(node.words) :] + added
+                    if added and wanted in b"\xff%b\xff" % b"\xff".join(words):
                         mask[row] = True
                         break
-                    if effort.spend(2000 + 40 * len(piece)):
+                    if effort.spend(2000 + (150 if b"\\" in piece else 40) * len(piece)):
                         yield
                 if effort.spend(2000 + 40 * min(len(text), _TEXT_PIECE_BYTES) * bool(mask[row])):
                     yield

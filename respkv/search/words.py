@@ -23,10 +23,14 @@ STEM_BYTES: Final = range(4, 65)
 
 In languages other than English the upper limit counts characters, because a letter may take three bytes.
 """
+OVERHANG_BYTES = 1024
+"""How far a piece of a text may exceed its size to reach the end of a word. A longer word is cut."""
 
 _TO_BLANKS: Final = bytes.maketrans(SEPARATORS, b" " * len(SEPARATORS))
 _find_words: Final = re.compile(WORD).findall
 _find_end: Final = re.compile(rb"(?<!\\)[%b]" % re.escape(SEPARATORS)).search
+_match_word: Final = re.compile(WORD).match
+_NO_WORDS: Final[frozenset[bytes]] = frozenset()
 _ESCAPE: Final = re.compile(rb"\\([\s!-/:-@\[-`{-~])")
 
 
@@ -53,14 +57,47 @@ def words_of(text: bytes, stop_words: frozenset[bytes]) -> list[bytes]:
     return [word for word in words if word not in stop_words]
 
 
-def pieces_of(text: bytes, size: int) -> Iterator[bytes]:
-    """Cut a text between words, into pieces of about this size."""
+def words_by_piece(
+    text: bytes, size: int, stop_words: frozenset[bytes] = _NO_WORDS
+) -> Iterator[tuple[bytes, list[bytes]]]:
+    """Cut a text into pieces of about this size, and yield each with the words that end in it.
+
+    Together these are the `words_of` the text. A long word spans several pieces, so the work for a piece is bounded.
+    """
     start = 0
+    begun: list[bytes] = []
     while start < len(text):
-        found = _find_end(text, start + size)
-        end = found.end() if found else len(text)
-        yield text[start:end]
-        start = end
+        end, is_inside_word = _end_of_piece(text, start, size)
+        piece, start = text[start:end], end
+        if not begun and not is_inside_word:
+            yield piece, words_of(piece, stop_words)
+            continue
+        words = words_of(piece, _NO_WORDS)
+        unfinished = [words.pop()] if is_inside_word else []
+        if begun and words:
+            words[0], begun = b"".join([*begun, words[0]]), []
+        begun += unfinished
+        yield piece, [word for word in words if word not in stop_words]
+
+
+def _end_of_piece(text: bytes, start: int, size: int) -> tuple[int, bool]:
+    """Return where a piece ends, and whether that is inside a word. It is never inside an escape or a character."""
+    end = start + size + OVERHANG_BYTES
+    if found := _find_end(text, start + size, end):
+        return found.end(), False
+    end += _is_escaped(text, start, end)
+    for _ in range(3):
+        end += b"\x80" <= text[end : end + 1] <= b"\xbf"
+    if end >= len(text):
+        return len(text), False
+    ends_with_word = text[end - 1] not in SEPARATORS or _is_escaped(text, start, end - 1)
+    return end, ends_with_word and _match_word(text, end, end + 2) is not None
+
+
+def _is_escaped(text: bytes, start: int, place: int) -> bool:
+    """Return whether an odd number of backslashes precedes a place in the piece that begins at `start`."""
+    before = text[start:place]
+    return (len(before) - len(before.rstrip(b"\\"))) % 2 == 1
 
 
 def stem_of(word: bytes, language: str = ENGLISH) -> bytes:

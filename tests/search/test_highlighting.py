@@ -9,6 +9,8 @@ import pytest
 
 from respkv.errors import ClientError
 from respkv.search import highlighting
+from respkv.search.effort import Effort
+from respkv.search.requests import parse_search
 from tests.support.naive_words import distance
 from tests.support.search import Shards, words_in
 
@@ -50,6 +52,7 @@ def random_cases(seed):
 @pytest.mark.parametrize("seed", range(2))
 def test_tags_go_around_exactly_the_words_of_the_query(monkeypatch, seed):
     monkeypatch.setattr(highlighting, "PIECE_BYTES", 40)
+    monkeypatch.setattr("respkv.search.words.OVERHANG_BYTES", 1 + 1000 * seed)
     for _, text, query, expected in random_cases(seed):
         marked = shown({b"t": text, b"g": b"x"}, [query, *words_in("HIGHLIGHT TAGS [ ]")])[b"t"]
         assert marked.translate(None, b"[]") == text
@@ -135,3 +138,19 @@ def test_a_text_with_too_many_tags_is_an_error_and_is_not_cut(monkeypatch):
     monkeypatch.setattr(highlighting, "MARKED_BYTES_MAX", 50)
     with pytest.raises(ClientError, match="limited to 50 bytes"):
         shown({b"t": b"fox " * 9}, "fox HIGHLIGHT")
+
+
+@pytest.mark.parametrize("part", [b"\\-", b"\\\\", "É".encode()])
+def test_a_long_word_is_marked_in_many_slices(part):
+    word = b"fox" + part * 50_000
+    text = b"a fox, " + word + b" dog foxes"
+    search = parse_search(Shards(SCHEMA).definition, words_in("fox* HIGHLIGHT TAGS [ ]"))
+    work, slices = highlighting.marked(search, search.styles[b"t"], text, {b"t": text}, effort=Effort()), 0
+    try:
+        while True:
+            next(work)
+            slices += 1
+    except StopIteration as end:
+        marked = end.value
+    assert marked == b"a [fox], [%b] dog [foxes]" % word
+    assert slices >= len(word) // 20_000

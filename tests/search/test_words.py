@@ -15,7 +15,7 @@ from respkv.search.matching import recheck
 from respkv.search.postings import Postings
 from respkv.search.requests import parse_search
 from respkv.search.results import Hit, Upgrade
-from respkv.search.words import stem_of
+from respkv.search.words import stem_of, words_by_piece, words_of
 from tests.support.naive_words import WordQuery, distance
 from tests.support.search import Shards, words_in
 
@@ -181,3 +181,16 @@ REFUSED = {
 def test_refusals(error):
     with pytest.raises(ClientError, match=re.escape(error)):
         found(holding(), REFUSED[error])
+
+
+@pytest.mark.parametrize("overhang", [1, 3])
+def test_the_pieces_of_a_text_have_the_words_of_the_whole(monkeypatch, overhang):
+    monkeypatch.setattr("respkv.search.words.OVERHANG_BYTES", overhang)
+    rng, stop_words = random.Random(overhang), frozenset({b"a", b"aa"})
+    parts = [*(each.encode() for each in "aA\\\\\\ -ÉΣ€𐐀"), b"\xff", b"\x80", b"\xe2"]
+    for _ in range(500):
+        text, size = b"".join(rng.choices(parts, k=rng.randrange(30))), rng.randint(1, 5)
+        pieces = list(words_by_piece(text, size, stop_words))
+        assert b"".join(piece for piece, _ in pieces) == text
+        assert all(len(piece) <= size + overhang + 4 for piece, _ in pieces)
+        assert [word for _, words in pieces for word in words] == words_of(text, stop_words)
