@@ -21,7 +21,7 @@ from respkv.databases import database_of, shown
 from respkv.errors import ClientError, OutOfMemoryError, as_text
 from respkv.indexing.building import Build
 from respkv.indexing.catalog import Place
-from respkv.indexing.local_index import LocalIndex
+from respkv.indexing.local_index import LocalIndex, TurnEffort
 from respkv.indexing.questions import FIND, STATUS, Question
 from respkv.indexing.stand_ins import can_answer
 from respkv.search.alterations import is_wider
@@ -48,6 +48,7 @@ class Indexes:
     def __init__(self, local: LocalNode) -> None:
         self._local = local
         self._store, self._turn = local.store, local.turn
+        self._effort = TurnEffort(local.turn)
         self._on_bug = local.operations.internal_error
         self._defined: Mapping[Place, Words] = {}
         self._current: dict[Place, LocalIndex] = {}
@@ -150,7 +151,9 @@ class Indexes:
 
     def _add(self, place: Place, words: Words) -> None:
         try:
-            index = LocalIndex(*place, words, store=self._store, turn=self._turn, on_bug=self._on_bug)
+            index = LocalIndex(
+                *place, words, store=self._store, turn=self._turn, effort=self._effort, on_bug=self._on_bug
+            )
         except ClientError as error:
             self._fail(place, ClientError(f"this release cannot read its definition: {error}"), retry_at=math.inf)
             return
@@ -257,8 +260,12 @@ class Indexes:
         self._begin_build()
         busy = [index for index in self._listened if index.has_work()]
         for _ in range(min(1 + self.backlog() // BACKLOG_PER_SLICE, SLICES_PER_TURN_MAX) if busy else 0):
+            index = busy[(self._next + 1) % len(busy)]
+            if not index.has_time():
+                # This index is the first in the next turn.
+                break
             self._next += 1
-            busy[self._next % len(busy)].work(self._local.load_queue, is_short_of_memory=self._is_short_of_memory())
+            index.work(self._local.load_queue, is_short_of_memory=self._is_short_of_memory())
         if self._freeing and next(self._freeing[0], True) is True:
             self._freeing.popleft()
         if expired := [index for index, until in self._kept.items() if until <= self._turn.now]:

@@ -26,6 +26,10 @@ from respkv.transport.turn import Turn
 from respkv.versions.records import FOREVER, hidden_from_ms, is_collection_of, is_visible
 
 SLICE_US = 4000
+TURN_US: Final = 16_000
+"""Once all indexes together have worked this long in a turn, none begins another document."""
+TURN_WITH_PATHS_US: Final = 10_000
+"""The same for an index whose paths search, because one of its documents can take 40 ms (`selectors.STEPS_MAX`)."""
 KEY_US: Final = 40
 FIELD_US: Final = 10
 BYTES_PER_US: Final = 50
@@ -41,6 +45,22 @@ WARNING_INTERVAL_S: Final = 3600.0
 """The least time between two warnings about documents that one index leaves out."""
 
 
+class TurnEffort:
+    """The estimated time that all indexes of a node have spent on documents in the current turn."""
+
+    def __init__(self, turn: Turn) -> None:
+        self._turn = turn
+        self._turn_number = turn.number
+        self._spent_us = 0
+
+    def spent_us(self) -> int:
+        return self._spent_us if self._turn_number == self._turn.number else 0
+
+    def spend(self, microseconds: int) -> None:
+        self._spent_us = self.spent_us() + microseconds
+        self._turn_number = self._turn.number
+
+
 class LocalIndex:
     """Keeps one index up to date with the keys that its definition covers."""
 
@@ -52,6 +72,7 @@ class LocalIndex:
         *,
         store: Store,
         turn: Turn,
+        effort: TurnEffort,
         on_bug: Callable[[Exception], object],
     ) -> None:
         """Raises ClientError if the words are not a valid definition."""
@@ -61,6 +82,9 @@ class LocalIndex:
         self.rows = Index(definition)
         self._store = store
         self._turn = turn
+        self._effort = effort
+        has_searching_path = any(not field.path.is_static for field in definition.fields if field.path)
+        self._turn_us = TURN_WITH_PATHS_US if has_searching_path else TURN_US
         self._on_bug = on_bug
         self._kind = documents.kind_for(is_json=definition.is_json)
         self._names = list(dict.fromkeys([field.identifier for field in definition.fields]))
@@ -128,6 +152,10 @@ class LocalIndex:
     def has_work(self) -> bool:
         return self.has_changed or self.rows.needs_tidy or (bool(self._noted) and not self._is_loading)
 
+    def has_time(self) -> bool:
+        """Return whether the index may begin more work in this turn."""
+        return self._effort.spent_us() < self._turn_us
+
     def work(self, load_queue: LoadQueue, *, is_short_of_memory: bool) -> None:
         """Do one slice: read noted keys, and remove dead rows."""
         self.read_noted(load_queue)
@@ -145,7 +173,7 @@ class LocalIndex:
 
     def _read_slice(self, count: int) -> None:
         self._is_loading, self.has_changed, left_us = False, True, SLICE_US
-        while count and left_us > 0 and not self.is_closed:
+        while count and left_us > 0 and self.has_time() and not self.is_closed:
             key, steps = self._noted.popleft(), self.rows.path_steps
             try:
                 size = self._read(self._partitions.pop(key), key)
@@ -153,8 +181,10 @@ class LocalIndex:
                 # Otherwise one document would crash all its replicas, and again after each restart.
                 self._on_bug(error)
                 size = 0
-            left_us -= KEY_US + FIELD_US * len(self._names) + size // self._bytes_per_us
-            left_us -= (self.rows.path_steps - steps) // PATH_STEPS_PER_US
+            cost_us = KEY_US + FIELD_US * len(self._names) + size // self._bytes_per_us
+            cost_us += (self.rows.path_steps - steps) // PATH_STEPS_PER_US
+            self._effort.spend(cost_us)
+            left_us -= cost_us
             count -= 1
 
     def _read(self, partition: int, key: bytes) -> int:
