@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from functools import partial
+from typing import NamedTuple
 
 import msgspec
 
@@ -29,6 +30,13 @@ SYNCED_S = 3.0
 """A proposal that was logged this long before a power cut may be lost, on a slow disk."""
 
 
+class _Vote(NamedTuple):
+    """Which node has logged a proposal, and when. A machine with a new disk is another node, without the old votes."""
+
+    node: NodeId
+    logged_at: float
+
+
 class Decisions:
     """Follows the proposals in all logs, and compares the stores with them."""
 
@@ -39,13 +47,14 @@ class Decisions:
         self._majority = min(quorum.n for quorum in world.scenario.all_quorums) // 2 + 1
         layout, prefix = Layout(world.scenario.ring_size), linearizable_prefix(database)
         self._places = [(layout.partition(prefix + key), prefix + key) for key in KEYS]
-        self._holders: defaultdict[bytes, set[int]] = defaultdict(set)
+        self._votes: defaultdict[bytes, dict[int, _Vote]] = defaultdict(dict)
+        """The votes for each proposal by the index of the machine, which counts once however many disks it has had."""
         self._decided: set[tuple[bytes, int]] = set()
         """The key and the stamp of each record in a decided write."""
         self._decided_contexts: defaultdict[bytes, CausalContext] = defaultdict(CausalContext)
         self._checked: set[bytes] = set()
         self._owed: dict[NodeId, tuple[bytes, float]] = {}
-        """The last decided proposal that each node has logged, and when it was decided."""
+        """The last decided proposal that each node has logged, and when that node logged it."""
         self._trusted: set[tuple[int, int]] = set()
         """The index and the incarnation of the processes whose proposal was checked."""
         for process in world.processes:
@@ -101,18 +110,18 @@ class Decisions:
         if held_record(process, self._proposal_key)[:STAMP_BYTES] < owed[:STAMP_BYTES]:
             world.trace.problems.append(
                 f"n{process.index} counts at {world.schedule.now:.4f} s, but has forgotten a proposal that was decided "
-                f"with its vote at {since:.4f} s"
+                f"with its vote of {since:.4f} s"
             )
 
     def _count(self, proposal: bytes, process: Process) -> None:
         assert process.node is not None
-        holders, ring = self._holders[proposal], process.node.cluster.ring
-        holders.add(process.index)
+        votes, ring = self._votes[proposal], process.node.cluster.ring
+        votes[process.index] = _Vote(process.me, self._world.schedule.now)
         # A cluster with fewer members than N has fewer replicas.
         replicas_count = len(ring.placements[ring.layout.first(self._database)].present)
-        if len(holders) >= min(self._majority, replicas_count // 2 + 1):
-            for node in (self._world.processes[index].me for index in holders):
-                self._owed[node] = max(self._owed.get(node, (ABSENT, 0.0)), (proposal, self._world.schedule.now))
+        if len(votes) >= min(self._majority, replicas_count // 2 + 1):
+            for node, logged_at in votes.values():
+                self._owed[node] = max(self._owed.get(node, (ABSENT, 0.0)), (proposal, logged_at))
             write = writes_in(proposal).proposed
             self._decided.update(zip(write[::2], map(newest_stamp_of, write[1::2]), strict=True))
             for key, record in zip(write[::2], write[1::2], strict=True):

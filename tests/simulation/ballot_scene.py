@@ -141,7 +141,11 @@ class BallotScene(Scene):
 
     def repair(self, key: str, *, source: int, target: int) -> None:
         """Send one record to another replica, as read repair does."""
-        body = msgspec.msgpack.encode([PREFIX + key.encode(), self.held(source, key)])
+        self.repair_stored(PREFIX + key.encode(), source=source, target=target)
+
+    def repair_stored(self, key: bytes, *, source: int, target: int) -> None:
+        """Like `repair`, for a key as the store names it, such as that of the proposal."""
+        body = msgspec.msgpack.encode([key, held_record(self.process(source), key)])
         self.deliver(Message(source, target, self._headers[source], frames.REPAIR, 0, body))
         self.run(0.005)
 
