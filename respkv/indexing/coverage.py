@@ -11,7 +11,8 @@ be up to date.
 Rule 5: If all replicas lack hinted writes, the query waits briefly for the hints, and then accepts stale answers. Later
 queries do not wait again while the replicas stay behind.
 Rule 6: A query that release 0.6.0 may answer wrongly carries the option `UPGRADED_ONLY`, which a 0.6.0 node refuses.
-Another replica is then asked, except in a linearizable database (rule 4).
+Another replica is then asked, except in a linearizable database (rule 4). A query without the option means what
+it means in 0.6.0, on all replicas. So the answers to one query have one meaning.
 """
 
 from __future__ import annotations
@@ -99,19 +100,9 @@ class Coverage:
         partitions: range,
         upgrade: Upgrade = Upgrade.NEEDLESS,
     ) -> Generator[Step, Any, list[Answer]]:
-        """Return answers that cover the partitions. Raises ClientError."""
+        """Return answers that cover the partitions. Raises ClientError, which is an OutdatedError for rule 6."""
         if upgrade is not Upgrade.NEEDLESS:
-            try:
-                marked = replace(question, words=[*question.words, UPGRADED_ONLY])
-                return (yield from self._ask(method, marked, partitions))
-            except OutdatedError:
-                if upgrade is Upgrade.REQUIRED:
-                    raise
-        return (yield from self._ask(method, question, partitions))
-
-    def _ask(
-        self, method: RpcMethod[Question, Answer], question: Question, partitions: range
-    ) -> Generator[Step, Any, list[Answer]]:
+            question = replace(question, words=[*question.words, UPGRADED_ONLY])
         local, timeout_s = self._local, self._local.coordinator.request_timeout_s
         give_up_at, backoff = local.turn.now + PATIENCE_TIMEOUTS * timeout_s, Backoff(first_s=0.005, longest_s=0.1)
         answers: list[Answer] = []

@@ -4,18 +4,23 @@ Rule 1: After each page, the state goes to all nodes that have a copy, and to fu
 Rule 2: Each read asks all live nodes, because the local copy may be outdated.
 Rule 3: Saving never fails. Otherwise a read could fail after it has advanced some copies.
 Rule 4: The state is only in memory. A cursor is lost if all nodes with a copy stop between two reads.
+Rule 5: A node that learns of a user's deletion marks that user's copies as deleted. It keeps them until they expire,
+because they overrule the copy of a node that has missed the deletion.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Container, Generator
+from collections.abc import Callable, Container, Generator
 from typing import Any, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from respkv.background.local_node import LocalNode
+from respkv.config.shared_config import users_in
 from respkv.coordinator.rpc import is_error
+from respkv.engine.users import DEFAULT
 from respkv.errors import NoQuorumError, RefusalError
 from respkv.ids import NodeId
 from respkv.search.results import CursorCounts, Progress
@@ -32,6 +37,15 @@ ENDED_MS: Final = 30_000
 """How long a cursor is kept after its last page, in case the client has to ask for that page again."""
 Rows = list[bytes]
 """Rows that were computed when the cursor was opened, each in msgpack."""
+
+
+class ClientConnection(msgspec.Struct, array_like=True, frozen=True):
+    """Identifies the connection of a client in the whole cluster."""
+
+    node: NodeId
+    started_wall_ms: int
+    """When the node started. Each start assigns the same numbers again."""
+    number: int
 
 
 class Cursor(msgspec.Struct, array_like=True, kw_only=True):
@@ -55,8 +69,12 @@ class Cursor(msgspec.Struct, array_like=True, kw_only=True):
     asked_tag: int = -1
     asked_progress: Progress | None = None
     """Where the latest page began. The client asked for it with `asked_tag`."""
-    reader: str = ""
+    reader: ClientConnection | None = None
     """The connection that got the latest page."""
+    repeats: int = 0
+    """How many times the latest page was sent again."""
+    follows_ids: bool = False
+    """Whether the client has sent an ID other than the first."""
     reuses_id: bool = False
     """Whether the client ignores new IDs, and keeps sending the same one."""
     is_deleted: bool = False
@@ -77,6 +95,8 @@ FETCH: Final = RpcMethod("cursor-fetch", argument=packed(tuple[int, bool]), answ
 """Returns the copy of a cursor if the node has one. The argument is its number, and whether to send its rows."""
 KEEP: Final = RpcMethod("cursor-keep", argument=packed(tuple[Cursor, Rows | None]), answer=packed(bool))
 """Returns whether the node has stored the copy. The rows are sent only to nodes that have no copy yet."""
+IS_CONNECTED: Final = RpcMethod("cursor-reader", argument=packed(ClientConnection), answer=packed(bool))
+"""Returns whether a connection to the node is still open."""
 
 
 def _size_of(cursor: Cursor, rows: Rows | None) -> int:
@@ -86,8 +106,11 @@ def _size_of(cursor: Cursor, rows: Rows | None) -> int:
 class CursorStore:
     """The copies of cursors on this node, and the access to those on others."""
 
-    def __init__(self, local: LocalNode) -> None:
+    def __init__(self, local: LocalNode, is_connected: Callable[[ClientConnection], bool]) -> None:
         self._local = local
+        self._is_connected = is_connected
+        self._users: set[bytes] = set()
+        """The users that existed at the last call of `follow_users`."""
         self._copies: dict[int, _Copy] = {}
         self._bytes = 0
         self.next_due = math.inf
@@ -134,6 +157,13 @@ class CursorStore:
                 return rows
         raise NoQuorumError("no node with the rows of the cursor has answered. Try again")
 
+    def has_connected_reader(self, cursor: Cursor, holders: list[NodeId]) -> Generator[Step, Any, bool]:
+        """Return whether the connection that got the latest page is known to be open."""
+        reader = cursor.reader
+        if reader is None or reader.node not in holders:
+            return False
+        return (yield IS_CONNECTED.to([reader.node], reader))[reader.node] is True
+
     def save(self, cursor: Cursor, rows: Rows | None, holders: list[NodeId]) -> Generator[Step, Any, None]:
         """Store a new state (rules 1 and 3). `holders` are the nodes that have a copy."""
         me, peers = self._local.me, self._peers()
@@ -152,6 +182,17 @@ class CursorStore:
             if (copy.cursor.database, copy.cursor.index) not in indexes:
                 self._forget(number)
 
+    def follow_users(self) -> None:
+        """End the cursors of users that were deleted (rule 5)."""
+        users = {DEFAULT, *[name.encode() for name in users_in(self._local.cluster.config)]}
+        deleted, self._users = self._users - users, users
+        if deleted:
+            for number, copy in self._copies.items():
+                if copy.cursor.user in deleted:
+                    cursor = replace(copy.cursor, is_deleted=True, words=[])
+                    self._copies[number] = ended = _Copy(cursor, None, _size_of(cursor, None), copy.expires_at)
+                    self._bytes += ended.size - copy.size
+
     def expire(self) -> None:
         now = self._local.turn.now
         if now >= self.next_due:
@@ -160,7 +201,11 @@ class CursorStore:
             self.next_due = min([copy.expires_at for copy in self._copies.values()], default=math.inf)
 
     def rpc_handlers(self) -> list[RpcHandler]:
-        return [FETCH.served_by(self._on_fetch), KEEP.served_by(self._on_keep)]
+        return [
+            FETCH.served_by(self._on_fetch),
+            KEEP.served_by(self._on_keep),
+            IS_CONNECTED.served_by(self._on_is_connected),
+        ]
 
     def _on_fetch(self, request: RpcRequest, argument: tuple[int, bool]) -> None:
         self.expire()
@@ -170,6 +215,9 @@ class CursorStore:
 
     def _on_keep(self, request: RpcRequest, argument: tuple[Cursor, Rows | None]) -> None:
         request.answer(KEEP.encode_answer(self._keep(*argument)))
+
+    def _on_is_connected(self, request: RpcRequest, connection: ClientConnection) -> None:
+        request.answer(IS_CONNECTED.encode_answer(self._is_connected(connection)))
 
     def _peers(self) -> list[NodeId]:
         local = self._local

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from respkv.background.local_node import LocalNode
 from respkv.errors import ClientError
 from respkv.indexing.catalog import Catalog, Place
-from respkv.indexing.cursor_store import CursorStore
+from respkv.indexing.cursor_store import ClientConnection, CursorStore
 from respkv.indexing.questions import FIND, GATHER, LOADING, REDUCE, STATUS, Question
 from respkv.indexing.slices import Slices
 from respkv.leader.executor import Executor
@@ -48,12 +48,13 @@ class Indexing:
         executor: Executor,
         *,
         run_in_thread: Callable[[Callable[[], None], Callable[[], object]], None],
+        is_connected: Callable[[ClientConnection], bool],
     ) -> None:
         self._local = local
         self._executor = executor
         self._run_in_thread = run_in_thread
         self.catalog = Catalog(local)
-        self.cursors = CursorStore(local)
+        self.cursors = CursorStore(local, is_connected)
         self._slices = Slices(local.turn)
         self.parts: Parts | None = None
         self._started_at = local.turn.now
@@ -63,6 +64,7 @@ class Indexing:
         """The indexes that were defined when this node started, and that it may not have built yet."""
 
     def follow_config(self) -> None:
+        self.cursors.follow_users()
         has_changed = self.catalog.follow_config()
         if has_changed:
             self.cursors.keep_only(self.catalog.defined)

@@ -4,6 +4,7 @@ Rule 1: A hit is returned only if the key's leader confirms the indexed identity
 matches.
 Rule 2: Each node is asked for a few spare hits. If more of a node's hits have changed than it sent spares, a hit that
 it left out may belong in the page. Then the query is repeated on all nodes with more spares.
+Rule 3: If a query prefers upgraded replicas and a partition has none, it is repeated with the meaning of release 0.6.0.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from respkv.indexing import documents
 from respkv.indexing.catalog import Catalog
 from respkv.indexing.coverage import Coverage
 from respkv.indexing.cursor_store import Cursor, Rows
-from respkv.indexing.questions import FIND, GATHER, REDUCE, STATUS, Question, Target
+from respkv.indexing.questions import FIND, GATHER, REDUCE, STATUS, OutdatedError, Question, Target
 from respkv.indexing.slices import Slices
 from respkv.indexing.walks import Page, Walk, check_reach
 from respkv.leader.internal_names import DOCUMENT
@@ -35,8 +36,19 @@ from respkv.search.info import info_reply
 from respkv.search.matching import recheck
 from respkv.search.query_tree import Search
 from respkv.search.requests import Aggregation, parse_aggregate, parse_search
-from respkv.search.results import SPARE_MAX, CursorCounts, Found, Hit, Progress, TooManyHitsError, add_statistics, merge
+from respkv.search.results import (
+    SPARE_MAX,
+    CursorCounts,
+    Found,
+    Hit,
+    Progress,
+    TooManyHitsError,
+    Upgrade,
+    add_statistics,
+    merge,
+)
 from respkv.search.sinks import TIE, is_about_rows
+from respkv.search.steps import Group
 from respkv.search.walk_plan import WalkPlan, has_filter, plan_walk
 from respkv.transport.rpc_methods import RpcMethod
 from respkv.transport.steps import Lead, Step, Steps
@@ -142,9 +154,7 @@ class Queries:
     ) -> Generator[Step, Any, Outcome]:
         """Return all rows of an aggregation. Raises ClientError if they are so many that they need a walk."""
         if not request.needs_documents:
-            upgrade = request.search.query.upgrade
-            partials = yield from self._coverage.ask(REDUCE, target.question(words), target.partitions, upgrade)
-            return (yield from self._slices.run(join_partials(request, partials)))
+            return (yield from self._reduce(target, request, words))
         try:
             total, page = yield from self._page(GATHER, target, request.search, words)
         except TooManyHitsError:
@@ -154,6 +164,22 @@ class Queries:
             yield from self._walk(target, request.search, words).feed(intake)
             return (yield from self._slices.run(intake.finish()))
         return (yield from self._slices.run(join_documents(request, total, page)))
+
+    def _reduce(self, target: Target, request: Aggregation, words: list[bytes]) -> Generator[Step, Any, Outcome]:
+        """Return the rows of an aggregation whose first steps the replicas compute."""
+        question, upgrade = target.question(words), request.search.query.upgrade
+        try:
+            partials = yield from self._coverage.ask(REDUCE, question, target.partitions, upgrade)
+        except OutdatedError:
+            if upgrade is not Upgrade.PREFERRED:
+                raise
+            steps, request = request.pipeline.steps, parse_aggregate(target.definition, words, is_as_0_6_0=True)
+            for step, present in zip(request.pipeline.steps, steps, strict=True):
+                # Groups that differ only in case can still be joined here.
+                if isinstance(step, Group) and isinstance(present, Group):
+                    step.folded = present.folded
+            partials = yield from self._coverage.ask(REDUCE, question, target.partitions)
+        return (yield from self._slices.run(join_partials(request, partials)))
 
     def _walk(self, target: Target, search: Search, words: list[bytes]) -> Walk:
         return Walk(self._coverage, self._slices, target, words, check=_Checks(target, search, self._slices).read)
@@ -174,10 +200,30 @@ class Queries:
         self, method: RpcMethod[Question, Found], target: Target, search: Search, words: list[bytes]
     ) -> Generator[Step, Any, tuple[int, Page]]:
         """Return the count of all matches, and the page."""
+        try:
+            return (yield from self._checked_page(method, target, search, words, upgrade=search.query.upgrade))
+        except OutdatedError:
+            if search.query.upgrade is not Upgrade.PREFERRED:
+                raise
+        if method is FIND:
+            search = parse_search(target.definition, words, is_as_0_6_0=True)
+        else:
+            search = parse_aggregate(target.definition, words, is_as_0_6_0=True).search
+        return (yield from self._checked_page(method, target, search, words, upgrade=Upgrade.NEEDLESS))
+
+    def _checked_page(
+        self,
+        method: RpcMethod[Question, Found],
+        target: Target,
+        search: Search,
+        words: list[bytes],
+        *,
+        upgrade: Upgrade,
+    ) -> Generator[Step, Any, tuple[int, Page]]:
         checks = _Checks(target, search, self._slices)
         for spare in SPARES if search.limit else (0,):
             question = target.question(words, count=min(search.reach, 2**31) + spare, spare=spare)
-            founds = yield from self._coverage.ask(method, question, target.partitions, search.query.upgrade)
+            founds = yield from self._coverage.ask(method, question, target.partitions, upgrade)
             total, hits = yield from checks.settle(founds)
             if not any(checks.has_run_short(found, spare) for found in founds):
                 return total, [(hit, shown(hit.key), checks.sources[hit.key]) for hit in hits]

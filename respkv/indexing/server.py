@@ -9,6 +9,8 @@ peer sent earlier. A node that has just started serves as soon as it has a quoru
 member that it has not reached yet.
 Rule 4: A linearizable database has no hints. A replica has all decided writes once anti-entropy has compared it with a
 majority.
+Rule 5: A query without `UPGRADED_ONLY` may also have gone to replicas of release 0.6.0, so it is read as they read it.
+If this node cannot do that, it refuses, and the coordinator asks another replica.
 """
 
 from __future__ import annotations
@@ -43,7 +45,9 @@ from respkv.indexing.slices import Slices
 from respkv.repair.hint_survey import HINTS_HELD
 from respkv.search.definitions import NUMERIC
 from respkv.search.effort import Sliced
+from respkv.search.query_tree import Search
 from respkv.search.requests import parse_aggregate, parse_search
+from respkv.search.results import UPGRADED_ONLY, Upgrade
 from respkv.search.walk_plan import narrow_search, narrow_steps
 from respkv.transport.steps import Pause, Result, Step, Steps, Until
 from respkv.transport.turn import Turn
@@ -109,8 +113,8 @@ class IndexServer:
         partitions, is_led = self._check_share(question)
         former = self._indexes.stand_in(name, question)
         index = former or self._index_for(question)
-        work = _work_for(name, question, index, partitions=partitions, turn=self._turn)
         is_decided = question.database in self._local.cluster.ring.linearizable
+        work = _work_for(name, question, index, partitions=partitions, turn=self._turn, is_decided=is_decided)
         takes_stale = question.takes_stale or is_decided
         if is_decided and not question.takes_stale and self._may_lack_decided_writes(min(partitions, default=0)):
             raise self._refusal("may lack decided writes", BEHIND)
@@ -197,8 +201,18 @@ class IndexServer:
             raise self._refusal(f"has yet to add {index.backlog} keys to the index '{name}'. Try again later", LOADING)
 
 
+def _check_meaning_of_0_6_0(search: Search, *, is_decided: bool) -> None:
+    """Refuse a query that this node cannot read as release 0.6.0 does (rule 5).
+
+    In a linearizable database, only NOQUORUM keeps the coordinator from asking a replica that may lack writes.
+    """
+    if search.query.upgrade is Upgrade.REQUIRED:
+        text = "this node runs respkv 0.6.0, which misreads this query. Send the query to an upgraded node"
+        raise NoQuorumError(text) if is_decided else ClientError(text)
+
+
 def _work_for(
-    name: str, question: Question, index: LocalIndex, *, partitions: frozenset[int], turn: Turn
+    name: str, question: Question, index: LocalIndex, *, partitions: frozenset[int], turn: Turn, is_decided: bool
 ) -> Sliced[bytes]:
     """Compute the answer in slices. This is a generator, so nothing runs before the first slice."""
     rows, definition, window = index.rows, index.definition, question.window
@@ -206,20 +220,24 @@ def _work_for(
         raise NoQuorumError(f"the index '{as_text(definition.name)}' was dropped on a node")
     if name == STATUS.name:
         return STATUS.encode_answer(Status(rows.statistics(partitions, turn.wall_ms), index.progress))
+    is_as_0_6_0 = question.words[-1:] != [UPGRADED_ONLY]
+    if name == FIND.name:
+        search = parse_search(definition, question.words, is_as_0_6_0=is_as_0_6_0)
+    else:
+        aggregation = parse_aggregate(definition, question.words, is_as_0_6_0=is_as_0_6_0)
+        search = aggregation.search
+    if is_as_0_6_0:
+        _check_meaning_of_0_6_0(search, is_decided=is_decided)
     if name == REDUCE.name:
-        aggregation = parse_aggregate(definition, question.words)
         if window is not None:
             narrow_steps(aggregation, window, question.count)
         return REDUCE.encode_answer((yield from rows.reduce(aggregation, partitions=partitions, now_ms=turn.wall_ms)))
-    if name == GATHER.name:
-        aggregation = parse_aggregate(definition, question.words)
-        search = aggregation.search if window is None else narrow_search(aggregation, window)
-    else:
-        search = parse_search(definition, question.words)
-        if window is not None:
-            search.after = window.hit
-            if window.is_by_key:
-                search.has_scores, search.is_best_first = True, False
+    if window is not None and name == GATHER.name:
+        search = narrow_search(aggregation, window)
+    elif window is not None:
+        search.after = window.hit
+        if window.is_by_key:
+            search.has_scores, search.is_best_first = True, False
     is_by_text = search.sort_field is not None and search.sort_field.kind != NUMERIC
     if search.after is not None and isinstance(search.after[1], bytes) != is_by_text:
         raise PeerProtocolError("asks for the hits behind a position in another order")

@@ -44,6 +44,7 @@ from respkv.engine.snapshots import Snapshots
 from respkv.engine.syncs import Syncs
 from respkv.engine.table import COMMANDS, events_of
 from respkv.ids import NodeId
+from respkv.indexing.cursor_store import ClientConnection
 from respkv.indexing.indexing import Indexing
 from respkv.keyspace.resets import Resets
 from respkv.leader.executor import Executor, OtherWays
@@ -452,7 +453,12 @@ class Wiring:
         )
 
     def _build_indexing(self) -> None:
-        self.indexing = Indexing(self.local, self.executor, run_in_thread=self._run_in_thread)
+        self.indexing = Indexing(
+            self.local, self.executor, run_in_thread=self._run_in_thread, is_connected=self._is_connected
+        )
+
+    def _is_connected(self, connection: ClientConnection) -> bool:
+        return connection.started_wall_ms == self.context.started_wall_ms and connection.number in self.context.clients
 
     def _new_snapshots(self) -> Snapshots:
         return Snapshots(

@@ -63,13 +63,20 @@ def parse_query(
     has_stop_words: bool = True,
     dialect: int = 2,
     fields: tuple[Field, ...] | None = None,
+    is_as_0_6_0: bool = False,
 ) -> Query:
     """Parse a query. Words are searched in `fields`, or in all TEXT fields if that is None.
 
     `dialect` is 0 if the client has named none.
     """
     reader = QueryReader(
-        definition, text, parameters, is_verbatim=is_verbatim, has_stop_words=has_stop_words, dialect=dialect
+        definition,
+        text,
+        parameters,
+        is_verbatim=is_verbatim,
+        has_stop_words=has_stop_words,
+        dialect=dialect,
+        is_as_0_6_0=is_as_0_6_0,
     )
     return _query(reader, fields)
 

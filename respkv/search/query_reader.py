@@ -65,14 +65,17 @@ class QueryReader:
         is_verbatim: bool,
         has_stop_words: bool,
         dialect: int,
+        is_as_0_6_0: bool,
     ) -> None:
         self.definition = definition
         self.text = text
         self.parameters = parameters
         self.is_verbatim = is_verbatim
         self.skips_stop_words = has_stop_words
-        self.is_dialect_1 = dialect == 1
-        self.names_dialect = dialect != 0
+        self.is_as_0_6_0 = is_as_0_6_0
+        """Release 0.6.0 reads every query in dialect 2, and stems only ASCII words."""
+        self.is_dialect_1 = dialect == 1 and not is_as_0_6_0
+        self.names_dialect = dialect != 0 or is_as_0_6_0
         self.in_fields: tuple[Field, ...] | None = None
         """The fields that INFIELDS names."""
         self.field_depth = 0

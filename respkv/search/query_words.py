@@ -81,10 +81,9 @@ def _word_node(reader: QueryReader, fields: tuple[Field, ...], found: re.Match[b
         if word and (found[1] or found[4]):
             choices.append(PartOfWord(fields, Part(word, is_start=not found[1], is_end=not found[4])))
         elif word not in reader.definition.stop_words:
-            choices.append(
-                Word(fields, word, None if reader.is_verbatim else stem_of(word, reader.definition.language))
-            )
-            if not (reader.is_verbatim or word.isascii()):
+            is_exact = reader.is_verbatim or (reader.is_as_0_6_0 and not word.isascii())
+            choices.append(Word(fields, word, None if is_exact else stem_of(word, reader.definition.language)))
+            if not (is_exact or word.isascii()):
                 reader.upgrade = max(reader.upgrade, Upgrade.PREFERRED)
         else:
             choices.append(Literal(fields, [word], is_bare=reader.skips_stop_words and not found[2]))

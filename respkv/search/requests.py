@@ -1,4 +1,7 @@
-"""Parses FT.SEARCH and FT.AGGREGATE. Both get the words that follow the name of the index."""
+"""Parses FT.SEARCH and FT.AGGREGATE. Both get the words that follow the name of the index.
+
+With `is_as_0_6_0`, a query has the meaning that release 0.6.0 gives it, unless its `upgrade` is `Upgrade.REQUIRED`.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ from respkv.search.query_parser import parse_query
 from respkv.search.query_reader import TERMS_MAX, field_named
 from respkv.search.query_tree import AllOf, Circle, Node, Query, Search
 from respkv.search.results import HITS_MAX, UPGRADED_ONLY, TooManyHitsError
-from respkv.search.steps import Arrange, Pipeline, parse_step, plan
+from respkv.search.steps import Arrange, Compute, Pipeline, parse_step, plan
 
 __all__ = ["Aggregation", "Search", "parse_aggregate", "parse_search"]
 
@@ -121,7 +124,7 @@ class _QueryOptions:
         if 2 * len(self.parameters) != len(words):
             raise ClientError("Duplicate parameter in PARAMS")
 
-    def parse(self, definition: Definition, text: bytes) -> Query:
+    def parse(self, definition: Definition, text: bytes, *, is_as_0_6_0: bool) -> Query:
         # LANGUAGE stems only the words of the query. Their stems are compared with those that the index has.
         query = parse_query(
             dataclasses.replace(definition, language=self.language) if self.language else definition,
@@ -131,13 +134,14 @@ class _QueryOptions:
             has_stop_words=self.has_stop_words,
             dialect=self.dialect,
             fields=self.fields,
+            is_as_0_6_0=is_as_0_6_0,
         )
         check_fuzzy_words(query.root)
         apply_options(query.root, self.slop, is_in_order=self.is_in_order)
         return query
 
 
-def parse_search(definition: Definition, words: Sequence[bytes]) -> Search:
+def parse_search(definition: Definition, words: Sequence[bytes], *, is_as_0_6_0: bool = False) -> Search:
     arguments, options = Arguments(words), _QueryOptions()
     text = arguments.word("FT.SEARCH")
     offset, limit = 0, 10
@@ -172,7 +176,7 @@ def parse_search(definition: Definition, words: Sequence[bytes]) -> Search:
             filters.append(_parse_filter(definition, option.decode(), arguments))
         else:
             options.take(option, arguments)
-    query = options.parse(definition, text)
+    query = options.parse(definition, text, is_as_0_6_0=is_as_0_6_0)
     if filters:
         query.root = AllOf([*filters, query.root])
     search = Search(definition, query, offset if limit else 0, limit, has_scores=has_scores)
@@ -222,7 +226,7 @@ def _set_returned(search: Search, words: Sequence[bytes] | None) -> None:
     search.needs_documents = any(each.identifier not in distances for each in returned)
 
 
-def parse_aggregate(definition: Definition, words: Sequence[bytes]) -> Aggregation:
+def parse_aggregate(definition: Definition, words: Sequence[bytes], *, is_as_0_6_0: bool = False) -> Aggregation:
     arguments, options = Arguments(words), _QueryOptions()
     text = arguments.word("FT.AGGREGATE")
     pipeline = Pipeline()
@@ -235,8 +239,10 @@ def parse_aggregate(definition: Definition, words: Sequence[bytes]) -> Aggregati
             cursor = _parse_cursor(arguments)
         elif not parse_step(pipeline, option, arguments):
             options.take(option, arguments)
-    query = options.parse(definition, text)
+    query = options.parse(definition, text, is_as_0_6_0=is_as_0_6_0)
     plan(pipeline, definition, query, options.parameters)
+    if is_as_0_6_0:
+        _plan_as_0_6_0(pipeline)
     search = Search(definition, query, 0, HITS_MAX + 1, has_scores=pipeline.has_scores, is_best_first=False)
     if options.dialect > 2 and definition.is_json:
         load_all_matches(search, pipeline)
@@ -246,6 +252,14 @@ def parse_aggregate(definition: Definition, words: Sequence[bytes]) -> Aggregati
     if pipeline.needs_documents and query.nearest is None:
         _leave_first_page_to_the_index(search, pipeline)
     return Aggregation(search, pipeline, cursor)
+
+
+def _plan_as_0_6_0(pipeline: Pipeline) -> None:
+    """Release 0.6.0 loads no whole arrays, and keeps the case of SORTABLE fields."""
+    pipeline.loaded = {name: item._replace(is_whole=False) for name, item in pipeline.loaded.items()}
+    for step in pipeline.steps:
+        if not isinstance(step, Compute):
+            step.folded = frozenset()
 
 
 def _parse_cursor(arguments: Arguments) -> CursorOptions:

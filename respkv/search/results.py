@@ -21,7 +21,10 @@ SPARE_MAX: Final = 2000
 """How many more hits a node can be asked for, to replace those that no longer match."""
 
 UPGRADED_ONLY: Final = b"_NOT_FOR_0.6.0"
-"""An option that the coordinator adds to a query. It has no effect, but release 0.6.0 refuses it as unknown."""
+"""An option that the coordinator adds to a query. Release 0.6.0 refuses it as unknown.
+
+A replica of a later release reads a query without it as 0.6.0 does.
+"""
 
 
 class Upgrade(IntEnum):
@@ -29,7 +32,8 @@ class Upgrade(IntEnum):
 
     NEEDLESS = 0
     PREFERRED = 1
-    """Release 0.6.0 answers differently for some documents. Such a replica is asked only if no newer one can answer."""
+    """Release 0.6.0 answers differently for some documents. If only such a replica can answer for a partition, all
+    replicas are asked for the meaning of 0.6.0."""
     REQUIRED = 2
     """Release 0.6.0 misreads the query, so such a replica must never answer it."""
 

@@ -6,7 +6,8 @@ import pytest
 
 from respkv.indexing import walks
 from respkv.search import aggregation, requests, results, sinks
-from tests.simulation.scene import Scene
+from respkv.simulation.clients import Reader
+from tests.simulation.scene import Scene, both_ways
 
 pytestmark = pytest.mark.slow
 COUNT = 45
@@ -117,17 +118,69 @@ def test_a_walk_goes_on_while_a_node_dies_and_other_documents_change(victim, ste
     assert keys == KEYS
 
 
+def first_id(scene):
+    return scene.ask(0, "FT.AGGREGATE i * LOAD 1 @__key WITHCURSOR COUNT 10")[0][1]
+
+
+def read_and_disconnect(scene, node, line):
+    reader = Reader(scene.world, scene.process(node))
+    (reply,) = reader.ask(line.encode().split())
+    reader.close()
+    scene.run(0.05)
+    return reply
+
+
 def test_a_lost_page_can_be_read_again_and_a_constant_id_goes_on():
     scene = filled()
-    _, first = scene.ask(0, "FT.AGGREGATE i * LOAD 1 @__key WITHCURSOR COUNT 10")[0]
-    read = f"FT.CURSOR READ i {first}"
-    pages = [scene.ask(node, read)[0][0] for node in (0, 1, 1, 2)]
+    read = f"FT.CURSOR READ i {first_id(scene)}"
+    pages = [read_and_disconnect(scene, 0, read)[0], *[scene.ask(node, read)[0][0] for node in (1, 1, 2)]]
     assert list(map(keys_in, pages)) == [KEYS[10:20], KEYS[10:20], KEYS[20:30], KEYS[30:40]]
-    _, cursor = scene.ask(0, "FT.AGGREGATE i * LOAD 1 @__key WITHCURSOR COUNT 10")[0]
-    for node in (0, 1):
-        page, end = scene.ask(node, f"FT.CURSOR READ i {cursor} COUNT 99")[0]
+    read = f"FT.CURSOR READ i {first_id(scene)} COUNT 99"
+    for page, end in (read_and_disconnect(scene, 0, read), *scene.ask(1, read)):
         assert (keys_in(page), end) == (KEYS[10:], 0)
-    assert "Cursor not found" in str(scene.ask(1, f"FT.CURSOR READ i {cursor}"))
+    assert "Cursor not found" in str(scene.ask(1, read))
+
+
+def test_a_client_that_follows_ids_can_repeat_a_page_while_its_old_connection_looks_open():
+    scene = filled()
+    _, second = scene.ask(0, f"FT.CURSOR READ i {first_id(scene)}")[0]
+    assert [keys_in(scene.ask(node, f"FT.CURSOR READ i {second}")[0][0]) for node in (0, 1)] == [KEYS[20:30]] * 2
+
+
+@pytest.mark.parametrize("other", [0, 1])
+def test_a_pool_that_always_sends_the_first_id_gets_no_page_twice(other):
+    scene = filled()
+    read = f"FT.CURSOR READ i {first_id(scene)}"
+    assert keys_in(scene.ask(0, read)[0][0]) == KEYS[10:20]
+    assert "Send the ID of the latest reply" in str(read_and_disconnect(scene, other, read))
+    assert keys_in(scene.ask(0, read)[0][0]) == KEYS[20:30]
+    assert keys_in(read_and_disconnect(scene, other, read)[0]) == KEYS[30:40]
+
+
+def test_one_id_on_ever_new_connections_ends_with_an_error():
+    scene = filled()
+    read = f"FT.CURSOR READ i {first_id(scene)}"
+    *replies, last = [read_and_disconnect(scene, turn % 3, read) for turn in range(7)]
+    assert [keys_in(page) for page, _ in replies] == [KEYS[10:20]] * 6
+    assert "Send the ID of the latest reply" in str(last)
+    assert keys_in(scene.ask(1, f"FT.CURSOR READ i {replies[-1][1]}")[0][0]) == KEYS[20:30]
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_the_cursors_of_a_deleted_user_end(is_cut_off):
+    """A node that is cut off learns only of the second user, and still has its copy."""
+    scene, create = filled(), "ACL SETUSER ada on >secret ~d:* +@all"
+    scene.ask(0, create)
+    _, cursor = scene.ask(1, "AUTH ada secret", "FT.AGGREGATE i * WITHCURSOR COUNT 1")[1]
+    kept, links = first_id(scene), both_ways(2, 0, 1) if is_cut_off else []
+    scene.cut(*links, breaks=True)
+    scene.ask(0, "ACL DELUSER ada", create)
+    scene.run(35)
+    scene.mend(*links, breaks=True)
+    scene.wait_for_one_config()
+    scene.wait_for_rest()
+    assert "Cursor not found" in str(scene.ask(2, "AUTH ada secret", f"FT.CURSOR READ i {cursor}")[1])
+    assert keys_in(scene.ask(0, f"FT.CURSOR READ i {kept}")[0][0]) == KEYS[10:20]
 
 
 def test_cursors_are_limited_and_end():

@@ -1,4 +1,4 @@
-"""Real processes: a query gets no wrong share from a node of release 0.6.0 if another replica can answer."""
+"""Real processes: beside a node of release 0.6.0, all shares of a reply have one meaning."""
 
 from __future__ import annotations
 
@@ -13,6 +13,39 @@ COUNT = 40
 IN_IT = ("FT.SEARCH", "i", '@city:{oslo} @dept:("IT")', "LIMIT", 0, 0)
 BY_CITY = ("FT.AGGREGATE", "i", "*", "GROUPBY", 1, "@city", "REDUCE", "COUNT", 0, "AS", "n")
 BEST_PAID = ("FT.AGGREGATE", "i", "*", "LIMIT", 0, 1, "SORTBY", 2, "@pay", "DESC")
+CORRECTED = [
+    (("@job:drives sales", "DIALECT", 1), 0, 30),
+    (("'driving'",), COUNT, 0),
+    (("-'driving'",), 0, COUNT),
+    (("cafés",), COUNT, 0),
+]
+"""Queries, with their number of hits today and in release 0.6.0."""
+
+
+def count_of(node, query):
+    """Return the number of hits, on which FT.SEARCH and FT.AGGREGATE must agree, or the error."""
+    reply = node.ask("FT.SEARCH", "i", *query, "LIMIT", 0, 0)
+    if not isinstance(reply, list):
+        return str(reply)
+    for load in ((), ("LOAD", 1, "other")):
+        _, *groups = node.ask("FT.AGGREGATE", "i", *query, *load, "GROUPBY", 0, "REDUCE", "COUNT", 0)
+        assert sum(int(group[1]) for group in groups) == reply[0], query
+    return reply[0]
+
+
+def check_meanings(present, earlier, *, copies):
+    for query, today, before in CORRECTED:
+        assert count_of(earlier, query) == before, query
+        if copies == 1 and "DIALECT" in query:
+            assert "runs respkv 0.6.0" in count_of(present, query)
+        else:
+            assert count_of(present, query) == (today if copies == 2 else before), query
+    assert sorted(earlier.ask(*BY_CITY)[1:]) == [[b"city", city, b"n", b"20"] for city in (b"Oslo", b"oslo")]
+    if copies == 2:
+        # Release 0.6.0 drops the filter with the stop word.
+        assert earlier.ask(*IN_IT) == [COUNT]
+    else:
+        assert "Send the query to an upgraded node" in str(earlier.ask(*IN_IT))
 
 
 @pytest.mark.parametrize("copies", [2, 1])
@@ -22,13 +55,15 @@ def test_queries_beside_a_node_of_the_last_release(tmp_path, release, copies):
         present, earlier = cluster.nodes
         earlier.entry = [*release(FORMAT_7), "server"]
         cluster.start()
-        schema = ["dept", "TEXT", "city", "TAG", "SORTABLE", "pay", "NUMERIC"]
+        schema = ["dept", "TEXT", "city", "TAG", "SORTABLE", "pay", "NUMERIC", "job", "TEXT"]
         assert present.ask("FT.CREATE", "i", "SCHEMA", *schema) == b"OK"
         for number in range(COUNT):
             dept, city = "Sales" if number % 4 else "IT", "Oslo" if number % 2 else "oslo"
-            assert present.ask("HSET", f"k{number}", "dept", dept, "city", city, "pay", number) == 3
+            fields = "dept", dept, "city", city, "pay", number, "job", "drives café"
+            assert present.ask("HSET", f"k{number}", *fields) == 4
         for node in cluster.nodes:
             wait_until("the index", lambda node=node: node.ask("FT.SEARCH", "i", "*", "LIMIT", 0, 0) == [COUNT])
+        check_meanings(present, earlier, copies=copies)
         assert present.ask(*BY_CITY) == [1, [b"city", b"oslo", b"n", b"%d" % COUNT]]
         assert earlier.ask("FT.AGGREGATE", "i", "*", "SORTBY", 1, "@pay", "MAX", 1) == [COUNT, [b"pay", b"0"]]
         if copies == 2:

@@ -2,6 +2,7 @@
 
 Each page comes with a new ID. A client whose reply was lost sends the previous ID again, on a new connection, and gets
 that page again. A client that repeats an ID on the same connection expects constant IDs, and gets the next page.
+The first ID on another connection can mean either. It counts as a retry only if the earlier connection is gone.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from respkv.engine.declare import command
 from respkv.engine.spec import READ
 from respkv.errors import ClientError, RefusalError, SyntaxProblemError
 from respkv.ids import NodeId
-from respkv.indexing.cursor_store import Cursor, Rows
+from respkv.indexing.cursor_store import ClientConnection, Cursor, Rows
 from respkv.indexing.questions import Target, digest_of
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, integer
@@ -32,6 +33,9 @@ if TYPE_CHECKING:
 _TAG_BITS: Final = 20
 _NUMBER_BITS: Final = 33
 """An ID has 53 bits in all, because JavaScript rounds larger integers."""
+REPEATS_MAX: Final = 5
+"""How many times one page is sent again. This stops a client that sends a constant ID on ever new connections."""
+_ADVICE: Final = "Send the ID of the latest reply, or use one connection for all pages"
 _query_command = partial(
     command, group="search", flags="readonly", tips="nondeterministic_output_order", waits=True, covers_cluster=True
 )
@@ -106,18 +110,29 @@ def _find(request: Request, cursor_id: int) -> Generator[Step, Any, tuple[Cursor
     return replace(cursor, version=max([copy.version for copy in copies.values()])), list(copies)
 
 
+def _choose_page(request: Request, cursor: Cursor, tag: int, holders: list[NodeId]) -> Generator[Step, Any, None]:
+    """Set a cursor to the page that the client means. Raises RefusalError if that is unclear."""
+    if tag == cursor.tag:
+        cursor.reuses_id, cursor.follows_ids, cursor.repeats = False, cursor.asked_progress is not None, 0
+    elif cursor.reuses_id or cursor.reader == _connection_of(request):
+        cursor.reuses_id = True
+    elif cursor.asked_progress is not None:
+        if cursor.repeats >= REPEATS_MAX:
+            raise RefusalError(f"the page of this cursor ID was already repeated {REPEATS_MAX} times. {_ADVICE}")
+        if not cursor.follows_ids and (
+            yield from request.context.indexing.cursors.has_connected_reader(cursor, holders)
+        ):
+            raise RefusalError(f"another open connection has already read the page of this cursor ID. {_ADVICE}")
+        cursor.progress, cursor.repeats = cursor.asked_progress, cursor.repeats + 1
+
+
 def _read(request: Request, cursor_id: int, count: int) -> Steps:
     indexing, tag = request.context.indexing, cursor_id % (1 << _TAG_BITS)
     not_found = f"Cursor not found, id: {cursor_id}"
     cursor, holders = yield from _find(request, cursor_id)
     if cursor is None:
         raise ClientError(not_found)
-    if tag == cursor.tag:
-        cursor.reuses_id = False
-    elif cursor.reuses_id or cursor.reader == _connection_of(request):
-        cursor.reuses_id = True
-    elif cursor.asked_progress is not None:
-        cursor.progress = cursor.asked_progress
+    yield from _choose_page(request, cursor, tag, holders)
     definition = indexing.catalog.find((cursor.database, cursor.index))
     if not cursor.is_open or digest_of(definition.words[: cursor.definition_length]) != cursor.definition_digest:
         raise ClientError(not_found)
@@ -150,8 +165,8 @@ def _advanced(request: Request, cursor: Cursor, progress: Progress) -> Cursor:
     return replace(cursor, version=cursor.version + 1, tag=tag, progress=progress, reader=_connection_of(request))
 
 
-def _connection_of(request: Request) -> str:
-    return f"{request.context.me} {request.context.started_wall_ms} {request.connection.id}"
+def _connection_of(request: Request) -> ClientConnection:
+    return ClientConnection(request.context.me, request.context.started_wall_ms, request.connection.id)
 
 
 def _reply(page: bytes, cursor: Cursor) -> bytes:
