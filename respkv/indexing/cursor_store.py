@@ -20,7 +20,6 @@ from msgspec.structs import replace
 from respkv.background.local_node import LocalNode
 from respkv.config.shared_config import users_in
 from respkv.coordinator.rpc import is_error
-from respkv.engine.users import DEFAULT
 from respkv.errors import NoQuorumError, RefusalError
 from respkv.ids import NodeId
 from respkv.search.results import CursorCounts, Progress
@@ -184,7 +183,8 @@ class CursorStore:
 
     def follow_users(self) -> None:
         """End the cursors of users that were deleted (rule 5)."""
-        users = {DEFAULT, *[name.encode() for name in users_in(self._local.cluster.config)]}
+        # The default user exists even if the shared config has no rules for it.
+        users = {b"default", *[name.encode() for name in users_in(self._local.cluster.config)]}
         deleted, self._users = self._users - users, users
         if deleted:
             for number, copy in self._copies.items():

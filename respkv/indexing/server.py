@@ -32,7 +32,6 @@ from respkv.indexing.local_index import LocalIndex
 from respkv.indexing.questions import (
     BEHIND,
     FIND,
-    GATHER,
     LOADING,
     QUERY_TIMEOUTS,
     REDUCE,
@@ -221,18 +220,15 @@ def _work_for(
     if name == STATUS.name:
         return STATUS.encode_answer(Status(rows.statistics(partitions, turn.wall_ms), index.progress))
     is_as_0_6_0 = question.words[-1:] != [UPGRADED_ONLY]
-    if name == FIND.name:
-        search = parse_search(definition, question.words, is_as_0_6_0=is_as_0_6_0)
-    else:
-        aggregation = parse_aggregate(definition, question.words, is_as_0_6_0=is_as_0_6_0)
-        search = aggregation.search
+    aggregation = None if name == FIND.name else parse_aggregate(definition, question.words, is_as_0_6_0=is_as_0_6_0)
+    search = aggregation.search if aggregation else parse_search(definition, question.words, is_as_0_6_0=is_as_0_6_0)
     if is_as_0_6_0:
         _check_meaning_of_0_6_0(search, is_decided=is_decided)
-    if name == REDUCE.name:
+    if aggregation and name == REDUCE.name:
         if window is not None:
             narrow_steps(aggregation, window, question.count)
         return REDUCE.encode_answer((yield from rows.reduce(aggregation, partitions=partitions, now_ms=turn.wall_ms)))
-    if window is not None and name == GATHER.name:
+    if aggregation and window is not None:
         search = narrow_search(aggregation, window)
     elif window is not None:
         search.after = window.hit

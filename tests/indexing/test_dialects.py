@@ -2,6 +2,7 @@
 
 import pytest
 
+from respkv.indexing import coverage
 from tests.support.harness import World
 from tests.support.script import play
 
@@ -27,6 +28,21 @@ def test_the_default_dialect_applies_to_queries_that_name_none():
         0 FT.SEARCH i * RETURN 1 n SORTBY n -> [2 a [n [1,5]] b [n [2]]]
         0 FT.AGGREGATE i * LOAD 1 @n SORTBY 2 @n DESC WITHCURSOR COUNT 5 -> [[2 [n [2]] [n [1,5]]] 0]
         0 CONFIG SET search-default-dialect 5 -> -ERR ...
+        """,
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("consistency", "code"), [({}, "ERR"), ({"db2_consistency": "linearizable"}, "NOQUORUM")])
+def test_a_replica_reads_an_unmarked_query_as_release_0_6_0_does_or_refuses(monkeypatch, consistency, code):
+    monkeypatch.setattr(coverage, "UPGRADED_ONLY", b"WITHCOUNT")
+    play(
+        World(3, **consistency),
+        "0 SELECT 2 -> OK"
+        + PEOPLE
+        + f"""
+        0 FT.SEARCH i "@name:james brown" LIMIT 0 0 DIALECT 1 -> [2]
+        0 FT.SEARCH i @name:the -> -{code} this node runs respkv 0.6.0...
         """,
     )
 
