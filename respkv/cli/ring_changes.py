@@ -17,7 +17,7 @@ from rich.console import RenderableType
 from rich.text import Text
 
 from respkv.cli.output import EXIT_OK, addressed, addressed_parts, new_table, print_parts, say, warning
-from respkv.cli.status import progress
+from respkv.cli.status_warnings import progress
 from respkv.client.connection import Address, connect, explained, refusal_of, report_of
 from respkv.client.units import show_bytes, show_databases, show_share
 from respkv.commands.cluster.reports import Node, Plan, Status

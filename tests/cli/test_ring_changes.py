@@ -20,7 +20,7 @@ from respkv.cli.ring_changes import (
     replace,
     status_of,
 )
-from respkv.cli.status import warnings
+from respkv.cli.status_warnings import warnings
 from respkv.errors import RefusedError
 from respkv.placement.ring import COPY
 from tests.support.harness import World

@@ -4,7 +4,8 @@ import msgspec
 import pytest
 
 from respkv.cli.output import print_parts
-from respkv.cli.status import exit_code, headline, release_notes, table, warnings
+from respkv.cli.status import exit_code, headline, table
+from respkv.cli.status_warnings import release_notes, warnings
 from respkv.commands.cluster.reports import Cluster, Node, Status
 
 REPLY = b"""{"cluster": {"n":3,"r":2,"w":2,"sloppy":"yes","epoch":1,"agreed":"2/2","short_ratio":0.75}, "nodes":[

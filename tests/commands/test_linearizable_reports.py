@@ -5,7 +5,8 @@ import pytest
 
 from respkv.cli.console.exposition import exposition
 from respkv.cli.output import print_parts
-from respkv.cli.status import database_warnings, databases, warnings
+from respkv.cli.status import databases
+from respkv.cli.status_warnings import database_warnings, warnings
 from respkv.commands.cluster.reports import Status
 from respkv.databases import linearizable_prefix
 from tests.simulation.scene import Scene, both_ways

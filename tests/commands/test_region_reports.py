@@ -6,6 +6,7 @@ import pytest
 from respkv.cli import status as shown
 from respkv.cli.console.views import joined
 from respkv.cli.output import print_parts
+from respkv.cli.status_warnings import warnings
 from respkv.commands.cluster.reports import Status, Whereabouts
 from tests.simulation.scene import Scene
 
@@ -41,7 +42,7 @@ def test_each_region_has_its_own_shares_copies_leaders_and_keys():
         assert (spread.keys, together.keys, linearizable.keys) == (KEYS, 1, 1)
         assert region_of[together.leader] == region != region_of[together.far_leaders[0]]
         assert (len(together.replicas), len(linearizable.replicas), linearizable.far_leaders) == (5, 5, [])
-        assert shown.warnings(status) == []
+        assert warnings(status) == []
         for database, key in ((0, "k1"), (2, "b")):
             found = msgspec.json.decode(
                 scene.ask(index, f"SELECT {database}", f"RESPKV KEY {key}")[1], type=Whereabouts
@@ -64,7 +65,7 @@ def test_a_region_that_is_away_is_named_with_its_lag_and_the_remedy(capsys):
     eu, us = status.regions
     assert (eu.is_away, us.is_away, us.up, us.keys, us.lags_ms) == (False, True, 0, None, {})
     assert 12_000 < eu.lags_ms["us"] < 16_000
-    _, titles, _, far, warning = lines_of(capsys, *shown.regions(status), *shown.warnings(status))
+    _, titles, _, far, warning = lines_of(capsys, *shown.regions(status), *warnings(status))
     assert (titles, far) == ("Region Up Copies Keys Size Lag to eu Lag to us", "us 0/2 2 ? ? ? -")
     assert "no partition moves and no tombstone is reaped" in warning
     assert warning.endswith("recover --without us")
@@ -86,7 +87,7 @@ def test_a_node_that_is_down_is_explained_within_its_region():
     scene.run(10)
     status = status_of(scene, 0)
     assert (status.cluster.short_ratio, status.regions[1].short_ratio) == (0, 0.75)
-    assert [line.plain for line in shown.warnings(status)] == [
+    assert [line.plain for line in warnings(status)] == [
         "[WARN] 1 node down in us: writes for 75.0% of the ring are handed to fallback nodes (0 hints)"
     ]
 
@@ -106,7 +107,7 @@ def test_a_new_region_is_shown_as_changing_until_it_has_all_its_copies():
     scene.start_region("us")
     scene.wait_until(lambda: status_of(scene, 0).regions, step_s=0.05)
     status = status_of(scene, 0)
-    assert "[INFO] region us refuses clients until it has a copy of all data" in map(str, shown.warnings(status))
+    assert "[INFO] region us refuses clients until it has a copy of all data" in map(str, warnings(status))
     seen = set()
     while status.cluster.change or status.cluster.waits:
         seen.add(status.regions[1].copies)
@@ -120,10 +121,10 @@ def test_a_region_whose_loss_leaves_a_majority_is_told_to_leave():
     scene = Scene(regions="ap eu us")
     scene.kill_region("us")
     scene.run(10)
-    assert shown.warnings(status_of(scene, 0))[0].plain.endswith("respkv leave us")
+    assert warnings(status_of(scene, 0))[0].plain.endswith("respkv leave us")
     assert scene.ask(0, "RESPKV LEAVE us") == [b"OK"]
     scene.run(5)
-    assert "It was told to leave" in shown.warnings(status_of(scene, 0))[0].plain
+    assert "It was told to leave" in warnings(status_of(scene, 0))[0].plain
 
 
 def test_the_suggested_recovery_names_all_regions_that_are_away():

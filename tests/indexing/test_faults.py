@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from respkv.cli.status import warnings
+from respkv.cli.status_warnings import warnings
 from respkv.commands.cluster.reports import Status
 from respkv.datatypes.json.texts import TEXT_BYTES_MAX
 from respkv.datatypes.kinds.documents import dump_text

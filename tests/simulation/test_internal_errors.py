@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from respkv.cli.status import exit_code, warnings
+from respkv.cli.status import exit_code
+from respkv.cli.status_warnings import warnings
 from respkv.commands.cluster.reports import Status
 from respkv.metrics import FURTHER_KINDS, INTERNAL_ERROR_KEPT_MS, INTERNAL_ERROR_KINDS_MAX, InternalErrors
 from tests.simulation.scene import Scene

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from respkv.cli.console.views import Picture
-from respkv.cli.status import release_notes, warnings
+from respkv.cli.status_warnings import release_notes, warnings
 from respkv.client.units import show_count, show_databases, show_nodes
 from respkv.commands.cluster.reports import Node, Status
 

@@ -1,0 +1,265 @@
+"""The warnings and notes below the tables of `respkv status`. The console shows them, too. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from rich.text import Text
+
+from respkv.cli.output import warning
+from respkv.client.units import show_count, show_databases, show_duration, show_nodes, show_share
+from respkv.commands.cluster.reports import Change, Database, Node, Region, Status
+
+DEAD_KEYS_SHOWN_MIN = 1000
+ARCHIVE_AGE_MAX_S = 30
+
+
+def database_warnings(described: Sequence[Database]) -> list[Text]:
+    available = [each for each in described if not each.is_linearizable and (each.leader or each.settings)]
+    lines = []
+    if failing := [each.number for each in available if not each.has_quorum]:
+        lines.append(f"no quorum for reads or for writes in {show_databases(failing)}")
+    for each in described:
+        name = f"the linearizable database {each.number}"
+        if each.is_leaderless:
+            replicas = ", ".join(node[:8] for node in each.replicas)
+            lines.append(f"{name} refuses all commands until a majority of its replicas is in contact: {replicas}")
+        if each.is_linearizable and len(each.replicas) == 1:
+            lines.append(f"{name} has a single copy, which is lost with its disk; use three nodes and N=3")
+    return [warning(line) for line in lines]
+
+
+def remedy(status: Status, region: Region) -> str:
+    """Say how to remove a region that is away. Only `leave` keeps the promise of linearizable databases."""
+    holding = [node for node in status.nodes if not node.has_left and node.standing != "joining"]
+    if 2 * sum(node.state != "down" for node in holding) <= len(holding):
+        # A recovery is refused while a node is down that it does not name.
+        away = [each.name for each in status.regions if each.is_away]
+        has_others = any(node.state == "down" and node.region not in away for node in holding)
+        who = "it is" if len(away) == 1 else "these regions are"
+        first = ", start the other nodes that are down, and then run" if has_others else ""
+        return f"If {who} lost for ever{first}: respkv recover --without {' '.join(away)}"
+    if all(node.standing == "leaving" for node in holding if node.region == region.name):
+        return "It was told to leave, which goes on without it once it has been away for a minute"
+    return f"If it is lost for ever: respkv leave {region.name}"
+
+
+def down_warning(status: Status, region: Region, down: Sequence[Node]) -> Text:
+    """Say what becomes of the writes for the nodes of a region that are down."""
+    hints = show_count(sum(node.hints_held_for or 0 for node in down))
+    if region.is_away:
+        return warning(
+            f"region {region.name} is away, and the writes for it wait here ({hints} hints). Meanwhile no "
+            "partition moves and no tombstone is reaped. " + remedy(status, region)
+        )
+    who = f"{show_nodes(len(down))} down{f' in {region.name}' if status.regions else ''}"
+    inside = [node for node in status.nodes if not status.regions or node.region == region.name]
+    counting = sum(node.state != "down" and not node.rebuilding and not node.has_left for node in inside)
+    if region.copies and counting < min(status.cluster.w, region.copies):
+        reason = f"because only {counting} of the nodes can count for it"
+        return warning(f"{who}: writes with W={status.cluster.w} are refused, {reason} ({hints} hints)")
+    if status.cluster.sloppy != "yes":
+        instead = "reach fewer replicas or are refused"
+    elif region.nodes > region.copies:
+        instead = "are handed to fallback nodes"
+    else:
+        instead = "reach fewer replicas, which keep hints"
+    return warning(f"{who}: writes for {show_share(region.short_ratio)} of the ring {instead} ({hints} hints)")
+
+
+def region_warnings(status: Status, down: Sequence[Node]) -> list[Text]:
+    cluster, count = status.cluster, len(status.nodes)
+    only = Region(name="", nodes=count, up=count - len(down), copies=cluster.n, short_ratio=cluster.short_ratio)
+    lines = []
+    for region in status.regions or [only]:
+        if inside := [node for node in down if region is only or node.region == region.name]:
+            lines.append(down_warning(status, region, inside))
+        joins = any(node.region == region.name and node.standing == "joining" for node in status.nodes)
+        if joins and not region.copies:
+            lines.append(Text(f"[INFO] region {region.name} refuses clients until it has a copy of all data"))
+    return lines
+
+
+def refusal_warnings(status: Status) -> list[Text]:
+    """Name the nodes that store no writes, and the linearizable databases that cannot do without them."""
+    lines = []
+    has_fallbacks = any(node.state == "up" and not node.refuses_writes for node in status.nodes)
+    instead = (
+        "others stand in while they have room" if has_fallbacks else "there is nobody to stand in: clients are refused"
+    )
+    for reason in sorted({node.refuses_writes for node in status.nodes if node.refuses_writes}):
+        names = ", ".join(node.name for node in status.nodes if node.refuses_writes == reason)
+        lines.append(warning(f"no writes are stored by {names}: {reason}; {instead}"))
+    if not lines:
+        return []
+    storing = {node.id for node in status.nodes if node.state != "down" and not node.refuses_writes}
+    for each in status.databases:
+        if each.is_linearizable and each.has_quorum and 2 * len(storing & {*each.replicas}) <= len(each.replicas):
+            text = f"the linearizable database {each.number} refuses writes until most of its replicas store them"
+            lines.append(warning(text))
+    return lines
+
+
+def internal_error_warnings(status: Status) -> list[Text]:
+    lines = []
+    for kind in sorted({node.internal_error for node in status.nodes if node.internal_error}):
+        names = ", ".join(node.name for node in status.nodes if node.internal_error == kind)
+        advice = "This is a bug of respkv: report the traceback in the log"
+        lines.append(warning(f"an internal error repeats on {names}: {kind}. {advice}"))
+    return lines
+
+
+def memory_and_index_warnings(status: Status) -> list[Text]:
+    running = [node for node in status.nodes if node.state != "down" and not node.has_left]
+    lines = []
+    if names := ", ".join(node.name for node in running if node.memory_full):
+        advice = "writes that add to them get -OOM. Raise it, delete such keys, or drop an index"
+        lines.append(warning(f"search indexes and large collections fill maxmemory on {names}: {advice}"))
+    if names := ", ".join(node.name for node in running if node.memory_exceeded):
+        advice = "INFO memory has used_memory_rss, its limit used_memory_rss_max, and the buffers of clients and peers"
+        lines.append(warning(f"the process takes more memory than maxmemory accounts for on {names}. {advice}"))
+    if names := ", ".join(node.name for node in running if node.indexes_lacking):
+        advice = "Queries fail where no other replica has it. The log says why: usually maxmemory is too low"
+        lines.append(warning(f"a search index is missing on {names}. {advice}"))
+    if names := ", ".join(
+        f"{node.name} ({node.survey_percent_left} % left)" for node in running if node.survey_percent_left
+    ):
+        lines.append(
+            Text(f"[INFO] keys are being counted on {names}. Until then, sizes are estimates and comparisons wait")
+        )
+    if names := ", ".join(node.name for node in running if node.indexes_building):
+        lines.append(Text(f"[INFO] search indexes are being built on {names}"))
+    return lines
+
+
+def dead_key_warnings(status: Status, down: Sequence[Node]) -> list[Text]:
+    """Say how many dead keys wait for nodes that are down, and how long the disks will last."""
+    count = max(node.dead_keys for node in status.nodes) if any(not node.must_rebuild for node in down) else 0
+    if count < DEAD_KEYS_SHOWN_MIN:
+        return []
+    text = f"up to {show_count(count)} deleted or expired keys on each node wait for those that are down"
+    if reason := status.cluster.dead_keys_kept_because:
+        text += f", and are all kept because {reason}"
+    if filling := [(node.disk_left_s, node.name) for node in status.nodes if node.disk_left_s is not None]:
+        left_s, name = min(filling)
+        text += f". At this rate the disk of {name} lasts about {show_duration(left_s)}"
+    return [warning(text)]
+
+
+def archive_warnings(status: Status) -> list[Text]:
+    """Name the nodes whose archives are behind, and those without one if others have one."""
+    running = [node for node in status.nodes if node.state != "down" and not node.has_left]
+    archives = {node.name: node.archive for node in running if node.archive}
+    lines = []
+    for problem in sorted({each.problem for each in archives.values()}):
+        alike = {name: each for name, each in archives.items() if each.problem == problem}
+        if late := {name: each for name, each in alike.items() if problem or each.age_s > ARCHIVE_AGE_MAX_S}:
+            age = show_duration(max(each.age_s for each in late.values()))
+            state = f"is {age} old" if any(each.has_base for each in late.values()) else "has nothing yet"
+            lines.append(warning(f"the archive of {', '.join(late)} {state}: {problem or 'it is still being shipped'}"))
+    if archives and (without := [node.name for node in running if not node.archive]):
+        lines.append(warning(f"no archive-url on {', '.join(without)}: a restore needs the archives of all nodes"))
+    return lines
+
+
+def warnings(status: Status) -> list[Text]:
+    down = [node for node in status.nodes if node.state == "down" and not node.has_left]
+    is_region_away = any(region.is_away for region in status.regions)
+    lines = region_warnings(status, down) + database_warnings(status.databases)
+    rebuilding = [
+        f"{node.name} ({node.rebuild.percent}% copied)" if node.rebuild else node.name
+        for node in status.nodes
+        if node.rebuilding and node.standing == "member"
+    ]
+    if rebuilding:
+        names = ", ".join(rebuilding)
+        lines.append(
+            warning(f"still copying data from other replicas, and not counting for quorums until then: {names}")
+        )
+    behind = [
+        node.name
+        for node in status.nodes
+        if node.behind and node.state != "down" and not node.rebuilding and not node.has_left
+    ]
+    if behind:
+        advice = "reads with R=1 may miss these until hints or `respkv repair` bring them"
+        lines.append(warning(f"behind the other replicas after missing writes: {', '.join(behind)}; {advice}"))
+    marked = [node.name for node in status.nodes if node.must_rebuild and not node.rebuilding]
+    if marked:
+        lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))
+    lines += dead_key_warnings(status, down) + refusal_warnings(status) + internal_error_warnings(status)
+    lines += archive_warnings(status) + memory_and_index_warnings(status)
+    lines += cleanup_notes(status)
+    if status.cluster.problem:
+        lines.append(warning(status.cluster.problem))
+    if status.cluster.change is not None:
+        lines.append(Text(f"[INFO] {subject(status) or 'data moves between nodes'}: {progress(status.cluster.change)}"))
+        if awaited := [node for node in down if node.name in status.cluster.change.waits_for and not is_region_away]:
+            lines.append(warning(waiting_for(awaited)))
+    elif replaced := [
+        (node, other) for node in down for other in status.nodes if other.state == "up" and other.place == node.place
+    ]:
+        pairs = ", ".join(f"{other.name} takes the place of {node.name}" for node, other in replaced)
+        lines.append(Text(f"[INFO] the directory at the same address is new: {pairs}"))
+    elif status.cluster.waits and down and not status.cluster.problem and not is_region_away:
+        names = " ".join(node.name for node in down)
+        waiting = f" ({who})" if (who := subject(status)) else ""
+        text = f"no data moves while nodes are down{waiting}. If they do not come back: respkv leave {names}"
+        lines.append(warning(text))
+    return lines
+
+
+def cleanup_notes(status: Status) -> list[Text]:
+    parts = [
+        f"{node.name} ({node.cleanup.percent}% done, {node.cleanup.keys_left:,} keys left)"
+        for node in status.nodes
+        if node.cleanup
+    ]
+    return [Text(f"[INFO] deleting copies that have moved to other nodes: {', '.join(parts)}")] if parts else []
+
+
+def release_notes(status: Status) -> list[Text]:
+    """Return a hint while the nodes run different releases, or the node that was asked does not tell."""
+    names: dict[str, list[str]] = {}
+    for node in sorted(status.nodes, key=lambda node: node.newest_format or 0):
+        if node.release:
+            names.setdefault(node.release, []).append(node.name)
+    if not names:
+        return [Text("[INFO] this node runs respkv 0.1.0, which reports no releases; ask one that is upgraded")]
+    if len(names) == 1:
+        return []
+    text = "[INFO] releases are mixed: " + "; ".join(
+        f"{release} on {', '.join(nodes)}" for release, nodes in names.items()
+    )
+    readable = {node.newest_format for node in status.nodes if node.newest_format}
+    return [
+        Text(f"{text}. What needs format {max(readable)} is off until all nodes read it" if len(readable) > 1 else text)
+    ]
+
+
+def subject(status: Status) -> str:
+    """Return who joins and leaves, or an empty string."""
+    parts = []
+    for standing in ("joining", "leaving"):
+        names = [node.name for node in status.nodes if node.standing == standing]
+        if names:
+            parts.append(f"{', '.join(names)} {'is' if len(names) == 1 else 'are'} {standing}")
+    return " and ".join(parts)
+
+
+def waiting_for(down: Sequence[Node]) -> str:
+    """Say what to do about nodes that are down and were to get data."""
+    names = [node.name for node in down]
+    # A node that holds data cannot leave while partitions move.
+    first = "" if all(node.standing == "joining" for node in down) else "respkv cancel, and then "
+    text = f"this waits for {', '.join(names)}, which {'is' if len(names) == 1 else 'are'} down"
+    return f"{text}. If they do not come back: {first}respkv leave {' '.join(names)}"
+
+
+def progress(change: Change) -> str:
+    """Describe how far partitions have moved."""
+    if change.stage == "copying":
+        left = "" if change.left_s is None else f", about {show_duration(change.left_s)} left"
+        return f"{change.percent}% copied{left}"
+    waits_for = f" (waiting for {', '.join(change.waits_for)})" if change.waits_for else ""
+    return f"all copied, and new copies are compared with the old ones{waits_for}"
