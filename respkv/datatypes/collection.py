@@ -83,6 +83,11 @@ Savepoint = tuple[dict[int, Part], Cell | None, UndoState, tuple[int, int, int],
 and whether it was large."""
 DELTA_TIMER: Final = pack_timer(first_due_ms=0, last_expiry_ms=FOREVER)
 """The timer of a delta with deadlines. It keeps `packed` from merging the delta, which would leave a wrong timer."""
+MERGED: Final = 0
+OWN_DISCARDED: Final = 1
+OTHER_DISCARDED: Final = 2
+"""The outcomes of a merge. The last two say which copy had expired, and was discarded with writes that the other one
+has not seen (see `had_expired_before`)."""
 _TIMER_AND_INTERVAL: Final = b"\x00\x02" + DELTA_TIMER
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -388,9 +393,10 @@ class Collection(Parts):
 
     # --- merging
 
-    def merge(self, other: Collection) -> None:
-        """Take in what another copy, or a delta, knows. Changes nothing in `other`."""
+    def merge(self, other: Collection) -> int:
+        """Take in what another copy, or a delta, knows, and return the outcome. Changes nothing in `other`."""
         self._end_change()
+        outcome = MERGED
         if not other.parts and other._has_dropped_value_before(self):
             expiry, other = other.expiry, Collection(CausalContext(version_before(other.context.floor)))
             other.expiry = expiry
@@ -398,14 +404,15 @@ class Collection(Parts):
             self.context = CausalContext(version_before(self.context.floor))
         if self.expiry != other.expiry:
             if other.had_expired_before(self):
-                return
+                return OTHER_DISCARDED
             if self.had_expired_before(other):
+                outcome = MERGED if self.context.is_within(other.context) else OWN_DISCARDED
                 self._remove_parts(list(self.parts))
                 self.context, self.expiry, self.gone = CausalContext(), NO_EXPIRY, {}
             self.expiry = max(self.expiry, other.expiry)
         if other.context.is_within(self.context):
             self._drop_old_expiry()
-            return
+            return outcome
         if not other.context.is_news_for(self.context) or other.context.precedes_fold_in(self.context):
             self._drop_removed(other)
         for place, versions in other.gone.items():
@@ -418,9 +425,10 @@ class Collection(Parts):
         self.context.add(other.context)
         self._drop_empty()
         self._drop_old_expiry()
+        return outcome
 
-    def merge_record(self, record: bytes) -> None:
-        """Merge a record of any form into this copy.
+    def merge_record(self, record: bytes) -> int:
+        """Merge a record of any form into this copy, and return the outcome.
 
         Usually it is the next delta of the leader, which needs no collection of its own.
         """
@@ -434,8 +442,7 @@ class Collection(Parts):
         if seen is None and is_delta and not self.gone and self.is_divided():
             seen = self._begin_interval(record[INTERVALS_AT:INTERVAL_AFTER_AT], stamp_at(record, INTERVAL_AFTER_AT))
         if seen is None or seen[-1] != stamp_at(record, INTERVAL_AFTER_AT):
-            self.merge(open_record(record, is_divisible=False))
-            return
+            return self.merge(open_record(record, is_divisible=False))
         changed, gone = take_short_body(record)
         if len(gone) > sections.CELLS_MAX:
             gone = self._remove_ranges(gone)
@@ -456,6 +463,7 @@ class Collection(Parts):
                     part.replace(name, self._with(mine, cell, (kind, name)))
         seen[-1] = stamp_at(record, INTERVAL_LAST_AT)
         self._drop_empty()
+        return MERGED
 
     def _begin_interval(self, actor: bytes, after: int) -> list[int] | None:
         """Return an empty interval for the first delta of an actor, or None if that delta needs a full `merge`."""
@@ -799,7 +807,8 @@ def _unpack(record: bytes, *, is_divisible: bool) -> Collection:
 def merge(left: bytes, right: bytes) -> bytes:
     """Merge two records of any form.
 
-    The result does not depend on the order in which records are merged, or how often.
+    The result does not depend on the order in which records are merged, or how often. The one exception is
+    `Collection.had_expired_before`.
     """
     if left == right or not left or not right:
         return left or right

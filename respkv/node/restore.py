@@ -1,7 +1,8 @@
 """Rebuilds a node's memory from its commit log and its tables. Pure.
 
 Rule 1: Replaying merges, so it does not matter how much of the log the tables hold already. Only deletions do not
-merge: the last entry in the log about a hint or about a copy that was given away overrules the tables.
+merge: the last entry in the log about a hint, or about a copy that was given away or discarded (`storage.discards`),
+overrules the tables.
 Rule 2: A write that the log does not confirm may be on no other replica, so the node keeps a hint for each of them.
 These hints must be in the log before the node runs, because the next confirmation in the log covers everything before
 it.

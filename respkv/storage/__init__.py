@@ -5,6 +5,7 @@
 `store_unloading`     removes records from memory that the tables have. Pure
 `store_flushing`      applies FLUSHALL and FLUSHDB to the store. Pure
 `changes`             the feed that tells listeners which records have changed. Pure
+`discards`            corrects the log when a merge has discarded an expired copy. Pure
 `open_collections`    the collections in memory that are open, so that they can be changed. Pure
 `stored_collections`  how the tables hold the large collections. Pure
 `collection_freeze`   the rows that a freeze writes for large collections. Pure

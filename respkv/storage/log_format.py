@@ -40,7 +40,7 @@ LOG_CONFIRMED: Final = 4
 """The number of a checkpoint (u64): all writes before it have reached their replicas or became hints. A longer body is
 a note (see `moments.notes`)."""
 LOG_CHECKPOINT: Final = 6  # its number (u64)
-LOG_KEYS_DROPPED: Final = 5  # [key, ...]: copies that were held for other nodes, and tombstones that all replicas had
+LOG_KEYS_DROPPED: Final = 5  # [key, ...]: copies held for other nodes or discarded, and reaped tombstones
 LOG_REAPED: Final = 7  # stamp (u64) above all tombstones that were deleted
 
 RECORD_MAGIC: Final = 0xC95A

@@ -29,7 +29,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Final
 
-from respkv.datatypes.collection import Collection, open_record, without_flushed
+from respkv.datatypes.collection import MERGED, Collection, open_record, without_flushed
 from respkv.datatypes.packed import ALIKE, merged, replaces
 from respkv.datatypes.packed_hashes import after_field_write
 from respkv.placement.layout import Layout
@@ -37,6 +37,7 @@ from respkv.storage import collection_freeze
 from respkv.storage.cached_rows import CachedRows
 from respkv.storage.changes import Feed
 from respkv.storage.dirty_keys import DirtyKeys
+from respkv.storage.discards import Discards
 from respkv.storage.freeze import REAPED_PARTITION, Freeze, Row
 from respkv.storage.garbage import FREED_PER_TURN, FREED_PER_TURN_MIN, Garbage, shrink
 from respkv.storage.hash_trees import HashTrees
@@ -99,6 +100,7 @@ class Store:
         self.trees = HashTrees(ring_size=ring_size)
         self.tree_changes = TreeChanges(self.trees)
         self.feed = Feed()
+        self.discards = Discards()
         self.cached_rows = CachedRows()
         self.residency = Residency(
             self.layout, self.shards, dirty=self.dirty, elements=self.elements, key_counts=self.key_counts
@@ -278,7 +280,9 @@ class Store:
                 return False
             was_open = self.elements.is_open(key)
             collection = self.open(partition, key)
-            collection.merge_record(record)
+            outcome = collection.merge_record(record)
+            if outcome != MERGED:
+                self.discards.note(key, record, outcome=outcome)
             now = self.update(partition, key, collection)
             if not was_open:  # Commands of this turn may go on to change it.
                 self.elements.close(key, self.add_packed)

@@ -95,3 +95,9 @@ def test_faults_begin_after_all_replicas_have_the_old_documents_of_a_linearizabl
 )
 def test_a_paged_seed_that_failed_once(seed):
     assert play(mostly_collections(draw_mixed(seed))).violations == []
+
+
+@pytest.mark.slow
+def test_a_restore_lacks_the_fields_of_a_discarded_hash():
+    """In this seed, a base has fields of a hash that expires in one region while the other one goes on writing it."""
+    played(85164)

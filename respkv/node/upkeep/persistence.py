@@ -85,6 +85,7 @@ class Persistence:
         self._turn = coordinator.turn
         self._settings = settings
         self._store = coordinator.store
+        self._store.discards.begin()
         self._hints = hints
         self._load_queue = coordinator.load_queue
         self._writes = coordinator.writes
@@ -147,6 +148,8 @@ class Persistence:
             turn.log += unconfirmed
             # The tables have these records, so they are no reason for the next freeze.
             self._log_bytes -= _size(unconfirmed)
+        if self._store.discards.has_any:
+            turn.log = self._store.discards.corrected(turn.log, self._store.get_whole)
         if turn.log:
             self._checkpoints.wrote()
         if turn.now >= self._checkpoints.due:
