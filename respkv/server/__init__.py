@@ -13,6 +13,7 @@
 `unix_socket`   listens on the Unix socket, and removes its file.
 `peers`         has the connections between nodes; `links` dials them, and `names` looks up their hosts.
 `tls`           reads certificates and encrypts connections; `tls_port` accepts them.
+`x509`          reads the expiry and the owner of certificates.
 `disk`          writes, syncs and reads what the node wants.
 `snapshots`     runs the child process of SAVE and BGSAVE.
 `archiving`     runs the child process that ships the archive.

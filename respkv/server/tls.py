@@ -17,6 +17,7 @@ import trio
 from respkv.config.directives import BY_NAME
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
+from respkv.server import x509
 from respkv.server.config_file import located
 
 RECORD_BYTES = 1 << 14
@@ -39,6 +40,11 @@ class Contexts(NamedTuple):
     """Accepts other nodes."""
     links: ssl.SSLContext
     """Connects to other nodes."""
+    loaded: dict[str, list[x509.Certificate]]
+    """The node's certificates as `server` and as `client`, and those that it trusts as `ca`."""
+
+    def first_to_expire(self, role: str) -> x509.Certificate | None:
+        return min(self.loaded.get(role, ()), default=None)
 
 
 class Certificates:
@@ -57,6 +63,7 @@ class Certificates:
             clients=_context(settings, ssl.PROTOCOL_TLS_SERVER, VERIFY_MODES[settings.tls_auth_clients]),
             nodes=_context(settings, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_REQUIRED),
             links=_context(settings, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED),
+            loaded=_describe_files(settings),
         )
 
 
@@ -95,6 +102,17 @@ def _context(settings: Settings, protocol: int, verify_mode: ssl.VerifyMode) -> 
                 f"{reason_of(error)}"
             ) from None
     return context
+
+
+def _describe_files(settings: Settings) -> dict[str, list[x509.Certificate]]:
+    if not settings.tls_ports() and not settings.encrypts_links:
+        return {}
+    settings = _with_located_files(settings)
+    return {
+        "server": x509.read_file(settings.tls_cert_file)[:1],
+        "client": x509.read_file(settings.tls_client_cert_file)[:1],
+        "ca": x509.read_file(settings.tls_ca_cert_file) + x509.read_folder(settings.tls_ca_cert_dir),
+    }
 
 
 def _with_located_files(settings: Settings) -> Settings:

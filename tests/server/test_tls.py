@@ -126,7 +126,7 @@ def test_the_file_of_the_manual_restricts_cipher_suites(authority: Authority) ->
 from respkv.server.tls import Certificates, Settings
 settings = Settings()
 settings.update({directives(authority, ciphersuites="TLS_AES_256_GCM_SHA384")!r})
-for context in Certificates(settings).contexts:
+for context in Certificates(settings).contexts[:3]:
     print(*(cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] == "TLSv1.3"))
 """
     environment = {**os.environ, "OPENSSL_CONF": str(file)}

@@ -1,7 +1,7 @@
 """Commands on the node.
 
 `acl` has ACL, `command_info` COMMAND, `configuration` CONFIG, `debugging` DEBUG, and `memory` MEMORY.
-`info` has INFO, with the sections of `info_respkv`. `latency` has LATENCY and SLOWLOG.
+`info` has INFO, with the sections of `info_respkv` and `info_tls`. `latency` has LATENCY and SLOWLOG.
 `snapshots` has SAVE, BGSAVE, LASTSAVE and SHUTDOWN. `moments` has RESPKV MOMENT.
 `sync` has SYNC, PSYNC and REPLCONF. `basic` has the rest.
 """

@@ -14,6 +14,7 @@ from typing import Any
 
 from respkv.commands.cluster.sentinel import sentinel_fields
 from respkv.commands.server.info_respkv import OWN_SECTIONS, flatten
+from respkv.commands.server.info_tls import tls_fields
 from respkv.commands.server.latency import histograms
 from respkv.commands.shared.modules import module_fields
 from respkv.commands.shared.version import EARLIER_IN_INFO, redis_version
@@ -73,7 +74,7 @@ def _sections_for(request: Request) -> dict[str, Callable[[Context], Fields]]:
 
 def _format(name: str, fields: Fields) -> str:
     """A field whose value is a list has a line for each item."""
-    lines = [f"# {name.capitalize() if name != 'cpu' else 'CPU'}"]
+    lines = [f"# {name.upper() if name in {'cpu', 'tls'} else name.capitalize()}"]
     for field, value in fields.items():
         for each in value if isinstance(value, list) else [value]:
             text = f"{each:.2f}" if isinstance(each, float) else str(each)
@@ -364,6 +365,7 @@ SECTIONS: dict[str, Callable[[Context], Fields]] = {
     "memory": memory_fields,
     "persistence": _persistence,
     "stats": _stats,
+    "tls": tls_fields,
     "replication": _replication,
     "cpu": _cpu,
     "modules": module_fields,
@@ -375,5 +377,5 @@ SECTIONS: dict[str, Callable[[Context], Fields]] = {
     "keyspace": _keyspace,
     **OWN_SECTIONS,
 }
-ONLY_ON_REQUEST = frozenset(("commandstats", "latencystats", "search"))
+ONLY_ON_REQUEST = frozenset(("commandstats", "latencystats", "search", "tls"))
 """Sections that INFO returns only if they are named, or with `all`."""
