@@ -6,7 +6,7 @@ import pytest
 from respkv.cli import status as shown
 from respkv.cli.console.views import joined
 from respkv.cli.output import print_parts
-from respkv.cli.status_warnings import warnings
+from respkv.cli.status_warnings import remedy, warnings
 from respkv.commands.cluster.reports import Status, Whereabouts
 from tests.simulation.scene import Scene
 
@@ -133,8 +133,8 @@ def test_the_suggested_recovery_names_all_regions_that_are_away():
     scene.kill_region("asia")
     scene.run(10)
     status = status_of(scene, 0)
-    (remedy,) = {shown.remedy(status, region) for region in status.regions if region.is_away}
-    names = remedy.partition("--without ")[2]
+    (advice,) = {remedy(status, region) for region in status.regions if region.is_away}
+    names = advice.partition("--without ")[2]
     assert scene.ask(0, f"RESPKV RECOVER WITHOUT {names}") == [b"OK"]
 
 
