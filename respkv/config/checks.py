@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 from itertools import combinations
 
-from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, is_loopback, is_wildcard
+from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, is_loopback, is_wildcard, list_problem
 from respkv.config.quorums import Quorums, configured_quorums
 from respkv.config.settings import Settings
 from respkv.databases import DATABASES
@@ -96,7 +96,9 @@ def quorum_problems(quorums: Quorums, *, read_name: str = "read-quorum", write_n
 
 def start_problems(settings: Settings) -> Iterator[str]:
     # Without a list the ring may be on disk, and its size is not known here.
-    yield from combination_problems(settings, members=len(settings.cluster_nodes) or None)
+    yield from combination_problems(settings, members=len(settings.founders()) or None)
+    if problem := list_problem(settings.cluster_nodes):
+        yield problem
     yield from _port_problems(settings)
     if settings.has_tcp_ports:
         yield from _bind_problems(settings)

@@ -28,7 +28,14 @@ from respkv.config.directive import (
     YesNo,
 )
 from respkv.config.eviction import EVICTION_POLICIES, NO_EVICTION
-from respkv.config.founders import founder_problem, gateway_problem, host_problem, region_problem, zone_problem
+from respkv.config.founders import (
+    founders_problem,
+    gateway_problem,
+    host_problem,
+    machine_problem,
+    region_problem,
+    zone_problem,
+)
 from respkv.config.ports import PortDirective
 
 CLUSTER_SECRET_LENGTH_MIN = 16
@@ -272,10 +279,11 @@ class Security:
 class Cluster:
     """Cluster."""
 
-    cluster_nodes = Words("", at_start=True, check=founder_problem)
-    """Nodes of the cluster: HOST:PORT[@CLUSTER-PORT][/ZONE], as they announce themselves. If this node is one of them,
-    they found the cluster together, and need the same list, in any order. Otherwise it joins their cluster. So all
-    nodes can have the same list, even those that are added later. Empty: a cluster of this node alone."""
+    cluster_nodes = Words("", at_start=True, check=founders_problem)
+    """Nodes of the cluster: HOST:PORT[@CLUSTER-PORT][/ZONE], as they announce themselves. Ports may be ranges, as in
+    10.0.0.1:6379-6393. If this node is one of them, they found the cluster together, and need the same list, in any
+    order. Otherwise it joins their cluster. So all nodes can have the same list, even those that are added later.
+    Empty: a cluster of this node alone."""
     ring_size = Integer("1024", minimum=16, maximum=16384, unit="partitions", at_start=True, check=ring_size_problem)
     """Into how many partitions the keys are divided: a power of two, the same on all nodes that found the cluster.
     Others take it over, and it can never be changed. Raise it for clusters that may grow beyond 64 nodes: there should
@@ -283,6 +291,10 @@ class Cluster:
     availability_zone = Text("", at_start=True, check=zone_problem)
     """The zone, rack or room of this node, unless cluster-nodes names it. Replicas are placed in different zones as far
     as possible."""
+    machine_name = Text("", at_start=True, check=machine_problem)
+    """The machine on which this node runs. Replicas are placed on different machines as far as an even load allows.
+    Empty: a hash that all processes on one running kernel share. Set it in containers, and in virtual machines that
+    share a host."""
     region = Text("", at_start=True, check=region_problem)
     """The data centre of this node. Each region holds `replication-factor` copies of every key, and answers without the
     others. Empty: the only region of the cluster, or else `default`. If the members of `default` get a name here, that

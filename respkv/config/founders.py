@@ -1,16 +1,20 @@
-"""The addresses of nodes, as `cluster-nodes` lists them: `HOST:PORT[@CLUSTER-PORT][/ZONE]`."""
+"""The addresses of nodes, as `cluster-nodes` lists them: `HOST:PORT[@CLUSTER-PORT][/ZONE]`, with ports or ranges."""
 
 from __future__ import annotations
 
 import ipaddress
 import re
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 
 from respkv.config.directive import is_decimal
 from respkv.ids import NodeId
 
 CLUSTER_PORT_OFFSET = 10000
 PORT_MAX = 65535
+
+LISTED_MAX = 1000
+"""How many nodes `cluster-nodes` may name."""
 
 REGION_LEN_MAX = 24
 _NAME_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.")
@@ -21,6 +25,8 @@ _NAME_LEN_MAX = 253
 _LOOPBACK_NAMES = frozenset({"localhost", "::1"})
 _WILDCARDS = frozenset({"*", "::*", "0.0.0.0", "::"})
 _FORM = "argument must be HOST:PORT[@CLUSTER-PORT][/ZONE]"
+_RANGES = re.compile(r"([^/@]*:)([0-9]+)(?:-([0-9]+))?(?:@([0-9]+)(?:-([0-9]+))?)?(/.*)?")
+"""The host, the first and last port, the first and last cluster port, and the zone."""
 
 
 def host_and_port(host: str, port: int) -> str:
@@ -73,6 +79,51 @@ def founder_problem(text: str) -> str:
         parse_founder(text)
     except ValueError as error:
         return str(error)
+    return ""
+
+
+def parse_founders(text: str) -> list[MemberAddress]:
+    """Read one address, or those of a range of ports. Raises `ValueError`."""
+    found = _RANGES.fullmatch(text)
+    if found is None or not (found[3] or found[5]):
+        return [parse_founder(text)]
+    host, port, last_port, cluster_port, last_cluster_port, zone = found.groups("")
+    first, last = (
+        parse_founder(f"{host}{client}{peer and '@'}{peer}{zone}")
+        for client, peer in ((port, cluster_port), (last_port or port, last_cluster_port or cluster_port))
+    )
+    count = last.port - first.port + 1
+    if count < 1:
+        raise ValueError(f"the range {port}-{last_port} must begin with its lower port")
+    if last.cluster_port - first.cluster_port + 1 != count:
+        raise ValueError("there must be as many cluster ports as ports, as in HOST:7001-7003@8001-8003")
+    if count > LISTED_MAX:
+        raise ValueError(f"the range {port}-{last_port} has {count} ports, and at most {LISTED_MAX} are possible")
+    return [replace(first, port=first.port + step, cluster_port=first.cluster_port + step) for step in range(count)]
+
+
+def founders_problem(text: str) -> str:
+    try:
+        parse_founders(text)
+    except ValueError as error:
+        return str(error)
+    return ""
+
+
+def list_problem(items: Sequence[str]) -> str:
+    """Return why the valid items of `cluster-nodes` do not fit together, or nothing."""
+    named_by: dict[tuple[str, int], str] = {}
+    in_ranges: set[tuple[str, int]] = set()
+    for item in items:
+        founders = parse_founders(item)
+        if len(founders) > 1:
+            in_ranges.update(founder.place for founder in founders)
+        for founder in founders:
+            if founder.place in named_by and founder.place in in_ranges:
+                return f"{named_by[founder.place]} and {item} overlap in cluster-nodes"
+            named_by[founder.place] = item
+        if len(named_by) > LISTED_MAX:
+            return f"cluster-nodes may name at most {LISTED_MAX} nodes"
     return ""
 
 
@@ -135,6 +186,11 @@ def gateway_problem(text: str) -> str:
 
 def zone_problem(text: str) -> str:
     return "" if _NAME_CHARACTERS.issuperset(text) else "argument may only have letters, digits and -_."
+
+
+def machine_problem(text: str) -> str:
+    """Host names and the names of the nodes of Kubernetes fit."""
+    return f"argument may have at most {_NAME_LEN_MAX} characters" if len(text) > _NAME_LEN_MAX else zone_problem(text)
 
 
 def region_problem(text: str) -> str:

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from respkv.config.database_directives import LINEARIZABLE, OF_DATABASES, Databases
 from respkv.config.directive import AnyDirective, PerDatabase
 from respkv.config.directives import ACCEPTED, STORED, AllGroups, lookup
-from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, is_loopback, is_wildcard, parse_founder
+from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, is_loopback, is_wildcard, parse_founders
 from respkv.config.legacy import SupersededValues
 from respkv.config.ports import SENTINEL, SHARD, STANDALONE, Port
 from respkv.errors import ConfigurationError
@@ -98,7 +98,7 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
         return b"" if directive.hidden else self.show(directive.name).encode("utf-8", "surrogateescape")
 
     def founders(self) -> list[MemberAddress]:
-        return [parse_founder(item) for item in self.cluster_nodes]
+        return [founder for item in self.cluster_nodes for founder in parse_founders(item)]
 
     @property
     def clients_bytes_max(self) -> int:

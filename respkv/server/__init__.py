@@ -5,6 +5,7 @@
 `main`          runs a node as a process.
 `supervision`   goes into the background, writes the pid file, and reports to systemd.
 `start`         reads the directory of a node and writes what `node.startup` decides.
+`machine`       finds the default name of the machine.
 `open_files`    divides the limit on open files among clients and the tables.
 `crashes`       remembers the bugs that have stopped the node.
 `reactor`       runs the turns of the node.

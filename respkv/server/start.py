@@ -31,6 +31,7 @@ from respkv.node.startup import Startup
 from respkv.placement.decoding import decode_ring
 from respkv.server.config_file import ConfigFile, located
 from respkv.server.logfile import LogFile
+from respkv.server.machine import default_machine_name
 from respkv.server.open_files import table_files_max
 from respkv.server.snapshots import SNAPSHOT_FILE, fingerprint_of
 from respkv.storage.directory import DataDirectory, Recovery
@@ -238,6 +239,7 @@ def _facts(start: Start, *, port: int) -> dict[str, Any]:
         "aclfile": ConfigFile(str(Path(aclfile).resolve()), is_private=True) if aclfile else None,
         "executable": sys.executable,
         "tcp_port": port,
+        "machine": default_machine_name(),
         "version": respkv.__version__,
         "os": " ".join(os.uname()[index] for index in (0, 2, 4)),
         "python_version": sys.version.split()[0],

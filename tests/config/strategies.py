@@ -26,6 +26,7 @@ SPECIAL = {
     "dbfilename": st.sampled_from(["dump.rdb", "a b", "ä"]),
     "rename-command": st.just(""),  # CONFIG REWRITE does not write it.
     "availability-zone": st.text("abcXYZ019-_.", max_size=8),
+    "machine-name": st.text("abcXYZ019-_.", max_size=8),
     "region": st.from_regex(r"([a-z][a-z0-9_.-]{0,8})?", fullmatch=True),
     "cluster-announce-ip": st.sampled_from(["", "10.0.0.1", "::1", "node-1.example"]),
     "cluster-gateway": st.sampled_from(["", "127.0.1.1"]),
