@@ -13,6 +13,7 @@
 `console/`          serves a page that shows the cluster, and metrics for Prometheus
 `key`               shows where a key is stored and what each replica holds
 `ring_changes`      lets nodes leave, and first shows what would move
+`cut_off`           refuses to give up nodes that run behind a network cut
 `repair`            compares replicas and shows the progress
 `conf`              prints the files for configuration and deployment
 `conf_files`        lists these files

@@ -16,6 +16,7 @@ import typer
 from rich.console import RenderableType
 from rich.text import Text
 
+from respkv.cli.cut_off import refuse_if_running
 from respkv.cli.output import EXIT_OK, addressed, addressed_parts, new_table, print_parts, say, warning
 from respkv.cli.status_warnings import progress
 from respkv.client.connection import Address, connect, explained, refusal_of, report_of
@@ -37,6 +38,8 @@ class Proposal(NamedTuple):
     command: Sequence[str]
     """Empty if there is nothing to do."""
     done: str
+    given_up: Sequence[Node] = ()
+    """The change is refused if one of these is considered down, but runs."""
 
 
 class Chosen(NamedTuple):
@@ -63,6 +66,7 @@ def run_change(
             print_parts(*addressed_parts(proposal.shown, address))
             if only_plan or not proposal.command:
                 return EXIT_OK
+            refuse_if_running(proposal.given_up, address)
             if not is_sure and not is_confirmed(proposal.question):
                 raise RefusedError("nothing was changed")
             client.execute_command("RESPKV", *proposal.command)
@@ -104,8 +108,11 @@ def leave(client: Any, nodes: Annotated[list[str], typer.Argument(metavar="NODE.
                 style="yellow",
             )
         )
+    if affected := part_of_data(plan, partitions=plan.lost, databases=plan.databases_lost):
+        shown.append(warning(f"all replicas of {affected} leave and are down. That data is lost unless one returns"))
     done = "Data moves now. Stop a node only when it is shown as `left`: respkv status" + forgetting(chosen)
-    return Proposal(shown, f"Let {chosen.shown} leave?", ["LEAVE", *chosen.words, "EPOCH", str(plan.epoch)], done)
+    command = ["LEAVE", *chosen.words, "EPOCH", str(plan.epoch)]
+    return Proposal(shown, f"Let {chosen.shown} leave?", command, done, chosen.nodes)
 
 
 def replace(
@@ -186,7 +193,7 @@ def forget(client: Any, name: Annotated[str, typer.Argument(metavar="NODE", help
         for node in chosen.nodes
     ]
     done = f"{chosen.shown} is no member any more."
-    return Proposal(shown, "Remove it from the list of members?", ["FORGET", *chosen.words], done)
+    return Proposal(shown, "Remove it from the list of members?", ["FORGET", *chosen.words], done, chosen.nodes)
 
 
 def recover(
@@ -199,7 +206,7 @@ def recover(
 ) -> Proposal:
     """Go on without lost nodes or regions, if the others are no majority: `respkv recover --without NODE...`.
 
-    Data of which only the lost nodes had replicas is gone. Make sure that they do not run behind a network cut.
+    Data of which only the lost nodes had replicas is gone. Stop their machines first: it refuses if one answers.
     """
     if not is_without:
         raise typer.BadParameter("say --without before the nodes that are lost")
@@ -220,7 +227,7 @@ def recover(
         parts.append(warning(f"this ends the promise of linearizable {show_databases(linearizable)}. {risk}"))
     done = "The cluster goes on without them, and new nodes can join: respkv status" + forgetting(lost)
     question = "Are they lost for ever, and not just out of reach?"
-    return Proposal(parts, question, command, done)
+    return Proposal(parts, question, command, done, lost.nodes)
 
 
 def found(client: Any) -> Proposal:

@@ -1,17 +1,24 @@
-"""The warnings and notes below the tables of `respkv status`. The console shows them, too. Pure."""
+"""The warnings and notes below the tables of `respkv status`. The console shows them, too. Pure.
+
+Rule 1 of `cluster.advice` applies: what a line advises must be safe to do at once, also during a network cut.
+"""
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from collections.abc import Sequence
 
 from rich.text import Text
 
 from respkv.cli.output import warning
 from respkv.client.units import show_count, show_databases, show_duration, show_nodes, show_share
+from respkv.cluster.advice import IF_GONE, IF_REGION_GONE
 from respkv.commands.cluster.reports import Change, Database, Node, Region, Status
 
 DEAD_KEYS_SHOWN_MIN = 1000
 ARCHIVE_AGE_MAX_S = 30
+UNSAFE_ADVICE = re.compile(r"If (they are|it is) lost for ever, .*: respkv (recover|found).*")
 
 
 def database_warnings(described: Sequence[Database]) -> list[Text]:
@@ -30,18 +37,13 @@ def database_warnings(described: Sequence[Database]) -> list[Text]:
 
 
 def remedy(status: Status, region: Region) -> str:
-    """Say how to remove a region that is away. Only `leave` keeps the promise of linearizable databases."""
+    """Say what to do about a region that is away. With a majority, `leave` is safe: only that side can run it."""
     holding = [node for node in status.nodes if not node.has_left and node.standing != "joining"]
     if 2 * sum(node.state != "down" for node in holding) <= len(holding):
-        # A recovery is refused while a node is down that it does not name.
-        away = [each.name for each in status.regions if each.is_away]
-        has_others = any(node.state == "down" and node.region not in away for node in holding)
-        who = "it is" if len(away) == 1 else "these regions are"
-        first = ", start the other nodes that are down, and then run" if has_others else ""
-        return f"If {who} lost for ever{first}: respkv recover --without {' '.join(away)}"
+        return f"Start it, or repair the network. {IF_REGION_GONE}"
     if all(node.standing == "leaving" for node in holding if node.region == region.name):
         return "It was told to leave, which goes on without it once it has been away for a minute"
-    return f"If it is lost for ever: respkv leave {region.name}"
+    return f"Start it, or repair the network. If it is lost for ever: respkv leave {region.name}"
 
 
 def down_warning(status: Status, region: Region, down: Sequence[Node]) -> Text:
@@ -191,21 +193,20 @@ def warnings(status: Status) -> list[Text]:
     lines += archive_warnings(status) + memory_and_index_warnings(status)
     lines += cleanup_notes(status)
     if status.cluster.problem:
-        lines.append(warning(status.cluster.problem))
+        # Nodes of 0.6.0 advise `recover` and `found`.
+        lines.append(warning(UNSAFE_ADVICE.sub(IF_GONE, status.cluster.problem)))
     if status.cluster.change is not None:
         lines.append(Text(f"[INFO] {subject(status) or 'data moves between nodes'}: {progress(status.cluster.change)}"))
         if awaited := [node for node in down if node.name in status.cluster.change.waits_for and not is_region_away]:
-            lines.append(warning(waiting_for(awaited)))
+            lines.append(warning(waiting_for(status, awaited)))
     elif replaced := [
         (node, other) for node in down for other in status.nodes if other.state == "up" and other.place == node.place
     ]:
         pairs = ", ".join(f"{other.name} takes the place of {node.name}" for node, other in replaced)
         lines.append(Text(f"[INFO] the directory at the same address is new: {pairs}"))
     elif status.cluster.waits and down and not status.cluster.problem and not is_region_away:
-        names = " ".join(node.name for node in down)
         waiting = f" ({who})" if (who := subject(status)) else ""
-        text = f"no data moves while nodes are down{waiting}. If they do not come back: respkv leave {names}"
-        lines.append(warning(text))
+        lines.append(warning(f"no data moves while nodes are down{waiting}. {advice_to_leave(status, down)}"))
     return lines
 
 
@@ -247,13 +248,23 @@ def subject(status: Status) -> str:
     return " and ".join(parts)
 
 
-def waiting_for(down: Sequence[Node]) -> str:
+def advice_to_leave(status: Status, down: Sequence[Node], *, first: str = "") -> str:
+    """Advise `leave`, unless so many nodes are down that they may have all copies of some keys."""
+    holding = [node for node in status.nodes if not node.has_left and node.standing != "joining"]
+    lacking = Counter(node.region for node in holding if node.state == "down" or node.rebuilding)
+    copies = {region.name: region.copies for region in status.regions} or {status.cluster.region: status.cluster.n}
+    if all(lacking[region] >= count for region, count in copies.items()):
+        return f"Start them, or repair the network: they may have the only copies of some keys. {IF_GONE}"
+    return f"If they do not come back: {first}respkv leave {' '.join(node.name for node in down)}"
+
+
+def waiting_for(status: Status, down: Sequence[Node]) -> str:
     """Say what to do about nodes that are down and were to get data."""
     names = [node.name for node in down]
     # A node that holds data cannot leave while partitions move.
     first = "" if all(node.standing == "joining" for node in down) else "respkv cancel, and then "
     text = f"this waits for {', '.join(names)}, which {'is' if len(names) == 1 else 'are'} down"
-    return f"{text}. If they do not come back: {first}respkv leave {' '.join(names)}"
+    return f"{text}. {advice_to_leave(status, down, first=first)}"
 
 
 def progress(change: Change) -> str:

@@ -164,7 +164,7 @@ class Supervisor:
                 else:
                     say(
                         f"{node.name} was removed from the ring and stays down. To let it join as a new node, "
-                        f"delete {node.folder}."
+                        f"move {node.folder} away."
                     )
             return self._watch()
         finally:

@@ -5,6 +5,7 @@
 `upgrades`    switches the cluster to a newer format once all members can read it
 `saved_file`  a small file that is replaced as a whole, and who waits for it
 `live_nodes`  which nodes can take requests now, and which of them lack data
+`advice`      what operators are told about nodes that cannot be reached
 `published`   the values that each node publishes by gossip
 `gossip`      `Membership`: exchanges messages with other nodes and knows the state of each
 `liveness`    turns evidence about each peer into its state

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from respkv.cluster import published
+from respkv.cluster.advice import IF_GONE
 from respkv.cluster.gossip import Membership
 from respkv.cluster.members import MemberState
 from respkv.cluster.state import ClusterState
@@ -71,7 +72,7 @@ class LiveNodes:
         names = " ".join(sorted(node[:8] for node in away))
         return (
             f"{len(away)} of the {len(voters)} nodes that choose the ring are away, so no node can join or leave. "
-            f"Start them. If they are lost for ever, with all that only they had: respkv recover --without {names}"
+            f"Start them, or repair the network: {names}. {IF_GONE}"
         )
 
     def with_other_ring(self) -> list[NodeId]:

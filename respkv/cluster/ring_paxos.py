@@ -26,6 +26,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from respkv.cluster.advice import IF_GONE
 from respkv.cluster.state import ClusterState
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
@@ -227,8 +228,7 @@ class RingPaxos:
         if copies and away:
             return CopiedVotersError(
                 f"the ring cannot change while {_names(away)} is away, because {_names(copies)} started with a copied "
-                "directory and may have forgotten votes. Start all members, or if one is lost for ever: "
-                "respkv recover --without NODE; nothing was changed"
+                f"directory and may have forgotten votes. Start all members. {IF_GONE}; nothing was changed"
             )
         return NoQuorumError(
             f"{electorate.needed} of the {len(electorate.nodes)} nodes that choose the ring have to answer, "

@@ -149,7 +149,8 @@ class Change:
         if holders := [node for node, each in held.items() if each.keys_count and not each.is_counting]:
             return ClientError(
                 f"database {self._database} has keys on {_names(holders)}, and its consistency can only change "
-                "while it is empty. Copy it to another database with `respkv import --into`, or use FLUSHDB"
+                "while it is empty. Copy it to another database with `respkv import --into`, "
+                f"or delete its keys with SELECT {self._database} and FLUSHDB"
             )
         if counting := [node for node, each in held.items() if each.is_counting]:
             return _unchanged(f"node {counting[0][:8]} is still counting its keys, so try again later")

@@ -202,7 +202,7 @@ class Node(Wiring):
         if self.stopping.code is None:
             text = (
                 "this node stops, because another running node has the same id. "
-                "Is its directory a copy? Empty it to start a new node"
+                "One of the two directories is a copy. Keep both, and give this node a new, empty one"
             )
             self._turn.events.append(("warning", text))
             self.stopping.abandon(turns.REFUSED)

@@ -282,7 +282,8 @@ class Startup:
         settings, ring = self._settings, self._ring
         if damages and ring.replica_count < 2 and not settings.accept_data_loss:
             raise DamageError(
-                "there is no other replica to copy it from; `--accept-data-loss yes` starts with what is left"
+                "there is no other replica to copy it from. Save a copy of the directory first; "
+                "then `--accept-data-loss yes` starts with what is left"
             )
         owed = restoration.owe_tail(me=self.me, replicas=self._recipients())
         start = StartState(

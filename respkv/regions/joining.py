@@ -80,7 +80,7 @@ class RegionJoining:
         if not self._new_name(ring):
             self._look_at = math.inf
             if (region := ring.region_of(cluster.me)) != wanted:
-                advice = "To move a node, let it leave, empty its directory and start it again"
+                advice = "To move a node, let it leave. Once it is shown as `left`, start it with an empty directory"
                 cluster.turn.events.append(("warning", f"region is {region}, not {wanted} as the file says. {advice}"))
         elif not ring.stage and self._upgrades.want(formats.REGIONS):
             self._look_at = math.inf

@@ -168,7 +168,7 @@ class RingChanges:
         for node in sorted(away):
             self._tell(
                 "warning",
-                f"no partitions move while {node[:8]} is away. If it does not come back, let it leave: RESPKV LEAVE",
+                f"no partitions move while {node[:8]} is away. Start it, or ask `respkv status` what to do",
             )
         return bool(away) or any(published(node, CLEANUP) != f"{ring.epoch}.0" for node in live & staying)
 

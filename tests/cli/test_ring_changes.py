@@ -218,3 +218,16 @@ def test_a_lone_node_joins_and_founds() -> None:
     assert found(client).command == ["FOUND"]
     assert join(client, "127.0.0.1:7009").command == ["JOIN", "127.0.0.1", "7009", "17009"]
     assert newcomer.stopped is None
+
+
+def test_nodes_with_the_only_copies_are_not_advised_to_leave(capsys: pytest.CaptureFixture[str]) -> None:
+    world = World(3, replication_factor="1")
+    client = Client(world)
+    world.crash(2)
+    world.run(8.0)
+    client.execute_command("RESPKV", "WEIGHT", world.addresses[0].node, "2")
+    line = warnings(status_of(client))[-1].plain
+    assert "they may have the only copies of some keys" in line
+    assert "respkv leave" not in line
+    said = " ".join(shown(leave(client, [world.addresses[2].node]), capsys)[-1])
+    assert said.endswith("leave and are down. That data is lost unless one returns")

@@ -6,6 +6,7 @@ import pytest
 from respkv.cli.output import print_parts
 from respkv.cli.status import exit_code, headline, table
 from respkv.cli.status_warnings import release_notes, warnings
+from respkv.cluster.advice import IF_GONE
 from respkv.commands.cluster.reports import Cluster, Node, Status
 
 REPLY = b"""{"cluster": {"n":3,"r":2,"w":2,"sloppy":"yes","epoch":1,"agreed":"2/2","short_ratio":0.75}, "nodes":[
@@ -186,3 +187,10 @@ def test_a_warning_names_live_replicas_that_are_behind() -> None:
         "[WARN] behind the other replicas after missing writes: n1; reads with R=1 may miss these until"
     )
     assert exit_code(status) == 0
+
+
+def test_the_unsafe_advice_of_an_earlier_release_is_not_passed_on() -> None:
+    status = status_of("up")
+    problem = "Start them. If they are lost for ever, with all that only they had: respkv recover --without a b"
+    (line,) = warnings(Status(msgspec.structs.replace(status.cluster, problem=problem), status.nodes))
+    assert line.plain == f"[WARN] Start them. {IF_GONE}"

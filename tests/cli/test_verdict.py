@@ -50,13 +50,14 @@ def test_a_region_is_only_given_up_if_it_does_not_answer():
     scene.run(20)
     alone = judge(picture_of(scene, 0), [])
     assert alone.headline.startswith("Region us is down. ")
-    assert "respkv recover --without us" in alone.notes[0]
+    assert alone.notes[0].startswith("region us is away")
+    assert "respkv recover" not in alone.notes[0]
     for first, second in ((0, 2), (2, 0)):
         picture = picture_of(scene, first, second)
         verdict = judge(picture, pairs(scene, [0], (1, 2)))
         assert verdict.level == "critical"
         assert verdict.headline == "eu and us do not hear each other. Commands are refused for database 2 in eu."
-        assert not [note for note in verdict.notes if "recover" in note or "leave" in note]
+        assert not [note for note in verdict.notes if "gone for good" in note or "leave" in note]
         assert metrics(picture, "database_has") == [
             'database_has_quorum{database="0"} 1.0',
             'database_has_quorum{database="2"} 0.0',
@@ -69,12 +70,12 @@ def test_the_minority_of_a_cut_does_not_give_up_the_others():
     scene.cut(*both_ways(0, 1, 2))
     scene.run(20)
     alone = picture_of(scene, 0)
-    assert any("recover --without" in note for note in judge(alone, []).notes)
+    assert any("choose the ring are away" in note for note in judge(alone, []).notes)
     assert judge(alone, []).headline == "2 nodes are down. Commands are refused for databases 0, 2."
     assert sum(is_covered(node, [alone.status]) for node in alone.status.nodes) == 1
     verdict = judge(picture_of(scene, 0, 1), pairs(scene, [0], (1, 2)))
     assert verdict.headline.endswith(f"Commands are refused for databases 0, 2 on {scene.node(0).context.me[:8]}.")
-    assert not [note for note in verdict.notes if "recover" in note or "leave" in note]
+    assert not [note for note in verdict.notes if "gone for good" in note or "leave" in note]
 
 
 @pytest.mark.slow

@@ -6,7 +6,8 @@ import pytest
 from respkv.cli import status as shown
 from respkv.cli.console.views import joined
 from respkv.cli.output import print_parts
-from respkv.cli.status_warnings import remedy, warnings
+from respkv.cli.status_warnings import warnings
+from respkv.cluster.advice import IF_REGION_GONE
 from respkv.commands.cluster.reports import Status, Whereabouts
 from tests.simulation.scene import Scene
 
@@ -68,7 +69,7 @@ def test_a_region_that_is_away_is_named_with_its_lag_and_the_remedy(capsys):
     _, titles, _, far, warning = lines_of(capsys, *shown.regions(status), *warnings(status))
     assert (titles, far) == ("Region Up Copies Keys Size Lag to eu Lag to us", "us 0/2 2 ? ? ? -")
     assert "no partition moves and no tombstone is reaped" in warning
-    assert warning.endswith("recover --without us")
+    assert warning.endswith(f"Start it, or repair the network. {IF_REGION_GONE}")
 
     both = joined([status, status_of(scene, 3)]).status
     assert {node.state for node in both.nodes} == {"up"}
@@ -127,15 +128,14 @@ def test_a_region_whose_loss_leaves_a_majority_is_told_to_leave():
     assert "It was told to leave" in warnings(status_of(scene, 0))[0].plain
 
 
-def test_the_suggested_recovery_names_all_regions_that_are_away():
+def test_a_minority_of_the_regions_is_not_advised_to_remove_the_others():
     scene = Scene(regions="eu us asia")
     scene.kill_region("us")
     scene.kill_region("asia")
     scene.run(10)
     status = status_of(scene, 0)
-    (advice,) = {remedy(status, region) for region in status.regions if region.is_away}
-    names = advice.partition("--without ")[2]
-    assert scene.ask(0, f"RESPKV RECOVER WITHOUT {names}") == [b"OK"]
+    assert [line.plain.endswith(IF_REGION_GONE) for line in warnings(status)] == [True, True]
+    assert scene.ask(0, "RESPKV RECOVER WITHOUT us asia") == [b"OK"]
 
 
 @pytest.mark.slow

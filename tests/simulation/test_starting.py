@@ -82,9 +82,9 @@ def test_nodes_are_not_given_up_before_they_can_be_heard() -> None:
         process.kill()
     scene.process(0).start()
     scene.run(1.0)
-    assert b"recover --without" not in cast("bytes", scene.ask(0, "RESPKV STATUS")[0])
+    assert b"gone for good" not in cast("bytes", scene.ask(0, "RESPKV STATUS")[0])
     scene.run(10.0)
-    assert b"recover --without" in cast("bytes", scene.ask(0, "RESPKV STATUS")[0])
+    assert b"gone for good" in cast("bytes", scene.ask(0, "RESPKV STATUS")[0])
 
 
 def test_a_slow_start_with_an_expired_collection() -> None:

@@ -59,8 +59,8 @@ def _without_losses(status: Status) -> Status:
         replace(region, is_away=region.is_away and all(node.region != region.name for node in running))
         for region in status.regions
     ]
-    given_up = status.cluster.problem.partition("recover --without ")[2].split()
-    is_wrong = any(node.name in given_up for node in running)
+    called_away = status.cluster.problem.partition("that choose the ring are away")[2]
+    is_wrong = any(node.name in called_away for node in running)
     return replace(status, regions=regions, cluster=replace(status.cluster, problem="") if is_wrong else status.cluster)
 
 

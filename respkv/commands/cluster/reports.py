@@ -273,7 +273,7 @@ class Plan(msgspec.Struct, frozen=True):
     """How many partitions have replicas in fewer zones afterwards than the present members would allow."""
     nodes: list[Share]
     lost: int
-    """How many partitions have no replica left after RESPKV RECOVER."""
+    """How many partitions have no replica left after RESPKV RECOVER, or only replicas that leave and are down."""
     is_spread: bool = True
     """False if the partitions are unused, because of `cluster-enabled no`."""
     database_copies: dict[int, int] = {}

@@ -185,7 +185,9 @@ def _change(context: Context, weights: Mapping[NodeId, int], options: Sequence[b
     ring = context.cluster.ring
     match [word.upper() for word in options]:
         case [b"PLAN"]:
-            return _show_plan(context, changed(ring))
+            wanted = changed(ring)
+            leaving = frozenset(member.node for member in wanted.members if not member.weight)
+            return _show_plan(context, wanted, lost=leaving - context.live.usable())
         case [b"EPOCH", number]:
             epoch = parse_integer(number)
             if epoch != ring.epoch:

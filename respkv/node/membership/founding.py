@@ -21,6 +21,7 @@ import msgspec
 from msgspec import Meta
 
 from respkv import formats
+from respkv.cluster.advice import IF_FOUNDER_GONE
 from respkv.cluster.messages import Host, Port, Zone
 from respkv.cluster.state import LISTEN_FAR_S, LISTEN_S, ClusterState
 from respkv.config.founders import REGION_LEN_MAX, MemberAddress, host_and_port, is_loopback, is_wildcard
@@ -115,7 +116,7 @@ class Founding:
         if away := ", ".join(
             host_and_port(address.host, address.port) for address in others if address.place not in found
         ):
-            advice = "Start it. If it is lost for ever, begin without it: respkv found"
+            advice = f"Start it, or repair the network. {IF_FOUNDER_GONE}"
             raise NotYetError(f"{away} cannot be reached, and may hold data. {advice}")
         if len(self._listed) > self._cluster.ring.size:
             raise NotYetError(
