@@ -172,6 +172,7 @@ class Node(Wiring):
                 self.store.written_out()
             case turns.PRESSURE:
                 self.pressure.on_free_disk(arrival[1])
+                self.persistence.on_free_disk(arrival[1])
                 self.dead_keys.on_free_disk(arrival[1])
                 self.context.snapshots.on_free_disk(arrival[1])
                 self.shares.on_free_disk(arrival[1])

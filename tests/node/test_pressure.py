@@ -304,3 +304,14 @@ def test_queue_in_front_of_the_disk_is_limited() -> None:
     world.run(0.1)
     assert (len(node.load_queue), node.load_queue.keys_waiting, node.load_queue.bytes_waiting) == (0, 0, 0)
     assert client("GET", "cold") is None
+
+
+@pytest.mark.parametrize(("room_mb", "freezes"), [(8, 1), (1000, 0)])
+def test_the_log_is_shorter_on_a_small_disk(room_mb: int, freezes: int) -> None:
+    """Twice the log is reserved, so a log of `memtable-size` would make the node refuse writes."""
+    world = World(1)
+    process, client = world.processes[0], world.connect()
+    process.arrivals.append((turns.PRESSURE, process.settings.min_free_disk + (room_mb << 20)))
+    before = process.freezes_total
+    assert [client("SET", "k", bytes([number]) * 100_000) for number in range(15)] == [b"OK"] * 15
+    assert process.freezes_total - before == freezes

@@ -27,6 +27,9 @@ FREEZE_NOW: Final = 1 << 60
 MEMTABLES_IN_MEMORY: Final = 8
 """With `maxmemory`, each freeze writes this fraction of it to the tables, but at least `MEMTABLE_BYTES_MIN`."""
 MEMTABLE_BYTES_MIN: Final = 1 << 20
+LOGS_IN_ROOM: Final = 8
+"""On a small disk, a freeze begins when the log is this fraction of the space that writes may still take. Each byte of
+the log takes three of that space, because twice its size is reserved, and the log goes on growing during the freeze."""
 SHORT_LOG_BYTES: Final = 1 << 20
 """A start replays this much log in a fraction of a second."""
 STALL_S: Final = 10.0
@@ -95,6 +98,8 @@ class Persistence:
         self._checkpoints = Checkpoints(coordinator.turn.now)
         self._log_bytes = 0
         """Bytes that were logged since the last freeze."""
+        self._log_bytes_max = FREEZE_NOW
+        """How long the free disk space allows the log to be."""
         self.appends_count = 0
         """How many turns have written to the log."""
         self._is_unsynced = False
@@ -114,6 +119,13 @@ class Persistence:
         """Write what memory holds to the tables as soon as possible, so that older log segments can be deleted."""
         self._log_bytes = FREEZE_NOW
 
+    def on_free_disk(self, free_bytes: int) -> None:
+        room_bytes = free_bytes - self._settings.min_free_disk
+        self._log_bytes_max = max(room_bytes // LOGS_IN_ROOM, MEMTABLE_BYTES_MIN)
+
+    def _is_log_full(self) -> bool:
+        return self._log_bytes > min(memtable_bytes(self._settings), self._log_bytes_max)
+
     def has_long_log(self) -> bool:
         """Return whether a freeze would make the next start much quicker."""
         return self._log_bytes > min(memtable_bytes(self._settings) // 2, SHORT_LOG_BYTES)
@@ -123,7 +135,7 @@ class Persistence:
         freeze = self._store.frozen
         if freeze is not None:
             freeze.rows_due = ALL_ROWS
-        return freeze is not None or self._log_bytes > memtable_bytes(self._settings)
+        return freeze is not None or self._is_log_full()
 
     def count_replayed(self, log_bytes: int) -> None:
         """Count the log that the node has started with.
@@ -194,7 +206,7 @@ class Persistence:
     def _freeze(self, out: Departures) -> None:
         store = self._store
         if store.frozen is None and (
-            self._log_bytes > memtable_bytes(self._settings)
+            self._is_log_full()
             or self._is_full_of_sections()
             or self._is_full_of_changes()
             or self._has_rows_to_delete()
