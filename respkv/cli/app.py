@@ -186,7 +186,7 @@ def metrics(
     listen: Annotated[
         int, typer.Option(min=0, max=65535, help="The port for Prometheus; 0 takes any free one.")
     ] = 9121,
-    bind: Annotated[str, typer.Option(help="The address to listen on; 0.0.0.0 in a container.")] = LOOPBACK,
+    bind: Annotated[str, typer.Option(help="The address to listen on; * is all of IPv4 and IPv6.")] = LOOPBACK,
     conf: ConfOption = None,
 ) -> int:
     """Serve the figures of all nodes for Prometheus under /metrics, and nothing else, until Ctrl-C.

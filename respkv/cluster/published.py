@@ -40,6 +40,8 @@ WORKS = "works"
 REFUSES = "refuses"
 """Why it leads only partitions that no other replica can lead: STOPPING, or why it stores no writes. Usually empty."""
 STOPPING = "it is stopping"
+WANTS_STOP = "wants_stop"
+"""1 once it waits for its turn to stop (see `node.stop_order`). Otherwise missing."""
 ABSTAINS = "abstains"
 """A bit for each linearizable database that it leads only if no other replica can. Release 0.5.0 neither publishes nor
 reads this."""

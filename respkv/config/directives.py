@@ -632,6 +632,9 @@ class Reports:
 
     Raise it if commands take long, but keep it below the grace period of systemd, Docker or Kubernetes.
     """
+    sigterm_waits_for_peers = YesNo("no")
+    """After SIGTERM, go on serving until all other nodes are up and have caught up, so that the stop takes no quorum
+    away. SIGINT and SHUTDOWN do not wait. The supervisor needs a long grace period."""
 
 
 class Compatibility:

@@ -5,6 +5,7 @@
 `startup`     decides how a node starts, from what its directory holds; `restore` rebuilds its memory.
 `edits`       gives the cluster the lines of the configuration that were edited since the last start.
 `stopping`    decides when it stops, and what it finishes before.
+`stop_order`  delays a stop until the other nodes can do without this one.
 `clients`     serves clients, and `peers` serves other nodes.
 `membership`  finds the cluster, and follows which nodes can be reached.
 `upkeep`      is the work on this node's own data.

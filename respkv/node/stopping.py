@@ -8,6 +8,8 @@ A node that is told to stop goes through these steps, all within `shutdown-timeo
 have hints. If its log is long, it writes its memory to the tables, so that the next start is quick.
 4. It answers the last commands that other nodes have sent. If these stop as well, it stays until they have answered
 their clients.
+
+SIGTERM may first wait for other nodes (see `stop_order`).
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from respkv.engine.forwarding import PASSED_ON_TIMEOUTS, Forwarding
 from respkv.leader.executor import Executor
 from respkv.node.clients.admission import Admission
 from respkv.node.membership.handover import Handover
+from respkv.node.stop_order import StopOrder
 from respkv.node.upkeep.persistence import Persistence
 from respkv.repair.handoff import Handoff
 from respkv.transport.steps import Pause, Step, Steps
@@ -66,11 +69,26 @@ class Stopping:
         """The exit code, once the node is stopping."""
         self._deadline = math.inf
         self._is_signalled = False
+        self._order = StopOrder(local)
+        self._awaits_turn = False
 
     def on_signal(self, name: str) -> None:
+        if name == "TERM" and self.code is None and self._settings.sigterm_waits_for_peers and self._order.is_needed():
+            # A supervisor may repeat SIGTERM, so a second one forces nothing.
+            if not self._awaits_turn:
+                self._awaits_turn = True
+                self._log("received SIGTERM, shutting down once the other nodes are up and have caught up")
+                self._local.operations.start(self._order.wait_for_turn(), on_done=self._on_turn)
+            return
         self._log(f"received SIG{name}, shutting down{' at once' if self._is_signalled else ''}")
         self._shut_down(is_hurried=self._is_signalled)
         self._is_signalled = True
+
+    def _on_turn(self, _: bytes) -> None:
+        if self.code is None:
+            self._log("shutting down")
+            self._is_signalled = True
+            self._shut_down(is_hurried=False)
 
     def on_command(self, client: Client, *, is_hurried: bool) -> None:
         """A client has sent SHUTDOWN."""

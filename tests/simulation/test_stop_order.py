@@ -1,0 +1,95 @@
+"""`sigterm-waits-for-peers`: whatever an orchestrator sends SIGTERM to, a quorum stays."""
+
+from __future__ import annotations
+
+import pytest
+
+from respkv.node import turns
+from respkv.node.stop_order import GOSSIP_S
+from tests.simulation.scene import Scene
+
+pytestmark = pytest.mark.slow
+NEVER_S = 1e6
+LONG_S = 3 * GOSSIP_S
+
+
+def cluster(nodes: int = 3, **directives: str) -> Scene:
+    named = {name.replace("_", "-"): value for name, value in directives.items()}
+    return Scene(nodes=nodes, directives={"sigterm-waits-for-peers": "yes", **named})
+
+
+def running(scene: Scene) -> list[int]:
+    return [process.index for process, node in scene.world.nodes() if node.stopping.code is None]
+
+
+def terminate(scene: Scene, *indexes: int, restart_after_s: float = NEVER_S) -> None:
+    for index in indexes:
+        scene.process(index).terminate(restart_after_s=restart_after_s)
+
+
+def test_two_nodes_serve_while_the_third_is_down_and_then_restart_one_after_the_other() -> None:
+    scene = cluster()
+    scene.process(0).kill()
+    before = [scene.process(index).incarnation for index in (1, 2)]
+    terminate(scene, 1, 2, 2, restart_after_s=3)
+    scene.run(LONG_S)
+    assert (running(scene), scene.ask(2, "SET k v")) == ([1, 2], [b"OK"])
+    scene.process(0).start()
+
+    def have_restarted() -> bool:
+        assert len(running(scene)) >= 2
+        return len(running(scene)) == 3 and all(
+            scene.process(index).incarnation > before[index - 1] for index in (1, 2)
+        )
+
+    scene.wait_until(have_restarted, step_s=0.05)
+
+
+def test_a_node_that_goes_down_just_after_the_signal_delays_the_stop_until_sigint() -> None:
+    scene = cluster()
+    terminate(scene, 2)
+    scene.run(1)
+    scene.process(0).kill()
+    scene.run(LONG_S)
+    assert running(scene) == [1, 2]
+    scene.process(2).deliver((turns.SIGNALLED, "INT"))
+    scene.wait_until(lambda: scene.process(2).node is None, within_s=GOSSIP_S)
+
+
+def test_a_stop_waits_for_a_node_that_is_behind() -> None:
+    scene = cluster(max_hint_window="0", anti_entropy_interval="0")
+    scene.process(0).kill()
+    scene.run(GOSSIP_S)
+    scene.ask(1, *[f"SET k{number} v" for number in range(20)])
+    scene.process(0).start()
+    terminate(scene, 2)
+    scene.run(LONG_S)
+    assert running(scene) == [0, 1, 2]
+    scene.ask(1, "RESPKV REPAIR")
+    scene.wait_until(lambda: running(scene) == [0, 1])
+
+
+def test_a_node_with_a_full_disk_stops_first() -> None:
+    scene = cluster()
+    other, full = sorted((1, 2), key=lambda index: scene.node(index).me)
+    scene.process(full).press(free_bytes=0)
+    terminate(scene, 1, 2)
+    scene.run(LONG_S)
+    assert running(scene) == [0, other]
+
+
+def test_a_node_that_is_cut_off_stops() -> None:
+    scene = cluster()
+    scene.cut((2, 0), (2, 1), (0, 2), (1, 2), breaks=True)
+    terminate(scene, 1, 2)
+    scene.run(2 * LONG_S)
+    assert running(scene) == [0, 1]
+
+
+@pytest.mark.parametrize("nodes", [1, 3, 5])
+def test_all_nodes_stop_together(nodes: int) -> None:
+    scene = cluster(nodes, replication_factor=str(min(nodes, 3)))
+    for index in range(nodes):
+        terminate(scene, index)
+        scene.run(0.5)
+    scene.wait_until(lambda: not list(scene.world.nodes()), within_s=LONG_S)
