@@ -225,6 +225,8 @@ class NodeStatistics:
     """Keys that this node has evicted as their leader."""
     unloaded_records_total: int = 0
     """Records dropped from memory, which are still on disk."""
+    timeout_closes_total: int = 0
+    """Connections that `close-on-timeout` has closed."""
     output_limit_closes_total: int = 0
     late_calls_total: int = 0
     """Commands from other nodes that were refused because they arrived after their timeout."""

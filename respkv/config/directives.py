@@ -88,6 +88,11 @@ def sentinel_name_problem(word: str) -> str:
     return "" if re.fullmatch("[!-~]{1,128}", word) else "a name has up to 128 ASCII characters, and no blanks"
 
 
+def data_port_problem(word: str) -> str:
+    is_known = word in {"port", "standalone-port", "shard-port"}
+    return "" if is_known else "each argument must be port, standalone-port or shard-port"
+
+
 POLICIES = ("lww", "siblings")
 REPLICAS_MAX = 16
 PREFIX_BYTES_MAX = 256
@@ -350,6 +355,10 @@ class Cluster:
     other node. Cluster clients then find new nodes, and leave those that are cut off. Set it on all nodes if all your
     clients are cluster clients. Other clients do not follow -MOVED, unless they send RESPKV REDIRECT NO first. With
     `no`, every node answers for every key. It has no effect on standalone-port and shard-port."""
+    close_on_timeout = Words("", maximum=3, check=data_port_problem)
+    """The ports that close a connection instead of replying -TIMEOUT or -NOQUORUM: any of `port` (with tls-port and
+    unixsocket), `standalone-port` and `shard-port`. Libraries such as Celery and rq recover from a lost connection, but
+    end after these errors. Clients may then repeat a command that has taken effect. Set it on all nodes."""
     sentinel_names = Words("mymaster", maximum=64, check=sentinel_name_problem)
     """The names of masters that clients of Redis Sentinel may ask for, besides db0 to db15. They stand for the same
     node as db0, and select no database. Set it on all nodes."""

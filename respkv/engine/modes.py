@@ -18,6 +18,7 @@ class PortMode:
     """How a node behaves on one port. `PortModes.follow_settings` sets the parts that depend on the configuration."""
 
     __slots__ = (
+        "closes_on_timeout",
         "divides_keys",
         "divides_subscribers",
         "for_tools",
@@ -45,6 +46,8 @@ class PortMode:
         """Whether SELECT takes other numbers than 0."""
         self.redirects = False
         """Whether it replies MOVED and CLUSTERDOWN."""
+        self.closes_on_timeout = False
+        """Whether it closes the connection instead of replying TIMEOUT or NOQUORUM."""
         self.divides_keys = False
         """Whether commands on all keys of the spread database cover only the slots of this node."""
         self.divides_subscribers = False
@@ -93,6 +96,9 @@ class PortModes:
         usual.name = CLUSTER if is_spread else STANDALONE
         usual.redirects = self._settings.cluster_redirect
         usual.divides_keys = self._settings.scan_scope == "primary"
+        usual.closes_on_timeout = "port" in self._settings.close_on_timeout
+        for kind, mode in self.further.items():
+            mode.closes_on_timeout = f"{kind}-port" in self._settings.close_on_timeout
         if shard is not None and shard.for_tools is not None:
             shard.name = shard.for_tools.name = usual.name
             shard.redirects = shard.divides_keys = shard.divides_subscribers = is_spread

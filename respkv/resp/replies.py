@@ -31,6 +31,11 @@ def are_replies(data: bytes, *, count: int = 1) -> bool:
     return _end_of(data, 0, count) == len(data)
 
 
+def end_of_reply(data: bytes, position: int) -> int:
+    """Return the end of the reply that begins at a position, or -1 if there is no complete one."""
+    return _end_of(data, position, 1)
+
+
 def split_replies(data: bytes) -> list[bytes]:
     """Return the replies in data that was checked."""
     found: list[bytes] = []

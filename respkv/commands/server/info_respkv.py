@@ -61,6 +61,7 @@ def _respkv(context: Context) -> Fields:
         "internal_errors_repeating": len(statistics.internal_errors.repeating(context.turn.wall_ms)),
         "strangers_turned_away": statistics.strangers_total,
         "clients_closed_for_unread_replies": statistics.output_limit_closes_total,
+        "clients_closed_on_timeout": statistics.timeout_closes_total,
         "peer_input_bytes": statistics.peer_input_bytes,
         "peer_output_bytes": statistics.peer_output_bytes,
         "peer_queue_bytes": sum(facts.get("peer_queue_bytes", {}).values()),

@@ -5,6 +5,7 @@
 `shortcuts`      decides which commands may skip the general path.
 `schedule`       decides which sessions go on.
 `offered`        refuses the commands that the mode of a connection lacks.
+`failures`       finds the errors for which `close-on-timeout` closes a connection.
 `redirects`      sends cluster clients to other nodes.
 `dispatch`       runs a command here or on the leader of its key.
 `script_pipelines`  sends the pipelined scripts of a client to their leader together.

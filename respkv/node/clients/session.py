@@ -9,7 +9,8 @@ path*, which makes every check: rights, transactions, redirects and so on.
 Rule 1: Replies leave in the order of the commands. A command waits for earlier ones of its connection that use the same
 key, and the commands behind it wait with it. Scripts that follow each other keep their order in `script_pipelines`.
 Rule 2: A plain GET or SET uses no generator, closure, dataclass or exception.
-Rule 3: An error of a command is its reply. Only bytes that are not a request close the connection.
+Rule 3: An error of a command is its reply. Only bytes that are not a request close the connection, and
+with `close-on-timeout` the errors of `failures`. Earlier replies are still sent, and no further command begins.
 Rule 4: As in Redis, replies to commands that arrived together leave together, if that delays them only a little.
 Rule 5: A message follows the replies to the commands that have begun, because one of them may have published it. Only a
 command like BLPOP does not hold messages back.
@@ -32,6 +33,7 @@ from respkv.engine.table import COMMANDS, TABLE, find, unknown_command, unknown_
 from respkv.engine.users import User
 from respkv.errors import ArgumentCountError, ClientError, TransactionAbortedError
 from respkv.node.clients.dispatch import ClientJob, Dispatcher
+from respkv.node.clients.failures import find_failure
 from respkv.node.clients.offered import check_cluster_support, check_known
 from respkv.node.clients.redirects import check_membership, check_place, is_redirected
 from respkv.node.clients.schedule import ScheduledClient
@@ -67,6 +69,7 @@ class Session(ScheduledClient):
         "_blocked",
         "_dispatcher",
         "_is_batch",
+        "_is_cut",
         "_is_held",
         "_is_overfull",
         "_is_running",
@@ -99,6 +102,8 @@ class Session(ScheduledClient):
         """Set while the user is restricted."""
         self._is_batch = False
         """Whether all pending commands have arrived together."""
+        self._is_cut = False
+        """Whether the replies have ended at a failure (rule 3). The client would take a later one for that reply."""
         self._is_held = False
         """Whether no command may begin because the client does not read its replies."""
         self._unsent_bytes = 0
@@ -210,7 +215,7 @@ class Session(ScheduledClient):
                             reply = coordinator.reads.get_plain(self, key)
                     except ClientError as error:
                         reply = dispatcher.command_stats.failed(command, error)
-                    if reply is not None:
+                    if reply is not None and not (self.mode.closes_on_timeout and self._close_for(reply) >= 0):
                         if pending:
                             pending.append([reply])
                         else:
@@ -615,12 +620,25 @@ class Session(ScheduledClient):
             self._add_reply(self.weigh(reply))
 
     def _add_reply(self, reply: bytes) -> None:
-        if self.silent:
+        if self.silent or (self.mode.closes_on_timeout and self._close_for(reply) >= 0):
             return
         if self.pending:
             self.pending.append([reply])
         else:
             self.out.append(reply)
+
+    def _close_for(self, replies: bytes) -> int:
+        """Begin no further command if one of these replies is a failure (rule 3). Returns where it begins, or -1.
+
+        A transaction runs to its end, and fails as the reply to EXEC. The tools of respkv need the errors.
+        """
+        if self._is_cut:
+            return 0
+        start = find_failure(replies) if self.takes_redirects and not self.is_admitted else -1
+        if start >= 0 and not self.closing:
+            self._dispatcher.context.statistics.timeout_closes_total += 1
+            self.begin_closing()
+        return start
 
     def push(self, message: bytes) -> None:
         """Send a message that is no reply to a command."""
@@ -662,6 +680,10 @@ class Session(ScheduledClient):
         pending, out = self.pending, self.out
         while pending and (reply := pending[0][0]) is not None:
             pending.popleft()
+            if self.mode.closes_on_timeout and (start := self._close_for(reply)) >= 0:
+                reply, self._is_cut = reply[:start], True
+                pending.clear()
+                self._postponed.clear()
             out.append(reply)
         if pending and self._is_batch and not (self._barrier or self.backlog or self._postponed):
             self._schedule.touch_later(self)
