@@ -15,7 +15,9 @@ from respkv.cli.server_arguments import INSTEAD_OF_SERVER, wants_server
 
 EXIT_REFUSED = 1
 
-_BEFORE_PASSWORDS: Final = r"(?<=\0)(?:-a|--pass|--requirepass|--cluster-secret|--tls-(?:client-)?key-file-pass)[\0= ]?"
+_BEFORE_PASSWORDS: Final = (
+    r"(?<=\0)(?:-a|--pass|--requirepass|--cluster-secret(?:-previous)?|--tls-(?:client-)?key-file-pass)[\0= ]?"
+)
 _BEFORE_USER_PASSWORDS: Final = r"(?<=[\0 ])>"
 _BEFORE_LOGINS: Final = r"(?<=\0)(?:rediss?|unix)://(?=[^\0]*@)|[?&](?:ssl_)?password="
 _PASSWORDS: Final = re.compile(rf"({_BEFORE_PASSWORDS}|{_BEFORE_USER_PASSWORDS}|{_BEFORE_LOGINS})[^\0]+")

@@ -6,6 +6,7 @@
 `command_names` lists the commands that a configuration may name.
 `redis_directives` says of each directive of Redis whether it works, has no meaning here, or is refused.
 `settings` holds their values on a node, `changes` is CONFIG SET, and `checks` finds impossible combinations.
+`link_policy` says which secrets the links between nodes accept, and whether they need TLS.
 `quorums` is the arithmetic of N, R and W. `eviction` names the policies of caches.
 `memory` divides `maxmemory`, and has the formula for the memory of a process.
 `shared_config` is the versioned config that all nodes share. `founders` reads the addresses in `cluster-nodes`.

@@ -10,6 +10,7 @@ from collections.abc import Container, Iterator
 from itertools import combinations
 
 from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, is_loopback, is_wildcard, list_problem
+from respkv.config.link_policy import policy_of, policy_problems
 from respkv.config.quorums import Quorums, configured_quorums
 from respkv.config.settings import Settings
 from respkv.databases import DATABASES
@@ -44,6 +45,7 @@ def combination_problems(settings: Settings, *, members: int | None = None) -> I
     if settings.handoff_rate_min > settings.handoff_rate_max:
         yield f"handoff-rate-min {settings.handoff_rate_min} is above handoff-rate-max {settings.handoff_rate_max}"
     yield from _tls_problems(settings)
+    yield from policy_problems(settings)
 
 
 def replicas_problem(settings: Settings, *, members: int | None) -> str:
@@ -67,14 +69,14 @@ def _tls_problems(settings: Settings) -> Iterator[str]:
         yield "tls-protocols must name TLSv1.2 or TLSv1.3, because older versions are never used"
     if not settings.tls_ports() and not settings.encrypts_links:
         return
-    for_links = "tls-cluster" if settings.tls_cluster else "tls-replication"
+    for_links = "tls-cluster" if settings.tls_cluster != "no" else "tls-replication"
     if not settings.tls_cert_file or not settings.tls_key_file:
         yield f"{next(iter(settings.tls_ports()), for_links)} needs tls-cert-file and tls-key-file"
     if bool(settings.tls_client_cert_file) != bool(settings.tls_client_key_file):
         yield "tls-client-cert-file and tls-client-key-file must be set together"
     if not settings.tls_ca_cert_file and not settings.tls_ca_cert_dir:
         if settings.encrypts_links:
-            yield f"{for_links} yes needs tls-ca-cert-file or tls-ca-cert-dir"
+            yield f"{for_links} {settings.show(for_links)} needs tls-ca-cert-file or tls-ca-cert-dir"
         elif settings.tls_auth_clients != "no":
             yield f"tls-auth-clients {settings.tls_auth_clients} needs tls-ca-cert-file or tls-ca-cert-dir"
 
@@ -136,6 +138,11 @@ def _bind_problems(settings: Settings) -> Iterator[str]:
                 f"bind {address} is open to other machines, "
                 "and without a cluster-secret anybody who reaches the cluster port "
                 "could read and change everything: set the same cluster-secret on all nodes, or bind 127.0.0.1"
+            )
+        elif settings.cluster_nodes and policy_of(settings).admits_anybody and not is_loopback(address):
+            yield (
+                f"cluster-secret-previous none lets anybody join, and bind {address} is open to other machines: "
+                "finish the change of the secret first"
             )
     if settings.cluster_nodes and not settings.cluster_announce_ip and is_wildcard(settings.bind[0]):
         yield f"bind {settings.bind[0]} is no address at which other nodes can reach this one: set cluster-announce-ip"

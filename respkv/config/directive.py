@@ -208,10 +208,11 @@ class Choice(Directive[str]):
     choices: tuple[str, ...]
 
     def parse_word(self, text: str) -> str:
-        if text.lower() not in self.choices:
-            listed = ", ".join(choice or '""' for choice in self.choices)
-            raise InvalidArgumentError(f"argument(s) must be one of the following: {listed}")
-        return text.lower()
+        for choice in self.choices:
+            if choice.lower() == text.lower():
+                return choice
+        listed = ", ".join(choice or '""' for choice in self.choices)
+        raise InvalidArgumentError(f"argument(s) must be one of the following: {listed}")
 
 
 @dataclass(eq=False)

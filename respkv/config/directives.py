@@ -39,6 +39,7 @@ from respkv.config.founders import (
 from respkv.config.ports import PortDirective
 
 CLUSTER_SECRET_LENGTH_MIN = 16
+NO_PREVIOUS_SECRET = "none"
 
 
 def ring_size_problem(text: str) -> str:
@@ -50,6 +51,10 @@ def secret_problem(text: str) -> str:
     if text and len(text) < CLUSTER_SECRET_LENGTH_MIN:
         return f"argument must have at least {CLUSTER_SECRET_LENGTH_MIN} characters"
     return ""
+
+
+def previous_secret_problem(text: str) -> str:
+    return "" if text == NO_PREVIOUS_SECRET else secret_problem(text)
 
 
 OWN_NAMES = frozenset(("lock", "state", "log", "tables", "tables.new"))
@@ -185,11 +190,16 @@ class Tls:
     tls-ca-cert-file."""
     tls_auth_clients = Choice("yes", choices=("yes", "no", "optional"))
     """Whether clients have to show a certificate of one of these CAs. `optional`: they may come without one, but not
-    with a wrong one. It does not replace requirepass."""
-    tls_cluster = YesNo("no", at_start=True)
-    """Whether nodes talk to each other with TLS. Both sides show their certificate, whatever tls-auth-clients says. It
-    must be the same on all nodes, so restart all of them together to change it."""
-    tls_replication = YesNo("no", at_start=True)
+    with a wrong one. It only replaces the password with tls-auth-clients-user."""
+    tls_auth_clients_user = Choice("off", choices=("CN", "URI", "off"))
+    """Which field of a client's certificate names the user that it is logged in as, without a password: the common
+    name, or a URI among its alternative names. If no enabled user has that name, the client is treated like one
+    without a certificate, and ACL LOG gets an entry."""
+    tls_cluster = Choice("no", choices=("yes", "no", "optional"))
+    """Whether nodes talk to each other with TLS. Both sides show their certificate, whatever tls-auth-clients says. To
+    change it in a running cluster, first set `optional` on all nodes: such a node prefers TLS, and also has links
+    without it."""
+    tls_replication = YesNo("no")
     """`yes` has the effect of `tls-cluster yes`, because replicas get their data over the links between nodes."""
     tls_protocols = Words("", check=tls_protocol_problem)
     """The versions that clients and nodes may use: TLSv1.2, TLSv1.3 or both. Empty: both. TLSv1 and TLSv1.1 may be
@@ -322,9 +332,12 @@ class Cluster:
     cluster_gateway = Text("", at_start=True, check=gateway_problem)
     """For trials on one machine: a loopback address at which this node first dials the cluster port of each other
     node. If nobody listens there, it dials the node itself. `respkv up --regions` puts its slow link there."""
-    cluster_secret = Text("", at_start=True, sensitive=True, hidden=True, check=secret_problem)
+    cluster_secret = Text("", sensitive=True, hidden=True, check=secret_problem)
     """The secret that nodes use to recognise each other, the same on all nodes, of at least 16 characters. Without it
     the port for other nodes is only on the loopback interface. CONFIG GET does not show it."""
+    cluster_secret_previous = Text("", sensitive=True, hidden=True, check=previous_secret_problem)
+    """The old secret, which is still accepted while cluster-secret is changed node by node. `none` if there was no
+    secret. Remove it when all nodes have the new one. CONFIG GET does not show it."""
     membership_protocol = Choice("gossip", choices=("gossip", "broadcast"), is_shared=True)
     """How nodes learn which others are up. `gossip`: every gossip-interval a node exchanges what it knows with three
     others. `broadcast`: with all others, which is faster, but the number of messages grows with the square of the

@@ -28,7 +28,8 @@ WORKING = (
     "notify-keyspace-events",
     "pidfile", "port", "protected-mode", "proto-max-bulk-len", "rename-command", "requirepass", "shutdown-timeout",
     "slowlog-log-slower-than", "slowlog-max-len", "supervised", "syslog-enabled", "syslog-facility", "syslog-ident",
-    "tcp-backlog", "tcp-keepalive", "timeout", "tls-auth-clients", "tls-auto-reload-interval", "tls-ca-cert-dir",
+    "tcp-backlog", "tcp-keepalive", "timeout", "tls-auth-clients", "tls-auth-clients-user",
+    "tls-auto-reload-interval", "tls-ca-cert-dir",
     "tls-ca-cert-file", "tls-cert-file", "tls-ciphers", "tls-ciphersuites", "tls-client-cert-file",
     "tls-client-key-file", "tls-client-key-file-pass", "tls-cluster", "tls-dh-params-file", "tls-key-file",
     "tls-key-file-pass", "tls-port", "tls-prefer-server-ciphers", "tls-protocols", "tls-replication",
@@ -296,9 +297,6 @@ class Restricted:
     import_mode = YesNo("no", check=Only(("no",), "keys always expire: copy data with `respkv import`"))
     socket_mark_id = Integer(
         "0", at_start=True, check=Only(("0",), "sockets are not marked: let the firewall match the ports or the user")
-    )
-    tls_auth_clients_user = Text(
-        "off", check=Only(("off",), "a certificate does not log a client in: let it send AUTH with a user and password")
     )
     tls_session_caching = YesNo(
         "yes", check=Only(("yes",), "OpenSSL lets clients resume TLS sessions: turn that off in the clients")

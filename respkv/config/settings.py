@@ -145,8 +145,8 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
 
     @property
     def encrypts_links(self) -> bool:
-        """Whether nodes talk to each other with TLS."""
-        return self.tls_cluster or self.tls_replication
+        """Whether nodes talk to each other with TLS, at least where both can."""
+        return self.tls_cluster != "no" or self.tls_replication
 
     @property
     def peer_port(self) -> int:

@@ -8,6 +8,7 @@
 `modes`          says which kind of Redis server the node is on each of its ports.
 `read_contexts`  remembers what a connection has read of keys that keep siblings.
 `users`          has the rules of users, `acl_file` reads them from files, and `acl` refuses what they may not do.
+`certificate_login`  logs a client in as the user that its certificate names.
 `monitor`        and `slowlog` record commands; `latencies` tells how long they took.
 `uses`           counts commands as uses of their keys, for eviction.
 `archiving`      is what the node knows about its archive.

@@ -147,7 +147,7 @@ class Node(Wiring):
     def _other_arrival(self, kind: int, arrival: turns.Arrival) -> None:  # noqa: C901, PLR0912, PLR0915 - one branch for each kind
         match kind:
             case turns.CLIENT_OPENED:
-                self.admission.open(self._out, arrival[1], arrival[2], local_address=arrival[3])
+                self.admission.open(self._out, arrival[1], arrival[2], local_address=arrival[3], names=arrival[4:])
             case turns.CLIENT_ENDED:
                 self.admission.ended(arrival[1])
             case turns.CLIENT_HELD:

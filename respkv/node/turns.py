@@ -12,7 +12,7 @@ from typing import Any, Final
 from respkv.engine.syncs import Abort, Send
 from respkv.moments.taking import OnResult, Order
 
-CLIENT_OPENED: Final = 1  # (kind, connection_id, peer_address, local_address)
+CLIENT_OPENED: Final = 1  # (kind, connection_id, peer_address, local_address, *users named by its certificate)
 CLIENT_DATA: Final = 2  # (kind, connection_id, data)
 CLIENT_CLOSED: Final = 3  # (kind, connection_id)
 PEER_OPENED: Final = 4  # (kind, node_id): this node can send frames to the peer

@@ -13,8 +13,9 @@
 `clients`       has the connections of clients, with their limits.
 `unix_socket`   listens on the Unix socket, and removes its file.
 `peers`         has the connections between nodes; `links` dials them, and `names` looks up their hosts.
+`link_guard`    applies a changed secret, `tls-cluster` or certificate to the open links.
 `tls`           reads certificates and encrypts connections; `tls_port` accepts them.
-`x509`          reads the expiry and the owner of certificates.
+`x509`          reads the expiry and the serial number of certificates.
 `disk`          writes, syncs and reads what the node wants.
 `snapshots`     runs the child process of SAVE and BGSAVE.
 `archiving`     runs the child process that ships the archive.

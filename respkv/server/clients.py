@@ -15,6 +15,7 @@ from respkv.config.founders import host_and_port
 from respkv.node import turns
 from respkv.node.clients.session import IN_FLIGHT_MAX
 from respkv.server.sockets import READ, WRITE, Channel, Sockets
+from respkv.server.tls import TlsSocket
 
 CLIENT_READ_BYTES: Final = 65536
 """How many bytes are read from a client before the next one is served."""
@@ -257,7 +258,9 @@ class Clients:
     def accept(self, accepted: socket.socket, address: str) -> None:
         channel = self._add(accepted)
         local_address = address if accepted.family == socket.AF_UNIX else host_and_port(*accepted.getsockname()[:2])
-        self.sockets.arrivals.append((turns.CLIENT_OPENED, channel.client_id, address, local_address))
+        field = self.sockets.settings.tls_auth_clients_user
+        names = accepted.peer_names(field) if field != "off" and isinstance(accepted, TlsSocket) else []
+        self.sockets.arrivals.append((turns.CLIENT_OPENED, channel.client_id, address, local_address, *names))
 
     def accept_internal(self, connection: socket.socket) -> None:
         """Accept a connection of the node's own process for SAVE."""

@@ -53,6 +53,7 @@ async def keep_house(reactor: Reactor) -> None:
                 node.coordinator.statistics.network.record(link.round_trip_us())
         reactor.sockets.resume_listeners()
         reactor.peers.hear()
+        facts["link_guard"].check()
         reactor.clients.note_hang_ups()
         reactor.clients.close_idle(now)
         reactor.clients.close_hoarders()

@@ -24,6 +24,7 @@ import trio
 
 from respkv.config.conf_file import Start, configure
 from respkv.config.founders import is_loopback
+from respkv.config.link_policy import policy_of
 from respkv.config.quoting import printable_lines
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError, StorageError
@@ -36,6 +37,7 @@ from respkv.server.config_file import read_files
 from respkv.server.crashes import first_of, remembering_crashes
 from respkv.server.disk import Disk
 from respkv.server.housekeeping import keep_house, process_facts, trim_heap
+from respkv.server.link_guard import LinkGuard
 from respkv.server.links import Origin, keep_links
 from respkv.server.logfile import LogFile
 from respkv.server.open_files import clients_allowed, raise_limit
@@ -57,8 +59,6 @@ EXIT_DISK = 2
 EXIT_DAMAGE = 3
 EXIT_BUG = 70
 _M_ARENA_MAX = -8
-NO_SECRET = b"respkv on loopback without a secret"
-"""Without a secret, the port for other nodes is only on the loopback interface."""
 
 DISK_ERRORS = frozenset((errno.EIO, errno.ENOSPC, errno.EDQUOT))
 
@@ -128,7 +128,8 @@ def _listen(settings: Settings, addresses: tuple[str, ...], port: int) -> list[s
 
 def _peer_bind(settings: Settings) -> tuple[str, ...]:
     """Return the addresses of the port for other nodes. Without a secret, it is open to whoever reaches it."""
-    return settings.bind if settings.cluster_secret or all(map(is_loopback, settings.bind)) else ("127.0.0.1",)
+    is_safe = not policy_of(settings).admits_anybody or all(map(is_loopback, settings.bind))
+    return settings.bind if is_safe else ("127.0.0.1",)
 
 
 def _usable(path: Path) -> Path:
@@ -160,7 +161,6 @@ def _share_one_heap() -> None:
 
 def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
     settings = start.settings
-    secret = settings.cluster_secret.encode("utf-8", "surrogateescape") or NO_SECRET
     _share_one_heap()
     raise_limit()
     clients_max = clients_allowed(settings)
@@ -200,7 +200,8 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
             post_from_thread=sockets.post_from_thread,
             load_threads=settings.load_threads,
         )
-        peers = Peers(sockets, secret=secret, certificates=certificates)
+        peers = Peers(sockets, certificates=certificates)
+        facts["link_guard"] = LinkGuard(peers)
         reactor = Reactor(sockets, Clients(sockets), peers, disk, on_stopping=supervision.report_stopping)
         _connect(reactor, tables, on_failure=partial(_end_after_failed_read, directory, supervision))
         _open_ports(reactor, certificates, clients=client_listeners, tls_clients=tls_listeners, nodes=peer_listeners)
@@ -278,11 +279,10 @@ def _open_ports(
     """Begin to accept connections on all listening sockets."""
     sockets, accept_client, accept_node = reactor.sockets, reactor.clients.accept, reactor.peers.accept
     client_port = TlsPort(sockets, accept_client, context=lambda: certificates.contexts.clients)
-    node_port = TlsPort(sockets, accept_node, context=lambda: certificates.contexts.nodes)
     for listeners, accept in (
         (clients, accept_client),
         (tls_clients, client_port.accept),
-        (nodes, node_port.accept if sockets.settings.encrypts_links else accept_node),
+        (nodes, accept_node),
     ):
         for listener in listeners:
             sockets.listen(listener, accept)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import ssl
 import struct
 import sys
 import time
@@ -12,11 +13,13 @@ from typing import Final
 
 import trio
 
+from respkv.config.link_policy import Credentials, LinkPolicy, policy_of
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.node import turns
 from respkv.server.sockets import READ, WRITE, Channel, Handshakes, Sockets
-from respkv.server.tls import Certificates
+from respkv.server.tls import Certificates, TlsSocket
+from respkv.server.tls_port import TlsPort
 from respkv.transport import bounds
 from respkv.transport.bounds import LONG_BYTES
 from respkv.transport.duplicate_ids import DuplicateIds, Process
@@ -29,6 +32,8 @@ STRANGERS_MAX: Final = 256
 """How many connections may be in the handshake at the same time. `main` reserves more open files."""
 OUTDATED_WARNING_S: Final = 60.0
 """How often the log names a node whose release is too old for this cluster. It dials several times a second."""
+TLS_FIRST_BYTE: Final = b"\x16"
+"""A connection with TLS begins with it, and the handshake of nodes does not."""
 MIN_RTT_OFFSET: Final = 148
 """Where `struct tcp_info` of <linux/tcp.h> has `tcpi_min_rtt`."""
 # All peers share one buffer. The kernel would have to map and unmap a new one of this size for each read.
@@ -36,10 +41,24 @@ _INBOX: Final = bytearray(PEER_READ_BYTES)
 _INBOX_VIEW: Final = memoryview(_INBOX)
 
 
+def drop_unsent_on_close(connection: socket.socket) -> None:
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+
+class Basis:
+    """What decided the credentials of a link when it was dialled."""
+
+    def __init__(self, own: object, incoming: Credentials | None) -> None:
+        self.own = own
+        """This node's policy and certificates."""
+        self.incoming = incoming
+        """The credentials of the link in the other direction."""
+
+
 class PeerChannel(Channel):
     """A link from another node, which only carries frames to this one."""
 
-    __slots__ = ("_peers", "_reader", "address", "handshake", "peer")
+    __slots__ = ("_may_begin_tls", "_peers", "_reader", "address", "credentials", "handshake", "peer")
 
     def __init__(self, peers: Peers, accepted: socket.socket, *, address: str) -> None:
         super().__init__(accepted)
@@ -48,8 +67,12 @@ class PeerChannel(Channel):
         self.peer: NodeId | None = None
         node = peers.sockets.node
         nonce = os.urandom(NONCE_BYTES)
+        policy = peers.policy()
+        self._may_begin_tls = policy.tls == "optional" and not isinstance(accepted, TlsSocket)
+        self.credentials = Credentials(policy.secret, has_tls=isinstance(accepted, TlsSocket))
         self.handshake = Listener(
-            peers.secret,
+            policy.secret,
+            previous=policy.previous,
             cluster=node.cluster.id,
             me=node.me,
             nonce=nonce,
@@ -95,8 +118,16 @@ class PeerChannel(Channel):
         """Accept frames as long as the settings allow now."""
         self._reader.frame_bytes_max = self._peers.frame_bytes_max()
 
+    def demands_tls(self) -> bool:
+        """Return whether the peer refuses links without TLS."""
+        return self.credentials.has_tls and not self.handshake.accepts_plain
+
     def _authenticate(self) -> None:
         try:
+            if self._may_begin_tls and self.socket.recv(1, socket.MSG_PEEK) == TLS_FIRST_BYTE:
+                self._peers.begin_tls(self)
+                return
+            self._may_begin_tls = False
             data = self.socket.recv(4096)
             if not data:
                 self._peers.close_incoming(self, "closed during the handshake")
@@ -107,6 +138,11 @@ class PeerChannel(Channel):
             if answer:
                 self.socket.send(answer)
             if self.handshake.peer is None:
+                return
+            self.credentials = Credentials(self.handshake.secret, has_tls=self.credentials.has_tls)
+            # The directives may have changed during the handshake.
+            if objection := self._peers.policy().objection(self.credentials):
+                self._peers.close_incoming(self, f"it {objection}")
                 return
             self.peer = self.handshake.peer
             self.apply_limit()
@@ -125,16 +161,28 @@ class OutgoingLink(Channel):
 
     __slots__ = (
         "_control_count",
+        "_is_held",
         "_peers",
         "_queue",
         "_told_bytes",
+        "basis",
         "closed",
+        "credentials",
         "peer",
         "queued_bytes",
+        "renewal_problem",
+        "wants_dialler",
     )
 
-    def __init__(self, peers: Peers, connected: socket.socket, *, peer: NodeId) -> None:
+    def __init__(self, peers: Peers, connected: socket.socket, *, peer: NodeId, secret: bytes, basis: Basis) -> None:
         super().__init__(connected)
+        self.credentials = Credentials(secret, has_tls=isinstance(connected, TlsSocket))
+        self.basis = basis
+        self.wants_dialler = trio.Event()
+        """Set when the link is closed or should be renewed."""
+        self.renewal_problem = ""
+        """Why the last renewal has failed."""
+        self._is_held = False
         self._peers = peers
         self.peer = peer
         self.closed = trio.Event()
@@ -151,6 +199,23 @@ class OutgoingLink(Channel):
         """
         info = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, MIN_RTT_OFFSET + 4)
         return int.from_bytes(info[MIN_RTT_OFFSET:], sys.byteorder)
+
+    def switch(self, connected: socket.socket, *, proof: bytes, secret: bytes, basis: Basis) -> socket.socket:
+        """Move to a new connection, and return the old one. The proof and all frames wait until `resume`."""
+        assert not self._queue
+        sockets, old = self._peers.sockets, self.socket
+        sockets.release(self)
+        self.socket, self.descriptor, self.interest = connected, connected.fileno(), READ
+        sockets.add(self)
+        self.credentials, self.basis = Credentials(secret, has_tls=isinstance(connected, TlsSocket)), basis
+        self._is_held = True
+        self._queue.append(proof)
+        self.queued_bytes += len(proof)
+        return old
+
+    def resume(self) -> None:
+        self._is_held = False
+        self._send_pending()
 
     def ready(self, mask: int) -> None:
         """Send more of the queue, or notice that the peer has closed the link."""
@@ -208,7 +273,7 @@ class OutgoingLink(Channel):
 
     def _send_pending(self) -> None:
         queue = self._queue
-        while queue:
+        while queue and not self._is_held:
             packet = queue[0]
             try:
                 sent = self.socket.send(packet)
@@ -226,7 +291,7 @@ class OutgoingLink(Channel):
         if self.queued_bytes > self._peers.link_bytes_max():
             self._peers.close_link(self, "its queue is full (peer-queue-limit)")
             return
-        self._peers.sockets.modify(self, READ | WRITE if queue else READ)
+        self._peers.sockets.modify(self, READ | WRITE if queue and not self._is_held else READ)
         told = self.queued_bytes if self.queued_bytes > LONG_BYTES else 0
         if told != self._told_bytes:
             self._told_bytes = told
@@ -236,16 +301,36 @@ class OutgoingLink(Channel):
 class Peers:
     """The connections from and to other nodes."""
 
-    def __init__(self, sockets: Sockets, *, secret: bytes, certificates: Certificates) -> None:
+    def __init__(self, sockets: Sockets, *, certificates: Certificates) -> None:
         self.sockets = sockets
-        self.secret = secret
         self.certificates = certificates
         self.duplicate_ids = DuplicateIds()
         self.started_ms = time.time_ns() // 1_000_000
         self.incoming: dict[NodeId, PeerChannel] = {}
         self.links: dict[NodeId, OutgoingLink] = {}
         self._strangers = Handshakes(sockets, self.close_incoming)
+        self._tls_port = TlsPort(sockets, self._greet, context=self._server_context)
         self._warn_at = 0.0
+
+    def policy(self) -> LinkPolicy:
+        return policy_of(self.sockets.settings)
+
+    def _server_context(self) -> ssl.SSLContext:
+        return self.certificates.contexts.nodes
+
+    def own_basis(self) -> object:
+        """Return a value that changes with this node's policy, and with the certificates that its links use."""
+        policy = self.policy()
+        return policy, None if policy.tls == "no" else self.certificates.contexts.loaded
+
+    def incoming_credentials(self, peer: NodeId) -> Credentials | None:
+        channel = self.incoming.get(peer)
+        return None if channel is None else channel.credentials
+
+    def is_outdated(self, link: OutgoingLink) -> bool:
+        """Return whether this node or the peer has changed its credentials since a link was dialled."""
+        theirs = self.incoming_credentials(link.peer)
+        return link.basis.own != self.own_basis() or theirs not in (None, link.credentials, link.basis.incoming)
 
     def process(self) -> Process:
         """Return what this node tells others about its process."""
@@ -262,6 +347,18 @@ class Peers:
         return own.started_ms != process.started_ms and own < process
 
     def accept(self, accepted: socket.socket, address: str) -> None:
+        if self.policy().tls == "yes":
+            self._tls_port.accept(accepted, address)
+        else:
+            self._greet(accepted, address)
+
+    def begin_tls(self, channel: PeerChannel) -> None:
+        """Take a new connection for one with TLS. It returns as a new channel after that handshake."""
+        self._strangers.end(channel)
+        self.sockets.release(channel)
+        self._tls_port.accept(channel.socket, channel.address)
+
+    def _greet(self, accepted: socket.socket, address: str) -> None:
         channel = PeerChannel(self, accepted, address=address)
         self._strangers.begin(channel, count_max=STRANGERS_MAX)
         self.sockets.add(channel)
@@ -318,10 +415,11 @@ class Peers:
             del self.links[link.peer]
             # The node has hints for what the peer did not receive. So the kernel must drop the unsent bytes, not
             # deliver them later.
-            link.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            drop_unsent_on_close(link.socket)
             self.sockets.remove(link)
             self.sockets.post((turns.PEER_CLOSED, link.peer, reason))
             link.closed.set()
+            link.wants_dialler.set()
 
     def refused(self, peer: NodeId) -> None:
         """Tell the failure detector that a peer refuses connections, unless it is linked through another address."""

@@ -211,6 +211,19 @@ class TlsSocket(socket.socket):
             self._send_outgoing()
         return True
 
+    def peer_names(self, field: str) -> list[bytes]:
+        """Return the common name (`CN`) or the URIs (`URI`) in the verified certificate of the other side."""
+        certificate: Any = None
+        with contextlib.suppress(ValueError, OSError):
+            certificate = self._tls.getpeercert()
+        if not certificate:
+            return []
+        if field == "CN":
+            names = [text for part in certificate.get("subject", ()) for key, text in part if key == "commonName"][:1]
+        else:
+            names = [text for kind, text in certificate.get("subjectAltName", ()) if kind == field]
+        return [name.encode() for name in names]
+
     def recv(self, bufsize: int, flags: int = 0) -> bytes:
         """Return what has arrived, up to a record more than `bufsize`, or nothing at the end of the connection."""
         incoming, tls = self._incoming, self._tls

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import hashlib
 import re
 from datetime import UTC, datetime
 from pathlib import Path
@@ -27,8 +26,6 @@ class Certificate(NamedTuple):
     """In unix seconds."""
     serial: str
     """In hexadecimal, as `openssl x509 -serial` prints it."""
-    owner: bytes
-    """A digest of its subject and public key. It stays the same if a CA only extends its certificate."""
 
 
 def certificates_in(text: bytes) -> list[Certificate]:
@@ -60,7 +57,7 @@ def read_folder(path: str) -> list[Certificate]:
 def _parse(der: bytes) -> Certificate:
     signed_part = _elements(_elements(der)[0][1])[0][1]
     fields = [content for tag, content in _elements(signed_part) if tag != _VERSION_TAG]
-    serial, _algorithm, _issuer, validity, subject, public_key = fields[:6]
+    serial, _algorithm, _issuer, validity = fields[:4]
     tag, not_after = _elements(validity)[1]
     if tag == _UTC_TIME_TAG:
         not_after = (b"19" if not_after >= b"50" else b"20") + not_after
@@ -68,7 +65,6 @@ def _parse(der: bytes) -> Certificate:
     return Certificate(
         expires_at=int(expiry.timestamp()),
         serial=serial.lstrip(b"\0").hex().upper() or "0",
-        owner=hashlib.sha256(subject + public_key).digest(),
     )
 
 

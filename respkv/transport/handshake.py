@@ -16,6 +16,9 @@ Rule 5: A node gets no link while another running process has its id, and preced
 Rule 6: The version follows the format that the cluster uses, which keeps out releases that cannot read it. A dialler
 with an earlier version gets the listener's version and zeros. If it can, it begins again with that version: it is
 fresh, or has not heard of the switch yet.
+Rule 7: While the secret is changed, a node has two. Any two nodes that share one get a link. The listener proves first,
+so the dialler's nonce contains a hint at each of its secrets (see `hinting_nonce`). Releases up to 0.6.0 take such a
+nonce for random bytes. Theirs has no hints, and the listener answers it with the previous secret.
 """
 
 from __future__ import annotations
@@ -23,8 +26,8 @@ from __future__ import annotations
 import hashlib
 import hmac
 import struct
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 
 from respkv import __version__, formats
 from respkv.errors import PeerProtocolError
@@ -42,10 +45,37 @@ _HELLO = struct.Struct(f">{len(MAGIC)}sB20s{NONCE_BYTES}sQ?")
 _CHALLENGE = struct.Struct(f">{len(MAGIC)}sB20s{NONCE_BYTES}s{CLUSTER_BYTES}s?")
 HELLO_BYTES = _HELLO.size
 CHALLENGE_BYTES = _CHALLENGE.size + PROOF_BYTES
+NONCE_RANDOM_BYTES = 15
+_HINT_BYTES = 8
+_NO_SHARED_SECRET = (
+    "the node does not know the cluster's secret, or this one does not. A node that has missed a change needs the new "
+    "cluster-secret. Until all have it, the changed nodes need the old one as cluster-secret-previous"
+)
 
 
 def _proof(secret: bytes, role: bytes, transcript: bytes) -> bytes:
     return hmac.new(secret, role + transcript, hashlib.sha256).digest()
+
+
+def hinting_nonce(random: bytes, secrets: Sequence[bytes], *, demands_tls: bool) -> bytes:
+    """Return a dialler's nonce: `NONCE_RANDOM_BYTES`, whether it demands TLS u8, and a hint at two secrets (8 each)."""
+    start = random + bytes((demands_tls,))
+    # The hints differ even if there is only one secret, so an observer cannot tell that.
+    return start + _hint(secrets[0], 0, start) + _hint(secrets[-1], 1, start)
+
+
+def _hint(secret: bytes, place: int, start: bytes) -> bytes:
+    return _proof(secret, b"hint%d" % place, start)[:_HINT_BYTES]
+
+
+def _hinted_secret(nonce: bytes, secrets: Sequence[bytes]) -> bytes | None:
+    """Return the first of the dialler's secrets that is among these."""
+    start, hints = nonce[: -2 * _HINT_BYTES], (nonce[-2 * _HINT_BYTES : -_HINT_BYTES], nonce[-_HINT_BYTES:])
+    for place, hint in enumerate(hints):
+        for secret in secrets:
+            if hmac.compare_digest(hint, _hint(secret, place, start)):
+                return secret
+    return None
 
 
 class DuplicateIdError(PeerProtocolError):
@@ -58,9 +88,10 @@ class OtherClusterError(PeerProtocolError):
 
 @dataclass(slots=True)
 class Dialler:
-    """The side that connects. `nonce` is 32 random bytes, `cluster` identifies this node's cluster."""
+    """The side that connects. `nonce` is from `hinting_nonce`, `cluster` identifies this node's cluster."""
 
-    secret: bytes
+    secret: bytes = field(repr=False)
+    """After `answer`, the one that the link uses."""
     cluster: bytes
     me: NodeId
     nonce: bytes
@@ -69,6 +100,8 @@ class Dialler:
     """The format that this node uses, or the newer one that the listener has asked for."""
     peer: NodeId = ""
     """The node on the other side, once it has answered."""
+    previous: bytes = field(default=b"", repr=False)
+    """Another secret that is accepted, if it is not empty."""
 
     def hello(self) -> bytes:
         version = formats.FORMATS[self.format].handshake
@@ -88,8 +121,12 @@ class Dialler:
         """Check the listener's message of `CHALLENGE_BYTES` and return the answer. Raises PeerProtocolError."""
         _format_of(challenge, own=self.format)
         transcript = self.hello() + challenge[:-PROOF_BYTES]
-        if not hmac.compare_digest(challenge[-PROOF_BYTES:], _proof(self.secret, b"listener", transcript)):
-            raise PeerProtocolError("the node does not know the cluster's secret")
+        for secret in filter(None, (self.secret, self.previous)):
+            if hmac.compare_digest(challenge[-PROOF_BYTES:], _proof(secret, b"listener", transcript)):
+                self.secret = secret
+                break
+        else:
+            raise PeerProtocolError(_NO_SHARED_SECRET)
         _, _, peer, _, cluster, is_refused = _CHALLENGE.unpack_from(challenge)
         self.peer = peer.hex()
         if cluster != self.cluster and NO_CLUSTER not in {cluster, self.cluster}:
@@ -111,12 +148,18 @@ class Listener:
         nonce: bytes,
         must_yield: Callable[[NodeId, Process], bool],
         format_in_use: int = formats.BASE,
+        previous: bytes = b"",
     ) -> None:
         """Wait for the first message.
 
-        `must_yield` says whether another process with the same id precedes the dialler.
+        `must_yield` says whether another process with the same id precedes the dialler. `previous` is another secret
+        that is accepted, if it is not empty.
         """
-        self._secret = secret
+        self._secrets = (secret, previous) if previous else (secret,)
+        self.secret = secret
+        """After the first message, the one that the link uses."""
+        self.accepts_plain = False
+        """Whether the dialler has said that it accepts links without TLS."""
         self._cluster = cluster
         self._me = me
         self._nonce = nonce
@@ -153,7 +196,7 @@ class Listener:
                 raise PeerProtocolError("sent more than the first message")
             return self._challenge()
         if len(self._buffer) >= PROOF_BYTES:
-            if not hmac.compare_digest(self._buffer[:PROOF_BYTES], _proof(self._secret, b"dialler", self._transcript)):
+            if not hmac.compare_digest(self._buffer[:PROOF_BYTES], _proof(self.secret, b"dialler", self._transcript)):
                 raise PeerProtocolError("the node does not know the cluster's secret")
             if self._is_refused:
                 raise PeerProtocolError("another running node has its id")
@@ -165,16 +208,19 @@ class Listener:
     def _challenge(self) -> bytes:
         hello, self._buffer = self._buffer, b""
         offered = _format_of(hello, own=self._format)
-        _, version, claimed, _, started_ms, is_new = _HELLO.unpack(hello)
+        _, version, claimed, nonce, started_ms, is_new = _HELLO.unpack(hello)
         self.claimed = claimed.hex()
         if offered < self._format:
             return self._ask_for_newer_version(offered)
         self.outdated = ""
+        hinted = _hinted_secret(nonce, self._secrets)
+        self.secret = hinted or self._secrets[-1]
+        self.accepts_plain = hinted is not None and not nonce[NONCE_RANDOM_BYTES]
         self.process = Process(is_new=is_new, started_ms=started_ms)
         self._is_refused = self._must_yield(self.claimed, self.process)
         answer = _CHALLENGE.pack(MAGIC, version, bytes.fromhex(self._me), self._nonce, self._cluster, self._is_refused)
         self._transcript = hello + answer
-        return answer + _proof(self._secret, b"listener", self._transcript)
+        return answer + _proof(self.secret, b"listener", self._transcript)
 
     def _ask_for_newer_version(self, offered: int) -> bytes:
         if self.outdated:

@@ -46,6 +46,7 @@ def test_it_refuses_to_run_without_assertions() -> None:
         ["status", "--pass=hush", "-p", "1"],
         ["server", "my.conf", "--requirepass", "hush", "--port", "7001"],
         ["server", "--cluster-secret hush"],
+        ["server", "--cluster-secret-previous", "hush"],
         ["server", "--tls-client-key-file-pass", "hush"],
         ["server", "--user", "alice", "on", ">hush", "--user", "bob on >hush"],
         ["import", "redis://alice:hush@127.0.0.1"],

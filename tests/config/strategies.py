@@ -32,6 +32,7 @@ SPECIAL = {
     "cluster-gateway": st.sampled_from(["", "127.0.1.1"]),
     "cluster-secret": st.just("")
     | st.text(st.characters(codec="utf-8", exclude_categories=["Cs"]), min_size=16, max_size=40),
+    "cluster-secret-previous": st.sampled_from(["", "none", "the secret of last year"]),
     "bind": st.lists(st.sampled_from(["127.0.0.1", "-::1", "*", "10.1.2.3"]), min_size=1, max_size=4).map(" ".join),
     "cluster-nodes": st.lists(
         st.builds("{}:{}".format, st.sampled_from(["10.0.0.1", "node-1.example", "[::1]"]), st.integers(1, 55535)),

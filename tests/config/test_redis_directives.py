@@ -92,7 +92,6 @@ def test_old_names_are_the_same_directives() -> None:
         ("loadmodule /lib/rejson.so", "cannot load modules"),
         ("sentinel auth-pass mymaster hush", "Redis Sentinel"),
         ("aof-load-truncated no", "appendfsync always"),
-        ("tls-auth-clients-user CN", "AUTH"),
         ("maxmemory-clients 101%", "less or equal to 100"),
         ("hz often", "couldn't be parsed into an integer"),
         ("masterauth hush hush", "wrong number of arguments"),

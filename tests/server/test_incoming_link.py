@@ -31,7 +31,7 @@ def ignoring():
         statistics=SimpleNamespace(peer_input_bytes=0),
     )
     sockets = Sockets(node=node, settings=Settings(), on_event=lambda *_: None)
-    peers = Peers(sockets, secret=b"a secret of the tests", certificates=Certificates(Settings()))
+    peers = Peers(sockets, certificates=Certificates(Settings()))
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as other:
         accepted, _ = listener.accept()
         accepted.setblocking(False)

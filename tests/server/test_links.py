@@ -44,7 +44,8 @@ class Dialling:
             rebuild=SimpleNamespace(is_new=False),
         )
         self.sockets = Sockets(node=node, settings=Settings(), on_event=lambda _level, text: self.events.append(text))
-        self.peers = Peers(self.sockets, secret=SECRET, certificates=Certificates(Settings()))
+        self.sockets.settings.cluster_secret = SECRET.decode()
+        self.peers = Peers(self.sockets, certificates=Certificates(Settings()))
 
 
 @contextlib.asynccontextmanager

@@ -17,7 +17,7 @@ from respkv.config.settings import Settings
 from respkv.ids import NO_CLUSTER
 from respkv.node import turns
 from respkv.server.clients import unacknowledged_bytes
-from respkv.server.peers import STRANGERS_MAX, OutgoingLink, PeerChannel, Peers
+from respkv.server.peers import STRANGERS_MAX, Basis, OutgoingLink, PeerChannel, Peers
 from respkv.server.sockets import Sockets
 from respkv.server.tls import Certificates
 from respkv.transport.duplicate_ids import Process
@@ -40,8 +40,8 @@ def linked() -> Iterator[tuple[Peers, OutgoingLink, socket.socket]]:
         ours.setblocking(False)
         theirs, _ = listener.accept()
     with theirs:
-        peers = Peers(sockets, secret=b"", certificates=Certificates(Settings()))
-        link = OutgoingLink(peers, ours, peer="ab" * 20)
+        peers = Peers(sockets, certificates=Certificates(Settings()))
+        link = OutgoingLink(peers, ours, peer="ab" * 20, secret=b"", basis=Basis(None, None))
         peers.adopt_link(link)
         yield peers, link, theirs
 

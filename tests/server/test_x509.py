@@ -21,10 +21,10 @@ def test_serial_and_expiry_are_those_that_openssl_prints(tmp_path: Path) -> None
         path = authority.path(f"{name}.crt")
         printed = subprocess.check_output(["openssl", "x509", "-noout", "-serial", "-enddate", "-in", path], text=True)
         serial, end = (line.partition("=")[2] for line in printed.splitlines())
-        assert [each[:2] for each in x509.read_file(path)] == [(ssl.cert_time_to_seconds(end), serial)]
+        assert x509.read_file(path) == [(ssl.cert_time_to_seconds(end), serial)]
     assert x509.read_folder(str(authority.folder)) == []
     subprocess.run(["openssl", "rehash", authority.folder], check=True, capture_output=True)
-    assert len({each.owner for each in x509.read_folder(str(authority.folder))}) == 3
+    assert len({each.serial for each in x509.read_folder(str(authority.folder))}) == 3
 
 
 @pytest.mark.parametrize("content", [b"", b"MA==", b"MAA=", b"MIT/////", b"A"])

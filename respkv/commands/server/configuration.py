@@ -85,6 +85,7 @@ def config_set(request: Request) -> Steps:
         raise changes.refusal("replication-factor", problem)
     _check_maxclients(context, int(staged.node.get("maxclients", 0)))
     contexts = _read_certificates(context, staged)
+    _check_links(context, staged)
     linearizable = context.cluster.ring.linearizable
     if named := [each for each in Databases.consistency.each if each.name in staged.node]:
         wanted = {each.database: staged.node[each.name] == LINEARIZABLE for each in named}
@@ -142,6 +143,16 @@ def _check_maxclients(context: Context, wanted: int) -> None:
     if wanted > clients_max:
         text = f"The operating system is not able to handle the specified number of clients, try with {clients_max}"
         raise changes.refusal("maxclients", text)
+
+
+def _check_links(context: Context, staged: Staged) -> None:
+    """Refuse a secret or a value of `tls-cluster` that would cut off other nodes, or let anybody in."""
+    changed = [name for name in staged.node if name.startswith(("cluster-secret", "tls-cluster", "tls-replication"))]
+    if changed and "link_guard" in context.facts:
+        trial = context.settings.copy()
+        trial.update(staged.node)
+        if problem := context.facts["link_guard"].refusal(trial):
+            raise changes.refusal(changed[0], problem)
 
 
 def _read_certificates(context: Context, staged: Staged) -> Any:

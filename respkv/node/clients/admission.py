@@ -7,6 +7,7 @@ from typing import Final
 
 from respkv.commands.cluster.masters import serves_any
 from respkv.config.founders import is_unix_address
+from respkv.engine.certificate_login import user_of_certificate
 from respkv.engine.modes import PortMode
 from respkv.node.clients.dispatch import DISMISSED, Dispatcher
 from respkv.node.clients.session import Session
@@ -49,8 +50,10 @@ class Admission:
         self._linearizable: tuple[int, ...] | None = None
         """The linearizable databases that the prefixes of clients follow, or None before the first ring."""
 
-    def open(self, out: Departures, client_id: int, address: str, *, local_address: str) -> None:
-        """Accept a new client, or tell it why not."""
+    def open(
+        self, out: Departures, client_id: int, address: str, *, local_address: str, names: tuple[bytes, ...] = ()
+    ) -> None:
+        """Accept a new client, or tell it why not. `names` are the users that its certificate names."""
         users = self._dispatcher.context.users
         self._statistics.connections_received_total += 1
         mode = self._dispatcher.context.modes.at(local_address)
@@ -68,6 +71,8 @@ class Admission:
         )
         session.mode = mode
         session.set_user(users.default, authenticated=users.is_open)
+        if names and (user := user_of_certificate(self._dispatcher.context, session, names)) is not None:
+            session.set_user(user)
         self.clients[client_id] = session
 
     def follow_ring(self) -> None:
