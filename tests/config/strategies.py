@@ -41,6 +41,7 @@ SPECIAL = {
     "unixsocketperm": st.integers(0, 0o777).map("{:o}".format),
     "tls-protocols": st.sampled_from(["", "TLSv1.2", "tlsv1.3", "TLSv1.1 TLSv1.2 TLSv1.3"]),
     "sentinel-names": st.sampled_from(["mymaster", "cache queue", "a-1.b"]),
+    "close-on-timeout": st.sampled_from(["", "port", "standalone-port shard-port"]),
     "save": st.sampled_from(["", "60 1", "900 1 300 10"]),
     "latency-tracking-info-percentiles": st.sampled_from(["", "50", "0 99.99 100"]),
     "notify-keyspace-events": st.text("AKEg$lshzxetdmn", max_size=8),
