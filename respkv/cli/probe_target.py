@@ -129,7 +129,8 @@ def _add_tls_files(target: Target, file: _File) -> None:
     if not target.ca_file:
         target.ca_file, target.ca_dir = file.located("tls-ca-cert-file"), file.located("tls-ca-cert-dir")
         target.node_cert_file = file.located("tls-cert-file")
-    if not target.cert_file and file.value("tls-auth-clients").lower() == "yes":
+    logs_in_by_certificate = not target.password and file.value("tls-auth-clients-user").lower() in {"cn", "uri"}
+    if not target.cert_file and (file.value("tls-auth-clients").lower() == "yes" or logs_in_by_certificate):
         prefix = "tls-client" if file.value("tls-client-cert-file") else "tls"
         target.cert_file, target.key_file = file.located(f"{prefix}-cert-file"), file.located(f"{prefix}-key-file")
         target.passphrase = file.value(f"{prefix}-key-file-pass")

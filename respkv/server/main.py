@@ -178,7 +178,8 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         )
     me = settings.announced_address(port=port, cluster_port=_port_of(peer_listeners))
     if _peer_bind(settings) != settings.bind:
-        logfile.write("notice", "the port for other nodes is only on 127.0.0.1: set cluster-secret to form a cluster")
+        advice = "remove cluster-secret-previous none" if settings.cluster_secret else "set cluster-secret"
+        logfile.write("notice", f"the port for other nodes is only on 127.0.0.1: {advice} to form a cluster")
     directory = DataDirectory(_usable(Path(settings.dir)))
     startup_bytes = process_facts()["rss_bytes"]
     with contextlib.ExitStack() as stack:

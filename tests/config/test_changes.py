@@ -216,6 +216,8 @@ def test_a_member_of_a_cluster_that_others_can_reach_needs_a_secret(address: str
     member = {"bind": f"127.0.0.1 {address}", "cluster_nodes": "127.0.0.1:6379"}
     assert problem_of(**member).startswith(f"bind {address} is open to other machines")
     assert problem_of(**member, cluster_secret=SECRET) == ""
+    assert "lets anybody join" in problem_of(**member, cluster_secret=SECRET, cluster_secret_previous="none")
+    assert "must differ" in problem_of(**member, cluster_secret=SECRET, cluster_secret_previous=SECRET)
     assert problem_of(bind=member["bind"]) == ""
 
 

@@ -25,7 +25,7 @@ class Authority:
     def issue(self, name: str, *, days: int = 2, passphrase: str = "") -> None:
         """Make a certificate and its key. With -1 day it has expired."""
         secrecy = ["-passout", f"pass:{passphrase}"] if passphrase else ["-nodes"]
-        names = f"subjectAltName=IP:{HOST}"
+        names = f"subjectAltName=IP:{HOST},URI:spiffe://tests/any,URI:spiffe://tests/{name}"
         self._openssl(
             "req",
             *EC,

@@ -16,11 +16,13 @@ from respkv.transport.handshake import (
     CHALLENGE_BYTES,
     HELLO_BYTES,
     MAGIC,
+    NONCE_RANDOM_BYTES,
     PROOF_BYTES,
     VERSION,
     Dialler,
     DuplicateIdError,
     Listener,
+    hinting_nonce,
 )
 
 SECRET = b"sixteen bytes and more"
@@ -71,6 +73,30 @@ def test_a_listener_without_the_secret_is_found_out() -> None:
     challenge = listener(secret=b"another secret").feed(caller.hello())
     with pytest.raises(PeerProtocolError, match="secret"):
         caller.answer(challenge)
+
+
+@pytest.mark.parametrize("ours", [(b"old",), (b"new", b"old"), (b"old", b"new"), (b"new",)])
+@pytest.mark.parametrize("theirs", [(b"old",), (b"new", b"old"), (b"new",), (b"other", b"new")])
+def test_nodes_meet_if_they_share_a_secret(ours: tuple[bytes, ...], theirs: tuple[bytes, ...]) -> None:
+    caller = dialler(secret=ours[0], nonce=hinting_nonce(bytes(NONCE_RANDOM_BYTES), ours, demands_tls=False))
+    caller.previous = b"".join(ours[1:])
+    called = Listener(
+        theirs[0], previous=b"".join(theirs[1:]), cluster=CLUSTER, me=BOB, nonce=b"l" * 32, must_yield=lambda *_: False
+    )
+    challenge = called.feed(caller.hello())
+    if shared := [secret for secret in ours if secret in theirs]:
+        called.feed(caller.answer(challenge))
+        assert (called.peer, called.secret, caller.secret, called.accepts_plain) == (ALICE, shared[0], shared[0], True)
+    else:
+        with pytest.raises(PeerProtocolError, match="cluster-secret-previous"):
+            caller.answer(challenge)
+
+
+def test_a_dialler_without_hints_is_answered_with_the_previous_secret() -> None:
+    caller = dialler()
+    called = Listener(b"new", previous=SECRET, cluster=CLUSTER, me=BOB, nonce=b"l" * 32, must_yield=lambda *_: False)
+    called.feed(caller.answer(called.feed(caller.hello())))
+    assert (called.peer, called.accepts_plain) == (ALICE, False)
 
 
 def test_two_clusters_with_one_secret_do_not_meet() -> None:
