@@ -268,3 +268,7 @@ class ConfigurationError(RespkvError):
 
 class RefusedError(RespkvError):
     """A command of the command line, or a backup or an import, cannot go on. The text tells the user why."""
+
+
+WRITE_REFUSALS: Final = ("NOQUORUM", "CLUSTERDOWN", "BUSY", "OOM", "CLOCKSKEW", "TOOMANYSIBLINGS")
+"""The codes with which the state of the cluster refuses a correct write. INFO and the metrics count each."""

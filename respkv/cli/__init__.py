@@ -5,6 +5,7 @@
 `server_arguments`  tells whether the arguments start a node
 `server_options`    has the options of redis-server that start no node
 `status`            shows the state of the cluster
+`status_summary`    has its lines about the margin, memory, indexes and the archive
 `status_warnings`   has its warnings and notes
 `ready`             declares the command that says whether clients should be sent to a node
 `probe`             runs that command, without libraries

@@ -17,6 +17,7 @@ from respkv.cli.output import (
     print_json,
     print_parts,
 )
+from respkv.cli.status_summary import summary
 from respkv.cli.status_warnings import release_notes, warnings
 from respkv.client.connection import Address, connect, explained, report_of
 from respkv.client.units import UNKNOWN, show_bytes, show_count, show_duration, show_share
@@ -32,6 +33,7 @@ def show_status(address: Address, *, as_json: JsonOption = False) -> int:
 
     A second table has the databases in use: consistency, leader, replicas, quorums, keys, and the size of one copy.
     With several regions, another one has their copies, keys, and the lag of their writes on the way to each other one.
+    Then follow how many failures each database survives, memory, indexes, and the times that can be restored.
 
     Exit code 0: all nodes are up; 1: some are not, or an internal error repeats on one; 2: the node did not answer.
     """
@@ -40,7 +42,7 @@ def show_status(address: Address, *, as_json: JsonOption = False) -> int:
     if as_json:
         print_json(status)
     else:
-        tables = table(status), *regions(status), *databases(status)
+        tables = table(status), *regions(status), *databases(status), *summary_lines(status)
         print_parts(headline(status), *tables, *addressed_parts(warnings(status), address), *release_notes(status))
     return exit_code(status)
 
@@ -140,6 +142,12 @@ def databases(status: Status) -> list[RenderableType]:
             ", ".join(f"{name} {text}" for name, text in database.settings.items()) or "-",
         )
     return [Text(""), grid]
+
+
+def summary_lines(status: Status) -> list[Text]:
+    return [
+        Text(f"{line.title}: {line.text}", style="yellow" if line.needs_attention else "") for line in summary(status)
+    ]
 
 
 def shown_state(node: Node) -> str:

@@ -7,6 +7,7 @@
 `live_nodes`  which nodes can take requests now, and which of them lack data
 `advice`      what operators are told about nodes that cannot be reached
 `published`   the values that each node publishes by gossip
+`overview`    the one of them with its memory and the state of its search indexes
 `gossip`      `Membership`: exchanges messages with other nodes and knows the state of each
 `liveness`    turns evidence about each peer into its state
 `detector`    the rules for that: phi accrual for silence, and faster rules for refused connections

@@ -35,6 +35,8 @@ class CoordinatorStatistics:
     keys: KeyStatistics = field(default_factory=KeyStatistics)
     writes_total: int = 0
     writes_refused_total: int = 0
+    write_refusals: dict[str, int] = field(default_factory=dict)
+    """For each of `errors.WRITE_REFUSALS` that has occurred, how many writes got that error."""
     write_timeouts_total: int = 0
     resends_total: int = 0
     speculative_writes_total: int = 0

@@ -55,6 +55,8 @@ class Report(msgspec.Struct, frozen=True):
     url_digest: str = ""
     asks: bool = False
     """Whether the child waits for the answer of `may_write`: the byte 0 or 1."""
+    starts_ms: int = 0
+    """The unix time in ms from which the present chain has this node's data. 0 if unknown."""
 
 
 class Archiving:
@@ -84,6 +86,7 @@ class Archiving:
             self._turn.events.append(("warning", text))
         is_begun = before.is_begun or report.reaches_ms > 0
         self._state = published.Archive(report.reaches_ms or before.since_ms, is_begun, report.problem)
+        self._membership.publish(published.ARCHIVE_START, report.starts_ms)
         self._publish()
 
     def may_write(self) -> bool:

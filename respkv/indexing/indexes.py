@@ -124,8 +124,8 @@ class Indexes:
     def building(self) -> set[Place]:
         return {place for place, index in self._current.items() if not index.is_built}
 
-    def lacking_count(self) -> int:
-        return len(self._failures)
+    def lacking(self) -> set[Place]:
+        return set(self._failures)
 
     def backlog(self) -> int:
         return sum([index.backlog for index in self._listened])

@@ -128,10 +128,17 @@ class Indexing:
             raise ClientError(f"node {self._local.me[:8]} has yet to build its indexes. Try again later", code=LOADING)
         return self.parts
 
+    def unready(self) -> tuple[set[Place], set[Place]]:
+        """Return the indexes that this node builds, and those that it has given up."""
+        if self.parts is not None:
+            return self.parts.indexes.building(), self.parts.indexes.lacking()
+        defined = set(self.catalog.defined)
+        return (set(), defined) if self._import_problem else (defined, set())
+
     def info(self) -> dict[str, int]:
         """Return the fields of INFO."""
         defined, indexes = self.catalog.defined, self.parts and self.parts.indexes
-        building = indexes.building() if indexes else set(() if self._import_problem else defined)
+        building, lacking = self.unready()
         if self._from_start:
             self._from_start &= building
         return {
@@ -139,7 +146,7 @@ class Indexing:
             "index_aliases": len(self.catalog.aliases),
             "indexes_building": len(building),
             "indexes_building_since_start": len(self._from_start or ()),
-            "indexes_lacking": indexes.lacking_count() if indexes else len(defined) - len(building),
+            "indexes_lacking": len(lacking),
             "index_bytes": self._local.store.elements.index_bytes,
             "index_backlog": indexes.backlog() if indexes else 0,
         }

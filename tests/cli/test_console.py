@@ -17,7 +17,7 @@ from respkv.cli.console.history import Errors, History, Reading, separated
 from respkv.cli.console.slow_commands import ENTRIES_MAX, SlowCommand, SlowCommands
 from respkv.cli.console.staleness import Delays, predict
 from respkv.client.connection import pairs_of
-from respkv.commands.cluster.reports import Archive, Cluster, Node, Status
+from respkv.commands.cluster.reports import Archive, Cluster, Margin, Node, Status
 
 DASHBOARD = Path(__file__).parents[2] / "conf" / "grafana.json"
 HISTOGRAMS = ("reads", "writes", "replica_reads", "replica_writes", "network")
@@ -213,7 +213,11 @@ def test_metrics_follow_the_conventions_and_the_dashboard_uses_them() -> None:
         for name, port in (("x", 1), ("y", 2))
     ]
     fields = {"respkv_loop_lag_ms": "50", "respkv_region_us": "nodes=3,up=2,lag_ms=1500,hints=7"}
-    text = exposition(nodes, {"x": reading(writes=5, latencies=((300, 2), (3_000_000, 1)), **fields)}).decode()
+    fields |= {"respkv_write_refusals_oom": "4", "respkv_writes_disabled": "the disk is full"}
+    fields |= {"tls_server_cert_serial": "0A", "tls_server_cert_expires_in_seconds": "0", "tls_ca_cert_serial": "none"}
+    readings = {"x": reading(writes=5, latencies=((300, 2), (3_000_000, 1)), **fields)}
+    margins = [Margin(database=1, region=name, nodes=count, current_copies=2) for name, count in (("eu", 0), ("us", 1))]
+    text = exposition(nodes, readings, margins=margins).decode()
     families = {family.name: family for family in text_string_to_metric_families(text)}
     values = {
         (sample.name, *sorted(sample.labels.values())): sample.value
@@ -229,6 +233,11 @@ def test_metrics_follow_the_conventions_and_the_dashboard_uses_them() -> None:
         2,
         7,
     ]
+    assert values["respkv_database_margin", "1"] == 0
+    assert (values["respkv_write_refusals_total", "OOM", "h:1"], values["respkv_writes_disabled", "h:1"]) == (4, 1)
+    assert [(labels, value) for (name, *labels), value in values.items() if "certificate" in name] == [
+        (["h:1", "server"], 0)
+    ]
     assert values["respkv_keys_written_total", "h:1"] == 5
     assert values["respkv_loop_lag_seconds", "h:1"] == 0.05
     assert [
@@ -239,4 +248,5 @@ def test_metrics_follow_the_conventions_and_the_dashboard_uses_them() -> None:
     expressions = [
         target["expr"] for panel in json.loads(DASHBOARD.read_text())["panels"] for target in panel["targets"]
     ]
-    assert {name for text in expressions for name in re.findall(r"respkv_\w+", text)} <= {name for name, *_ in values}
+    used = {name for text in expressions for name in re.findall(r"respkv_\w+", text)}
+    assert used <= {name for name, *_ in values}

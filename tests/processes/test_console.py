@@ -108,6 +108,7 @@ def check_first_screen(page, port, names):
     expect(page.locator("#ring .name")).to_have_text(names)
     assert ask(port, "SET", "<b>", "text") == b"OK"
     expect(page.locator("#headline")).to_have_text("All 3 nodes are up. Every database in use can be read and written.")
+    expect(page.locator("#outlook")).to_contain_text("Margin: 2 failures can stop database 0")
     for part in ("#verdict", "#databases", "#nodes", "#ring", ".chart >> nth=1"):
         expect(page.locator(part)).to_be_in_viewport(ratio=1)
     colours = "[...document.querySelectorAll('#ring .share')].map((arc) => getComputedStyle(arc).stroke)"
@@ -166,6 +167,7 @@ def test_a_node_is_killed_and_started_and_the_network_cut_from_the_page(tmp_path
         expect(page.locator("#nodes tr.down")).to_have_count(1)
         expect(page.locator("#replicas")).to_contain_text("unreachable")
         expect(page.locator("#notes")).to_contain_text("1 node down")
+        expect(page.locator("#outlook .attention")).to_contain_text("one more failure stops database 0")
         page.get_by_role("button", name=f"start {names[1]}").click()
         up.read_until(f"{names[1]} is started again")
         expect(page.locator("#nodes tr.up")).to_have_count(3)

@@ -14,8 +14,9 @@ from prometheus_client.registry import Collector
 
 from respkv import formats
 from respkv.cli.console.history import Reading
-from respkv.commands.cluster.reports import Database, Node
+from respkv.commands.cluster.reports import Database, Margin, Node
 from respkv.config.quoting import printable
+from respkv.errors import WRITE_REFUSALS
 
 MICROSECONDS: Final = 1e-6
 HISTOGRAM_BOUNDS_S: Final = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
@@ -39,6 +40,11 @@ COUNTERS: Final = (
     Field("respkv_read_timeouts", "Reads of clients answered with TIMEOUT.", ("respkv_read_timeouts",)),
     Field("respkv_write_timeouts", "Writes of clients answered with TIMEOUT.", ("respkv_write_timeouts",)),
     Field("respkv_error_replies", "Errors returned to clients.", ("total_error_replies",)),
+    Field(
+        "respkv_slow_clients_closed",
+        "Clients that were closed because they read their replies too slowly.",
+        ("respkv_clients_closed_for_unread_replies",),
+    ),
     Field("respkv_internal_errors", "Exceptions that no code expected.", ("respkv_internal_errors",)),
     Field("respkv_read_repairs", "Keys that reads found to differ, and repaired.", ("respkv_read_repairs",)),
     Field("respkv_keys_repaired", "Keys repaired after comparing hash trees.", ("respkv_keys_repaired",)),
@@ -84,6 +90,13 @@ GAUGES: Final = (
     ),
     Field(
         "respkv_memory_overhead_bytes", "Memory of the process beyond records and indexes.", ("used_memory_overhead",)
+    ),
+    Field("respkv_memory_used_bytes", "Memory of records and indexes, which maxmemory limits.", ("used_memory",)),
+    Field("respkv_maxmemory_bytes", "The directive maxmemory.", ("maxmemory",)),
+    Field(
+        "respkv_damages",
+        "Damage found on the disk. It stays after a restart, until CONFIG RESETSTAT.",
+        ("respkv_damages",),
     ),
     Field("respkv_index_bytes", "Memory of the search indexes.", ("respkv_index_bytes",)),
     Field("respkv_indexes_building", "Search indexes that this node is building.", ("respkv_indexes_building",)),
@@ -139,7 +152,10 @@ class _Readings(Collector):
         readings: Mapping[str, Reading],
         databases: Iterable[Database],
         refusing: Container[int],
+        *,
+        margins: Iterable[Margin],
     ) -> None:
+        self._margins = list(margins)
         self._databases, self._refusing = list(databases), refusing
         by_label: dict[str, Node] = {}
         for node in nodes:
@@ -189,9 +205,40 @@ class _Readings(Collector):
                 total_s = sum(bound_us * count for bound_us, count in pairs) * MICROSECONDS
                 histogram.add_metric([name], buckets=_cumulative(pairs), sum_value=total_s)
             yield histogram
+        yield from self._of_refusals()
+        yield self._of_certificates()
+        yield self._of_margins()
         yield from self._of_archives()
         yield from self._of_regions()
         yield from self._of_databases()
+
+    def _of_refusals(self) -> Iterator[Metric]:
+        text = "Writes of clients that were refused, with the first word of the error as the label `cause`."
+        refusals = CounterMetricFamily("respkv_write_refusals", text, labels=["node", "cause"])
+        text = "1 while the node stores no writes, because its disk is full or stalled."
+        disabled = GaugeMetricFamily("respkv_writes_disabled", text, labels=["node"])
+        for name, reading in self._readings.items():
+            disabled.add_metric([name], bool(reading.info.get("respkv_writes_disabled")))
+            for code in WRITE_REFUSALS:
+                if (field := f"respkv_write_refusals_{code.lower()}") in reading.info:
+                    refusals.add_metric([name, code], reading.total([field]))
+        yield from (refusals, disabled)
+
+    def _of_certificates(self) -> Metric:
+        text = "Time until the node's `server`, `client` or `ca` certificate expires, and 0 afterwards. Only with TLS."
+        left = GaugeMetricFamily("respkv_certificate_expires_in_seconds", text, labels=["node", "certificate"])
+        for name, reading in self._readings.items():
+            for role in ("server", "client", "ca"):
+                if reading.info.get(f"tls_{role}_cert_serial", "none") != "none":
+                    left.add_metric([name, role], reading.total([f"tls_{role}_cert_expires_in_seconds"]))
+        return left
+
+    def _of_margins(self) -> Metric:
+        text = "How many more nodes may fail before keys of a database lack a quorum or a replica. -1 if some do."
+        least = GaugeMetricFamily("respkv_database_margin", text, labels=["database"])
+        for number in sorted({each.database for each in self._margins}):
+            least.add_metric([str(number)], min(each.nodes for each in self._margins if each.database == number))
+        return least
 
     def _of_archives(self) -> Iterator[Metric]:
         text = "For how long the archive lacks the writes of this node. Only with archive-url."
@@ -262,11 +309,13 @@ def exposition(
     readings: Mapping[str, Reading],
     databases: Iterable[Database] = (),
     refusing: Container[int] = (),
+    *,
+    margins: Iterable[Margin] = (),
 ) -> bytes:
     """Return the text for Prometheus.
 
     `readings` are those of the nodes that answer, by their ids. The databases in `refusing` lack a quorum somewhere.
     """
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Readings(nodes, readings, databases, refusing))
+    registry.register(_Readings(nodes, readings, databases, refusing, margins=margins))
     return generate_latest(registry)

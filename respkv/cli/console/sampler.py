@@ -44,6 +44,7 @@ SECTIONS: Final = (
     "hints",
     "repair",
     "ring",
+    "tls",
 )
 FAILURES: Final = (redis.RedisError, OSError, msgspec.DecodeError)
 

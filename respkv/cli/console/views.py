@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from respkv.commands.cluster.reports import Database, Node, Status
+from respkv.commands.cluster.reports import Database, Margin, Node, Status
 
 
 class Picture(NamedTuple):
@@ -40,17 +40,26 @@ def joined(views: Sequence[Status]) -> Picture:
         refusing = [view for view in serving if number in _without_quorum(view)]
         places = [_place_of(view, views) for view in refusing]
         refusals[number] = "" if len(refusing) == len(serving) else " and ".join(places)
-    return Picture(status, refusals)
+    return Picture(replace(status, margins=_least_margins(serving)), refusals)
+
+
+def _least_margins(views: Sequence[Status]) -> list[Margin]:
+    """Return for each database and region the smallest margin that any side of a cut reports."""
+    margins = sorted((each for view in views for each in view.margins), key=lambda each: -each.nodes)
+    least = {(each.region, each.database): each for each in margins}
+    return [least[place] for place in sorted(least)]
 
 
 def unanswered(status: Status) -> Picture:
     """Return the picture while no node answers. It keeps the nodes, regions and databases, without their figures."""
     unknown = {"keys": None, "bytes": None}
-    nodes = [replace(node, state="down", hints_held_for=None, uptime_s=None, **unknown) for node in status.nodes]
+    nodes = [
+        replace(node, state="down", hints_held_for=None, uptime_s=None, memory=None, **unknown) for node in status.nodes
+    ]
     databases = [replace(each, has_quorum=False, **unknown) for each in status.databases]
     regions = [replace(each, up=0, lags_ms={}, **unknown) for each in status.regions]
     refusals = dict.fromkeys((each.number for each in databases), "")
-    return Picture(replace(status, nodes=nodes, databases=databases, regions=regions), refusals)
+    return Picture(replace(status, nodes=nodes, databases=databases, regions=regions, margins=[], indexes=[]), refusals)
 
 
 def _side_of(view: Status) -> list[Node]:

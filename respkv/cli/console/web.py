@@ -36,6 +36,7 @@ from respkv.cli.console.sampler import FAILURES, Sampler
 from respkv.cli.console.verdict import judge
 from respkv.cli.local_cluster import is_taken
 from respkv.cli.output import EXIT_OK, addressed
+from respkv.cli.status_summary import summary
 from respkv.client.connection import LOOPBACK, Address, connect, explained, report_of
 from respkv.commands.cluster.reports import Node, Status
 from respkv.errors import RefusedError
@@ -113,6 +114,7 @@ class Console:
             "status": sampler.status,
             "verdict": verdict,
             "notes": verdict.notes if verdict and not sampler.problem else [],
+            "summary": summary(picture.status) if picture else [],
             "refusals": picture.refusals if picture else {},
             "memory": {node: reading.total(["used_memory_rss"]) for node, reading in latest.items()},
             "clients": {node: reading.total(["connected_clients"]) for node, reading in latest.items()},
@@ -202,8 +204,9 @@ class Console:
 def metrics_of(sampler: Sampler) -> Response:
     """Return the last readings of all nodes for Prometheus."""
     refusing = sampler.picture.refusals if sampler.picture else {}
+    margins = sampler.status.margins if sampler.status else ()
     return Response(
-        exposition(sampler.nodes, sampler.history.latest, sampler.databases, refusing),
+        exposition(sampler.nodes, sampler.history.latest, sampler.databases, refusing, margins=margins),
         headers=HEADERS | {"Content-Type": CONTENT_TYPE_LATEST},
     )
 

@@ -88,6 +88,18 @@ class Archive(msgspec.Struct, frozen=True, kw_only=True):
     """It lacks the writes of this time. Before its first base, that is the time since the start of the node."""
     has_base: bool
     problem: str = ""
+    period_ms: tuple[int, int] | None = None
+    """The unix times from and before which its present chain has all data of the node. None if that is not known."""
+
+
+class Memory(msgspec.Struct, frozen=True, kw_only=True):
+    """The memory of a node, to about 1 %. The limits are 0 without `maxmemory`."""
+
+    used_bytes: int
+    used_bytes_max: int
+    """What records and indexes take, and `maxmemory`."""
+    process_bytes: int
+    process_bytes_max: int
 
 
 class Work(msgspec.Struct, frozen=True, kw_only=True):
@@ -150,6 +162,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     rebuild: Work | None = None
     cleanup: Work | None = None
     """How far it is with its rebuild, and with deleting the copies that have moved to other nodes."""
+    memory: Memory | None = None
 
     @property
     def place(self) -> tuple[str, int]:
@@ -191,6 +204,33 @@ class Database(msgspec.Struct, frozen=True, kw_only=True):
         return self.is_linearizable and not self.has_quorum
 
 
+class Margin(msgspec.Struct, frozen=True, kw_only=True):
+    """How far a database is from refusing commands for some of its keys."""
+
+    database: int
+    region: str = ""
+    """Empty if there is only one, or the database is linearizable."""
+    nodes: int
+    """How many more nodes may fail, whichever they are. -1 if some keys lack a quorum, or a live replica."""
+    critical: list[str] = []
+    """If that is 0: the names of the nodes that it cannot do without."""
+    stopped_by: list[str] = []
+    """If that is more: the groups of nodes that it cannot do without, such as `zone a` or `region eu`."""
+    current_copies: int
+    """Each key has at least so many live replicas that are not known to lack writes."""
+
+
+class Index(msgspec.Struct, frozen=True, kw_only=True):
+    """A search index, and the names of the running nodes on which it is not ready."""
+
+    database: int
+    name: str
+    building_on: list[str] = []
+    lacking_on: list[str] = []
+    unknown_on: list[str] = []
+    """These build or lack some indexes, and do not say which."""
+
+
 class Status(msgspec.Struct, frozen=True):
     """The reply to RESPKV STATUS."""
 
@@ -199,6 +239,8 @@ class Status(msgspec.Struct, frozen=True):
     databases: list[Database] = []
     regions: list[Region] = []
     """The oldest first. Empty if there is only one."""
+    margins: list[Margin] = []
+    indexes: list[Index] = []
 
 
 # --- RESPKV KEY

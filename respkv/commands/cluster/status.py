@@ -12,8 +12,10 @@ from typing import Any
 import msgspec
 
 from respkv.cluster.members import MemberState, MemberView
+from respkv.cluster.overview import OVERVIEW
 from respkv.cluster.published import (
     ARCHIVE,
+    ARCHIVE_START,
     BYTES,
     CLEANED_KEYS,
     DEAD_KEYS,
@@ -36,7 +38,7 @@ from respkv.cluster.published import (
     decode_progress,
 )
 from respkv.cluster.upgrades import release_of
-from respkv.commands.cluster import legacy_fields
+from respkv.commands.cluster import legacy_fields, outlook
 from respkv.commands.cluster.databases import count_with_quorum, databases_in_use, shares_in, size_of_region
 from respkv.commands.cluster.members import (
     change_progress,
@@ -59,9 +61,24 @@ from respkv.resp.writer import bulk
 @command("RESPKV|STATUS", flags="loading stale")
 def respkv_status(request: Request) -> bytes:
     """Returns as JSON the state of the cluster as this node sees it."""
+    context, members = request.context, members_by_id(request.context)
+    nodes, databases = _describe_nodes(request, members), databases_in_use(context)
+    present = [node for node in nodes if not node.has_left]
+    down = {node.id for node in nodes if node.state == "down"}
+    status = Status(
+        _describe_cluster(context, [members[node.id] for node in present], down),
+        nodes,
+        databases,
+        _describe_regions(context, present),
+        margins=outlook.margins(context, nodes, databases),
+        indexes=outlook.indexes(context, nodes),
+    )
+    return bulk(msgspec.json.encode(status))
+
+
+def _describe_nodes(request: Request, members: dict[NodeId, MemberView]) -> list[Node]:
     context = request.context
-    ring, members = context.cluster.ring, members_by_id(context)
-    standing = standings(context)
+    ring, standing = context.cluster.ring, standings(context)
     down = {node for node, member in members.items() if state_name(member) == "down"}
     shares = [replicas for region in ring.regions for replicas in shares_in(ring, region)]
     owned = Counter(ring.members[replicas[0]].node for replicas in shares if replicas)
@@ -105,15 +122,13 @@ def respkv_status(request: Request) -> bytes:
                 release=release.version or None,
                 newest_format=release.newest_format or None,
                 region=ring.region_of(node),
-                archive=_describe_archive(published.get(ARCHIVE), wall_ms=context.turn.wall_ms),
+                archive=_describe_archive(published, wall_ms=context.turn.wall_ms),
                 rebuild=_describe_work(published.get(REBUILT_KEYS)),
                 cleanup=_describe_work(published.get(CLEANED_KEYS)),
+                memory=outlook.memory_in(published.get(OVERVIEW)),
             )
         )
-    present = [member for node, member in members.items() if standing[node] != "left"]
-    regions = _describe_regions(context, [node for node in nodes if not node.has_left])
-    status = Status(_describe_cluster(context, present, down), nodes, databases_in_use(context), regions)
-    return bulk(msgspec.json.encode(status))
+    return nodes
 
 
 def _describe_work(text: object) -> Work | None:
@@ -121,9 +136,12 @@ def _describe_work(text: object) -> Work | None:
     return keys and Work(percent=min(100 * keys[0] // keys[1], 99), keys_left=keys[1] - keys[0])
 
 
-def _describe_archive(text: object, *, wall_ms: int) -> Archive | None:
-    found = decode_archive(text)
-    return found and Archive(age_s=found.age_s(wall_ms), has_base=found.is_begun, problem=found.problem)
+def _describe_archive(published: Mapping[str, Any], *, wall_ms: int) -> Archive | None:
+    found, start_ms = decode_archive(published.get(ARCHIVE)), published.get(ARCHIVE_START)
+    if found is None:
+        return None
+    period_ms = (start_ms, found.since_ms) if found.is_begun and isinstance(start_ms, int) and start_ms else None
+    return Archive(age_s=found.age_s(wall_ms), has_base=found.is_begun, problem=found.problem, period_ms=period_ms)
 
 
 def _describe_cluster(context: Context, present: list[MemberView], down: set[NodeId]) -> Cluster:

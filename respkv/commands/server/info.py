@@ -251,6 +251,7 @@ def _stats(context: Context) -> Fields:
         "keyspace_hits": statistics.keyspace_hits + coordinator.keys.hits_total,
         "keyspace_misses": statistics.keyspace_misses + coordinator.keys.misses_total,
         "total_error_replies": statistics.error_replies_total,
+        "client_output_buffer_limit_disconnections": statistics.output_limit_closes_total,
         "total_reads_processed": context.turn.number,
         "total_writes_processed": context.turn.number,
         "acl_access_denied_auth": statistics.denials.get("auth", 0),

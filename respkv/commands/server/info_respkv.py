@@ -12,6 +12,7 @@ from respkv.commands.cluster.members import change_progress, yes_or_no
 from respkv.commands.legacy import fields as legacy
 from respkv.config.shared_config import marked_nodes
 from respkv.engine.context import Context
+from respkv.errors import WRITE_REFUSALS
 
 Fields = dict[str, Any]
 
@@ -116,6 +117,7 @@ def _quorum(context: Context) -> Fields:
         "writes": statistics.writes_total,
         "reads_refused": statistics.reads_refused_total,
         "writes_refused": statistics.writes_refused_total,
+        **{f"write_refusals_{code.lower()}": statistics.write_refusals.get(code, 0) for code in WRITE_REFUSALS},
         "read_timeouts": statistics.read_timeouts_total,
         "write_timeouts": statistics.write_timeouts_total,
         "read_repairs": statistics.read_repairs_total,

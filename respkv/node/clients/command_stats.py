@@ -12,7 +12,7 @@ from respkv.engine.context import Context
 from respkv.engine.slowlog import note_slow_command
 from respkv.engine.spec import Command
 from respkv.engine.table import COMMANDS
-from respkv.errors import ClientError, ClusterDownError, NoQuorumError, QuorumTimeoutError
+from respkv.errors import WRITE_REFUSALS, ClientError, ClusterDownError, NoQuorumError, QuorumTimeoutError
 from respkv.metrics import NodeStatistics, kind_of
 from respkv.resp.replies import split_replies
 from respkv.resp.writer import INTERNAL_ERROR
@@ -158,6 +158,8 @@ class CommandStats:
         if command is None or not command.needs_others or (command.group == "scripting" and not is_from_respkv(reply)):
             return
         totals, is_write = self._context.coordinator.statistics, command.is_write or command.runs_queued
+        if code in WRITE_REFUSALS and (is_write or (command.group == "scripting" and code not in REFUSALS)):
+            totals.write_refusals[code] = totals.write_refusals.get(code, 0) + count
         if code in REFUSALS and is_write:
             totals.writes_refused_total += count
         elif code in REFUSALS:

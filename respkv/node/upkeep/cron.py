@@ -13,6 +13,7 @@ from respkv import formats
 from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
+from respkv.cluster.overview import OVERVIEW, Overview, encode_overview, mark_of_index
 from respkv.config.memory import resident_bytes_max_of
 from respkv.config.settings import Settings
 from respkv.engine.latencies import estimate_untimed
@@ -89,6 +90,7 @@ class Cron:
             self._publish_sizes()
         self._store.measure_peak()
         self._publish_rare_values()
+        self._publish_overview()
         self._waking.try_again()
         self._check_lag()
         self._check_distance()
@@ -138,6 +140,20 @@ class Cron:
         self._publish_unless_empty(published.MEMORY_FULL, 1 if self._store.elements.is_full else 0)
         is_exceeded = 0 < resident_bytes_max_of(self._settings, self._facts) < self._facts.get("rss_bytes", 0)
         self._publish_unless_empty(published.MEMORY_EXCEEDED, 1 if is_exceeded else 0)
+
+    def _publish_overview(self) -> None:
+        """Only a server has a process, and measures it."""
+        if "rss_bytes" in self._facts:
+            building, lacking = self._indexing.unready()
+            overview = Overview(
+                used_bytes=max(self._store.used_bytes, 0),
+                used_bytes_max=self._settings.maxmemory,
+                process_bytes=self._facts["rss_bytes"],
+                process_bytes_max=resident_bytes_max_of(self._settings, self._facts),
+                building=[mark_of_index(place) for place in building],
+                lacking=[mark_of_index(place) for place in lacking],
+            )
+            self._membership.publish(OVERVIEW, encode_overview(overview))
 
     def _publish_unless_empty(self, name: str, value: str | int) -> None:
         if value or self._membership.application_value(self._me, name):

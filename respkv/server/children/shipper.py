@@ -94,8 +94,11 @@ class _Process:
         is_own = shipper is not None or (bool(problem) and self._role in {Role.UNKNOWN, Role.ORIGINAL})
         reaches_ms = progress.clocks.wall_ms if progress and progress.has_base and is_own else 0
         url_digest = xxh3_64_hexdigest(os.fsencode(self._place.url.rstrip("/")))
+        bases = shipper.index.bases if shipper and reaches_ms and not shipper.was_index_missing else []
+        starts_ms = bases[0].clocks.wall_ms if bases else 0
+        report = Report(reaches_ms, problem, wants_state, self._role, url_digest, asks, starts_ms)
         with suppress(OSError):
-            self._node.send(msgspec.json.encode(Report(reaches_ms, problem, wants_state, self._role, url_digest, asks)))
+            self._node.send(msgspec.json.encode(report))
 
     def _ask_node(self) -> bool:
         """Return whether the cluster may write to the archive. After the node has ended, its last answer counts."""

@@ -3,7 +3,7 @@
 import { showErrors, showEvents, showSlowCommands } from "./activity.js";
 import { ask } from "./api.js";
 import { buildCharts, drawCharts } from "./charts.js";
-import { bytes, clock, confirmed, count, find, make, setText } from "./dom.js";
+import { bytes, clock, confirmed, count, find, make, setText, showList } from "./dom.js";
 import { describe, nameOf, nodeOf, setNodes, showNodes, stateOf } from "./nodes.js";
 import { buildQuorums, showQuorums } from "./quorums.js";
 import { buildRegions } from "./regions.js";
@@ -166,6 +166,8 @@ async function refresh() {
   find("page").hidden = false;
   setNodes(nodes());
   showVerdict(data.verdict);
+  showList(find("outlook"), data.summary, ({ title, text, needs_attention }) =>
+    make("li", { class: needs_attention && "attention" }, make("b", {}, `${title}: `), text));
   const seen = JSON.stringify([data.status.cluster, nodes().map((node) => node.state), data.ring_parts]);
   if (seen !== holdersOf) [holders, holdersOf] = [await ask("ring"), seen];
   showDatabases();

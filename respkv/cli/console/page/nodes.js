@@ -46,6 +46,9 @@ function shownState(node) {
 
 const archiveOf = ({ archive }) => !archive ? "–" : archive.has_base ? `${archive.age_s} s old` : "empty";
 
+const memoryOf = ({ id, memory }) => bytes(data.memory[id]) + (memory?.process_bytes_max ? ` / ${bytes(memory.process_bytes_max)}` : "");
+const recordsOf = ({ memory }) => memory?.used_bytes_max ? `Records and indexes take ${bytes(memory.used_bytes)} of maxmemory ${bytes(memory.used_bytes_max)}` : "";
+
 const COLUMNS = [
   { title: "Node", style: "name", text: nameOf },
   { title: "State", style: "state", text: shownState },
@@ -56,7 +59,7 @@ const COLUMNS = [
   { title: "Keys", style: "number extra", text: (node) => count(node.keys) },
   { title: "Hints", style: "number", text: (node) => count(node.hints_held_for), tip: () => "Writes that other nodes keep for it" },
   { title: "Clients", style: "number extra", text: (node) => count(data.clients[node.id]) },
-  { title: "Memory", style: "number extra", text: (node) => bytes(data.memory[node.id]) },
+  { title: "Memory", style: "number extra", text: memoryOf, tip: recordsOf, isShort: (node) => node.memory_full || node.memory_exceeded },
   { title: "Free disk", style: "number", text: (node) => bytes(data.free_disk[node.id]), isShort: (node) => node.refuses_writes.includes("min-free-disk") },
   { title: "Release", style: "number extra", text: (node) => node.release ?? "–", tip: (node) => node.release && `Reads format ${node.newest_format}` },
   { title: "Archive", style: "number extra", text: archiveOf, tip: (node) => node.archive?.problem, isShort: (node) => Boolean(node.archive?.problem), isShown: () => nodes.some((node) => node.archive) },

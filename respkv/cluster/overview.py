@@ -1,0 +1,58 @@
+"""What a node publishes of its memory and its search indexes, for `respkv status`. Pure.
+
+These figures share one value, because a node can publish only `APPLICATION_KEYS_MAX` of them.
+"""
+
+from __future__ import annotations
+
+import zlib
+from typing import Final, NamedTuple
+
+from respkv.cluster.published import decode_numbers
+
+OVERVIEW: Final = "overview"
+"""USED,MAX,PROCESS,MAX;MARK,...;MARK,...: see `Overview`. Releases up to 0.6.0 publish none."""
+MARKS_MAX: Final = 12
+"""How many indexes each of the two lists names, so that the text fits into a published value."""
+SIGNIFICANT_BITS: Final = 7
+"""Sizes in use are rounded down to these, so that an idle node publishes nothing new."""
+
+
+class Overview(NamedTuple):
+    """The first four are `used_memory`, `maxmemory`, `used_memory_rss` and `used_memory_rss_max` of INFO."""
+
+    used_bytes: int
+    used_bytes_max: int
+    process_bytes: int
+    process_bytes_max: int
+    building: list[str]
+    lacking: list[str]
+    """The marks of the indexes that the node builds, and of those that it has given up."""
+
+
+def mark_of_index(place: tuple[int, bytes]) -> str:
+    """Return a short hash of the database and the name of an index."""
+    return f"{zlib.crc32(b'%d:%b' % place):08x}"[:6]
+
+
+def _rounded(size_bytes: int) -> int:
+    dropped = max(size_bytes.bit_length() - SIGNIFICANT_BITS, 0)
+    return size_bytes >> dropped << dropped
+
+
+def encode_overview(overview: Overview) -> str:
+    used, used_max, process, process_max, building, lacking = overview
+    sizes = f"{_rounded(used)},{used_max},{_rounded(process)},{_rounded(process_max)}"
+    return ";".join([sizes, ",".join(sorted(building)[:MARKS_MAX]), ",".join(sorted(lacking)[:MARKS_MAX])])
+
+
+def decode_overview(text: object) -> Overview | None:
+    sizes, building, lacking, *_ = f"{text};;".split(";")
+    if (numbers := decode_numbers(sizes, count=4)) is None:
+        return None
+    used, used_max, process, process_max = numbers
+    return Overview(used, used_max, process, process_max, _marks_in(building), _marks_in(lacking))
+
+
+def _marks_in(text: str) -> list[str]:
+    return text.split(",") if text else []
