@@ -17,6 +17,7 @@ from rich.console import RenderableType
 from rich.text import Text
 
 from respkv.cli.cut_off import refuse_if_running
+from respkv.cli.machine_warnings import shared_data
 from respkv.cli.output import EXIT_OK, addressed, addressed_parts, new_table, print_parts, say, warning
 from respkv.cli.status_warnings import progress
 from respkv.client.connection import Address, connect, explained, refusal_of, report_of
@@ -146,7 +147,7 @@ def replace(
 
 
 def rebalance(client: Any) -> Proposal:
-    """Move data from nodes that hold more than their share to those that hold less.
+    """Move data from nodes that hold more than their share to those that hold less, and spread copies over machines.
 
     Nodes that join and leave need no such command.
     """
@@ -377,4 +378,6 @@ def plan_table(plan: Plan) -> list[RenderableType]:
         parts.append(warning(f"too few nodes remain: each key will have {plan.replicas} replicas instead of {before}"))
     if crowded := part_of_data(plan, partitions=plan.crowded, databases=plan.databases_crowded):
         parts.append(warning(f"{crowded} cannot be kept in as many zones as now"))
+    if plan.sharing:
+        parts.append(warning(f"afterwards, {shared_data(plan.sharing)}"))
     return parts

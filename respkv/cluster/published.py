@@ -69,6 +69,8 @@ TLS_PORT = "tls_port"
 """The port for clients with TLS. 0: there is none, or it is the only one, which `MemberAddress` holds."""
 PORTS = "ports"
 """The ports that have one mode, as it announces them (see `config.ports`). Missing if it has none."""
+MACHINE = "machine"
+"""The name of its machine. Releases up to 0.6.0 publish none."""
 DISK = "disk"
 """Identifies the directory with its votes for the next ring."""
 POSITION = "position"
@@ -148,6 +150,11 @@ def encode_dead_keys(dead: DeadKeys) -> str:
 def decode_dead_keys(text: object) -> DeadKeys | None:
     numbers = decode_numbers(text, count=3)
     return None if numbers is None else DeadKeys(numbers[0], numbers[1], numbers[2] - 1 if numbers[2] else None)
+
+
+def machines_of(membership: Membership, nodes: Iterable[NodeId]) -> dict[NodeId, str]:
+    """Return the machines that these nodes have last published."""
+    return {node: str(name) for node in nodes if (name := membership.application_value(node, MACHINE))}
 
 
 def encode_progress(keys: tuple[int, int] | None) -> str:

@@ -421,6 +421,7 @@ class Wiring:
             config=start.founding_config,
             has_keys=self.store.may_have_keys,
             newest_format=self.upgrades.newest,
+            machine=start.settings.machine_name or start.facts.get("machine", ""),
         )
         self.joining = Joining(
             me,
@@ -771,6 +772,8 @@ class Wiring:
         membership.publish(published.RING_EPOCH, cluster.ring.epoch)
         publish_ring_hash(membership, cluster.ring)
         membership.publish(published.TLS_PORT, settings.tls_port if settings.port else 0)
+        if self.founding.machine:
+            membership.publish(published.MACHINE, self.founding.machine)
         if ports := settings.announced_mode_ports():
             membership.publish(published.PORTS, encode_ports(ports))
         membership.publish(published.CONFIG_HASH, f"{cluster.config_hash:016x}")

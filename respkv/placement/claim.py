@@ -3,13 +3,15 @@
 Each partition has a replica set: the nodes that hold a copy of it. These are the aims, the most important one first:
 
 1. Zones: a zone holds as few replicas of a partition as possible, so that losing a zone loses few copies.
-2. Balance: each node holds replicas in proportion to its weight.
-3. Few moves: as few replicas as possible move, because each move copies data.
+2. Machines: the same for each machine, unless a node would then hold more than `OVERLOAD_MAX` times its share. An
+   operator has asked for zones, but machines are found by themselves, and must not fill a lone node with all the data.
+3. Balance: each node holds replicas in proportion to its weight.
+4. Few moves: as few replicas as possible move, because each move copies data.
 
 `first_sets` divides the partitions of a new ring. `Plan` finds the next replica sets after nodes have come or gone. It
 moves one replica at a time. Each node has bounds for the number of its replicas. While a node is outside its bounds, a
-replica moves from a node that has too many, or can spare one, to a node that has room. If zones rule out the direct
-way, other nodes pass replicas on between the two.
+replica moves from a node that has too many, or can spare one, to a node that has room. If zones or machines rule out
+the direct way, other nodes pass replicas on between the two.
 
 Places without a node belong to an imaginary node that may not hold anything.
 """
@@ -30,6 +32,8 @@ BATCH_SHARE = 8
 PARTITIONS_PER_STEP = 64
 MOST, LEAST = 1.05, 0.9
 """Members may hold a little more or less than their share, which saves moves."""
+OVERLOAD_MAX = 1.5
+"""Keeping machines apart may raise the share of a node by this factor. Machines with 2, 1 and 1 nodes need 4/3."""
 SETS_PER_MEMBER = 2
 """In the first ring of a large cluster."""
 
@@ -39,8 +43,15 @@ class Candidate(NamedTuple):
 
     zone: str
     weight: int
+    machine: str = ""
+
+    @property
+    def site(self) -> Site:
+        return self.zone, self.machine
 
 
+Site = tuple[str, str]
+"""A zone and a machine. If the nodes of a machine name several zones, it counts as one machine in each."""
 Sets = Sequence[tuple[int, ...]]
 
 
@@ -53,18 +64,50 @@ def find_zone_limit(nodes: Sequence[Candidate], replica_count: int) -> int:
     return replica_count
 
 
+def find_machine_limit(nodes: Sequence[Candidate], replica_count: int) -> int:
+    """Return how many replicas of a partition a machine may hold, or 0 if machines add nothing to the zones.
+
+    It is the smallest number with which all replicas fit and no node is overloaded.
+    """
+    sizes = Counter(node.site for node in nodes)
+    if len(sizes) == len({node.zone for node in nodes}):
+        return 0
+    numbered, scale = dict(enumerate(nodes)), 1 << 14
+    even = _shares(numbered, replica_count, scale, machine_limit=0)
+    for limit in range(1, min(find_zone_limit(nodes, replica_count), max(sizes.values()))):
+        shares = _shares(numbered, replica_count, scale, machine_limit=limit)
+        if shares and all(round(shares[place] / even[place], 3) <= OVERLOAD_MAX for place in shares):
+            return limit
+    return 0
+
+
 def find_shares(nodes: Mapping[int, Candidate], *, replica_count: int, partition_count: int) -> dict[int, float]:
-    """Return how many replicas each node should hold. They are divided among the zones first, then within each zone."""
+    """Return how many replicas each node should hold. They are divided among zones, then machines, then nodes."""
+    limit = find_machine_limit(list(nodes.values()), replica_count)
+    return _shares(nodes, replica_count, partition_count, machine_limit=limit)
+
+
+def _shares(
+    nodes: Mapping[int, Candidate], replica_count: int, partition_count: int, *, machine_limit: int
+) -> dict[int, float]:
+    """Return the shares under a limit for each machine, or nothing if the replicas do not fit. 0 is no limit."""
     zone_limit = find_zone_limit(list(nodes.values()), replica_count)
-    zones: dict[str, list[int]] = {}
+    zones: dict[str, dict[str, dict[int, int]]] = {}  # The weights of the nodes, by zone and machine.
     for place, node in nodes.items():
-        zones.setdefault(node.zone, []).append(place)
-    zone_weights = {zone: sum(nodes[place].weight for place in places) for zone, places in zones.items()}
-    zone_limits = {zone: min(zone_limit, len(places)) * partition_count for zone, places in zones.items()}
+        zones.setdefault(node.zone, {}).setdefault(node.machine if machine_limit else "", {})[place] = node.weight
+    limits = {
+        zone: {name: min(machine_limit or zone_limit, len(each)) * partition_count for name, each in machines.items()}
+        for zone, machines in zones.items()
+    }
+    zone_limits = {zone: min(zone_limit * partition_count, sum(limits[zone].values())) for zone in zones}
+    if machine_limit and sum(zone_limits.values()) < replica_count * partition_count:
+        return {}
+    weights = {zone: {name: sum(each.values()) for name, each in machines.items()} for zone, machines in zones.items()}
+    zone_weights = {zone: sum(weights[zone].values()) for zone in zones}
     shares: dict[int, float] = {}
     for zone, zone_share in _divide(replica_count * partition_count, zone_weights, zone_limits).items():
-        weights = {place: nodes[place].weight for place in zones[zone]}
-        shares |= _divide(zone_share, weights, dict.fromkeys(weights, partition_count))
+        for name, share in _divide(zone_share, weights[zone], limits[zone]).items():
+            shares |= _divide(share, zones[zone][name], dict.fromkeys(zones[zone][name], partition_count))
     return shares
 
 
@@ -86,27 +129,40 @@ def _divide(amount: float, weights: Mapping[T, int], limits: Mapping[T, int]) ->
 class Plan:
     """The next replica sets while they are being worked out."""
 
-    def __init__(self, sets: Sets, members: Sequence[Candidate], *, replica_count: int, rng: random.Random) -> None:
-        """`sets` are the present replica sets. Members of weight 0 hold nothing afterwards."""
+    def __init__(
+        self, sets: Sets, members: Sequence[Candidate], *, replica_count: int, rng: random.Random, mends: bool = True
+    ) -> None:
+        """`sets` are the present replica sets. Members of weight 0 hold nothing afterwards.
+
+        Without `mends`, no replica moves only because its machine has too many, but none is added to such a machine.
+        """
         nodes = {place: member for place, member in enumerate(members) if member.weight}
         self._rng = rng
         self._present = sets
         self._replica_count = min(replica_count, len(nodes))
         self._zone_of = {place: node.zone for place, node in nodes.items()}
         self._zone_limit = find_zone_limit(list(nodes.values()), self._replica_count)
+        self._mends = mends
+        self._site_of = {place: node.site for place, node in nodes.items()}
+        self._machine_limit = find_machine_limit(list(nodes.values()), self._replica_count)
         self._shares = find_shares(nodes, replica_count=self._replica_count, partition_count=len(sets))
         holders = set().union(*set(sets))
         self._most = {VACANT: 0}
         self._least = {VACANT: 0}
+        # A ring that is not mended may also keep the shares that it had without regard to machines.
+        also = self._shares if mends else _shares(nodes, self._replica_count, len(sets), machine_limit=0)
         for place, share in self._shares.items():
-            self._most[place] = max(math.ceil(share), round(MOST * share))
-            self._least[place] = round(LEAST * share) if place in holders else math.floor(share)
+            low, high = sorted((share, also[place]))
+            self._most[place] = max(math.ceil(high), round(MOST * high))
+            self._least[place] = round(LEAST * low) if place in holders else math.floor(low)
         self._sets: list[list[int]] = []
         self._held: dict[int, set[int]] = {place: set() for place in self._most}
         """The partitions of each node."""
         self._held_before: dict[int, set[int]] = {place: set() for place in self._most}
         self._full: dict[str, set[int]] = {node.zone: set() for node in nodes.values()}
         """The partitions of which each zone holds as many replicas as it may."""
+        self._full_sites: dict[Site, set[int]] = {node.site: set() for node in nodes.values()}
+        """The same for each machine."""
 
     def steps(self) -> Iterator[None]:
         """Move replicas until all nodes are within their bounds.
@@ -121,7 +177,7 @@ class Plan:
             yield
             count = self._surplus(*chain) if len(chain) == 2 else 1
             for giver, taker in pairwise(chain):
-                _, best = self._cheapest(giver, taker)
+                best = self._best_spread(self._cheapest(giver, taker)[1], giver, taker)
                 for partition in self._rng.sample(sorted(best), min(count, len(best))):
                     self._replace(partition, giver, taker)
         yield from self._spread_owners()
@@ -138,7 +194,7 @@ class Plan:
     def _begin(self, partition: int, replicas: list[int]) -> None:
         """Take in a partition with those of its replicas that can stay.
 
-        Vacate a place where a zone or the partition has too many.
+        Vacate a place where a machine, a zone or the partition has too many.
         """
         for place in replicas:
             self._held[place].add(partition)
@@ -151,9 +207,14 @@ class Plan:
             self._held[VACANT].add(partition)
         self._sets.append(replicas + [VACANT] * (self._replica_count - len(replicas)))
         self._look_at_zones(partition, replicas)
+        self._look_at_machines(partition, replicas)
 
     def _excess(self, replicas: list[int]) -> list[int]:
         """Return the replicas of which one has to go."""
+        if self._mends and self._machine_limit:
+            sites = [self._site_of[place] for place in replicas]
+            if sharing := [place for place in replicas if sites.count(self._site_of[place]) > self._machine_limit]:
+                return sharing
         zones = [self._zone_of[place] for place in replicas]
         crowded = [place for place, zone in zip(replicas, zones, strict=True) if zones.count(zone) > self._zone_limit]
         return crowded or (replicas if len(replicas) > self._replica_count else [])
@@ -208,7 +269,20 @@ class Plan:
     def _offers(self, giver: int, taker: int) -> set[int]:
         """Return the partitions that one node can hand to another one."""
         offers, zone = self._held[giver] - self._held[taker], self._zone_of[taker]
+        if self._machine_limit and self._site_of.get(giver) != self._site_of[taker]:
+            offers -= self._full_sites[self._site_of[taker]]
         return offers if self._zone_of.get(giver) == zone else offers - self._full[zone]
+
+    def _best_spread(self, offers: set[int], giver: int, taker: int) -> set[int]:
+        """Return those of the offers that leave the fewest replicas together on a machine."""
+        source, target = self._site_of.get(giver), self._site_of[taker]
+        if not self._machine_limit or source == target:
+            return offers
+        by_cost: dict[int, set[int]] = {}
+        for partition in offers:
+            sites = [self._site_of.get(place) for place in self._sets[partition]]
+            by_cost.setdefault(sites.count(target) - sites.count(source), set()).add(partition)
+        return by_cost[min(by_cost)] if by_cost else offers
 
     def _cheapest(self, giver: int, taker: int) -> tuple[int, set[int]]:
         """Return the fewest copies that handing over a partition adds, and the partitions for which this is so.
@@ -230,6 +304,7 @@ class Plan:
         if giver not in replicas:  # A replica set can have several vacant places.
             self._held[giver].remove(partition)
         self._look_at_zones(partition, [giver, taker])
+        self._look_at_machines(partition, [giver, taker])
 
     def _look_at_zones(self, partition: int, places: list[int]) -> None:
         """Note whether the zones of some nodes can hold one more replica of a partition."""
@@ -240,6 +315,16 @@ class Plan:
                     self._full[zone].add(partition)
                 else:
                     self._full[zone].discard(partition)
+
+    def _look_at_machines(self, partition: int, places: list[int]) -> None:
+        """Note whether the machines of some nodes can hold one more replica of a partition."""
+        if self._machine_limit:
+            sites = [self._site_of.get(place) for place in self._sets[partition]]
+            for site in {self._site_of[place] for place in places if place in self._site_of}:
+                if sites.count(site) >= self._machine_limit:
+                    self._full_sites[site].add(partition)
+                else:
+                    self._full_sites[site].discard(partition)
 
     def _fullness(self, place: int) -> float:
         """Return what a node holds, divided by its share."""
@@ -264,38 +349,57 @@ class Plan:
                     changed = True
 
 
-def first_sets(
-    members: Sequence[tuple[str, int]], *, ring_size: int, replica_count: int
-) -> tuple[tuple[int, ...], ...]:
-    """Divide the partitions of a new ring among its members, given as (zone, weight).
+def first_sets(nodes: Sequence[Candidate], *, ring_size: int, replica_count: int) -> tuple[tuple[int, ...], ...]:
+    """Divide the partitions of a new ring among its members.
 
     Each partition goes to the nodes that have the smallest part of their share so far. That is fast, and `Plan`
     corrects the rest.
     """
-    nodes = [Candidate(*member) for member in members]
     replica_count = min(replica_count, len(nodes))
     zone_limit = find_zone_limit(nodes, replica_count)
+    machine_limit = find_machine_limit(nodes, replica_count) or zone_limit
+    sites = [node.site for node in nodes]
     shares = find_shares(dict(enumerate(nodes)), replica_count=replica_count, partition_count=ring_size)
     rng = random.Random(len(nodes))
     held = dict.fromkeys(shares, 0.0)
+    owed = _owed_to_machines(shares, sites, ring_size) if 1 < machine_limit < zone_limit else {}
     sets = []
     for _ in range(ring_size):
         emptiest_first = sorted(shares, key=lambda place: (held[place], rng.random()))
         room = dict.fromkeys((node.zone for node in nodes), zone_limit)
+        site_room = dict.fromkeys(sites, machine_limit)
         chosen: list[int] = []
-        for place in emptiest_first:
+        for place in _owed_first(emptiest_first, sites, owed):
             zone = nodes[place].zone
-            if room[zone] and len(chosen) < replica_count:
+            if room[zone] and site_room[sites[place]] and len(chosen) < replica_count:
                 room[zone] -= 1
+                site_room[sites[place]] -= 1
                 chosen.append(place)
                 held[place] += 1 / shares[place]
         sets.append(tuple(chosen))
     return Plan(sets, nodes, replica_count=replica_count, rng=rng).complete()
 
 
-def few_first_sets(
-    members: Sequence[tuple[str, int]], *, ring_size: int, replica_count: int
-) -> tuple[tuple[int, ...], ...]:
+def _owed_to_machines(shares: Mapping[int, float], sites: Sequence[Site], ring_size: int) -> dict[Site, int]:
+    """Return how many replicas of every partition each machine should hold, so that few partitions have more there."""
+    totals = dict.fromkeys(sites, 0.0)
+    for place, share in shares.items():
+        totals[sites[place]] += share
+    return {site: math.floor(round(total / ring_size, 3)) for site, total in totals.items()}
+
+
+def _owed_first(places: list[int], sites: Sequence[Site], owed: Mapping[Site, int]) -> list[int]:
+    """Move the first nodes of each machine to the front, as many as it is owed replicas."""
+    if not owed:
+        return places
+    left, front, back = dict(owed), list[int](), list[int]()
+    for place in places:
+        left[sites[place]] -= 1
+        (front if left[sites[place]] >= 0 else back).append(place)
+    return front + back
+
+
+def few_first_sets(members: Sequence[Candidate], *, ring_size: int, replica_count: int) -> tuple[tuple[int, ...], ...]:
     """Like `first_sets`, but repeat a few replica sets if the members allow many.
 
     Requests are batched by replica set, so a pipeline is cheaper with few of them. Each node still shares data with
@@ -305,9 +409,8 @@ def few_first_sets(
     if 2 * count >= min(math.comb(len(members), min(replica_count, len(members))), ring_size):
         return first_sets(members, ring_size=ring_size, replica_count=replica_count)
     few = first_sets(members, ring_size=count, replica_count=replica_count)
-    nodes = [Candidate(*member) for member in members]
     sets = [few[partition % count] for partition in range(ring_size)]
-    return Plan(sets, nodes, replica_count=replica_count, rng=random.Random(count)).complete()
+    return Plan(sets, members, replica_count=replica_count, rng=random.Random(count)).complete()
 
 
 def with_even_owners(sets: Sets, members: Sequence[Candidate]) -> tuple[tuple[int, ...], ...]:

@@ -3,6 +3,8 @@
 Rule 1: a new region first gets one copy of each partition, and the others in a second change. So its data crosses the
 wide link once.
 Rule 2: databases have a plan of their own, because each may hold as much as all spread partitions.
+Rule 3: replicas that shared a machine needlessly before a change are only moved apart when an operator says so, because
+that can copy a third of all data. Otherwise a change keeps the machines apart.
 """
 
 from __future__ import annotations
@@ -12,7 +14,8 @@ from collections import Counter
 from collections.abc import Generator, Iterable, Mapping
 
 from respkv.config.directives import REPLICAS_MAX
-from respkv.placement.claim import Candidate, Plan, with_even_owners
+from respkv.placement.claim import Plan, with_even_owners
+from respkv.placement.machines import NO_MACHINES, Machines, candidates, is_crowded
 from respkv.placement.ring import Member, ReplicaSet, Ring, joined_sets
 
 
@@ -46,22 +49,27 @@ def has_wanted_counts(ring: Ring, replication_factor: int) -> bool:
     return all(ring.regional(region).replica_count == wanted.get(region, 0) for region in ring.regions)
 
 
-def plan_sets(ring: Ring, counts: Mapping[str, int]) -> Generator[None, None, tuple[ReplicaSet, ...]]:
+def plan_sets(
+    ring: Ring, counts: Mapping[str, int], machines: Machines = NO_MACHINES, *, mends: bool = False
+) -> Generator[None, None, tuple[ReplicaSet, ...]]:
     """Work out the next replica sets in small steps. Equal arguments give the same ones on every node."""
     parts = []
     for region in ring.regions:
         if region in counts:
-            parts.append((yield from _plan_region(ring, region, counts[region])))  # noqa: PERF401 - it yields
+            separates = mends or not is_crowded(ring, region, machines)  # Rule 3.
+            parts.append((yield from _plan_region(ring, region, counts[region], machines, mends=separates)))
     return joined_sets(parts)
 
 
-def _plan_region(ring: Ring, region: str, count: int) -> Generator[None, None, tuple[ReplicaSet, ...]]:
-    members = [Candidate(member.zone, member.weight) for member in ring.members_for(region)]
+def _plan_region(
+    ring: Ring, region: str, count: int, machines: Machines, *, mends: bool
+) -> Generator[None, None, tuple[ReplicaSet, ...]]:
+    members = candidates(ring.members_for(region), machines)
     inside = {replicas: ring.within(region, replicas) for replicas in ring.different_sets}
     present = [inside[replicas] for replicas in ring.sets]
     found: tuple[ReplicaSet, ...] = ()
     for sets in filter(None, (present[: ring.size], present[ring.size :])):
-        plan = Plan(sets, members, replica_count=count, rng=random.Random(ring.epoch))
+        plan = Plan(sets, members, replica_count=count, rng=random.Random(ring.epoch), mends=mends)
         yield
         yield from plan.steps()
         found += with_even_owners(plan.result(), members) if found else plan.result()

@@ -33,8 +33,9 @@ from respkv import formats
 from respkv.databases import DATABASES
 from respkv.errors import ConfigurationError
 from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId
-from respkv.placement.claim import Candidate, few_first_sets, first_sets, in_turns, with_even_owners
+from respkv.placement.claim import few_first_sets, first_sets, in_turns, with_even_owners
 from respkv.placement.layout import Layout
+from respkv.placement.machines import NO_MACHINES, Machines, candidates
 from respkv.placement.packing import NOBODY, OPTIONAL_DEFAULTS, PackedMember, pack_rows
 
 T = TypeVar("T")
@@ -463,12 +464,13 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         staying = [place for place in holders if self.members[place].weight] or holders
         return following.with_databases(staying, count=DATABASES - 1)
 
-    def with_databases(self, places: Sequence[int], *, count: int) -> Ring:
+    def with_databases(self, places: Sequence[int], *, count: int, machines: Machines = NO_MACHINES) -> Ring:
         """Return this ring with replica sets for `count` databases, on the members at these places."""
         parts = []
         for region in self.regions:
             inside = self.within(region, tuple(places))
-            nodes = [Candidate(self.members[place].zone, self.members[place].weight or 1) for place in inside]
+            members = [self.members[place] for place in inside]
+            nodes = [node._replace(weight=node.weight or 1) for node in candidates(members, machines)]
             sets = first_sets(nodes, ring_size=count, replica_count=self.regional(region).replica_count)
             parts.append(_renumbered(in_turns(with_even_owners(sets, nodes)), inside))
         added = joined_sets(parts)
@@ -579,6 +581,7 @@ def first_ring(
     replica_count: int = 3,
     format_in_use: int = formats.BASE,
     is_spread: bool = True,
+    machines: Machines = NO_MACHINES,
 ) -> Ring:
     """Return the first ring of a cluster. `is_spread` is about database 0, in a format with databases."""
     ordered = tuple(sorted(members, key=lambda member: (member.region, member)))
@@ -594,9 +597,9 @@ def first_ring(
     parts = []
     for region in sorted({member.region for member in ordered}):
         inside = [place for place, member in enumerate(ordered) if member.region == region]
-        nodes = [(ordered[place].zone, ordered[place].weight) for place in inside]
+        nodes = candidates([ordered[place] for place in inside], machines)
         parts.append(_renumbered(divide(nodes, ring_size=ring_size, replica_count=replica_count), inside))
     ring = Ring(1, cluster, ordered, joined_sets(parts), format=format_in_use)
     if not formats.DATABASES.is_in(format_in_use):
         return ring
-    return ring.with_databases(range(len(ordered)), count=DATABASES - is_spread)
+    return ring.with_databases(range(len(ordered)), count=DATABASES - is_spread, machines=machines)

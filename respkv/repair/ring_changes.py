@@ -28,9 +28,11 @@ from collections.abc import Generator, Mapping
 import msgspec
 
 from respkv.background.local_node import LocalNode
-from respkv.cluster.published import CLEANUP, DISK, MOVES, REFUSES, RING_EPOCH
+from respkv.cluster.gossip import Membership
+from respkv.cluster.published import CLEANUP, DISK, MOVES, REFUSES, RING_EPOCH, machines_of
 from respkv.cluster.ring_paxos import CopiedVotersError, RingPaxos
 from respkv.ids import NodeId
+from respkv.placement.machines import NO_MACHINES, Machines
 from respkv.placement.moves import Move, regional_moves
 from respkv.placement.planning import copies_problem, has_wanted_counts, next_counts, plan_sets
 from respkv.placement.ring import BOTH, COPY, Member, ReplicaSet, Ring
@@ -49,9 +51,11 @@ ABSENCE_MAX_S = 10.0
 RETRY_S = 1.0
 
 
-def next_sets(ring: Ring, counts: Mapping[str, int], turn: Turn) -> Generator[Rest, None, tuple[ReplicaSet, ...]]:
+def next_sets(
+    ring: Ring, counts: Mapping[str, int], turn: Turn, machines: Machines = NO_MACHINES, *, mends: bool = False
+) -> Generator[Rest, None, tuple[ReplicaSet, ...]]:
     """Work out the next replica sets, with this many copies in each region, and rest between the steps."""
-    steps = plan_sets(ring, counts)
+    steps = plan_sets(ring, counts, machines, mends=mends)
     while True:
         try:
             next(steps)
@@ -59,6 +63,14 @@ def next_sets(ring: Ring, counts: Mapping[str, int], turn: Turn) -> Generator[Re
             sets: tuple[ReplicaSet, ...] = end.value
             return sets
         yield Rest(turn.now)
+
+
+def unready(ring: Ring, membership: Membership, live: frozenset[NodeId]) -> list[NodeId]:
+    """Return the staying members that are away, or still have old copies from an earlier change (rule 3)."""
+    staying = [member.node for member in ring.members if member.weight]
+    return [
+        node for node in staying if node not in live or membership.application_value(node, CLEANUP) != f"{ring.epoch}.0"
+    ]
 
 
 class RingChanges:
@@ -162,7 +174,7 @@ class RingChanges:
 
     def _must_wait(self, ring: Ring) -> bool:
         """Return whether a node is away that is to hold data, or still has old copies from an earlier change."""
-        live, published = self._local.live.usable(), self._local.membership.application_value
+        live = self._local.live.usable()
         staying = {member.node for member in ring.members if member.weight}
         away = staying - live
         for node in sorted(away):
@@ -170,7 +182,7 @@ class RingChanges:
                 "warning",
                 f"no partitions move while {node[:8]} is away. Start it, or ask `respkv status` what to do",
             )
-        return bool(away) or any(published(node, CLEANUP) != f"{ring.epoch}.0" for node in live & staying)
+        return bool(unready(ring, self._local.membership, live))
 
     def _tell(self, level: str, text: str) -> None:
         """Write to the log what it does not say yet about the present ring."""
@@ -185,7 +197,8 @@ class RingChanges:
         """Work out the next replica sets in small steps, and begin to move partitions."""
         assert not ring.stage  # Rule 1.
         counts = next_counts(ring, self._local.cluster.settings.replication_factor)
-        sets = yield from next_sets(ring, counts, self._local.turn)
+        machines = machines_of(self._local.membership, ring.places)
+        sets = yield from next_sets(ring, counts, self._local.turn, machines)
         yield Rest(self._local.turn.now)
         following = ring.moving_to(sets)
         yield Rest(self._local.turn.now)

@@ -183,7 +183,7 @@ class Process(Machine):
     def _build(self, now: float, wall_ms: int) -> Node:
         disk = self.disk
         scenario = self._scenario.configured(self.edits) if self.edits else self._scenario
-        settings = scenario.settings(region=self.region)
+        settings = scenario.settings(region=self.region, index=self.index)
         startup = Startup(
             replace(self._address, node=self.me),
             settings=settings,

@@ -147,6 +147,8 @@ class Scenario:
     """Collections with more elements are stored and repaired as large ones."""
     paging: Paging | None = None
     zones: int = 0
+    machines: tuple[str, ...] = ()
+    """The `machine-name` of each node. Without one, it publishes none."""
     memtable_bytes: int = 1 << 26
     flushes: bool = False
     rules: tuple[tuple[int, int], ...] = ()
@@ -179,8 +181,10 @@ class Scenario:
     def region_of(self, index: int) -> str:
         return self.regions[index] if self.regions else ""
 
-    def settings(self, *, region: str = "") -> Settings:
+    def settings(self, *, region: str = "", index: int = 0) -> Settings:
         settings = Settings()
+        if index < len(self.machines):
+            settings.machine_name = self.machines[index]
         if region:
             settings.assign(BY_NAME["region"], [region])
         for name, text in (self.directives | self._cache_directives()).items():

@@ -362,6 +362,14 @@ def _with_second_database(scenario: Scenario) -> Scenario:
 
 NEED_DATABASES = frozenset(("no cluster", "own quorums", "cache", "linearizable"))
 """Features that take the place of an old format."""
+
+
+def _with_machines(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Put the nodes on a few machines. Sometimes the last node publishes none, like one of an earlier release."""
+    names = "abcd"[: rng.choice((2, 3, 3, 4))]
+    return replace(scenario, machines=tuple(rng.choice(names) for _ in range(scenario.nodes - (rng.random() < 0.15))))
+
+
 RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "operators": (0.03, _with_operator),
     "flapping": (0.03, _with_flapping),
@@ -380,6 +388,7 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "collectors": (0.05, _with_collectors),
     "fields": (0.2, _with_fields),
     "backups": (BACKUPS_RATIO, with_backups),
+    "machines": (0.1, _with_machines),
 }
 """Rare features: how often each occurs, and how it changes a scenario.
 

@@ -67,7 +67,7 @@ def test_a_join_moves_only_what_the_new_node_gets() -> None:
 
 @pytest.mark.parametrize("zones", [(7,), (9,), (3, 3, 3), (32,)])
 def test_a_large_first_ring_has_few_sets_and_is_even(zones: tuple[int, ...]) -> None:
-    members = [(str(zone), 1) for zone, size in enumerate(zones) for _ in range(size)]
+    members = [Candidate(str(zone), 1) for zone, size in enumerate(zones) for _ in range(size)]
     sets = few_first_sets(members, ring_size=1024, replica_count=3)
     assert len(set(map(frozenset, sets))) <= 2 * len(members)
     for place in range(len(members)):

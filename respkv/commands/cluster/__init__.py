@@ -5,6 +5,7 @@
 `sentinel` has SENTINEL, and `masters` decides which nodes it names.
 `members` and `databases` summarize the state of the members and of the databases.
 `outlook` adds margins, memory and indexes to STATUS, and `margins` computes how many nodes a database can lose.
+`sharing` says which data depends on a single machine.
 `reports` has the replies of RESPKV that are JSON, and `legacy_fields` those of their fields that are kept for
 programs written for earlier releases.
 """

@@ -26,6 +26,22 @@ class Change(msgspec.Struct, frozen=True):
     """The names of the nodes that are not done with this stage, or of the absent ones without which it cannot end."""
 
 
+class Part(msgspec.Struct, frozen=True, kw_only=True):
+    """A share of the spread partitions, and some databases that are together."""
+
+    ratio: float
+    databases: list[int]
+
+
+class Sharing(msgspec.Struct, frozen=True, kw_only=True):
+    """The data of which a single machine holds every copy in a region, or a majority. The second includes the first."""
+
+    every_copy: Part
+    majority: Part
+    can_be_mended: bool
+    """Whether RESPKV REBALANCE would move replicas apart."""
+
+
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """Values of the whole cluster. Quorums and `short_ratio` are those of `region`."""
 
@@ -59,6 +75,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """That of the node which answers."""
     dead_keys_kept_because: str = ""
     """Why the nodes that are away must not be rebuilt, so that dead keys wait for them."""
+    sharing: Sharing | None = None
+    """None if no data is known to depend on one of several machines."""
 
 
 class Region(msgspec.Struct, frozen=True, kw_only=True):
@@ -126,6 +144,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     phi: float | None = None
     uptime_s: int | None = None
     zone: str = ""
+    machine: str | None = None
+    """The name of its machine, when it was last heard. None if that is not known: release 0.6.0 reports none."""
     rebuilding: bool = False
     refuses_writes: str = ""
     """Why it stores no writes. Empty if it does."""
@@ -322,3 +342,5 @@ class Plan(msgspec.Struct, frozen=True):
     """How many copies are made of each database that is together, and moves."""
     databases_lost: list[int] = []
     databases_crowded: list[int] = []
+    sharing: Sharing | None = None
+    """What depends on a single machine afterwards."""

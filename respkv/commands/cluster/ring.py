@@ -12,18 +12,21 @@ from itertools import compress
 
 import msgspec
 
+from respkv.cluster.published import machines_of
 from respkv.cluster.upgrades import release_of
 from respkv.commands.cluster.databases import stored_bytes
 from respkv.commands.cluster.members import find_node, find_nodes, is_cleaning_up, members_by_id
 from respkv.commands.cluster.reports import Plan, Share
+from respkv.commands.cluster.sharing import describe_sharing
 from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, founder_problem, host_and_port
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
 from respkv.errors import ClientError, OverloadedError, SyntaxProblemError
 from respkv.ids import NodeId
-from respkv.placement.planning import wanted_counts
+from respkv.placement.machines import can_be_mended
+from respkv.placement.planning import copies_problem, next_counts, wanted_counts
 from respkv.placement.ring import ReplicaSet, Ring
-from respkv.repair.ring_changes import next_sets
+from respkv.repair.ring_changes import next_sets, unready
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, bulk, encode
 from respkv.transport.steps import Steps
@@ -63,7 +66,8 @@ def respkv_weight(request: Request) -> Steps:
 
 @command(f"RESPKV|REBALANCE {_PLAN}", flags=_ADMIN)
 def respkv_rebalance(request: Request) -> Steps:
-    """Divides the data among the nodes anew, where they hold more or less than their share."""
+    """Divides the data among the nodes anew, where they hold more or less than their share, \
+    or replicas share a machine."""
     return _change(request.context, {}, request.words[2:])
 
 
@@ -183,11 +187,12 @@ def _change(context: Context, weights: Mapping[NodeId, int], options: Sequence[b
         return changed
 
     ring = context.cluster.ring
+    mends = not weights and can_be_mended(ring, machines_of(context.membership, ring.places))
     match [word.upper() for word in options]:
         case [b"PLAN"]:
             wanted = changed(ring)
             leaving = frozenset(member.node for member in wanted.members if not member.weight)
-            return _show_plan(context, wanted, lost=leaving - context.live.usable())
+            return _show_plan(context, wanted, lost=leaving - context.live.usable(), mends=mends)
         case [b"EPOCH", number]:
             epoch = parse_integer(number)
             if epoch != ring.epoch:
@@ -199,13 +204,31 @@ def _change(context: Context, weights: Mapping[NodeId, int], options: Sequence[b
         case _:
             raise SyntaxProblemError
     # If another operator is faster, this one has to look again.
-    return context.ring_paxos.choose(changed(ring))
+    return _mend(context, ring, changed(ring)) if mends else context.ring_paxos.choose(changed(ring))
 
 
-def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = frozenset()) -> Steps:
+def _mend(context: Context, present: Ring, wanted: Ring) -> Steps:
+    """Begin to move replicas apart that share a machine.
+
+    A ring cannot say that this is due, so this node plans the change instead of the one that decides about the others.
+    """
+    if problem := copies_problem(present.members, context.settings.replication_factor):
+        raise ClientError(f"{problem}; nothing was changed")
+    if waiting := unready(present, context.membership, context.live.usable()):
+        names = ", ".join(node[:8] for node in waiting)
+        raise OverloadedError(f"no partitions move while nodes are away or delete old copies ({names}); try again")
+    counts = next_counts(present, context.settings.replication_factor)
+    machines = machines_of(context.membership, present.places)
+    sets = yield from next_sets(wanted, counts, context.turn, machines, mends=True)
+    return (yield from context.ring_paxos.choose(present.moving_to(sets)))
+
+
+def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = frozenset(), mends: bool = False) -> Steps:
     present = context.cluster.ring
     counts = wanted_counts(wanted.members, context.settings.replication_factor)
-    planned = msgspec.structs.replace(wanted, sets=(yield from next_sets(wanted, counts, context.turn)))
+    machines = machines_of(context.membership, wanted.places)
+    sets = yield from next_sets(wanted, counts, context.turn, machines, mends=mends)
+    planned = msgspec.structs.replace(wanted, sets=sets)
     size = wanted.size
     before, after = _holdings(wanted.sets[:size]), _holdings(planned.sets[:size])
     databases_before, databases_after = _holdings(wanted.sets[size:]), _holdings(planned.sets[size:])
@@ -233,6 +256,7 @@ def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = froz
         database_copies=database_copies,
         databases_lost=sorted(compress(numbers, are_lost[size:])),
         databases_crowded=sorted(compress(numbers, are_crowded[size:])),
+        sharing=describe_sharing(planned, machines),
         nodes=[
             Share(
                 id=member.node,

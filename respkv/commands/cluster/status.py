@@ -36,6 +36,7 @@ from respkv.cluster.published import (
     decode_dead_keys,
     decode_lags,
     decode_progress,
+    machines_of,
 )
 from respkv.cluster.upgrades import release_of
 from respkv.commands.cluster import legacy_fields, outlook
@@ -49,6 +50,7 @@ from respkv.commands.cluster.members import (
     yes_or_no,
 )
 from respkv.commands.cluster.reports import Archive, Cluster, Node, Region, Status, Work
+from respkv.commands.cluster.sharing import describe_sharing
 from respkv.config.shared_config import mark_of
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
@@ -105,6 +107,7 @@ def _describe_nodes(request: Request, members: dict[NodeId, MemberView]) -> list
                 if node in down or not member.generation
                 else max(context.turn.wall_ms - member.generation, 0) // 1000,
                 zone=zones[node],
+                machine=machines_of(context.membership, [node]).get(node),
                 rebuilding=bool(published.get(REBUILDING)),
                 refuses_writes=str(published.get(REFUSES) or "").removeprefix(STOPPING),
                 internal_error=str(published.get(INTERNAL_ERROR) or ""),
@@ -169,6 +172,7 @@ def _describe_cluster(context: Context, present: list[MemberView], down: set[Nod
         is_spread=context.cluster.is_spread,
         databases_with_quorum=count_with_quorum(context),
         region=table.region,
+        sharing=describe_sharing(ring, machines_of(context.membership, ring.places)),
         dead_keys_kept_because=context.repair_figures()["dead_keys_kept_because"] if down else "",
     )
 

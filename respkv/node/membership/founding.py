@@ -22,12 +22,13 @@ from msgspec import Meta
 
 from respkv import formats
 from respkv.cluster.advice import IF_FOUNDER_GONE
-from respkv.cluster.messages import Host, Port, Zone
+from respkv.cluster.messages import Host, Port, Text, Zone
 from respkv.cluster.state import LISTEN_FAR_S, LISTEN_S, ClusterState
 from respkv.config.founders import REGION_LEN_MAX, MemberAddress, host_and_port, is_loopback, is_wildcard
 from respkv.config.shared_config import SharedConfig, for_format
 from respkv.errors import ClientError, RespkvError
 from respkv.ids import NodeId
+from respkv.placement.machines import NO_MACHINES, Machines
 from respkv.placement.planning import copies_problem
 from respkv.placement.ring import DEFAULT_REGION, Member, first_ring
 
@@ -53,6 +54,8 @@ class Application(msgspec.Struct, frozen=True, array_like=True):
     """Its directive `region`. Releases before 0.4.0 neither send nor read this field."""
     omits_password: bool = False
     """Whether it is fresh, and its configuration lacks `requirepass`. Releases up to 0.6.0 neither send nor read it."""
+    machine: Text = ""
+    """The name of its machine. Releases up to 0.6.0 neither send nor read it."""
 
 
 class NotYetError(RespkvError):
@@ -71,6 +74,7 @@ class Founding:
         config: SharedConfig,
         has_keys: Callable[[], bool],
         newest_format: int,
+        machine: str,
     ) -> None:
         """It may found one with the `listed` nodes, and the settings in `config`."""
         self._me = me
@@ -79,6 +83,7 @@ class Founding:
         self._config = config
         self._has_keys = has_keys
         self.newest_format = newest_format
+        self.machine = machine
         self.not_before = cluster.turn.now + (LISTEN_S if is_loopback(me.host) else LISTEN_FAR_S)
         self._heard_until = -math.inf
 
@@ -139,7 +144,8 @@ class Founding:
             raise NotYetError(problem)
         if me.node != min(member.node for member in members):
             raise NotYetError("another node is about to found the cluster")
-        self._found(members, other_formats)
+        machines = {node: answer.machine for node, answer in answers.items()} | {me.node: self.machine}
+        self._found(members, other_formats, {node: name for node, name in machines.items() if name})
 
     def found_alone(self) -> None:
         """Begin a cluster with this node.
@@ -150,12 +156,12 @@ class Founding:
             raise ClientError("this node belongs to a cluster already")
         if self._cluster.turn.now < self._heard_until:
             raise ClientError("there is a cluster, which this node is about to join")
-        self._found([self._own_member()], [])
+        self._found([self._own_member()], [], NO_MACHINES)
 
     def _own_member(self) -> Member:
         return Member(self._me.node, self._me.zone, region=self._cluster.settings.region or DEFAULT_REGION)
 
-    def _found(self, members: Sequence[Member], other_formats: Sequence[int]) -> None:
+    def _found(self, members: Sequence[Member], other_formats: Sequence[int], machines: Machines) -> None:
         assert self._me.node == min(member.node for member in members)  # Rule 3.
         cluster = self._cluster
         number = max(min([self.newest_format, *other_formats]), formats.BASE)
@@ -167,6 +173,7 @@ class Founding:
             replica_count=cluster.settings.replication_factor,
             format_in_use=number,
             is_spread=cluster.is_spread,
+            machines=machines,
         )
         if ring.together_count:
             ring = msgspec.structs.replace(ring, linearizable=cluster.settings.linearizable())

@@ -165,7 +165,7 @@ class Joining:
         me, cluster = self._me, self._cluster
         standing = (cluster.is_to_stay(), self._founding.digest(), cluster.is_founded)
         needs = (self._newest_format, cluster.settings.region, not cluster.is_founded and self._omits_password())
-        return Application(me.host, me.port, me.cluster_port, me.zone, *standing, *needs)
+        return Application(me.host, me.port, me.cluster_port, me.zone, *standing, *needs, self._founding.machine)
 
     def _try_to_found(self, answers: Mapping[NodeId, Application]) -> None:
         if self._cluster.is_founded or self._cluster.first_ring is not None:
