@@ -7,6 +7,7 @@
 `status`            shows the state of the cluster
 `status_summary`    has its lines about the margin, memory, indexes and the archive
 `status_warnings`   has its warnings and notes
+`link_warnings`     has those about an unfinished change of the secret, of TLS or of certificates
 `machine_warnings`  has those about copies that share a machine
 `ready`             declares the command that says whether clients should be sent to a node
 `probe`             runs that command, without libraries

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 from rich.text import Text
 
+from respkv.cli.link_warnings import link_warnings
 from respkv.cli.machine_warnings import machine_warnings
 from respkv.cli.output import warning
 from respkv.client.units import show_count, show_databases, show_duration, show_nodes, show_share
@@ -192,7 +193,7 @@ def warnings(status: Status) -> list[Text]:
         lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))
     lines += dead_key_warnings(status, down) + refusal_warnings(status) + internal_error_warnings(status)
     lines += archive_warnings(status) + memory_and_index_warnings(status)
-    lines += machine_warnings(status) + cleanup_notes(status)
+    lines += link_warnings(status) + machine_warnings(status) + cleanup_notes(status)
     if status.cluster.problem:
         # Nodes of 0.6.0 advise `recover` and `found`.
         lines.append(warning(UNSAFE_ADVICE.sub(IF_GONE, status.cluster.problem)))

@@ -160,6 +160,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     """Whether indexes and large collections fill its `maxmemory`."""
     memory_exceeded: bool = False
     """Whether its process takes more memory than follows from `maxmemory`."""
+    unfinished: str = ""
+    """The changes of its links that wait for another step, with commas between: `secret`, `tls` and `renewal`."""
     dead_keys: int = 0
     """How many tombstones and expired collections it keeps while it cannot reap."""
     disk_left_s: int | None = None

@@ -10,6 +10,7 @@ from respkv.cluster.members import MemberState
 from respkv.cluster.published import ID_DIGITS
 from respkv.commands.cluster.members import change_progress, yes_or_no
 from respkv.commands.legacy import fields as legacy
+from respkv.config.link_policy import policy_of
 from respkv.config.shared_config import marked_nodes
 from respkv.engine.context import Context
 from respkv.errors import WRITE_REFUSALS
@@ -61,6 +62,11 @@ def _respkv(context: Context) -> Fields:
         "internal_errors": statistics.internal_errors_total,
         "internal_errors_repeating": len(statistics.internal_errors.repeating(context.turn.wall_ms)),
         "strangers_turned_away": statistics.strangers_total,
+        "previous_secret_accepted": int(bool(context.settings.cluster_secret_previous)),
+        "tls_cluster": policy_of(context.settings).tls,
+        "links_with_previous_secret": facts.get("links_with_previous_secret", 0),
+        "links_without_tls": facts.get("links_without_tls", 0),
+        "links_not_renewed": facts.get("links_not_renewed", 0),
         "clients_closed_for_unread_replies": statistics.output_limit_closes_total,
         "clients_closed_on_timeout": statistics.timeout_closes_total,
         "peer_input_bytes": statistics.peer_input_bytes,

@@ -14,6 +14,7 @@ from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
 from respkv.cluster.overview import OVERVIEW, Overview, encode_overview, mark_of_index
+from respkv.config.link_policy import unfinished_changes
 from respkv.config.memory import resident_bytes_max_of
 from respkv.config.settings import Settings
 from respkv.engine.latencies import estimate_untimed
@@ -140,6 +141,8 @@ class Cron:
         self._publish_unless_empty(published.MEMORY_FULL, 1 if self._store.elements.is_full else 0)
         is_exceeded = 0 < resident_bytes_max_of(self._settings, self._facts) < self._facts.get("rss_bytes", 0)
         self._publish_unless_empty(published.MEMORY_EXCEEDED, 1 if is_exceeded else 0)
+        unfinished = unfinished_changes(self._settings, links_not_renewed=self._facts.get("links_not_renewed", 0))
+        self._publish_unless_empty(published.UNFINISHED, unfinished)
 
     def _publish_overview(self) -> None:
         """Only a server has a process, and measures it."""
