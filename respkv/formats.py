@@ -181,6 +181,7 @@ NEWER_INDEXES: Final = Feature(
     "the first such command, or an `FT.CREATE` that release 0.6.0 would refuse. It waits for the switch",
     until="A new index with `HNSW` is exact, and stays so after the switch",
 )
+FAILOVERS: Final = Feature(8, "`SENTINEL FAILOVER`", "none is needed once all nodes are upgraded")
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
 """All of the above. The table in docs/upgrading.md is generated from it."""
 

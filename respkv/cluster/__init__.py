@@ -8,6 +8,7 @@
 `advice`      what operators are told about nodes that cannot be reached
 `published`   the values that each node publishes by gossip
 `overview`    the one of them with its memory and the state of its search indexes
+`ranks`       the published order in which replicas lead a database after a failover
 `gossip`      `Membership`: exchanges messages with other nodes and knows the state of each
 `liveness`    turns evidence about each peer into its state
 `detector`    the rules for that: phi accrual for silence, and faster rules for refused connections

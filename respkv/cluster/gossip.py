@@ -274,6 +274,11 @@ class Membership:
         """
         return len(self._peers[node].round_trips_s) == ROUND_TRIPS_LEN
 
+    def silence_s(self, node: NodeId, now: float) -> float:
+        """Return for how long there has been no sign of life from a peer. 0 for this node and for strangers."""
+        peer = self._peers.get(node)
+        return 0.0 if peer is None else max(peer.silence_s(now), 0.0)
+
     def members(self, now: float) -> list[MemberView]:
         """Return all members, including this node."""
         return [

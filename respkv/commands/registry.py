@@ -44,6 +44,7 @@ MODULES: Final = (
     "cluster.status",
     "cluster.ring",
     "cluster.sentinel",
+    "cluster.sentinel_admin",
     "scripting.scripts",
     "scripting.pipelines",
     "server.basic",

@@ -18,7 +18,7 @@ def leader_with_majority(database: int, table: RouteTable, membership: Membershi
         return None
     replicas = table.primaries(home)
     counting = [node for node in replicas if node in table.usable]
-    for node in (table.first_live[home], *counting):
+    for node in (table.first_live[home], *table.by_rank(counting, home)):
         reached = reached_by([node], counting, membership=membership)
         if node == me or len(reached) > len(replicas) // 2:
             return node

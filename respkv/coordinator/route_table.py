@@ -26,6 +26,20 @@ def _able_to_lead(replicas: tuple[NodeId, ...], view: View) -> list[NodeId]:
     return [node for node in counting if node not in view.refusing] or counting or usable
 
 
+def ranked_partitions(ring: Ring, database: int) -> range:
+    """Return the partitions whose leader a failover moves. Of a spread database, Sentinel names only the first one."""
+    return range(1) if database == 0 and ring.is_spread else ring.layout.together(database)
+
+
+def _ranked_databases(ring: Ring, view: View) -> set[int]:
+    return {number for _, number, _ in view.ranks if ranked_partitions(ring, number).start < len(ring.placements)}
+
+
+def _by_rank(nodes: Sequence[NodeId], database: int, view: View) -> list[NodeId]:
+    ranks = {node: rank for node, number, rank in view.ranks if number == database}
+    return sorted(nodes, key=lambda node: ranks.get(node, 0))
+
+
 def _far_leaders(ring: Ring, view: View) -> list[tuple[NodeId, ...]]:
     """Return for each partition the node at which writes enter each other region. It may be away, like all there."""
     found: list[tuple[NodeId, ...]] = [()] * len(ring.sets)
@@ -40,7 +54,19 @@ def _far_leaders(ring: Ring, view: View) -> list[tuple[NodeId, ...]]:
     for database in ring.linearizable:
         found[ring.layout.set_number(ring.layout.first(database))] = ()
     nowhere: tuple[NodeId, ...] = ()
-    return ring.by_partition(found, missing=nowhere)
+    by_partition = ring.by_partition(found, missing=nowhere)
+    for database in _ranked_databases(ring, view).difference(ring.linearizable):
+        for partition in ranked_partitions(ring, database):
+            by_partition[partition] = tuple(
+                [_ranked_far_leader(ring, view, first, database) for first in by_partition[partition]]
+            )
+    return by_partition
+
+
+def _ranked_far_leader(ring: Ring, view: View, first: NodeId, database: int) -> NodeId:
+    """Return the leader of a database in the region of the node that would lead it without ranks."""
+    replicas = ring.regional(ring.region_of(first)).placements[ranked_partitions(ring, database).start].present
+    return [*_by_rank(_able_to_lead(replicas, view), database, view), first][0]
 
 
 def _places(ring: Ring, me: NodeId, *, first: int) -> list[int]:
@@ -161,12 +187,25 @@ class RouteTable:
     def _leaders(self, found: list[PartitionRoute], nowhere: PartitionRoute) -> list[NodeId]:
         ring, view = self.ring, self._view
         leaders = ring.by_partition([each.leader for each in found], missing=nowhere.leader)
-        for database in {number for _, number in view.abstaining}.intersection(ring.linearizable):
-            partitions = ring.layout.together(database)
-            able = _able_to_lead(self._placements[partitions.start].present, view)
-            if willing := [node for node in able if (node, database) not in view.abstaining]:
+        abstained = {number for _, number in view.abstaining}.intersection(ring.linearizable)
+        for database in abstained | _ranked_databases(ring, view):
+            partitions = ranked_partitions(ring, database)
+            if willing := self.candidates(database):
                 leaders[partitions.start : partitions.stop] = [willing[0]] * len(partitions)
         return leaders
+
+    def candidates(self, database: int) -> list[NodeId]:
+        """Return the replicas that are fit to lead the `ranked_partitions` of a database, the leader first."""
+        view, first = self._view, ranked_partitions(self.ring, database).start
+        able = _by_rank(_able_to_lead(self._placements[first].present, view), database, view)
+        is_linearizable = database in self.ring.linearizable
+        return [node for node in able if not (is_linearizable and (node, database) in view.abstaining)]
+
+    def by_rank(self, nodes: Sequence[NodeId], partition: int) -> list[NodeId]:
+        """Return some replicas of a partition in the order in which they would lead it."""
+        database = self.ring.layout.database(partition)
+        is_ranked = partition in ranked_partitions(self.ring, database)
+        return _by_rank(nodes, database, self._view) if is_ranked else list(nodes)
 
     def places_of(self, node: NodeId) -> list[int]:
         """Return `places` for any node of this region."""

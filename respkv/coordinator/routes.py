@@ -36,6 +36,8 @@ class View:
     can."""
     abstaining: frozenset[tuple[NodeId, int]] = frozenset()
     """Nodes, each with a linearizable database that it leads only if no other replica can."""
+    ranks: frozenset[tuple[NodeId, int, int]] = frozenset()
+    """(node, database, rank) for each node that has given up the lead of a database (see `cluster.ranks`)."""
     forgotten: frozenset[NodeId] = frozenset()
     """Nodes that have been away for longer than `max-hint-window`. They get no hints any more."""
     hint_holders: Mapping[NodeId, frozenset[NodeId]] = field(default_factory=dict)

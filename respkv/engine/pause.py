@@ -8,7 +8,7 @@ from respkv.engine.spec import Command, Queued
 class ClientPause:
     """Which commands wait, and until when."""
 
-    __slots__ = ("holds_writers", "is_for_all", "until")
+    __slots__ = ("holds_writers", "is_for_all", "sentinel_until", "until")
 
     def __init__(self) -> None:
         self.until: float | None = None
@@ -17,6 +17,14 @@ class ClientPause:
         """Whether commands that change nothing wait, too."""
         self.holds_writers = False
         """Whether writes wait for the tables (see `Pressure`). CLIENT UNPAUSE does not end this."""
+        self.sentinel_until: float | None = None
+        """The end of a pause that was asked for on the sentinel-port. It holds only the clients of that port."""
+
+    def begin_for_sentinel(self, until: float) -> None:
+        self.sentinel_until = max(until, self.sentinel_until or until)
+
+    def end_for_sentinel(self) -> None:
+        self.sentinel_until = None
 
     def begin(self, until: float, *, is_for_all: bool) -> None:
         """Begin a pause, or make the present one longer and stricter."""

@@ -231,7 +231,6 @@ def test_replies_are_those_of_sentinel(tmp_path):
                     our_entry, their_entry = (client.ask("SENTINEL MASTER mymaster") for client in (ours, theirs))
                     assert our_entry[:1] == their_entry[:1]
                     our_fields, their_fields = (entry.split(b"\r\n")[2::4] for entry in (our_entry, their_entry))
-                    assert our_fields[:5] == their_fields[:5]
-                    assert our_fields == [name for name in their_fields if name in our_fields]
+                    assert our_fields == their_fields
         finally:
             process.kill()

@@ -108,7 +108,7 @@ def test_sentinel_port_is_a_sentinel_and_nothing_else():
     assert (hello[b"mode"], b"role" in hello) == (b"sentinel", False)
     assert (client("ROLE")[0], client("ROLE")[1][:2]) == (b"sentinel", [b"mymaster", b"db0"])
     lines = "GET k,SET k v,INCR k,MGET k,MULTI,SELECT 1,EVAL return 0,PUBLISH c m,CLUSTER SLOTS,CONFIG GET port"
-    for line in [*lines.split(","), "SYNC", "MONITOR", "SHUTDOWN", "CLIENT TRACKING ON BCAST", "RESPKV REDIRECT NO"]:
+    for line in [*lines.split(","), "SYNC", "MONITOR", "SHUTDOWN", "RESPKV REDIRECT NO"]:
         reply = client.ask(line)
         assert reply.startswith(b"-ERR unknown command"), line
         assert b"serves data on port 7101" in reply
@@ -132,6 +132,68 @@ def test_sentinel_port_names_standalone_ports_and_sentinel_ports():
         sentinels = {int(fields(entry)[b"port"]) - SENTINEL for entry in client("SENTINEL", "SENTINELS", "db1")}
         assert sentinels == set(range(5)) - {index}
     assert (named(world.connect(), "db1"), world.connect()("SENTINEL", "REPLICAS", "db1")) == (USUAL + leader, [])
+
+
+def test_sentinel_port_accepts_tracking_and_tells_of_no_key():
+    """Rueidis closes a connection on which CLIENT TRACKING fails."""
+    world = world_of(1)
+    sentinel, tracking = at(world, SENTINEL), world.connect()
+    for client in (sentinel, tracking):
+        assert client.ask("HELLO 3", "CLIENT TRACKING ON BCAST").endswith(b"+OK\r\n")
+    for line in ("SET secret 1", "FLUSHALL"):
+        world.connect().ask(line)
+        world.run(0.5)
+    assert (b"secret" in tracking.take(), sentinel.take()) == (True, b"")
+    assert sentinel.ask("CLIENT TRACKING OFF", "CLIENT TRACKING ON OPTIN", "CLIENT CACHING YES") == b"+OK\r\n" * 3
+
+
+def test_pause_on_the_sentinel_port_holds_only_its_clients():
+    world = world_of(1)
+    sentinel = at(world, SENTINEL)
+    sentinel.post("CLIENT PAUSE 500", "PING")
+    world.run(0.1)
+    assert world.connect().ask("SET k 1") == b"+OK\r\n"
+    assert sentinel.take() == b"+OK\r\n"
+    world.run(0.5)
+    assert sentinel.take() == b"+PONG\r\n"
+
+
+def test_sentinel_port_answers_those_who_manage_it():
+    world = world_of(3)
+    client = at(world, SENTINEL)
+    assert client("SENTINEL", "CONFIG", "GET", "LOG*", "none") == [b"loglevel", b"notice"]
+    lines = ["SENTINEL RESET db1*", "SENTINEL FLUSHCONFIG", "SENTINEL PENDING-SCRIPTS"]
+    assert client.ask(*lines) == b":7\r\n+OK\r\n*0\r\n"
+    assert client("SENTINEL", "INFO-CACHE", "db1", "none") == [b"db1", [[0, None]] * 3]
+    for line in ("SET db1 quorum 2", "CONFIG SET loglevel debug", "DEBUG"):
+        assert b"send CONFIG SET" in client.ask(f"SENTINEL {line}")
+    world.crash(1)
+    world.run(2.0)
+    down = [client("SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", STANDALONE + n, 0, "*")[0] for n in range(3)]
+    assert down == [0, 1, 0]
+    others = {entry[5]: fields(entry) for entry in client("SENTINEL", "SENTINELS", "db1")}
+    assert int(others[b"7203"][b"last-ok-ping-reply"]) < 1000 < int(others[b"7202"][b"last-ok-ping-reply"])
+    assert others[b"7202"][b"down-after-milliseconds"] == b"2500"
+
+
+def test_named_master_shows_its_live_replicas_to_the_clients_of_that_database():
+    world = world_of(3)
+    leader, second, third = replicas_of(world, 1)
+
+    def shown(first_port, index, database=1):
+        client = at(world, first_port, index)
+        client("SELECT", database)
+        told, role = info(client, "replication"), client("ROLE")
+        lines = [told[f"slave{number}"] for number in range(int(told["connected_slaves"]))]
+        assert lines == [f"ip={ip.decode()},port={int(port)},state=online,offset=0,lag=0" for ip, port, _ in role[2]]
+        return [int(port) - STANDALONE for _, port, _ in role[2]]
+
+    assert shown(STANDALONE, leader) == [second, third]
+    other = next(number for number in range(1, 16) if replicas_of(world, number)[0] != leader)
+    assert shown(USUAL, leader) == shown(STANDALONE, second) == shown(STANDALONE, leader, other) == []
+    world.crash(second)
+    world.run(2.0)
+    assert shown(STANDALONE, leader) == [third]
 
 
 def test_each_port_gets_its_own_messages():

@@ -396,6 +396,7 @@ def frame_seeds() -> list[bytes]:
             "SCRIPT KILL; FUNCTION STATS; SCRIPT FLUSH; WATCH plain; MULTI; INCR {plain}n; EXEC; "
             "XREAD STREAMS log other 0 0"
         ),
+        _from_both("SENTINEL FAILOVER db1; SENTINEL FAILOVER db2", then_s=0.5),
         _call_directly,
         _evict,
         _decide,

@@ -66,6 +66,23 @@ def replicas_of(context: Context, database: int, mode: PortMode) -> list[NodeId]
     return [node for node in context.coordinator.table.primaries(_first_partition(context, database)) if node in ports]
 
 
+def followers(context: Context, client: Client | None) -> list[Address]:
+    """Return the live replicas that INFO and ROLE show to a client.
+
+    There are some only on a standalone port, if this node's sentinel port names it for the client's database.
+    """
+    mode = context.modes.further.get(SENTINEL)
+    if client is None or mode is None or client.mode.kind != STANDALONE:
+        return []
+    if master_of(context, client.database, mode) != context.me:
+        return []
+    members, ports = members_by_id(context), offered_ports(context, STANDALONE)
+    others = [node for node in replicas_of(context, client.database, mode) if node != context.me]
+    return [
+        Address(members[node].address.host, ports[node]) for node in others if node in context.coordinator.table.usable
+    ]
+
+
 def guess_master(context: Context, database: int, mode: PortMode) -> NodeId | None:
     """Return a replica that this node cannot reach (rule 6). They take turns, because some may be dead."""
     away = [node for node in replicas_of(context, database, mode) if node not in context.coordinator.table.usable]

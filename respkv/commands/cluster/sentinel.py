@@ -2,13 +2,15 @@
 
 Rule 1: An entry begins with `name`, `ip`, `port`, `runid` and `flags`, in this order. Predis reads them by position.
 Rule 2: A known name without a master gets -IDONTKNOW. After a null, Predis would not ask the next node.
-Rule 3: These commands are not in @admin and @dangerous, unlike those of Sentinel. Here they are sent by the users of
-applications, and show no more than CLUSTER SLOTS does.
+Rule 3: Except for FAILOVER, these commands are not in @admin and @dangerous, unlike those of Sentinel. Here they
+are sent by the users of applications, and show no more than CLUSTER SLOTS does.
 """
 
 from __future__ import annotations
 
+from respkv.cluster.detector import BEAT_MIN_S, SILENCE_MIN
 from respkv.cluster.members import MemberView
+from respkv.commands.cluster.failover import STEP_DOWN_TIMEOUTS, move_leader
 from respkv.commands.cluster.masters import address_for, databases_by_name, guess_master, master_of, replicas_of
 from respkv.commands.cluster.members import members_by_id, state_name
 from respkv.commands.shared.ports import offered_ports
@@ -21,6 +23,7 @@ from respkv.engine.modes import PortMode
 from respkv.errors import ClientError, as_text
 from respkv.ids import NodeId
 from respkv.resp.writer import EMPTY_ARRAY, bulk, encode, null_array, simple
+from respkv.transport.steps import Steps
 
 _FLAGS = "noscript loading stale"
 _TIPS = "nondeterministic_output"
@@ -75,13 +78,13 @@ def sentinel_replicas(request: Request) -> bytes:
         entries.append(
             _entry(request, members[node], name=host_and_port(host, port), flags=flags)
             | {
-                "role-reported": "slave",
                 "master-link-down-time": "0",
                 "master-link-status": "ok" if is_up else "err",
                 "master-host": master_host,
                 "master-port": str(master_port),
                 "slave-priority": "100",
                 "slave-repl-offset": "0",
+                "replica-announced": "1",
             }
         )
     return encode(entries, request.resp)
@@ -94,7 +97,10 @@ def sentinel_sentinels(request: Request) -> bytes:
     entries = []
     for member in _other_nodes(request.context, request.mode):
         flags = "s_down,sentinel,disconnected" if state_name(member) == "down" else "sentinel"
-        entries.append(_entry(request, member, name=member.address.node, flags=flags, kind=SENTINEL))
+        entry = _entry(request, member, name=member.address.node, flags=flags, kind=SENTINEL)
+        entries.append(
+            entry | {"last-hello-message": entry["last-ok-ping-reply"], "voted-leader": "?", "voted-leader-epoch": "0"}
+        )
     return encode(entries, request.resp)
 
 
@@ -107,6 +113,12 @@ def check_quorum(request: Request) -> bytes:
     if master_of(context, _named_database(request), request.mode) is None:
         raise ClientError(f"{usable} Too few replicas of the database can be reached", code="NOQUORUM")
     return simple(f"OK {usable} Quorum and failover authorization can be reached")
+
+
+@command("SENTINEL|FAILOVER master-name:string", flags=f"admin {_FLAGS}", since="2.8.4")
+def sentinel_failover(request: Request) -> Steps:
+    """Lets the next replica lead a database, and replies when all nodes know that."""
+    return move_leader(request.context, _named_database(request))
 
 
 @command("SENTINEL|MYID", flags=_FLAGS, since="6.2.0")
@@ -122,7 +134,7 @@ def sentinel_fields(context: Context, client: Client) -> dict[str, object]:
         "sentinel_masters": len(names),
         "sentinel_tilt": 0,
         "sentinel_tilt_since_seconds": -1,
-        **dict.fromkeys(("sentinel_running_scripts", "sentinel_scripts_queue_length"), 0),
+        **dict.fromkeys(("sentinel_total_tilt", "sentinel_running_scripts", "sentinel_scripts_queue_length"), 0),
         "sentinel_simulate_failure_flags": 0,
     }
     sentinels_count = 1 + len(_other_nodes(context, mode))
@@ -165,8 +177,29 @@ def _other_nodes(context: Context, mode: PortMode) -> list[MemberView]:
 
 
 def _entry(request: Request, member: MemberView, *, name: str, flags: str, kind: str = STANDALONE) -> dict[str, str]:
-    host, port = address_for(request.connection, member, request.context.settings, kind=kind)
-    return {"name": name, "ip": host, "port": str(port), "runid": member.address.node, "flags": flags}
+    """Gossip takes the place of Sentinel's PING and INFO."""
+    context = request.context
+    host, port = address_for(request.connection, member, context.settings, kind=kind)
+    silence_ms = str(int(1000 * context.membership.silence_s(member.address.node, context.turn.now)))
+    uptime_ms = max(request.now_ms - member.generation, 0) if member.generation else 0
+    entry = {
+        "name": name,
+        "ip": host,
+        "port": str(port),
+        "runid": member.address.node,
+        "flags": flags,
+        "link-pending-commands": "0",
+        "link-refcount": "1",
+        "last-ping-sent": "0",
+        "last-ok-ping-reply": silence_ms,
+        "last-ping-reply": silence_ms,
+        # The shortest silence after which a node can be considered down.
+        "down-after-milliseconds": str(round(SILENCE_MIN * max(context.settings.gossip_interval, 1000 * BEAT_MIN_S))),
+    }
+    if kind == SENTINEL:
+        return entry
+    role = "master" if flags == "master" else "slave"
+    return entry | {"info-refresh": silence_ms, "role-reported": role, "role-reported-time": str(uptime_ms)}
 
 
 def _master_entries(request: Request, masters: dict[str, NodeId]) -> list[dict[str, str]]:
@@ -176,12 +209,13 @@ def _master_entries(request: Request, masters: dict[str, NodeId]) -> list[dict[s
     return [
         _entry(request, members[node], name=name, flags="master")
         | {
-            "role-reported": "master",
             "config-epoch": str(context.cluster.ring.epoch),
             "num-slaves": str(len(_other_replicas(context, databases[name], request.mode, master=node))),
             "num-other-sentinels": str(others_count),
             # Each node decides alone that a leader is down.
             "quorum": "1",
+            "failover-timeout": str(STEP_DOWN_TIMEOUTS * context.settings.request_timeout),
+            "parallel-syncs": "1",
         }
         for name, node in masters.items()
     ]

@@ -123,14 +123,18 @@ def client_pause(request: Request) -> bytes:
     mode = parse_mode(request.words[3:], (b"ALL", b"WRITE"), "CLIENT PAUSE mode must be WRITE or ALL")
     pause_s = parse_milliseconds(request.words[2])
     context = request.context
-    context.pause.begin(context.turn.now + pause_s, is_for_all=mode == b"ALL")
+    if request.mode.has_data:
+        context.pause.begin(context.turn.now + pause_s, is_for_all=mode == b"ALL")
+    elif mode == b"ALL":
+        context.pause.begin_for_sentinel(context.turn.now + pause_s)
     return OK
 
 
 @command("CLIENT|UNPAUSE", flags=_ADMIN, since="6.2.0")
 def client_unpause(request: Request) -> bytes:
     """Resumes processing commands from paused clients."""
-    request.context.pause.shorten(request.context.turn.now)
+    if request.mode.has_data:
+        request.context.pause.shorten(request.context.turn.now)
     return OK
 
 

@@ -33,7 +33,9 @@ def client_tracking(request: Request) -> bytes:
     _check(mode, old)
     prefixes = {*(old.prefixes if old is not None else ()), *(mode.prefixes or [b""] * mode.is_broadcast)}
     client.tracking = mode._replace(prefixes=tuple(sorted(prefixes)))
-    request.context.subscriptions.track(client, is_on=True)
+    # A sentinel-port has no keys. Its clients must not learn the names of those on other ports.
+    if client.mode.has_data:
+        request.context.subscriptions.track(client, is_on=True)
     return OK
 
 

@@ -6,7 +6,7 @@ import math
 from collections.abc import Generator
 from typing import Any, Final
 
-from respkv.commands.cluster.masters import databases_by_name
+from respkv.commands.cluster.masters import databases_by_name, followers
 from respkv.commands.shared.modules import listed_modules
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import WriteBatch
@@ -17,7 +17,7 @@ from respkv.errors import ClientError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.regions.acks import wait_for_regions
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_milliseconds
-from respkv.resp.writer import EMPTY_ARRAY, OK, array, bulk, bulks, encode, integer
+from respkv.resp.writer import OK, array, bulk, bulks, encode, integer
 from respkv.transport.rpc_methods import NOTHING, RAW, RpcMethod
 from respkv.transport.steps import Step, Steps, Until
 
@@ -40,12 +40,13 @@ def time(db: Keyspace, _: list[bytes]) -> bytes:
 
 @command("ROLE", flags="noscript loading stale fast", group="server", since="2.8.12", categories="dangerous admin")
 def role(request: Request) -> bytes:
-    """Returns the replication role. Every node is a master without replicas, except on its sentinel-port."""
+    """Returns the replication role. Every node is a master, except on its sentinel-port."""
     if not request.mode.has_data:
         return array(
             [bulk(b"sentinel"), bulks([name.encode() for name in databases_by_name(request.context.settings)])]
         )
-    return array([bulk(b"master"), integer(0), EMPTY_ARRAY])
+    replicas = [bulks([host.encode(), b"%d" % port, b"0"]) for host, port in followers(request.context, request.client)]
+    return array([bulk(b"master"), integer(0), array(replicas)])
 
 
 def _wait_in_script(_: Keyspace, words: list[bytes]) -> bytes:

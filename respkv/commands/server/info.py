@@ -12,6 +12,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
+from respkv.commands.cluster.masters import followers
 from respkv.commands.cluster.sentinel import sentinel_fields
 from respkv.commands.server.info_respkv import OWN_SECTIONS, flatten
 from respkv.commands.server.info_tls import tls_fields
@@ -21,6 +22,7 @@ from respkv.commands.shared.version import EARLIER_IN_INFO, redis_version
 from respkv.config.memory import resident_bytes_max_of
 from respkv.config.quoting import printable
 from respkv.databases import DATABASES, database_of
+from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
 from respkv.engine.modes import CLUSTER, PortMode
@@ -68,6 +70,7 @@ def _sections_for(request: Request) -> dict[str, Callable[[Context], Fields]]:
     return SECTIONS | {
         "server": server,
         "memory": partial(memory_fields, database=database_of(request.prefix)),
+        "replication": partial(_replication, client=request.client),
         "cluster": partial(_cluster, mode=request.mode),
     }
 
@@ -276,10 +279,15 @@ def _stats(context: Context) -> Fields:
     }
 
 
-def _replication(context: Context) -> Fields:
+def _replication(context: Context, client: Client | None = None) -> Fields:
+    replicas = followers(context, client)
     return {
         "role": "master",
-        "connected_slaves": 0,
+        "connected_slaves": len(replicas),
+        **{
+            f"slave{number}": f"ip={host},port={port},state=online,offset=0,lag=0"
+            for number, (host, port) in enumerate(replicas)
+        },
         "master_failover_state": "no-failover",
         "master_replid": _run_id(context),
         "master_replid2": "0" * 40,

@@ -16,8 +16,6 @@ _OF_SENTINEL: Final = frozenset(
     | {"SUBSCRIBE", "UNSUBSCRIBE", "PSUBSCRIBE", "PUNSUBSCRIBE"}
 )
 """The commands of a sentinel-port. Redis Sentinel also has SHUTDOWN, but here that would stop a node with data."""
-_ABOUT_DATA: Final = frozenset({b"PAUSE", b"UNPAUSE", b"TRACKING"})
-"""The subcommands of CLIENT that a sentinel-port refuses. With TRACKING, its clients would learn the names of keys."""
 
 
 def check_known(context: Context, mode: PortMode, command: Command, words: list[bytes]) -> None:
@@ -26,7 +24,7 @@ def check_known(context: Context, mode: PortMode, command: Command, words: list[
     if mode.has_data:
         if name == "SENTINEL" and not mode.has_sentinel:
             raise unknown_command(words)
-    elif name not in _OF_SENTINEL or (name == "CLIENT" and len(words) > 1 and words[1].upper() in _ABOUT_DATA):
+    elif name not in _OF_SENTINEL:
         port = context.settings.announced_mode_ports()[STANDALONE].number
         raise ClientError(f"unknown command '{name}': this is a sentinel-port; the node serves data on port {port}")
 

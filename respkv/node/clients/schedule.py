@@ -109,6 +109,9 @@ class ClientSchedule:
         if self._pause.until is not None and self._pause.until <= self._coordinator.turn.now:
             self._pause.end()
             self._resume_all()
+        if self._pause.sentinel_until is not None and self._pause.sentinel_until <= self._coordinator.turn.now:
+            self._pause.end_for_sentinel()
+            self._resume_all()
         if self.later:
             self.resumable |= self.later
             self.later = {}
@@ -157,6 +160,8 @@ class ClientSchedule:
     def next_due(self) -> float:
         """Return when the pause of the clients ends, or replies have waited long enough."""
         due = next(iter(self._touch_at.values())) if self._touch_at else math.inf
+        if self._pause.sentinel_until is not None:
+            due = min(due, self._pause.sentinel_until)
         return due if self._pause.until is None else min(due, self._pause.until)
 
     def needs_turn(self) -> bool:

@@ -496,6 +496,7 @@ class Session(ScheduledClient):
             return True
         context = dispatcher.context
         is_paused = is_behind or (context.pause.holds(command, self.transaction) and not self.is_admitted)
+        is_paused = is_paused or (context.pause.sentinel_until is not None and self.is_watcher)
         if is_paused or (
             schedule.is_starting and command.needs_others and schedule.must_wait_for_start(self, now=context.turn.now)
         ):

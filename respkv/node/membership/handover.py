@@ -1,4 +1,4 @@
-"""Moves the lead of partitions away from a node that stops, and back to one that starts. Pure.
+"""Moves the lead of partitions away from a node that stops or steps down, and back to one that starts. Pure.
 
 Nodes learn of a new leader at different times. If both leaders ran commands meanwhile, two INCRs could return the same
 number. So the node that comes or goes holds the commands of its partitions for a moment, and decides alone when the new
@@ -15,12 +15,15 @@ Rule 4: A starting node first waits until all nodes see it as the leader. Then i
 Rule 5: No command is held until it would time out. Then the new leader begins as it does after a crash.
 Rule 6: "All nodes" are those of the own region. A linearizable database that spans regions is not held, because the
 other commands would wait with it. Its leaders follow each other as `linearizable.leadership` says.
+Rule 7: For SENTINEL FAILOVER a node does the same as when it stops, but for one database. Nothing forces it to, so it
+refuses where rule 5 would apply.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Generator
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -28,7 +31,9 @@ import msgspec
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
+from respkv.commands.cluster.failover import STEP_DOWN, STEP_DOWN_TIMEOUTS
 from respkv.coordinator.operations import Operations
+from respkv.coordinator.route_table import ranked_partitions
 from respkv.coordinator.rpc import is_error
 from respkv.engine.forwarding import Forwarding
 from respkv.errors import ClientError
@@ -39,6 +44,7 @@ from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.takeovers import DISPUTE_MAX_S
 from respkv.leader.wait_list import decode_wait
 from respkv.node.membership.topology import Topology
+from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, RpcRequest, Step, Steps, Until
 
@@ -49,6 +55,10 @@ GOSSIP_S: Final = 0.01
 QUIET_S: Final = 0.2
 """A node of format 2 does not answer `UNFINISHED`. It counts as finished after this time, or this long after the
 last use of a reservation."""
+IN_PROGRESS: Final = b"-INPROG Failover already in progress\r\n"
+NO_SUCCESSOR: Final = b"-NOGOODSLAVE No suitable replica to promote\r\n"
+STILL_BUSY: Final = b"-BUSY the leader has not finished its commands in time; nothing was done\r\n"
+NOT_AGREED: Final = b"-TIMEOUT the leader has stepped down, but not all nodes have confirmed the new one\r\n"
 
 
 class Unfinished(msgspec.Struct, array_like=True):
@@ -99,6 +109,8 @@ class Handover:
         """When the last of them used a reservation."""
         self._given: frozenset[int] = frozenset()
         """The partitions that this node has given up, until all nodes know that."""
+        self._only: range | None = None
+        """While this node steps down: the partitions that this concerns."""
 
     @property
     def is_under_way(self) -> bool:
@@ -142,6 +154,7 @@ class Handover:
         able = [
             node for node in table.ring.placements[job.partition].counting if node != self._me and node in table.usable
         ]
+        able = table.by_rank(able, job.partition)
         former = next((node for node in able if not self._membership.application_value(node, published.REFUSES)), None)
         if former is None:
             self._forwarding.submit(job)
@@ -158,22 +171,56 @@ class Handover:
 
         Returns whether all nodes have agreed on the new leaders in time.
         """
-        turn, forwarding = self._turn, self._forwarding
         while self.is_under_way:
-            yield Pause(turn.now + STEP_S)
+            yield Pause(self._turn.now + STEP_S)
+        yield from self._finish_commands(until=until)
+        return (yield from self._give_up(self._topology.stop_leading, until=until))
+
+    def _step_down(self, database: int) -> Steps:
+        """Let the next replica lead a database (rule 7)."""
+        if self.is_under_way:
+            return IN_PROGRESS
+        if refusal := self._refusal_to_step_down(database):
+            return refusal
+        until = self._turn.now + STEP_DOWN_TIMEOUTS * self._coordinator.request_timeout_s
+        self._only = ranked_partitions(self._coordinator.table.ring, database)
+        is_idle = yield from self._finish_commands(until=self._turn.now + self._coordinator.request_timeout_s)
+        reply = self._refusal_to_step_down(database) if is_idle else STILL_BUSY
+        if not reply:
+            has_agreed = yield from self._give_up(partial(self._topology.step_down, database), until=until)
+            reply = OK if has_agreed else NOT_AGREED
+        self._forwarding.divert = self._only = None
+        self._end_holding()
+        return reply
+
+    def _refusal_to_step_down(self, database: int) -> bytes:
+        table = self._coordinator.table
+        candidates = table.candidates(database)
+        if len(candidates) < 2 or candidates[1] in table.suspects:
+            return NO_SUCCESSOR
+        return b"" if candidates[0] == self._me else IN_PROGRESS
+
+    def _finish_commands(self, *, until: float) -> Generator[Step, Any, bool]:
+        """Hold new commands until rule 1 is met. Returns False if they cannot be held for so long."""
+        turn = self._turn
         self._begin_holding(until=until)
         while turn.now < self._held_until:
-            left = self._unfinished(self._me)
+            left = self._unfinished(self._concerned())
             if left.has_reservations:
-                self._let_run(forwarding.submit)
+                self._let_run(self._forwarding.submit)
             elif left.has_commands:
                 self._run_meanwhile = None
             else:
-                break
+                return True
             yield Pause(turn.now + STEP_S)
-        self._given = frozenset(self._led_by(self._me))
-        forwarding.divert = self._pass_to_new_leader
-        self._topology.stop_leading()
+        return False
+
+    def _give_up(self, publish: Callable[[], None], *, until: float) -> Generator[Step, Any, bool]:
+        """Publish that others lead, and pass commands on to them (rule 3). Returns whether all nodes have agreed."""
+        turn = self._turn
+        self._given = frozenset(self._concerned())
+        self._forwarding.divert = self._pass_to_new_leader
+        publish()
         self._end_holding()
         has_agreed = yield from self._await_agreement(until=lambda: until)
         self._given = frozenset()
@@ -186,7 +233,7 @@ class Handover:
         return has_agreed
 
     def _pass_to_new_leader(self, job: Job, leader: NodeId) -> bool:
-        if leader == self._me or not (job.hops_count or job.partition in self._given):
+        if leader == self._me or self._is_spared(job.partition) or not (job.hops_count or job.partition in self._given):
             return False
         if not self._holds_wait(job):
             self._forwarding.pass_on(job, leader)
@@ -200,12 +247,21 @@ class Handover:
 
     # --- Holding commands.
 
+    def _is_spared(self, partition: int) -> bool:
+        return self._only is not None and partition not in self._only
+
+    def _concerned(self) -> set[int]:
+        """Return the partitions that this node is about to give up."""
+        return {partition for partition in self._led_by(self._me) if not self._is_spared(partition)}
+
     def _begin_holding(self, *, until: float) -> None:
         self._held_until, self._run_meanwhile = until, None
         self._forwarding.divert = self._hold
 
     def _hold(self, job: Job, leader: NodeId) -> bool:
         if (leader != self._me and job.hops_count < HOPS_MAX) or self._spans_regions(job.partition):
+            return False
+        if self._is_spared(job.partition):
             return False
         # The former leader may change the key after the sender has looked at it.
         job.sender = None
@@ -286,10 +342,17 @@ class Handover:
         return [None if is_error(answer) else answer for answer in answers.values()]
 
     def rpc_handlers(self) -> list[RpcHandler]:
-        return [UNFINISHED.served_by(self._serve)]
+        return [UNFINISHED.served_by(self._serve), STEP_DOWN.served_by(self._serve_step_down)]
+
+    def _serve_step_down(self, request: RpcRequest, database: int) -> None:
+        ring = self._coordinator.table.ring
+        if ranked_partitions(ring, database).start < len(ring.placements):
+            self._operations.start(self._step_down(database), on_done=request.answer)
+        else:
+            request.answer(NO_SUCCESSOR)
 
     def _serve(self, request: RpcRequest, _: None) -> None:
-        request.answer(UNFINISHED.encode_answer(self._unfinished(request.source)))
+        request.answer(UNFINISHED.encode_answer(self._unfinished(self._led_by(request.source))))
 
     def _led_by(self, node: NodeId) -> set[int]:
         table = self._coordinator.table
@@ -299,9 +362,9 @@ class Handover:
     def _spans_regions(self, partition: int) -> bool:
         return self._coordinator.table.routes[partition].is_linearizable and self._live.shares_databases()
 
-    def _unfinished(self, leader: NodeId) -> Unfinished:
-        """Return what this node still does in the partitions of a leader."""
-        executor, partitions = self._executor, self._led_by(leader)
+    def _unfinished(self, partitions: set[int]) -> Unfinished:
+        """Return what this node still does in some partitions."""
+        executor = self._executor
         has_reservations = any(executor.partition(key) in partitions for key in executor.reservations.reserved)
         return Unfinished(not all(map(executor.is_idle, partitions)), has_reservations, self.needs_replicas)
 

@@ -2,9 +2,10 @@
 
 Rule 1: A node is asked for data only while the link to it is open and it is not DOWN.
 Rule 2: When this changes, the routes are updated before the next request is coordinated.
-Rule 3: A node that learns that a node stops, or begins or ends to refuse writes or to abstain from leading, tells all
-others before it sends commands to the new leaders. Otherwise a new leader could pass the first commands of a pipeline
-back to the former one, and run later ones before them.
+Rule 3: A node that learns that a node stops, changes its rank, or begins or ends to refuse writes or to abstain from
+leading, tells all others before it sends commands to the new leaders. Otherwise a new leader could pass the first
+commands of a pipeline back to the former one, and run later ones before them.
+Rule 4: Ranks count only while all live nodes read them. Otherwise a database would have two leaders.
 """
 
 from __future__ import annotations
@@ -13,10 +14,12 @@ import math
 from collections.abc import Callable
 from functools import cache, partial
 
+from respkv import formats
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.members import MemberState
+from respkv.cluster.ranks import RANKS, decode_ranks, encode_ranks
 from respkv.cluster.state import ClusterState
 from respkv.config.shared_config import effective_sloppy, marked_nodes, quorums_among
 from respkv.coordinator.operations import Operations
@@ -96,8 +99,9 @@ class Topology:
         self._rebuilding: frozenset[NodeId] = frozenset()
         """The live nodes that have published that they lack data."""
         self._abstaining: frozenset[tuple[NodeId, int]] = frozenset()
+        self._ranks: frozenset[tuple[NodeId, int, int]] = frozenset()
         self._revision = -1
-        """That of membership when gossip last compared these three."""
+        """That of membership when gossip last compared these four."""
         self._transition_hash = 0
         self._transition_since = 0.0
 
@@ -150,6 +154,7 @@ class Topology:
         if (
             self._refusing != self._refusing_among(usable)
             or self._abstaining != self._abstaining_among(usable)
+            or self._ranks != self._ranks_among(usable)
             or self._rebuilding != self._rebuilding_among(usable)
         ):
             self.recompute()
@@ -176,6 +181,26 @@ class Topology:
             if bits := self._membership.application_value(node, published.ABSTAINS):
                 found += [(node, database) for database in published.decode_databases(bits)]
         return frozenset(found)
+
+    def _ranks_among(self, nodes: frozenset[NodeId]) -> frozenset[tuple[NodeId, int, int]]:
+        value = self._membership.application_value
+        found: list[tuple[NodeId, int, int]] = []
+        for node in nodes:
+            if text := value(node, RANKS):
+                found += [(node, database, rank) for database, rank in decode_ranks(text).items()]
+        for node in nodes if found else ():
+            newest = value(node, published.FORMAT)
+            if isinstance(newest, int) and not formats.FAILOVERS.is_in(newest):
+                return frozenset()  # Rule 4.
+        return frozenset(found)
+
+    def step_down(self, database: int) -> None:
+        """Let all other replicas of a database come before this node as its leader, and tell all nodes."""
+        membership = self._membership
+        ranks = decode_ranks(membership.application_value(self._cluster.me, RANKS))
+        ranks[database] = 1 + max([rank for _, number, rank in self._ranks if number == database], default=0)
+        membership.publish(RANKS, encode_ranks(ranks))
+        self.recompute()
 
     def _post_gossip(self, messages: list[tuple[NodeId, bytes]]) -> None:
         for target, payload in messages:
@@ -294,6 +319,7 @@ class Topology:
             suspects=suspects,
             refusing=frozenset(node for node in usable if membership.application_value(node, published.REFUSES)),
             abstaining=self._abstaining,
+            ranks=self._ranks,
             stale=suspects.union(self._live.hints_outstanding()),
             sloppy=effective_sloppy(self._cluster.config),
             region=self._cluster.region if self._cluster.ring.has_regions else "",
@@ -337,8 +363,9 @@ class Topology:
         refusing = self._refusing_among(usable)
         abstaining = self._abstaining_among(usable)
         changed = [*(refusing ^ self._refusing), *(abstaining ^ self._abstaining)]
-        news = usable.intersection([node for node, _ in changed])
-        self._refusing, self._abstaining = refusing, abstaining
+        ranks = self._ranks_among(usable)
+        news = usable.intersection([node for node, _ in changed] + [node for node, _, _ in ranks ^ self._ranks])
+        self._refusing, self._abstaining, self._ranks = refusing, abstaining, ranks
         self._rebuilding = self._rebuilding_among(usable)
         self.survey.see(cluster.ring.members_in(cluster.region), self._live.near())
         view, set_aside = self._view(usable), self._set_aside(usable)
