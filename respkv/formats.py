@@ -182,6 +182,12 @@ NEWER_INDEXES: Final = Feature(
     until="A new index with `HNSW` is exact, and stays so after the switch",
 )
 FAILOVERS: Final = Feature(8, "`SENTINEL FAILOVER`", "none is needed once all nodes are upgraded")
+DATABASE_RULES: Final = Feature(
+    8,
+    "a user with `db=` or `resetdbs`",
+    "an `ACL SETUSER` or `ACL LOAD` with one. It waits for the switch",
+    until="A node refuses to start if its files would add such a user",
+)
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
 """All of the above. The table in docs/upgrading.md is generated from it."""
 

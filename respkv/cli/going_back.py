@@ -64,7 +64,7 @@ def ask(target: RedisNode, numbers: Collection[int] | None, *, is_confirmed: boo
     """Ask whether to empty these databases, or all. Return the connections on which FLUSHDB has to run."""
     found = find_databases([target], TERMINAL) if numbers is None else numbers
     if found is None:
-        raise RefusedError("nothing was written: the user may not list the databases. Give it +select +dbsize")
+        raise RefusedError("nothing was written: the user may not list the databases. Give it +select +dbsize alldbs")
     listing = Tally("deleted")
     indexes = {
         number: names for number, names in find_indexes(target, listing).items() if numbers is None or number in numbers
@@ -75,7 +75,8 @@ def ask(target: RedisNode, numbers: Collection[int] | None, *, is_confirmed: boo
     counts = {number: count for number, masters in databases.items() if (count := masters.count())}
     if not counts and not indexes:
         return []
-    _check_rights(target)
+    for number in sorted({*counts, *indexes}):
+        _check_rights(target.in_database(number))
     if counts:
         shown = show_databases(counts)
         say(f"this deletes all {sum(counts.values())} keys in these databases of {target.address}: {shown}")

@@ -45,7 +45,8 @@ def show_key(
     """
     if database:
         check_has_databases(address)
-    with explained(address), connect(address.in_database(database)) as client:
+    selected = address.in_database(database)
+    with explained(selected), connect(selected) as client:
         whereabouts = report_of(client, Whereabouts, "KEY", os.fsencode(key))
     if as_json:
         print_json(whereabouts)

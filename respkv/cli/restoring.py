@@ -25,7 +25,7 @@ from respkv.cli.archive_options import (
 )
 from respkv.cli.copy_commands import TERMINAL, BitmapsOption, IntoOption, pattern_of, report
 from respkv.cli.output import EXIT_PROBLEM, complain, progress_bar, say
-from respkv.client.connection import Address, UnreachableError
+from respkv.client.connection import Address, UnreachableError, is_database_refused
 from respkv.client.redis_node import RedisNode, batched
 from respkv.copying.archived import ArchivedMoment
 from respkv.copying.cut_file import write_cut
@@ -78,7 +78,9 @@ def run_restore(  # noqa: PLR0913 - one for each option
     """
     request = going_back.request_for(str(source), at=at, cluster=cluster, chains=chains, occurrence=occurrence)
     target = RedisNode(address)
-    target.demand(b"DBSIZE")  # A wrong address is noticed before a long file is read.
+    # A wrong address is noticed before a long file is read. The user may not need database 0.
+    if not is_database_refused(reply := target.ask([b"DBSIZE"])[0]):
+        target.checked(reply)
     restore = partial(_restore_file, target, database=database, into=into, bitmaps=pattern_of(bitmaps))
     if request is None:
         return restore(Path(source), name=str(source), prepare=None if may_replace else partial(_check_empty, target))
@@ -239,14 +241,16 @@ def _restore(
 
 
 def _write(wanted: Iterable[files.Record], cluster: RedisNode, targets: dict[int, int], tally: Tally) -> Iterator[None]:
+    # Libraries belong to all databases, but the user may be limited to the targets.
+    for_libraries = min(targets.values(), default=0)
     writers = {
         number: Writer(cluster.in_database(number), tally, TERMINAL, is_expiry_absolute=True)
-        for number in {0, *targets.values()}
+        for number in {for_libraries, *targets.values()}
     }
     for number, records in groupby(wanted, _database_of):
         tally.enter(number or 0)
         if number is None or number in targets:
-            writer = writers[0 if number is None else targets[number]]
+            writer = writers[for_libraries if number is None else targets[number]]
             for items in batched(_items(records, writer, tally), _size_of, BATCH_BYTES_MAX):
                 writer.write(items)
                 yield

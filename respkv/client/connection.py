@@ -104,6 +104,11 @@ def _log_in(connection: Any) -> None:
         connection.read_response()
 
 
+def is_database_refused(reply: Any) -> bool:
+    """Return whether a reply is the error for a database that the user's rule `db=` does not name."""
+    return isinstance(reply, redis.ResponseError) and str(reply).endswith("No permissions to access database")
+
+
 @contextmanager
 def explained(address: Address) -> Iterator[None]:
     """Turn any exception of redis-py into an UnreachableError of one sentence."""
@@ -116,7 +121,8 @@ def explained(address: Address) -> Iterator[None]:
     except (redis.ConnectionError, redis.TimeoutError, OSError) as error:
         raise UnreachableError(f"no answer from {address}: {error}") from None
     except redis.ResponseError as error:
-        raise UnreachableError(f"{address} answered: {refusal_of(error)}") from None
+        number = f" {address.options.get('db', 0)}" if is_database_refused(error) else ""
+        raise UnreachableError(f"{address} answered: {refusal_of(error)}{number}") from None
     except msgspec.DecodeError as error:
         raise UnreachableError(
             f"{address} sent a reply of another form ({error}): is it respkv, and of this version?"

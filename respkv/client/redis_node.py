@@ -9,7 +9,7 @@ from itertools import compress
 from typing import Any, Final, TypeVar
 
 import redis
-from redis.exceptions import ClusterDownError
+from redis.exceptions import ClusterDownError, NoPermissionError
 
 from respkv.client.connection import Address, connect, explained, pairs_of
 
@@ -119,4 +119,7 @@ class RedisNode:
                     pipeline.execute_command(b"ASKING")
                 pipeline.execute_command(*command)
             replies: list[Any] = pipeline.execute(raise_on_error=False)
+        if replies and commands[-1][0] == b"SELECT" and isinstance(replies[-1], NoPermissionError):
+            # The user may not return from another database. A new connection begins in the right one.
+            self.client.connection_pool.disconnect()
         return replies[1::2] if self._is_asking else replies

@@ -25,6 +25,7 @@ from typing import Any, Final
 
 import msgspec
 
+from respkv import formats
 from respkv.cluster.saved_file import SavedFile
 from respkv.config import earlier_policies, origins, shared_config
 from respkv.config.changes import Staged
@@ -248,6 +249,12 @@ class ClusterState:
             return
         users, self._offered_users = self._offered_users, {}
         if self.is_member_since(self.me, 0) and not self.config.users:
+            feature = formats.DATABASE_RULES
+            if not feature.is_in(self.ring.format) and (limited := shared_config.limited_to_databases(users)):
+                # Leaving them out would open the cluster if `default` is one of them.
+                users = {**users, **dict.fromkeys(limited, b"off")}
+                said = f"{feature.needs()}, so these are off: {', '.join(limited)}"
+                self.turn.events.append(("warning", f"{said}. Upgrade all nodes, and then use ACL SETUSER or ACL LOAD"))
             config = msgspec.structs.replace(self.config, users={name: (0, rules) for name, rules in users.items()})
             cause = "the first configuration"
             self._adopt(origins.changed(self._traced, config, node=self.me, cause=cause, wall_ms=self.turn.wall_ms))

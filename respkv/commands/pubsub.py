@@ -185,6 +185,13 @@ def _counted_names(request: Request, kind: int, names: Collection[bytes]) -> Col
     return [name for name in names if master_of_name(masters, name) == request.context.me]
 
 
+def _known_names(request: Request, names: Collection[bytes]) -> Collection[bytes]:
+    """Leave out the channels of keyspace events in other users' databases, because they name keys."""
+    if request.client is None or not request.client.user.has_database_rules:
+        return names
+    return list(filter(request.client.user.may_know_of, names))
+
+
 @command("PUBSUB|SHARDCHANNELS [pattern:pattern]", flags=_INTROSPECTION, since="7.0.0")
 @command("PUBSUB|CHANNELS [pattern:pattern]", flags=_INTROSPECTION, since="2.8.0")
 def pubsub_channels(request: Request) -> bytes:
@@ -196,6 +203,7 @@ def pubsub_channels(request: Request) -> bytes:
     names = _counted_names(
         request, kind, request.context.subscriptions.names(kind, without=_uncounted_nodes(request, kind))
     )
+    names = _known_names(request, names)
     return bulks([name for name in names if not patterns or matches(patterns[0], name)])
 
 
@@ -205,7 +213,8 @@ def pubsub_numsub(request: Request) -> bytes:
     """Returns how many subscribers each of the channels has."""
     kind = _KINDS[request.words[1].upper()]
     subscriptions, names, uncounted = request.context.subscriptions, request.words[2:], _uncounted_nodes(request, kind)
-    counts = {name: subscriptions.count(kind, name, without=uncounted) for name in _counted_names(request, kind, names)}
+    counted = _known_names(request, _counted_names(request, kind, names))
+    counts = {name: subscriptions.count(kind, name, without=uncounted) for name in counted}
     return array([part for name in names for part in (bulk(name), integer(counts.get(name, 0)))])
 
 

@@ -271,6 +271,11 @@ def with_indexes(config: SharedConfig, indexes: IndexDefinitions) -> SharedConfi
     return _bounded(changed) if len(encode(changed)) > len(encode(config)) else changed
 
 
+def limited_to_databases(users: Mapping[str, bytes]) -> list[str]:
+    """Return the users whose stored rules need `formats.DATABASE_RULES`. No pattern contains a blank."""
+    return sorted(name for name, rules in users.items() if b" db=" in rules or b" resetdbs" in rules)
+
+
 def with_other_users(config: SharedConfig, users: Mapping[str, bytes]) -> SharedConfig:
     """Replace all users by those of the configuration. Raises `ConfigurationError` if there are too many."""
     stamp = max([stamp for stamp, _ in config.users.values()], default=0) + 1

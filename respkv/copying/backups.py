@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from respkv.client.connection import is_database_refused
 from respkv.client.redis_node import RedisNode
 from respkv.copying.cut_file import write_cut
 from respkv.copying.moments import NoMomentError, ShareLostError, shares_of_now, show_reasons
@@ -15,6 +16,7 @@ from respkv.copying.redis_masters import Masters
 from respkv.copying.redis_source import AnyItem, Item, LeftOutError, LongItem
 from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
+from respkv.databases import DATABASES
 from respkv.datatypes.rdb import files
 from respkv.datatypes.rdb.encoding import sealed
 from respkv.errors import DamageError, RefusedError
@@ -68,6 +70,7 @@ def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, reporter: Repor
     first = Masters(node, is_whole=bool(saved_by))
     numbers = find_databases(first.nodes, reporter)
     if numbers is None:
+        _refuse_limited_user(node, path)
         tally.fail_in_part(b"keys of other databases, if any", "the user may not ask for them. Give it +select +dbsize")
     databases = {0: first} | {
         number: Masters(node.in_database(number), is_whole=bool(saved_by)) for number in numbers or () if number
@@ -96,6 +99,19 @@ def _write_key_by_key(node: RedisNode, path: Path, tally: Tally, reporter: Repor
             replace_file(path, files.packed_file(records()))
         except OSError as error:
             raise RefusedError(f"cannot write {path}: {error.strerror}") from None
+
+
+def _refuse_limited_user(node: RedisNode, path: Path) -> None:
+    """Raise RefusedError if the user is limited to some databases. A part must not replace a complete backup."""
+    for number in range(DATABASES):
+        selected, count, _ = node.ask([b"SELECT", number], [b"DBSIZE"], [b"SELECT", 0], together=3)
+        if isinstance(selected, Exception) and not is_database_refused(selected):
+            return
+        if is_database_refused(selected) or is_database_refused(count):
+            raise RefusedError(
+                f"{path} was not changed: a backup has all databases, and the user may not use database {number}. "
+                "Give it alldbs"
+            )
 
 
 def _packed(items: list[AnyItem], tally: Tally) -> bytes:

@@ -10,7 +10,7 @@ from functools import cache
 from typing import Any, Final
 
 from respkv import formats
-from respkv.client.connection import pairs_of, refusal_of
+from respkv.client.connection import is_database_refused, pairs_of, refusal_of
 from respkv.client.redis_node import RedisNode, is_unknown
 from respkv.copying.index_aliases import aliases_of
 from respkv.copying.index_extras import Extras, is_redis
@@ -56,7 +56,8 @@ def find_indexes(node: RedisNode, tally: Tally) -> dict[int, list[bytes]]:
 def _listed_in(node: RedisNode, number: int) -> Any:
     """Return the reply to FT._LIST. A database that cannot be selected counts as empty."""
     if number == node.database:
-        return node.ask([b"FT._LIST"])[0]
+        (names,) = node.ask([b"FT._LIST"])
+        return [] if is_database_refused(names) else names
     selected, names, _ = node.ask([b"SELECT", number], [b"FT._LIST"], [b"SELECT", node.database], together=3)
     return [] if isinstance(selected, Exception) else names
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Final
 
 from respkv.config.shared_config import users_in
@@ -11,6 +12,8 @@ from respkv.engine.context import Context
 from respkv.engine.spec import READ, Command, Where
 from respkv.engine.table import find_with_subcommand
 from respkv.engine.users import (
+    COMMAND,
+    DATABASE,
     REASONS,
     Denial,
     User,
@@ -27,21 +30,33 @@ SIMILAR_MS: Final = 60_000
 """Only events that are as close as this are counted in one entry."""
 
 
-def _explained(user: User, denial: Denial) -> str:
+def explained(user: User, denial: Denial) -> str:
+    """Return the reply of ACL DRYRUN, which names what is refused."""
     reason, _, name = denial
-    verb = "access" if reason else "run"
+    if reason == DATABASE:
+        return f"User {as_text(user.name)} has no permissions to access database {as_text(name)}"
+    verb = "run" if reason == COMMAND else "access"
     return f"User {as_text(user.name)} has no permissions to {verb} the '{as_text(name)}' {REASONS[reason]}"
 
 
 def check(context: Context, client: Client, command: Command, words: list[bytes]) -> None:
-    """Raise a ClientError if the user of a connection may not run a command."""
-    _check(context, client.user, command, words, client=client)
+    """Raise a ClientError if the user of a connection may not run a command.
+
+    Inside MULTI, the database is the one that the queued commands will have selected.
+    """
+    if client.transaction is None:
+        _check(context, client.user, command, words, database=client.database, client=client)
+        return
+    _check(context, client.user, command, words, database=client.queued_database, client=client)
+    if command.selects:
+        with suppress(ClientError):
+            client.queue_selection(context.parse_database(words[1]))
 
 
-def check_in_script(context: Context, caller: bytes, command: Command, words: list[bytes]) -> None:
+def check_in_script(caller: bytes, command: Command, words: list[bytes], database: int, *, context: Context) -> None:
     """Raise a ClientError if a script may not run a command. `caller` is the name and the rights of its user."""
     name, _, rights = caller.partition(b" ")
-    _check(context, read_user(name, rights), command, words, client=None)
+    _check(context, read_user(name, rights), command, words, database=database, client=None)
 
 
 def check_prefixes(
@@ -49,28 +64,31 @@ def check_prefixes(
 ) -> None:
     """Raise a ClientError unless the user of a connection may use all keys that begin with some prefixes."""
     for prefix in prefixes:
-        if not client.user.covers(command, prefix, access):
+        if not client.user.covers(command, prefix, access, client.database):
             note_refusal(context, "key", prefix + b"*", user=client.user.name, client=client)
             action = "query" if access == READ else "change the keys of"
             raise ClientError(f"User does not have the required permissions to {action} the index", code="NOPERM")
 
 
-def is_allowed_in_script(caller: bytes, command: Command, words: list[bytes]) -> bool:
+def is_allowed_in_script(caller: bytes, command: Command, words: list[bytes], database: int) -> bool:
     """Return whether the rights of a script's user allow a command. Nothing is added to ACL LOG."""
     name, _, rights = caller.partition(b" ")
-    return read_user(name, rights).denial(command, words) is None
+    return read_user(name, rights).denial(command, words, database) is None
 
 
-def _check(context: Context, user: User, command: Command, words: list[bytes], *, client: Client | None) -> None:
+def _check(
+    context: Context, user: User, command: Command, words: list[bytes], *, database: int, client: Client | None
+) -> None:
     """A script has no `client`, because the leader of its keys runs it."""
-    denial = user.denial(command, words)
+    denial = user.denial(command, words, database)
     if denial is not None:
         reason, _, name = denial
         note_refusal(context, REASONS[reason], name, user=user.name, client=client)
         # The user is not told the name of a key or a channel.
-        text = f"No permissions to access a {REASONS[reason]}" if reason else _explained(user, denial)
+        subject = "database" if reason == DATABASE else f"a {REASONS[reason]}"
+        text = explained(user, denial) if reason == COMMAND else f"No permissions to access {subject}"
         raise ClientError(f"ACL failure in script: {text}") if client is None else ClientError(text, code="NOPERM")
-    if command.has_patterns and command.keys and not user.reads_all(command):
+    if command.has_patterns and command.keys and not user.reads_all(command, database):
         # Its patterns may name any key.
         options = [word.upper() for word in words[2:]]
         if b"GET" in options or command.where_of(words) is Where.COPIES:
@@ -80,7 +98,7 @@ def _check(context: Context, user: User, command: Command, words: list[bytes], *
 
 
 def note_refusal(context: Context, reason: str, name: bytes, *, user: bytes, client: Client | None) -> None:
-    """Add an entry to ACL LOG, or count the event in a similar one. `name` is the command, the key or the channel."""
+    """Add an entry to ACL LOG, or count the event in a similar one. `name` is what was refused."""
     denials, log, now_ms = context.statistics.denials, context.refusals, context.turn.wall_ms
     denials[reason] = denials.get(reason, 0) + 1
     place = "lua" if client is None else "toplevel" if client.transaction is None or reason == "auth" else "multi"
@@ -104,12 +122,23 @@ def note_refusal(context: Context, reason: str, name: bytes, *, user: bytes, cli
     del log[context.settings.acllog_max_len :]
 
 
+def change_user(context: Context, client: Client, user: User) -> None:
+    """Give a connection another user, or its user with other rules."""
+    is_limited = user.has_database_rules or client.user.has_database_rules
+    if client.tracking is not None and is_limited and user.selectors != client.user.selectors:
+        # It may have cached keys whose changes only one of the two is told.
+        context.tracking.tell_to_forget(client)
+    client.set_user(user)
+
+
 def follow_users(context: Context) -> None:
     """Use the users that the cluster has now, and disconnect clients whose user is gone or lost a subscription."""
     users, config = context.users, context.cluster.config
     rules = users_in(config) if config.settings else users.configured
     if not users.use(rules, requirepass=context.settings.requirepass):
         return
+    if any(user.has_database_rules for user in users.all()):
+        context.subscriptions.check_users()
     for client in [client for client in context.clients.values() if client.authenticated and not client.closing]:
         user = users.get(client.user.name)
         if user == client.user or client.is_internal:
@@ -120,7 +149,7 @@ def follow_users(context: Context) -> None:
         if client.transaction is not None and user.selectors != client.user.selectors:
             # The commands that wait for EXEC were allowed by the old rules.
             client.transaction_failed = True
-        client.set_user(user)
+        change_user(context, client, user)
         command = find_with_subcommand(client.blocked_words) if client.unblock else None
         if client.unblock and command:
             try:

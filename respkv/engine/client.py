@@ -76,6 +76,7 @@ class Client(ReplyQueue):
         "out",
         "out_bytes",
         "prefix",
+        "queued_database",
         "readonly",
         "reply_mode",
         "resp",
@@ -127,6 +128,8 @@ class Client(ReplyQueue):
         self.transaction: Queued | None = None
         """The commands that were queued since MULTI, or None."""
         self.transaction_bytes, self.transaction_failed = 0, False
+        self.queued_database = 0
+        """The database that is selected after the queued commands. Only kept up to date for restricted users."""
         self.contexts = CausalContexts()
         """What the connection has read of keys that keep siblings."""
         self.watched: dict[bytes, tuple[bytes, bool]] = {}
@@ -186,6 +189,11 @@ class Client(ReplyQueue):
         self.transaction = []
         self.transaction_failed = False
         self.transaction_bytes = 0
+        self.queued_database = self.database
+
+    def queue_selection(self, database: int) -> None:
+        """Note that a SELECT is queued."""
+        self.queued_database = database
 
     def queue(self, command: Command, words: list[bytes], *, bytes_max: int) -> bool:
         """Keep a command until EXEC. Returns False if the transaction would take more than `bytes_max`."""

@@ -114,8 +114,8 @@ class Context:
     pause: ClientPause = field(default_factory=ClientPause)
     statistics: NodeStatistics
     slow_events: SlowEvents = field(default_factory=SlowEvents)
-    slowlog: deque[bytes] = field(default_factory=deque)
-    """The entries as SLOWLOG GET returns them, the newest first."""
+    slowlog: deque[tuple[int, bytes]] = field(default_factory=deque)
+    """The database of each entry, and the entry as SLOWLOG GET returns it. The newest is first."""
     slowlog_total: int = 0
     """The number of the next entry."""
     facts: dict[str, Any]

@@ -64,6 +64,9 @@ class Facts(TypedDict, total=False):
     keeps_caching: bool
     runs_queued: bool
     selects: bool
+    uses_selected: bool
+    uses_all: bool
+    names_databases: Callable[[list[bytes]], list[bytes]]
     unsupported: bool
 
 

@@ -14,7 +14,7 @@ from respkv.engine.client import Client
 from respkv.engine.context import Context
 from respkv.engine.slowlog import without_secrets
 from respkv.engine.spec import Command
-from respkv.engine.table import find_forwarded
+from respkv.engine.table import COMMANDS, find_forwarded
 from respkv.leader.internal_names import MONITORED_READER, MONITORED_WRITER, WITH_CALLS
 from respkv.resp.replies import split_replies
 
@@ -43,8 +43,13 @@ def line_of(words: list[bytes], *, database: int, source: bytes, wall_ms: int) -
 
 
 def show_line(context: Context, line: bytes) -> None:
-    # One that reads too slowly is closed here, and leaves the list.
-    for each in [each for each in context.monitors if not each.closing]:
+    """Send a line of `line_of` to the monitors whose users may see its database."""
+    monitors = [each for each in context.monitors if not each.closing]
+    if context.subscriptions.checks_users:
+        database = int(line.split(b" ", 2)[1].removeprefix(b"["))
+        monitors = [each for each in monitors if each.user.may_observe(COMMANDS["MONITOR"], database)]
+    # One that reads too slowly is closed here, and leaves `context.monitors`.
+    for each in monitors:
         each.push_behind(line)
 
 

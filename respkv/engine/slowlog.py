@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from respkv.databases import database_of
 from respkv.engine.client import Client
 from respkv.engine.context import Context
 from respkv.engine.table import find, find_with_subcommand
@@ -14,12 +15,15 @@ HIDDEN = b"(redacted)"
 
 def note_slow_command(context: Context, words: list[bytes], client: Client | None, microseconds: int) -> None:
     """Add an entry, and drop the oldest ones if there are too many. `words` have the stored names of keys."""
+    database = 0 if client is None else client.database
     if (command := find_with_subcommand(words)) is not None:
+        if command.uses_selected and (keys := command.keys.of(words)):
+            database = database_of(keys[0])
         words = command.with_shown_names(words)
     microseconds = max(microseconds, 1)  # A command may end in the turn in which it began.
     numbers = [integer(context.slowlog_total), integer(context.turn.wall_ms // 1000), integer(microseconds)]
     address, name = (client.address.encode(), client.name) if client is not None else (b"", b"")
-    context.slowlog.appendleft(array([*numbers, bulks(shown(words)), bulk(address), bulk(name)]))
+    context.slowlog.appendleft((database, array([*numbers, bulks(shown(words)), bulk(address), bulk(name)])))
     context.slowlog_total += 1
     while len(context.slowlog) > context.settings.slowlog_max_len:
         context.slowlog.pop()

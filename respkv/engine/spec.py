@@ -191,6 +191,13 @@ class Command:
     """Whether it runs the commands that MULTI has queued."""
     selects: bool = False
     """Whether it changes the database of the commands after it."""
+    uses_selected: bool = False
+    """Whether a user needs the right to the selected database. It follows from keys, and from the flags `write` and
+    `readonly`."""
+    uses_all: bool = False
+    """Whether a user needs the right to every database."""
+    names_databases: Callable[[list[bytes]], list[bytes]] | None = None
+    """Finds the words that are numbers of databases. A user needs the right to each."""
     unsupported: bool = False
     """Whether it only returns an error that says why. COMMAND lists it, but the manual does not call it supported."""
     subcommands: dict[bytes, Command] = field(default_factory=dict)
@@ -211,6 +218,8 @@ class Command:
         self.is_write = "write" in self.flags or self.writes
         self.is_tracked = "readonly" in self.flags or self.writes
         self.blocks = "blocking" in self.flags
+        has_keys = bool(self.keys) and self.group != "pubsub"
+        self.uses_selected = self.uses_selected or has_keys or not self.flags.isdisjoint(("write", "readonly"))
         self.needs_others = self.is_write or not self.flags.isdisjoint(("readonly", "pubsub")) or self.reads
 
     def may_write(self, queued: Queued | None) -> bool:

@@ -1,10 +1,10 @@
 """Users, the rules of ACL SETUSER, and what a user may do. Pure.
 
 This is the access control of Redis (ACL). A user is described by a list of rules, such as `on >password ~cache:* +get`.
-Applying them in order gives a `User`: its passwords, and one or more *selectors*, each a set of commands with the keys
-and channels that they may use. A command may run if one selector allows all of it. Users are the same on all nodes: the
-shared config carries each user as the text of its rules, and `Users` holds what this node has parsed from them. Nodes
-of earlier releases parse that text too, which is the reason for rules 5 and 6.
+Applying them in order gives a `User`: its passwords, and one or more *selectors*, each a set of commands with the
+databases, keys and channels that they may use. A command may run if one selector allows all of it. Users are the same
+on all nodes: the shared config carries each user as the text of its rules, and `Users` holds what this node has parsed
+from them. Nodes of earlier releases parse that text too, which is the reason for rules 5 to 7.
 
 Rule 1: Users do not change. `User.with_rules` applies the rules to a copy, so nobody sees a user between two rules.
 Rule 2: `User.rules` is the form in which users are stored and sent, and `read_user` makes the same user from it.
@@ -18,6 +18,8 @@ depend on the format in use, because users already exist when a cluster is found
 which those nodes discard.
 Rule 6: Releases without JSON, search and filters accept any name behind `json.`, `ft.` and `bf.`. Such a typo is
 refused now, but one in a stored user is skipped, because it must not lock the user out.
+Rule 7: Rules about databases are stored only from format 8 on, and never wrapped: a node that cannot enforce them has
+to lock the user out. A user without them is stored and shown without `alldbs`.
 """
 
 from __future__ import annotations
@@ -38,7 +40,9 @@ from respkv.config.command_names import (
     KNOWN_CONTAINERS,
     is_known_command,
 )
-from respkv.engine.spec import BOTH, READ, Command
+from respkv.databases import database_of, shown
+from respkv.engine.database_rules import database_of_channel, parse_rule, refused_database, rule_for
+from respkv.engine.spec import BOTH, EITHER, READ, Command
 from respkv.engine.table import all_entries, find, find_shown
 from respkv.errors import ClientError, as_text
 from respkv.resp.glob import PATTERN_BYTES_MAX, matches, matches_all_behind
@@ -143,9 +147,6 @@ _WRAPPER: Final = b"~rule:"
 _WRAPPER_OF_FORMAT_7: Final = b"~rule7:"
 _WRAPPED: Final = re.compile(rb"(?<= )((?:~rule7?:\S+ )+)(resetkeys)?")
 _ABOUT_MODULE: Final = re.compile(rb" [+-]((?:json|ft|bf)\.[a-z0-9_.]{1,40})(\|[^ )]+)?(?![^ )])")
-_NO_DATABASE_RULES: Final = (
-    "Users cannot be limited to some databases. Write alldbs, and limit the user by key patterns or by -select"
-)
 _ALL: Final = b"*"
 NO_CHANNELS: Final = b"resetchannels"
 _USELESS: Final = (
@@ -156,12 +157,13 @@ _USELESS: Final = (
 Denial = tuple[int, int, bytes]
 """Why a command is refused: the index of the reason in `REASONS`, the place of the key or channel, and the name of what
 is refused."""
-REASONS: Final = ("command", "key", "channel")
+REASONS: Final = ("database", "command", "key", "channel")
+DATABASE, COMMAND, KEY, CHANNEL = range(len(REASONS))
 
 
 @dataclass(slots=True)
 class Selector:
-    """Commands, and the keys and channels that they may use."""
+    """Commands, and the databases, keys and channels that they may use."""
 
     command_rules: tuple[bytes, ...] = (b"-@all",)
     commands: frozenset[str] | None = frozenset()
@@ -172,6 +174,8 @@ class Selector:
     """What may be done with the keys that match each pattern. None: everything with all keys."""
     channels: dict[bytes, None] | None = field(default_factory=dict)
     """Patterns. None: all channels."""
+    databases: frozenset[int] | None = None
+    """None: all databases."""
 
     def apply(self, rule: bytes) -> None:
         """Follow one more rule. Raises ClientError."""
@@ -188,10 +192,10 @@ class Selector:
                 self.channels = None
             case b"resetchannels":
                 self.channels = {}
-            case b"alldbs":
-                pass
-            case lowered if lowered == b"resetdbs" or lowered.startswith(b"db="):
-                raise ClientError(_NO_DATABASE_RULES)
+            case b"alldbs" | b"resetdbs" as word:
+                self.databases = None if word == b"alldbs" else frozenset()
+            case lowered if lowered.startswith(b"db="):
+                self.databases = parse_rule(lowered)
             case lowered if lowered[:1] in {b"+", b"-"}:
                 self._apply_commands(lowered)
             case _:
@@ -244,13 +248,14 @@ class Selector:
     def channel_rules(self) -> list[bytes]:
         return [b"&*"] if self.channels is None else [b"&" + pattern for pattern in self.channels]
 
-    def _pattern_rules(self) -> list[bytes]:
+    def _pattern_rules(self, *, with_alldbs: bool = False) -> list[bytes]:
         reset = [] if self.channels is None else [NO_CHANNELS]
-        return [*self.key_rules(), *reset, *self.channel_rules()]
+        databases = [rule_for(self.databases)] if with_alldbs or self.databases is not None else []
+        return [*self.key_rules(), *reset, *self.channel_rules(), *databases]
 
-    def shown(self) -> bytes:
+    def shown(self, *, with_alldbs: bool = False) -> bytes:
         """Return rules that make the same selector."""
-        return b" ".join([*self._pattern_rules(), *self.command_rules])
+        return b" ".join([*self._pattern_rules(with_alldbs=with_alldbs), *self.command_rules])
 
     def stored(self) -> bytes:
         """Return the rules in a form that all releases accept (rule 5).
@@ -272,20 +277,28 @@ class Selector:
             bool(self.first_arguments) and len(words) > 1 and (command.name, words[1].lower()) in self.first_arguments
         )
 
-    def denial(self, command: Command, words: list[bytes], keys: list[bytes]) -> Denial | None:
-        """Return why a command may not run, or None if it may."""
+    def denial(self, command: Command, words: list[bytes], keys: list[bytes], database: int) -> Denial | None:
+        """Return why a command may not run while a database is selected, or None if it may."""
+        if self.databases is not None and (name := refused_database(self.databases, command, words, database)):
+            return DATABASE, 0, name
         if not self._may_run(command, words):
-            return 0, 0, command.shown_name.encode()
+            return COMMAND, 0, command.shown_name.encode()
         if self.keys is not None and keys:
             access = access_of(command, words)
             for place, key in enumerate(keys):
                 if not self.may_use(key, access[-1 if place else 0]):
-                    return 1, place, key
+                    return KEY, place, key
         if command.channels is not None:
             for place, channel in enumerate(command.channels.of(words)):
                 if not self.may_hear(channel, is_pattern=command.has_patterns):
-                    return 2, place, channel
+                    return CHANNEL, place, channel
         return None
+
+    def has_database(self, database: int) -> bool:
+        return self.databases is None or database in self.databases
+
+    def has_command(self, command: Command) -> bool:
+        return self.commands is None or command.name in self.commands
 
     def may_use(self, key: bytes, access: str) -> bool:
         return self.keys is None or any(
@@ -294,20 +307,21 @@ class Selector:
 
     def may_hear(self, channel: bytes, *, is_pattern: bool) -> bool:
         """Return whether a channel may be used. A pattern of channels has to be allowed literally."""
+        if self.databases is not None and database_of_channel(channel) not in {None, *self.databases}:
+            return False
         if self.channels is None or (is_pattern and channel in self.channels):
             return True
         return not is_pattern and any(matches(pattern, channel) for pattern in self.channels)
 
     def covers(self, command: Command, prefix: bytes, access: str) -> bool:
-        if not (self.commands is None or command.name in self.commands):
+        if not self.has_command(command):
             return False
         return self.keys is None or any(
             access in allowed and matches_all_behind(pattern, prefix) for pattern, allowed in self.keys.items()
         )
 
     def reads_all(self, command: Command) -> bool:
-        may_run = self.commands is None or command.name in self.commands
-        return may_run and (self.keys is None or READ in self.keys.get(_ALL, ""))
+        return self.has_command(command) and (self.keys is None or READ in self.keys.get(_ALL, ""))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -396,7 +410,9 @@ class User:
 
     def shown(self) -> bytes:
         """Return rules that make the same user from a new one, as in ACL LIST."""
-        return b" ".join([*self._login_rules(), _with_parentheses(map(Selector.shown, self.selectors))])
+        with_alldbs = self.has_database_rules
+        selectors = [selector.shown(with_alldbs=with_alldbs) for selector in self.selectors]
+        return b" ".join([*self._login_rules(), _with_parentheses(selectors)])
 
     def rules(self) -> bytes:
         """Return the rules as nodes store and send them."""
@@ -406,7 +422,7 @@ class User:
         return [*self.flags(), *[b"#" + each for each in self.passwords]]
 
     def rights(self) -> bytes:
-        """Return only the part of `rules` about commands, keys and channels."""
+        """Return only the part of `rules` about commands, databases, keys and channels."""
         return _with_parentheses(map(Selector.stored, self.selectors))
 
     def accepts(self, password: bytes) -> bool:
@@ -417,26 +433,60 @@ class User:
 
     @property
     def is_restricted(self) -> bool:
-        return not any(each.commands is None and each.keys is None and each.channels is None for each in self.selectors)
+        return not any(
+            each.commands is None and each.keys is None and each.channels is None and each.databases is None
+            for each in self.selectors
+        )
 
-    def denial(self, command: Command, words: list[bytes]) -> Denial | None:
-        """Return why a command may not run, or None if it may.
+    @property
+    def has_database_rules(self) -> bool:
+        return any(selector.databases is not None for selector in self.selectors)
+
+    def _selectors_in(self, database: int) -> list[Selector]:
+        return [selector for selector in self.selectors if selector.has_database(database)]
+
+    def may_read(self, key: bytes, database: int) -> bool:
+        """Return whether the rules about databases and keys allow reading a key, named as clients name it."""
+        return any(selector.may_use(key, READ) for selector in self._selectors_in(database))
+
+    def may_track(self, stored_key: bytes) -> bool:
+        """Return whether CLIENT TRACKING may report a key. Only rules about databases make it check anything."""
+        return not self.has_database_rules or any(
+            selector.may_use(shown(stored_key), EITHER) for selector in self._selectors_in(database_of(stored_key))
+        )
+
+    def may_observe(self, command: Command, database: int) -> bool:
+        """Return whether a command like MONITOR may show what clients do in a database."""
+        return not self.has_database_rules or any(
+            selector.has_command(command) for selector in self._selectors_in(database)
+        )
+
+    def may_know_of(self, channel: bytes) -> bool:
+        """Return False for a channel with the keyspace events of a database that the user may not listen to."""
+        is_limited = self.has_database_rules and database_of_channel(channel) is not None
+        return not is_limited or self.may_hear(channel, is_pattern=False)
+
+    def denial(self, command: Command, words: list[bytes], database: int) -> Denial | None:
+        """Return why a command may not run while a database is selected, or None if it may.
 
         Of several selectors, the one that comes closest counts.
         """
         keys = command.keys.of(words) if command.group != "pubsub" else []
         denials: list[Denial] = []
         for selector in self.selectors:
-            denial = selector.denial(command, words, keys)
+            denial = selector.denial(command, words, keys, database)
             if denial is None:
                 return None
             denials.append(denial)
         return max(denials)
 
     def prefixes_for(self, command: Command) -> list[bytes]:
-        """Return how keys begin on which a command may run, whatever its other words are. `denial` may allow more."""
+        """Return how keys begin on which a command may run, whatever its other words are. `denial` may allow more.
+
+        This holds in the databases of the first selector.
+        """
         selector, access = self.selectors[0], READ if command.access is None else command.access
-        if command.channels is not None or not (selector.commands is None or command.name in selector.commands):
+        if command.channels is not None or command.names_databases is not None or not selector.has_command(command):
             return []
         if selector.keys is None:
             return [b""]
@@ -447,13 +497,13 @@ class User:
     def may_hear(self, channel: bytes, *, is_pattern: bool) -> bool:
         return any(selector.may_hear(channel, is_pattern=is_pattern) for selector in self.selectors)
 
-    def covers(self, command: Command, prefix: bytes, access: str) -> bool:
+    def covers(self, command: Command, prefix: bytes, access: str, database: int) -> bool:
         """Return whether a command may use every key that begins with a prefix, as those of an index do."""
-        return any(selector.covers(command, prefix, access) for selector in self.selectors)
+        return any(selector.covers(command, prefix, access) for selector in self._selectors_in(database))
 
-    def reads_all(self, command: Command) -> bool:
-        """Return whether a command may read every key, as SORT does with BY and GET."""
-        return any(selector.reads_all(command) for selector in self.selectors)
+    def reads_all(self, command: Command, database: int) -> bool:
+        """Return whether a command may read every key of a database, as SORT does with BY and GET."""
+        return any(selector.reads_all(command) for selector in self._selectors_in(database))
 
 
 def new_user(name: bytes, *, channels: bytes) -> User:

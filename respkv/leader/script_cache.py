@@ -130,8 +130,8 @@ class ScriptNode:
     """Returns how many clients receive a message to a channel of this kind."""
     check_room: Callable[[Any, list[bytes]], None]
     """See `Executor.check_room`."""
-    check_caller: Callable[[bytes, Any, list[bytes]], None]
-    """Raises a ClientError if this caller may not run a command."""
+    check_caller: Callable[[bytes, Any, list[bytes], int], None]
+    """Raises a ClientError if this caller may not run a command in a database."""
     true_words: Callable[[list[bytes]], list[bytes] | None] | None
     """See `Renames.true_words`. None if no command is renamed."""
     ask_node: Callable[[list[bytes], int, bytes], bytes]

@@ -126,6 +126,7 @@ class Startup:
         self._kept_password: KeptPassword | None = None
         self._config = self._find_config(files)
         self._apply_edits(files, given, wall_ms=wall_ms)
+        self._check_database_rules(files)
         self._check_replicas()
         self._founding_config = self._config
         if not self._ring.epoch:
@@ -228,6 +229,26 @@ class Startup:
             self.new_files[LAST_START_FILE] = self._last_start.encode()
         if self._config.settings:
             settings.update(shared_config.shared_settings(self._config))
+
+    def _check_database_rules(self, files: Mapping[str, bytes]) -> None:
+        """Refuse to add a user whose rules about databases some nodes would not enforce.
+
+        A mere warning would leave the user with all databases.
+        """
+        feature, ring = formats.DATABASE_RULES, self._ring
+        if not ring.epoch or feature.is_in(ring.format):
+            return
+        saved = files.get(SHARED_CONFIG_FILE)
+        before = {} if saved is None else shared_config.users_in(shared_config.decode(saved))
+        added = {
+            name: rules for name, rules in shared_config.users_in(self._config).items() if rules != before.get(name)
+        }
+        if names := shared_config.limited_to_databases(added):
+            raise ConfigurationError(
+                f"{feature.needs(f'the rule about databases of user {names[0]}')}, and the cluster uses format "
+                f"{ring.format}. Start without such rules, upgrade all nodes, send RESPKV FORMAT {feature.format}, "
+                "and add the rules then. Nothing was changed"
+            )
 
     def _check_replicas(self) -> None:
         """Refuse a `min-replicas-to-write` that the quorums do not cover.

@@ -11,7 +11,7 @@ a client that does not read is disconnected (`client-output-buffer-limit`).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -78,9 +78,14 @@ class Messages:
         return count
 
     def _hearing(self, clients: Iterable[Subscriber], kind: int, channel: bytes, text: bytes) -> Iterable[Subscriber]:
-        """Leave out the clients that get this keyspace event from another node."""
+        """Leave out the clients that may not get this keyspace event, or get it from another node."""
+        if kind != CHANNEL or not channel.startswith(b"__key"):
+            return clients
+        if self._subscriptions.checks_users:
+            sessions: Iterable[Any] = clients
+            clients = [client for client in sessions if client.user.may_know_of(channel)]
         hears_of = self._hears_of
-        if hears_of is None or kind != CHANNEL:
+        if hears_of is None:
             return clients
         if channel.startswith(b"__keyevent@"):
             key = text

@@ -151,8 +151,14 @@ class Subscriptions:
         """Whether any node has tracking clients."""
         self.tracking_changes_total = 0
         """How often a client of this node has begun or ended tracking, or changed its options."""
+        self.checks_users = False
+        """Whether keyspace events and invalidations have to be checked against the user of each client."""
         self._changed: dict[Topic, None] = {}
         self._announcement = Announcement()
+
+    def check_users(self) -> None:
+        """Begin to check, because a user has rules about databases. It never ends: a closing client keeps its user."""
+        self.checks_users = True
 
     def add(self, client: Subscriber, kind: int, name: bytes) -> None:
         if (kind, name) not in client.topics:

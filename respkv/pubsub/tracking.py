@@ -7,7 +7,8 @@ Rule 1: A replica reports a change over the same link as its answers to reads. S
 with the old value, and no cached value stays outdated.
 Rule 2: An invalidation is sent after the pending replies, because one of them may have the old value.
 Rule 3: If reports may be lost, because a link was broken or its queue is full, clients are told to forget everything.
-Rule 4: As in Redis, keys are tracked by their names alone. A change in any database invalidates the name.
+Rule 4: As in Redis, keys are tracked by their names alone. A change in any database invalidates the name, except
+for clients whose user may not use the key in that database.
 Rule 5: A write is reported in each region when it has entered there. Only the keys of linearizable databases are
 reported to other regions, because only these are read from there.
 """
@@ -190,6 +191,10 @@ class Tracking:
         for client in self._subscriptions.here[TRACKING].get(b"", ()):
             self._tell(client, None)
 
+    def tell_to_forget(self, client: TrackingClient) -> None:
+        """Tell one client that any key may have changed."""
+        self._tell(client, None)
+
     def _invalidate_stored(self, keys: list[bytes]) -> None:
         """Every write of the cluster comes here, and usually no client of this node follows its key."""
         readers, prefixes = self.readers, self._broadcast_prefixes()
@@ -200,8 +205,36 @@ class Tracking:
             name = shown(key)
             if (readers and name in readers) or (prefixes and begins_with_any(name, prefixes)):
                 followed[name] = None
-        if followed:
+        if followed and self._subscriptions.checks_users:
+            self._invalidate_checked([key for key in keys if shown(key) in followed])
+        elif followed:
             self._invalidate(list(followed))
+
+    def _invalidate_checked(self, keys: list[bytes]) -> None:
+        """Like `_invalidate`, for stored names. A client that may not be told of a key goes on following its name."""
+        found: dict[int, list[bytes]] = {}
+        tracking: Iterable[Any] = self._subscriptions.here[TRACKING].get(b"", ())
+        listeners = [client for client in tracking if client.tracking is not None and client.tracking.is_broadcast]
+        for key in keys:
+            name = shown(key)
+            readers = self.readers.get(name, set())
+            told = {each for each in readers if each not in self._clients or self._clients[each].user.may_track(key)}
+            readers -= told
+            self.items_count -= len(told)
+            if not readers:
+                self.readers.pop(name, None)
+            for client in listeners:
+                if name.startswith(client.tracking.prefixes) and client.user.may_track(key):
+                    told.add(client.id)
+            for client_id in told:
+                found.setdefault(client_id, []).append(key)
+        for client_id, changed in found.items():
+            client = self._clients.get(client_id)
+            if client is not None and client.tracking is not None:
+                # If the connection of REDIRECT may not learn the names, it still has to empty its cache.
+                target = self._clients.get(client.tracking.redirect, client)
+                is_allowed = target is client or all(target.user.may_track(key) for key in changed)
+                self._tell(client, list(dict.fromkeys([shown(key) for key in changed])) if is_allowed else None)
 
     def _broadcast_prefixes(self) -> list[bytes]:
         """Return the prefixes of all clients with BCAST."""

@@ -25,7 +25,7 @@ def may(user: User, line: str) -> bool:
     words = line.encode().split()
     command = find_with_subcommand(words)
     assert command is not None
-    return user.denial(command, words) is None
+    return user.denial(command, words, 0) is None
 
 
 @pytest.mark.parametrize(
@@ -78,8 +78,8 @@ def test_all_bad_lines_are_named_with_their_reason() -> None:
         "+@all -select|1": "Unknown command",
         "+nosuch|1": "Unknown command",
         "+select|": "Syntax error",
-        "db=1,2": "cannot be limited to some databases",
-        "(resetdbs +get)": "cannot be limited to some databases",
+        "db=1,,2": "Syntax error",
+        "(db=-1 +get)": "database ID is out of range",
         "on # The shop": "comment needs a line of its own",
         " ".join(f"+select|{number}" for number in range(1000)): "Too many rules",
     }

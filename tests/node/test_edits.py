@@ -16,6 +16,7 @@ from respkv.config.conf_file import configure
 from respkv.config.last_start import LAST_START_FILE, LastStart
 from respkv.engine.acl_file import read_file
 from respkv.engine.users import Users
+from respkv.errors import ConfigurationError
 from respkv.node.startup import Startup
 from respkv.placement.ring import Member, first_ring
 from respkv.server.start import read_users
@@ -459,3 +460,15 @@ def test_nodes_agree_after_any_edits_and_an_informed_edit_then_wins(seed):
     agreed(directories)
     rng.choice(directories).start(lines_with(9))
     assert agreed(directories) == ("9", ["9"])
+
+
+@pytest.mark.parametrize("options", [(), ("--restore-users", "yes")])
+def test_a_start_adds_no_rules_about_databases_that_other_nodes_would_not_know(options):
+    limited, earlier = "user app on >p ~* +@all db=1", formats.DATABASE_RULES.format - 1
+    directory = Directory("user app on >p ~* +@all", format_in_use=earlier)
+    with pytest.raises(ConfigurationError, match="user app needs format 8, and the cluster uses format 7"):
+        directory.start(limited, *options)
+    directory.start("user app on >p ~* +@all alldbs", *options)
+    directory = Directory("user app on >p ~* +@all")
+    directory.start(limited, *options)
+    assert b" db=1 " in shared_config.users_in(directory.config)["app"]

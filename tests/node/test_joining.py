@@ -9,6 +9,7 @@ import random
 import msgspec
 import pytest
 
+from respkv import formats
 from respkv.cluster.published import DISK
 from respkv.cluster.ring_paxos import Votes
 from respkv.cluster.state import NODE_FILE, RING_FILE, SHARED_CONFIG_FILE, VOTES_FILE
@@ -312,6 +313,25 @@ def test_a_node_says_that_there_are_more_founders_than_partitions() -> None:
     }
     with pytest.raises(NotYetError, match="ring-size 16 is smaller"):
         founding.found_with(answers)
+
+
+def test_no_cluster_is_founded_with_rules_about_databases_that_a_founder_would_not_know() -> None:
+    me, earlier = dataclasses.replace(ME, node="0" * 40), formats.DATABASE_RULES.format - 1
+    users = {"default": b"on nopass ~* db=1 +@all", "other": b"on nopass ~* +@all"}
+    startup = Startup(me, settings=Settings(), files={}, users=users)
+    node = build(startup, startup.new_files, listed=[ME, FORMER])
+    digest = node.founding.digest()
+    answer = Application(FORMER.host, FORMER.port, FORMER.cluster_port, "", True, digest, newest_format=earlier)
+    with pytest.raises(NotYetError, match="user default needs format 8"):
+        node.founding.found_with({FORMER.node: answer})
+    # The other node founds it, without users.
+    ring = first_ring([Member(me.node), Member(FORMER.node)], ring_size=node.cluster.ring.size, format_in_use=earlier)
+    node.cluster.found(ring, shared_config.founding_config(Settings(), {}))
+    arrivals: list[turns.Arrival] = []
+    for step in range(5):
+        arrivals = [(turns.SAVED, name) for name, _ in node.turn(step / 10, 1, arrivals).saves]
+    assert shared_config.users_in(node.cluster.config) == users | {"default": b"off"}
+    assert not node.context.users.is_open
 
 
 def test_a_fresh_node_belongs_to_a_cluster_only_once_its_ring_is_saved() -> None:

@@ -49,7 +49,7 @@ def _count(request: Request, slots: Sequence[int]) -> Generator[Step, Any, Count
     return counts
 
 
-@command("CLUSTER|COUNTKEYSINSLOT slot:integer", flags="stale", since="3.0.0")
+@command("CLUSTER|COUNTKEYSINSLOT slot:integer", flags="stale", since="3.0.0", uses_selected=True)
 def cluster_countkeysinslot(request: Request) -> Steps:
     """Returns the number of keys in a hash slot, whichever nodes hold it."""
     slot = parse_integer(request.words[2])
@@ -59,7 +59,11 @@ def cluster_countkeysinslot(request: Request) -> Steps:
 
 
 @command(
-    "CLUSTER|GETKEYSINSLOT slot:integer count:integer", flags="stale", since="3.0.0", tips="nondeterministic_output"
+    "CLUSTER|GETKEYSINSLOT slot:integer count:integer",
+    flags="stale",
+    since="3.0.0",
+    tips="nondeterministic_output",
+    uses_selected=True,
 )
 def cluster_getkeysinslot(request: Request) -> Steps:
     """Returns the key names in a hash slot, whichever nodes hold it."""
@@ -101,6 +105,7 @@ _parse_limit = partial(
     since="8.2.0",
     tips="nondeterministic_output request_policy:all_shards",
     covers_cluster=True,
+    uses_selected=True,
 )
 def cluster_slot_stats(request: Request) -> Steps:
     """Returns the number of keys in a range of hash slots, or in those with the most or the fewest keys."""

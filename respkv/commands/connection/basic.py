@@ -11,7 +11,7 @@ from respkv.commands.shared.modules import listed_modules
 from respkv.commands.shared.options import options_in
 from respkv.commands.shared.version import EARLIER_IN_HELLO, redis_version
 from respkv.databases import database_of
-from respkv.engine.acl import note_refusal
+from respkv.engine.acl import change_user, note_refusal
 from respkv.engine.client import NO_SYNC_OPTIONS
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command, keyless_command
@@ -140,7 +140,7 @@ def _authenticate(request: Request, name: bytes, password: bytes) -> None:
     if user is None or not user.accepts(password):
         note_refusal(request.context, "auth", request.words[0], user=name, client=request.connection)
         raise ClientError("invalid username-password pair or user is disabled.", code="WRONGPASS")
-    request.connection.set_user(user)
+    change_user(request.context, request.connection, user)
 
 
 @command("QUIT", arity=-1, flags=_OPENING, group="connection", immediate=True, for_subscribers=True)
@@ -173,7 +173,14 @@ def reset(request: Request) -> bytes:
     return RESET
 
 
-@command("SELECT index:integer", flags="loading stale fast", group="connection", waits=True, selects=True)
+@command(
+    "SELECT index:integer",
+    flags="loading stale fast",
+    group="connection",
+    waits=True,
+    selects=True,
+    names_databases=lambda words: words[1:],
+)
 def select(request: Request) -> bytes | Steps:
     """Changes the selected database."""
     context = request.context

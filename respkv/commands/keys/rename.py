@@ -47,6 +47,10 @@ def _copy_where(words: list[bytes]) -> Where:
     return Where.COPIES if any(word.upper() == b"DB" for word in words[3:]) else Where.LEADER
 
 
+def _copy_databases(words: list[bytes]) -> list[bytes]:
+    return [words[place + 1] for place in range(3, len(words) - 1) if words[place].upper() == b"DB"]
+
+
 def _copy_across(request: Request, entry: Command) -> Steps:
     name, source, destination, *rest = request.words
     database, options = database_of(source), []
@@ -82,6 +86,7 @@ def _with_words(request: Request, words: list[bytes]) -> Request:
     since="6.2.0",
     where=_copy_where,
     across=_copy_across,
+    names_databases=_copy_databases,
     access=(READ, WRITE),
     event="copy_to",
     key_flags="RO access, OW update",
@@ -119,6 +124,7 @@ def _move_across(request: Request, _: Command) -> Steps:
     group="generic",
     where=Where.COPIES,
     across=_move_across,
+    names_databases=lambda words: words[2:],
     access=BOTH,
     event=NO_EVENT,
     instead=IN_PARTS,
@@ -142,6 +148,7 @@ def move_key(db: Keyspace, words: list[bytes]) -> bytes:
     group="server",
     since="4.0.0",
     categories="keyspace dangerous",
+    names_databases=lambda words: words[1:],
     unsupported=True,
 )
 def swapdb(_: Request) -> bytes:

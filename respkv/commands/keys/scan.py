@@ -181,7 +181,7 @@ _flush_command = partial(
 )
 
 
-@_flush_command("FLUSHALL [ASYNC | SYNC]")
+@_flush_command("FLUSHALL [ASYNC | SYNC]", uses_all=True)
 def flushall(request: Request) -> Steps:
     """Removes all keys from all databases."""
     has_databases = yield from request.context.upgrades.learn(formats.DATABASES)

@@ -10,17 +10,18 @@ import secrets
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from respkv import formats
 from respkv.config.last_start import LAST_START_FILE
 from respkv.config.shared_config import users_in
-from respkv.engine.acl import (
-    _explained,
-)
+from respkv.engine.acl import explained
 from respkv.engine.acl_file import read_file
 from respkv.engine.context import Context, Request
+from respkv.engine.database_rules import rule_for
 from respkv.engine.declare import command, container
 from respkv.engine.table import all_entries, wrong_subcommand
 from respkv.engine.users import (
     CATEGORIES,
+    DATABASE,
     DEFAULT,
     Selector,
     User,
@@ -39,9 +40,6 @@ PASSWORD_BITS: Final = 256
 PASSWORD_BITS_MAX: Final = 4096
 LOG_SHOWN: Final = 10
 
-# --- checks
-
-
 # --- users
 
 container("ACL", since="6.0.0", secrets=lambda _: slice(2, None))
@@ -57,14 +55,27 @@ def _change(request: Request, changed: Mapping[str, User | None]) -> Steps:
     return (yield from context.cluster.change_users(rules, cause=f"ACL {request.words[1].decode().upper()}"))
 
 
+def _require_format(context: Context, users: Iterable[User]) -> Steps:
+    """Switch to the format in which all nodes enforce the rules about databases, if one of the users has some."""
+    if any(user.has_database_rules for user in users):
+        yield from context.cluster.wait_for_cluster()
+        yield from context.upgrades.require(formats.DATABASE_RULES)
+    return OK
+
+
 @command("ACL|SETUSER username [rule ...]", flags=_ADMIN, since="6.0.0")
 def acl_setuser(request: Request) -> Steps:
     """Creates and modifies an ACL user and its rules."""
     name, *rules = request.words[2:]
     text = checked_name(name)
     channels = request.context.settings.acl_pubsub_default.encode()
-    user = request.context.users.get(name) or new_user(name, channels=channels)
-    return _change(request, {text: user.with_rules(rules, channels=channels)})
+    before = request.context.users.get(name)
+    user = (before or new_user(name, channels=channels)).with_rules(rules, channels=channels)
+    yield from _require_format(request.context, [user])
+    if request.context.users.get(name) != before:
+        # Another command has changed the user during the switch.
+        return (yield from acl_setuser(request))
+    return (yield from _change(request, {text: user}))
 
 
 @command("ACL|DELUSER username ...", flags=_ADMIN, since="6.0.0")
@@ -84,7 +95,8 @@ def acl_getuser(request: Request) -> bytes:
     user = request.context.users.get(request.words[2])
     if user is None:
         return null(request.resp)
-    first, *others = map(_described, user.selectors)
+    with_databases = user.has_database_rules
+    first, *others = [_described(selector, with_databases=with_databases) for selector in user.selectors]
     described = {
         "flags": dict.fromkeys(user.flags()).keys(),
         "passwords": list(user.passwords),
@@ -94,11 +106,13 @@ def acl_getuser(request: Request) -> bytes:
     return encode(described, request.resp)
 
 
-def _described(selector: Selector) -> dict[str, object]:
+def _described(selector: Selector, *, with_databases: bool) -> dict[str, object]:
+    databases = rule_for(selector.databases).removeprefix(b"resetdbs")
     return {
         "commands": b" ".join(selector.command_rules),
         "keys": b" ".join(selector.key_rules()),
         "channels": b" ".join(selector.channel_rules()),
+        **({"databases": databases} if with_databases else {}),
     }
 
 
@@ -163,8 +177,10 @@ def acl_dryrun(request: Request) -> bytes:
         raise ClientError(f"Command '{as_text(words[0])}' not found")
     if not entry.accepts(len(words)):
         raise ArgumentCountError(entry.name.encode())
-    denial = user.denial(entry, words)
-    return OK if denial is None else bulk(_explained(user, denial).encode("utf-8", "surrogateescape"))
+    denial = user.denial(entry, words, request.connection.database)
+    if denial == (DATABASE, 0, entry.shown_name.encode()):
+        denial = DATABASE, 0, words[0]  # Valkey repeats the command as it was written.
+    return OK if denial is None else bulk(explained(user, denial).encode("utf-8", "surrogateescape"))
 
 
 @command("ACL|LOG [count:integer | RESET]", flags=_ADMIN, since="6.0.0")
@@ -213,6 +229,7 @@ def acl_load(request: Request) -> Steps:
             f"The ACL file {file.path.name} has no users, so nothing was changed. To delete users, use ACL DELUSER. "
             "To write the present users to the file, use ACL SAVE"
         )
+    yield from _require_format(context, users.values())
     # Without a line, the default user keeps its rules. Deleting them would let anybody in.
     former: dict[str, User | None] = {
         name: None for name in users_in(context.cluster.config) if name != DEFAULT.decode()

@@ -31,7 +31,7 @@ HELP: Final = (
 )
 
 
-@command("DEBUG subcommand [arg ...]", flags="admin noscript loading stale", group="server")
+@command("DEBUG subcommand [arg ...]", flags="admin noscript loading stale", group="server", uses_selected=True)
 def debug(request: Request) -> Steps:
     """A container for debugging commands."""
     words = request.words[1:]

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from respkv.databases import DATABASES
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container
 from respkv.engine.latencies import latencies_of
 from respkv.engine.spec import Command
-from respkv.engine.table import all_entries, find_shown, wrong_subcommand
+from respkv.engine.table import COMMANDS, all_entries, find_shown, wrong_subcommand
 from respkv.errors import as_text
 from respkv.metrics import LatencyHistogram
 from respkv.resp.numbers import parse_at_least
@@ -83,6 +84,12 @@ def latency_histogram(request: Request) -> bytes:
 # --- SLOWLOG
 
 
+def _visible_databases(request: Request) -> set[int]:
+    """Return the databases whose entries a subcommand of SLOWLOG may use."""
+    entry = COMMANDS["SLOWLOG"].subcommands[request.words[1].upper()]
+    return {database for database in range(DATABASES) if request.connection.user.may_observe(entry, database)}
+
+
 @command(
     "SLOWLOG|GET [count:integer]",
     flags=_SLOWLOG,
@@ -99,7 +106,8 @@ def slowlog_get(request: Request) -> bytes:
     count = ENTRIES_DEFAULT
     if len(request.words) == 3:
         count = parse_at_least(-1, request.words[2], "count should be greater than or equal to -1")
-    entries = list(request.context.slowlog)
+    visible = _visible_databases(request)
+    entries = [entry for database, entry in request.context.slowlog if database in visible]
     return array(entries if count < 0 else entries[:count])
 
 
@@ -111,11 +119,15 @@ def slowlog_get(request: Request) -> bytes:
 )
 def slowlog_len(request: Request) -> bytes:
     """Returns the number of entries in the slow log."""
-    return integer(len(request.context.slowlog))
+    visible = _visible_databases(request)
+    return integer(sum(database in visible for database, _ in request.context.slowlog))
 
 
 @command("SLOWLOG|RESET", flags=_SLOWLOG, since="2.2.12", tips="request_policy:all_nodes response_policy:all_succeeded")
 def slowlog_reset(request: Request) -> bytes:
     """Clears all entries from the slow log."""
-    request.context.slowlog.clear()
+    log, visible = request.context.slowlog, _visible_databases(request)
+    kept = [(database, entry) for database, entry in log if database not in visible]
+    log.clear()
+    log.extend(kept)
     return OK

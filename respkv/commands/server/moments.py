@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from respkv.databases import DATABASES
 from respkv.engine.client import Client
 from respkv.engine.context import Request
 from respkv.engine.declare import command
@@ -48,8 +49,11 @@ def respkv_moment(request: Request) -> Steps:
 
 def check_reads_all(client: Client, reader: Command) -> None:
     """Refuse a command that returns all keys of all databases, unless the user could read each of them."""
-    if not client.user.reads_all(reader) or client.user.denial(COMMANDS["SELECT"], [b"SELECT", b""]):
-        raise ClientError("this user may not read all keys of all databases: it needs %R~* and +select", code="NOPERM")
+    user = client.user
+    reads_all = all(user.reads_all(reader, database) for database in range(DATABASES))
+    if not reads_all or user.denial(COMMANDS["SELECT"], [b"SELECT", b""], client.database):
+        needed = "alldbs, %R~* and +select" if user.has_database_rules else "%R~* and +select"
+        raise ClientError(f"this user may not read all keys of all databases: it needs {needed}", code="NOPERM")
 
 
 def _begin(request: Request) -> Steps:

@@ -115,7 +115,7 @@ def script_node_of(context: Context) -> ScriptNode:
         names=HeldNames(context.store, is_behind=lambda: context.me in context.live.behind()),
         receivers=context.subscriptions.receivers,
         check_room=context.executor.check_room,
-        check_caller=partial(check_in_script, context),
+        check_caller=partial(check_in_script, context=context),
         true_words=context.renames.true_words if context.renames.is_used else None,
         ask_node=partial(_answer, context),
         want_patches=partial(context.upgrades.want, formats.PATCHES, is_urgent=True),
@@ -307,7 +307,7 @@ class ScriptRun(Caller):
             if allowed.refusal and not self._prefix:
                 raise RefusalError(allowed.refusal)
             if self._scripts.caller:
-                self._scripts.node.check_caller(self._scripts.caller, allowed.command, words)
+                self._scripts.node.check_caller(self._scripts.caller, allowed.command, words, database_of(self._prefix))
             return self._call(allowed, words, resp)
         except NotListedError as error:
             raise ScriptEndedError(str(error)) from None
@@ -329,7 +329,7 @@ class ScriptRun(Caller):
             raise ClientError("Invalid command passed to redis.acl_check_cmd()")
         if not command.accepts(len(translated)):
             raise ClientError("Wrong number of args for redis.acl_check_cmd()")
-        return not caller or is_allowed_in_script(caller, command, translated)
+        return not caller or is_allowed_in_script(caller, command, translated, database_of(self._prefix))
 
     def _call(self, allowed: _Allowed, words: list[bytes], resp: int) -> bytes:
         db, known = self._db, self._known

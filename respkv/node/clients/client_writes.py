@@ -9,7 +9,7 @@ from collections.abc import Collection
 
 from respkv.engine.client import Client
 from respkv.engine.context import Context
-from respkv.engine.spec import Command, Queued
+from respkv.engine.spec import Queued
 from respkv.errors import ClientError
 
 
@@ -22,18 +22,11 @@ def written_databases(context: Context, lines: Queued, *, selected: int) -> set[
                 selected = context.parse_database(words[1])
             elif command.may_write(None):
                 written.add(selected)
-                for number in _destinations(command, words):
+                for number in [] if command.names_databases is None else command.names_databases(words):
                     written.add(context.parse_database(number))
         except ClientError:
             continue  # A command with an invalid database number fails, and writes nothing.
     return written
-
-
-def _destinations(command: Command, words: list[bytes]) -> list[bytes]:
-    """Return the numbers of the databases that MOVE or COPY name."""
-    if command.name == "COPY":
-        return [words[place + 1] for place in range(3, len(words) - 1) if words[place].upper() == b"DB"]
-    return words[2:] if command.name == "MOVE" else []
 
 
 class ClientWrites:

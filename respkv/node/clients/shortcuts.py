@@ -47,20 +47,23 @@ def is_usual(client: Client) -> bool:
 class Rights:
     """A fast check of a restricted user's rights on one connection. The general path reports refusals."""
 
-    __slots__ = ("_prefixes", "_user")
+    __slots__ = ("_databases", "_prefixes", "_user")
 
     def __init__(self, user: User) -> None:
         self._user = user
+        self._databases: frozenset[int] | None = user.selectors[0].databases
         self._prefixes: dict[Command, list[bytes]] = {}
 
     def allow(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
         """Return whether the user may run a command. `words` are as the client sent them; `keys` are stored names."""
+        if self._databases is not None and database_of(keys[0]) not in self._databases:
+            return self._user.denial(command, words, database_of(keys[0])) is None
         prefixes = self._prefixes.get(command)
         if prefixes is None:
             prefixes = self._prefixes[command] = self._user.prefixes_for(command)
         for key in keys:
             if not begins_with_any(shown(key), prefixes):
-                return self._user.denial(command, words) is None
+                return self._user.denial(command, words, database_of(key)) is None
         return True
 
 

@@ -25,7 +25,7 @@ from respkv.cluster.advice import IF_FOUNDER_GONE
 from respkv.cluster.messages import Host, Port, Text, Zone
 from respkv.cluster.state import LISTEN_FAR_S, LISTEN_S, ClusterState
 from respkv.config.founders import REGION_LEN_MAX, MemberAddress, host_and_port, is_loopback, is_wildcard
-from respkv.config.shared_config import SharedConfig, for_format
+from respkv.config.shared_config import SharedConfig, for_format, limited_to_databases, users_in
 from respkv.errors import ClientError, RespkvError
 from respkv.ids import NodeId
 from respkv.placement.machines import NO_MACHINES, Machines
@@ -140,6 +140,10 @@ class Founding:
         has_regions = len({member.region for member in members}) > 1
         if has_regions and not all(map(formats.REGIONS.is_in, [self.newest_format, *other_formats])):
             raise NotYetError(f"regions need format {formats.REGIONS.format}: upgrade all nodes in cluster-nodes")
+        limited, feature = limited_to_databases(users_in(self._config)), formats.DATABASE_RULES
+        if limited and not all(map(feature.is_in, [self.newest_format, *other_formats])):
+            needs = feature.needs(f"the rule about databases of user {limited[0]}")
+            raise NotYetError(f"{needs}: upgrade all nodes in cluster-nodes")
         if problem := copies_problem(members, self._cluster.settings.replication_factor):
             raise NotYetError(problem)
         if me.node != min(member.node for member in members):
