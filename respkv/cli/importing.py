@@ -129,7 +129,8 @@ def _copy_once(
             is_whole = into is None and "db" not in source.options
             indexes.copy(first.nodes[0], None if is_whole else targets, tally)
         _copy_keys(origin, cluster, targets, tally, match=match, selection=selection)
-        writer = Writer(cluster, tally, TERMINAL, is_expiry_absolute=False)
+        # Libraries belong to all databases, but the user may be limited to the targets.
+        writer = Writer(cluster.in_database(min(targets.values())), tally, TERMINAL, is_expiry_absolute=False)
         count = 0 if match else sum(map(writer.write_library, libraries_of(first.nodes, tally)))
     except UnreachableError:
         report(tally, place, "the import has not come to its end")

@@ -104,6 +104,7 @@ CONVERSATIONS = {
         1 COPY k c REPLACE DB 0 | COPY k c DB 2 DB 0 | COPY k c DB 2 | MOVE k 2 -> {DENIED} {DENIED} 1 1
         1 FLUSHDB | SELECT 2 | DBSIZE -> OK OK 2
         1 RESPKV MOMENT BEGIN | REPLCONF rdb-only 1 | SYNC -> -NOPERM ... alldbs... OK -NOPERM ... alldbs...
+        1 INFO stats -> ...acl_access_denied_db:5...
         0 KEYS * -> [k]""",
     "rules change": f"""
         1 SELECT 1 | SET k v | GET k -> OK OK v

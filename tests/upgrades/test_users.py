@@ -7,7 +7,7 @@ import itertools
 import pytest
 
 from respkv.config.command_names import KNOWN_COMMANDS
-from tests.upgrades.releases import FORMAT_2, FORMAT_6
+from tests.upgrades.releases import FORMAT_2, FORMAT_6, FORMAT_7
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.wire import is_error
 
@@ -52,3 +52,12 @@ def test_both_releases_accept_the_rules_about_modules_that_the_other_stores(tmp_
                 assert is_error(wire.ask("DEL", "k"), "NOPERM")
                 assert is_error(wire.ask("BF.ADD", "f", "a"), "NOPERM" if node is present else "ERR unknown")
         assert b" -respkv|moment " in present.ask("ACL", "LIST")[1]
+
+
+def test_no_user_is_limited_to_databases_while_an_earlier_node_would_not_enforce_it(tmp_path, release):
+    with running_cluster(tmp_path, count=2, directives=["--request-timeout", "15000"], start=False) as cluster:
+        present, earlier = cluster.nodes
+        earlier.entry = [*release(FORMAT_7), "server"]
+        cluster.start()
+        assert is_error(present.ask("ACL", "SETUSER", "team", "on", ">p", "db=1"), "ERR a user with `db=`")
+        assert [node.ask("ACL", "USERS") for node in cluster.nodes] == [[b"default"]] * 2
