@@ -114,7 +114,20 @@ class Tracking:
             self.items_count += client.id not in readers
             readers.add(client.id)
         while len(self.readers) > self._settings.tracking_table_max_keys > 0:
-            self._invalidate([next(iter(self.readers))])
+            self._evict(next(iter(self.readers)))
+
+    def _evict(self, name: bytes) -> None:
+        """Stop following a name. Its database is unknown, so a limited user learns it only if it has read it."""
+        if not self._subscriptions.checks_users:
+            self._invalidate([name])
+            return
+        readers = self.readers.pop(name)
+        self.items_count -= len(readers)
+        for client_id in readers:
+            client = self._clients.get(client_id)
+            if client is not None and client.tracking is not None:
+                user = self._clients.get(client.tracking.redirect, client).user
+                self._tell(client, None if user.has_database_rules and user != client.user else [name])
 
     def followed(self, client: TrackingClient, keys: Iterable[bytes]) -> list[bytes]:
         """Return those keys of whose next change a client will be told."""

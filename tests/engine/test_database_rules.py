@@ -209,6 +209,15 @@ def test_tracking_reports_only_the_databases_of_the_user() -> None:
     assert told_after("ACL SETUSER team db=2") == [{forget}, {forget}, set(), set()]
 
 
+def test_a_full_tracking_table_tells_no_names_to_other_users() -> None:
+    world = World(tracking_table_max_keys="1")
+    reader = connect(world, 0, TEAM, "HELLO 3", "CLIENT TRACKING ON")
+    broadcast = connect(world, 0, "HELLO 3 AUTH team x", "CLIENT TRACKING ON BCAST")
+    reader.post("GET secret", "GET other")
+    world.run(0.1)
+    assert (b"secret" in reader.take(), broadcast.take()) == (True, b"")
+
+
 @pytest.mark.slow
 def test_monitor_and_slowlog_show_only_the_databases_of_the_user() -> None:
     world = World(3, slowlog_log_slower_than="0")
