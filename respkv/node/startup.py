@@ -293,12 +293,10 @@ class Startup:
         wall_ms: int,
         facts: dict[str, Any] | None = None,
     ) -> Node:
-        """Return the running node.
+        """Return the running node. Raises DamageError if data is missing and there is no replica to copy it from.
 
         `files` are the small files as they are by now, `damages` says what durable data is missing. `listed` are the
         addresses in `cluster-nodes`.
-
-        Raises DamageError if data is missing and there is no replica to copy it from.
         """
         settings, ring = self._settings, self._ring
         if damages and ring.replica_count < 2 and not settings.accept_data_loss:
