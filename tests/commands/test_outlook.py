@@ -159,3 +159,13 @@ def test_refused_writes_are_counted_by_their_cause():
     info = scene.ask(0, "SET k v", "GET k", "SET k v x", "INFO quorum")[-1]
     assert b"respkv_write_refusals_noquorum:1\r\n" in info
     assert b"respkv_write_refusals_oom:0\r\n" in info
+
+
+def test_a_node_that_is_being_rebuilt_gives_no_margin():
+    scene = Scene(nodes=3)
+    scene.ask(0, *(f"SET k{number} v" for number in range(KEYS)))
+    scene.node(2).rebuild.begin("the test says so", is_damaged=False)
+    scene.wait_until(lambda: any(node.rebuilding for node in status_of(scene).nodes), step_s=0.01)
+    scene.wait_until(lambda: status_of(scene).margins[0].nodes == 0, step_s=0.01)
+    assert line_of(status_of(scene), "Margin").needs_attention
+    scene.wait_until(lambda: status_of(scene).margins[0].nodes == 1)

@@ -7,10 +7,13 @@ available database has one in each region, and a linearizable database has one f
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cache
 from typing import Final, NamedTuple
 
 from respkv.commands.cluster.reports import Margin
+from respkv.config.quorums import Quorums
 from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
 from respkv.placement.ring import Placement
@@ -27,7 +30,7 @@ class Need(NamedTuple):
 
 
 class Demand(NamedTuple):
-    """What the commands for one replica set need."""
+    """What the commands for one or more replica sets need."""
 
     near: tuple[Need, ...]
     far: tuple[tuple[Need, ...], ...] = ()
@@ -43,12 +46,15 @@ class Demand(NamedTuple):
             spare = min(spare, sum(costs[: len(costs) - self.far_count + 1]) - 1)
         return spare
 
-    def nodes(self) -> Nodes:
-        return frozenset().union(*(need.nodes for needs in (self.near, *self.far) for need in needs))
+    def critical(self) -> set[NodeId]:
+        """Return the nodes of which any failure is one too many."""
+        far = {node for needs in self.far for need in needs for node in need.nodes}
+        found = {node for node in far if self.spare(frozenset([node])) == STOPPED}
+        return found.union(*(need.nodes for need in self.near if len(need.nodes) == need.at_least))
 
 
 def _spare(needs: Iterable[Need], without: Nodes) -> int:
-    return max(min(len(need.nodes - without) - need.at_least for need in needs), STOPPED)
+    return max(min(len(nodes) - len(nodes & without) - at_least for nodes, at_least in needs), STOPPED)
 
 
 def margin_of(
@@ -63,13 +69,9 @@ def margin_of(
     is_linearizable = database in ring.linearizable
     firsts = partitions if partitions.start < ring.size else partitions[:1]
     demands = _demands(table, firsts, refusing=refusing, is_linearizable=is_linearizable)
-    spares = {demand: demand.spare() for demand in demands}
     has_quorum = all(route.has_quorum() for route in set(table.routes[firsts.start : firsts.stop]))
-    spare = min(spares.values()) if has_quorum else STOPPED
-    tight = [demand for demand in demands if spares[demand] == spare == 0]
-    critical: set[NodeId] = set()
-    for demand in tight:
-        critical.update([node for node in demand.nodes() - critical if demand.spare(frozenset([node])) == STOPPED])
+    spare = min(demand.spare() for demand in demands) if has_quorum else STOPPED
+    critical = {node for demand in demands if spare == 0 for node in demand.critical()}
     fatal = [
         name
         for name, nodes in groups.items()
@@ -98,19 +100,25 @@ def _demands(table: RouteTable, firsts: range, *, refusing: Nodes, is_linearizab
         else None
         for ring in rings
     ]
-    found = []
+    quorums = cache(lambda size: table.quorums(firsts.start, replicas=size))
+    found: defaultdict[tuple[tuple[Need, ...], ...], set[Need]] = defaultdict(set)
     for placements in {tuple(ring.placements[first] for ring in rings) for first in firsts}:
         needs = [
-            _needs(placement, table, firsts.start, fallbacks=fallbacks, refusing=refusing)
+            _needs(placement, quorums, usable=table.usable, fallbacks=fallbacks, refusing=refusing)
             for placement, fallbacks in zip(placements, spares, strict=True)
         ]
         (reads, writes), *far = needs
-        found.append(Demand((*reads, *writes), tuple(tuple(each) for _, each in far), far_count))
-    return found
+        found[tuple(tuple(each) for _, each in far)].update(reads, writes)
+    return [Demand(tuple(near), far, far_count) for far, near in found.items()]
 
 
 def _needs(
-    placement: Placement, table: RouteTable, partition: int, *, fallbacks: Nodes | None, refusing: Nodes
+    placement: Placement,
+    quorums_among: Callable[[int], Quorums],
+    *,
+    usable: Nodes,
+    fallbacks: Nodes | None,
+    refusing: Nodes,
 ) -> tuple[Sequence[Need], Sequence[Need]]:
     """Return what reads and what writes need in one region. `fallbacks` is None if the quorum is strict."""
     counting = frozenset(placement.counting)
@@ -118,9 +126,13 @@ def _needs(
     sets = [counting] if len(placement.sizes) == 1 else [frozenset(placement.present), counting - {*placement.dropped}]
     reads, writes = [], []
     for replicas in sets:
-        quorums, live = table.quorums(partition, replicas=len(replicas)), replicas & table.usable
-        able = live if fallbacks is None else live | fallbacks
+        quorums, live = quorums_among(len(replicas)), replicas & usable
+        # Most replica sets share one object, which is hashed and compared only once.
+        able = live if fallbacks is None else fallbacks if live <= fallbacks else live | fallbacks
         # Fallbacks alone do not have the data.
         reads += [Need(able, quorums.r), Need(live, max(quorums.pr, 1))]
-        writes += [Need(able - refusing, quorums.w), *([Need(live - refusing, quorums.pw)] if quorums.pw else [])]
+        writes += [
+            Need(able - refusing if refusing else able, quorums.w),
+            *([Need(live - refusing, quorums.pw)] if quorums.pw else []),
+        ]
     return reads, writes
