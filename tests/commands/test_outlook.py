@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from respkv.cli.status_summary import Line, summary
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
 from respkv.cluster.overview import Overview, encode_overview, mark_of_index
+from respkv.cluster.published import MACHINE
 from respkv.commands.cluster.margins import Demand, Need, margin_of
 from respkv.commands.cluster.reports import Status
 from respkv.engine.archiving import Report
@@ -169,3 +170,11 @@ def test_a_node_that_is_being_rebuilt_gives_no_margin():
     scene.wait_until(lambda: status_of(scene).margins[0].nodes == 0, step_s=0.01)
     assert line_of(status_of(scene), "Margin").needs_attention
     scene.wait_until(lambda: status_of(scene).margins[0].nodes == 1)
+
+
+def test_a_machine_with_two_of_three_nodes_is_named():
+    scene = Scene(nodes=3)
+    for index, name in enumerate(("big", "big", "small")):
+        scene.node(index).membership.publish(MACHINE, name)
+    scene.run(3)
+    assert line_of(status_of(scene), "Margin").text.endswith("; the loss of machine big can stop database 0")

@@ -90,12 +90,14 @@ def test_a_single_node_serves_the_rest_after_one_salvage(tmp_path, is_in_log):
         node.start("--accept-data-loss", "yes")
         cluster.wait_ready()
         assert "1 large collections were incomplete" in node.log()
+        assert int(node.info("respkv")["respkv_damages"]) > 0
         run(node, [("DEL", "list:1"), ("RPUSH", "list:1", *LISTS[b"list:1"])])
         freeze(cluster)
         node.kill()
         cluster.start()
         assert run(node, [("LRANGE", key, 0, -1) for key in LISTS]) == list(LISTS.values())
         assert [path.name for path in node.folder.glob("tables.damaged-*")] == ["tables.damaged-1"]
+        assert int(node.info("respkv")["respkv_damages"]) > 0
 
 
 def test_a_node_is_rebuilt_from_its_replicas(tmp_path):

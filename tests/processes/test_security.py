@@ -258,6 +258,8 @@ def test_clients_without_a_password_are_sent_little(guarded: NodeProcess) -> Non
                 wire.send(packed("PING") * 2000)
             wait_until("it is closed", lambda: client.info("stats")["evicted_clients"] > before["evicted_clients"])
         assert client.info("stats")["total_net_output_bytes"] - before["total_net_output_bytes"] < 400_000
+        field = "client_output_buffer_limit_disconnections"
+        assert client.info("stats")[field] > before[field]
     assert "bytes of replies unread (before the password was given)" in guarded.log()
 
 

@@ -40,10 +40,10 @@ def margins(context: Context, nodes: Sequence[Node], databases: Sequence[Databas
 
 
 def _groups(nodes: Sequence[Node]) -> dict[str, Nodes]:
-    """Return the regions and zones. One that has all nodes is left out, because its loss needs no mention."""
+    """Return the regions, zones and machines. One that has all nodes is left out, because its loss needs no mention."""
     found: defaultdict[str, set[NodeId]] = defaultdict(set)
     for node in nodes:
-        for kind, name in (("region", node.region), ("zone", node.zone)):
+        for kind, name in (("region", node.region), ("zone", node.zone), ("machine", node.machine)):
             if name:
                 found[f"{kind} {name}"].add(node.id)
     return {name: frozenset(group) for name, group in sorted(found.items()) if len(group) < len(nodes)}
