@@ -108,8 +108,6 @@ DEAD_KEYS = "dead_keys"
 """While it cannot reap: the dead keys that it keeps (see `DeadKeys`). Otherwise empty."""
 ARCHIVE = "archive"
 """With `archive-url`: how far its archive reaches (see `Archive`)."""
-ARCHIVE_START = "archive_start"
-"""The unix time in ms of the oldest base of its present chain. 0 or missing if that is not known."""
 ID_DIGITS = 8
 
 

@@ -24,7 +24,8 @@ from respkv.moments.recorder import Recorder
 from respkv.transport.turn import Turn
 
 ROLE_KEY: Final = "archive_role"
-"""The gossip key for `ROLE,URL_DIGEST,CLAIM`. CLAIM is 1 while RESPKV CLAIM-ARCHIVE is in force. 0.6.0 ignores it."""
+"""The gossip key for `ROLE,URL_DIGEST,CLAIM,START`. CLAIM is 1 while RESPKV CLAIM-ARCHIVE is in force, and START is
+`Report.starts_ms`. 0.6.0 ignores it."""
 CLAIM_S: Final = 60.0
 """How long RESPKV CLAIM-ARCHIVE is in force. A forgotten claim must not take effect when the originals stop later."""
 
@@ -59,6 +60,12 @@ class Report(msgspec.Struct, frozen=True):
     """The unix time in ms from which the present chain has this node's data. 0 if unknown."""
 
 
+def start_ms_in(text: object) -> int:
+    """Return START from a value of `ROLE_KEY`, or 0 if it has none."""
+    start = f"{text},,,".split(",")[3]
+    return int(start) if start.isdecimal() else 0
+
+
 class Archiving:
     """The archive of one node. It does nothing without `archive-url`."""
 
@@ -70,6 +77,7 @@ class Archiving:
         self._state = published.Archive(turn.wall_ms, is_begun=False, problem="")
         self._role, self._url_digest = Role.UNKNOWN, ""
         self._claim_until = 0.0
+        self._starts_ms = 0
         if is_on:
             recorder.begin()
             self._publish()
@@ -86,7 +94,7 @@ class Archiving:
             self._turn.events.append(("warning", text))
         is_begun = before.is_begun or report.reaches_ms > 0
         self._state = published.Archive(report.reaches_ms or before.since_ms, is_begun, report.problem)
-        self._membership.publish(published.ARCHIVE_START, report.starts_ms)
+        self._starts_ms = report.starts_ms
         self._publish()
 
     def may_write(self) -> bool:
@@ -129,7 +137,9 @@ class Archiving:
     def _publish(self) -> None:
         self._membership.publish(published.ARCHIVE, published.encode_archive(self._state))
         is_claiming = self._turn.now < self._claim_until
-        self._membership.publish(ROLE_KEY, f"{self._role.value},{self._url_digest},{int(is_claiming)}")
+        self._membership.publish(
+            ROLE_KEY, f"{self._role.value},{self._url_digest},{int(is_claiming)},{self._starts_ms}"
+        )
 
     def info(self) -> dict[str, int | str]:
         state = self._state

@@ -5,12 +5,12 @@ import pytest
 from msgspec.structs import replace
 
 from respkv.cli.status_summary import Line, summary
-from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
-from respkv.cluster.overview import Overview, encode_overview, mark_of_index
-from respkv.cluster.published import MACHINE
+from respkv.cluster import published
+from respkv.cluster.members import APPLICATION_KEYS_MAX, APPLICATION_TEXT_LEN_MAX
+from respkv.cluster.overview import OVERVIEW, Overview, encode_overview, mark_of_index
 from respkv.commands.cluster.margins import Demand, Need, margin_of
 from respkv.commands.cluster.reports import Status
-from respkv.engine.archiving import Report
+from respkv.engine.archiving import ROLE_KEY, Report
 from tests.simulation.scene import Scene
 
 pytestmark = pytest.mark.slow
@@ -139,6 +139,13 @@ def test_the_largest_overview_can_be_published():
     assert len(encode_overview(Overview(*[2**63] * 4, marks, marks))) <= APPLICATION_TEXT_LEN_MAX
 
 
+def test_a_node_has_room_for_all_that_it_can_publish():
+    """The limit cannot be raised, because earlier releases refuse gossip with more values."""
+    texts = {value for name, value in vars(published).items() if name.isupper() and isinstance(value, str)}
+    keys = {text for text in texts if text.isidentifier()} - {published.DONE}
+    assert len({*keys, *published.SIZES, OVERVIEW, ROLE_KEY}) <= APPLICATION_KEYS_MAX
+
+
 def test_only_times_that_all_nodes_have_are_called_restorable(monkeypatch):
     monkeypatch.setattr("respkv.cli.status_summary._show_time", str)
     scene = Scene(nodes=2)
@@ -175,6 +182,6 @@ def test_a_node_that_is_being_rebuilt_gives_no_margin():
 def test_a_machine_with_two_of_three_nodes_is_named():
     scene = Scene(nodes=3)
     for index, name in enumerate(("big", "big", "small")):
-        scene.node(index).membership.publish(MACHINE, name)
+        scene.node(index).membership.publish(published.MACHINE, name)
     scene.run(3)
     assert line_of(status_of(scene), "Margin").text.endswith("; the loss of machine big can stop database 0")

@@ -15,7 +15,6 @@ from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.overview import OVERVIEW
 from respkv.cluster.published import (
     ARCHIVE,
-    ARCHIVE_START,
     BYTES,
     CLEANED_KEYS,
     DEAD_KEYS,
@@ -53,6 +52,7 @@ from respkv.commands.cluster.members import (
 from respkv.commands.cluster.reports import Archive, Cluster, Node, Region, Status, Work
 from respkv.commands.cluster.sharing import describe_sharing
 from respkv.config.shared_config import mark_of
+from respkv.engine.archiving import ROLE_KEY, start_ms_in
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
 from respkv.ids import NodeId
@@ -142,10 +142,10 @@ def _describe_work(text: object) -> Work | None:
 
 
 def _describe_archive(published: Mapping[str, Any], *, wall_ms: int) -> Archive | None:
-    found, start_ms = decode_archive(published.get(ARCHIVE)), published.get(ARCHIVE_START)
+    found, start_ms = decode_archive(published.get(ARCHIVE)), start_ms_in(published.get(ROLE_KEY))
     if found is None:
         return None
-    period_ms = (start_ms, found.since_ms) if found.is_begun and isinstance(start_ms, int) and start_ms else None
+    period_ms = (start_ms, found.since_ms) if found.is_begun and start_ms else None
     return Archive(age_s=found.age_s(wall_ms), has_base=found.is_begun, problem=found.problem, period_ms=period_ms)
 
 
