@@ -167,6 +167,7 @@ def test_config_set_turns_tls_on_and_off(tmp_path: Path, authorities: tuple[Auth
         set_on_all(cluster, "tls-cluster", "optional")
         set_on_all(cluster, "tls-cluster", "no")
         wait_until("no link has TLS", shows(cluster, "links_without_tls", 4))
+        assert not any("the link to it broke" in node.log() for node in cluster.nodes)
 
 
 def test_a_node_that_demands_tls_never_does_without(tmp_path: Path, authorities: tuple[Authority, ...]) -> None:

@@ -61,12 +61,7 @@ def _respkv(context: Context) -> Fields:
         "protocol_errors": statistics.protocol_errors_total,
         "internal_errors": statistics.internal_errors_total,
         "internal_errors_repeating": len(statistics.internal_errors.repeating(context.turn.wall_ms)),
-        "strangers_turned_away": statistics.strangers_total,
-        "previous_secret_accepted": int(bool(context.settings.cluster_secret_previous)),
-        "tls_cluster": policy_of(context.settings).tls,
-        "links_with_previous_secret": facts.get("links_with_previous_secret", 0),
-        "links_without_tls": facts.get("links_without_tls", 0),
-        "links_not_renewed": facts.get("links_not_renewed", 0),
+        **_links(context),
         "clients_closed_for_unread_replies": statistics.output_limit_closes_total,
         "clients_closed_on_timeout": statistics.timeout_closes_total,
         "peer_input_bytes": statistics.peer_input_bytes,
@@ -82,6 +77,17 @@ def _respkv(context: Context) -> Fields:
         **context.indexing.info(),
         **dict(flatten("disk", facts.get("disk", {}))),
         **_regions(context),
+    }
+
+
+def _links(context: Context) -> Fields:
+    return {
+        "strangers_turned_away": context.statistics.strangers_total,
+        "previous_secret_accepted": int(bool(context.settings.cluster_secret_previous)),
+        "tls_cluster": policy_of(context.settings).tls,
+        "links_with_previous_secret": context.facts.get("links_with_previous_secret", 0),
+        "links_without_tls": context.facts.get("links_without_tls", 0),
+        "links_not_renewed": context.facts.get("links_not_renewed", 0),
     }
 
 
