@@ -22,6 +22,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable
 from concurrent.futures import ProcessPoolExecutor, as_completed
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -74,6 +75,7 @@ def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = Fals
     else:
         scenario = draw(seed, nodes=options.nodes, forced=options.forced)
     scenario = mostly_collections(scenario) if options.paged else scenario
+    scenario = replace(scenario, machines=()) if options.no_machines else scenario
     verdict = play(scenario.without_backups() if options.no_backups else scenario, keep_trace=keep_trace)
     return verdict, time.process_time() - started
 
@@ -216,6 +218,7 @@ def main(arguments: list[str]) -> int:
         "--paged", action="store_true", help="let clients use mostly large collections, whose sections leave memory"
     )
     parser.add_argument("--no-backups", action="store_true", help="take no backups, whatever the seed says")
+    parser.add_argument("--no-machines", action="store_true", help="name no machines, whatever the seed says")
     parser.add_argument("--planted", nargs="*", metavar="BUG", help="check that planted bugs are found: these, or all")
     parser.add_argument(
         "-v", "--verbose", action="store_true", help="print every seed, and with --seed its last events"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from respkv.simulation.seeds import RARE, draw
@@ -100,8 +102,8 @@ FOUND = [
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", FOUND)
 def test_seed(seed: int) -> None:
-    verdict = play(draw(seed).without_backups())
-    assert verdict.violations == [], f"python tools/simulate.py --no-backups --seed {seed} -v"
+    verdict = play(replace(draw(seed).without_backups(), machines=()))
+    assert verdict.violations == [], f"python tools/simulate.py --no-backups --no-machines --seed {seed} -v"
 
 
 FOUND_WITH = [
@@ -123,6 +125,6 @@ FOUND_WITH = [
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "seed"), [*SEEDS_WITH, *FOUND_WITH])
 def test_seed_with_what_few_have(name: str, seed: int) -> None:
-    scenario, flag = draw(seed, forced=[name]), " --no-backups" * ((name, seed) in FOUND_WITH)
-    verdict = play(scenario.without_backups() if flag else scenario)
+    scenario, flag = draw(seed, forced=[name]), " --no-backups --no-machines" * ((name, seed) in FOUND_WITH)
+    verdict = play(replace(scenario.without_backups(), machines=()) if flag else scenario)
     assert verdict.violations == [], f"python tools/simulate.py --seed {seed} --with {name!r}{flag} -v"
