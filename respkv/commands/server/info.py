@@ -261,6 +261,7 @@ def _stats(context: Context) -> Fields:
         "acl_access_denied_cmd": statistics.denials.get("command", 0),
         "acl_access_denied_key": statistics.denials.get("key", 0),
         "acl_access_denied_channel": statistics.denials.get("channel", 0),
+        "acl_access_denied_tls_cert": statistics.denials.get("tls-cert", 0),
         "acl_access_denied_db": statistics.denials.get("database", 0),
         **_zeros("sync_full sync_partial_ok sync_partial_err"),
         "pubsub_channels": len(context.subscriptions.here[CHANNEL]),
