@@ -15,7 +15,7 @@ from respkv.transport.rpc_methods import RAW, RpcMethod, packed
 from respkv.transport.steps import Steps
 
 _Database = Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
-STEP_DOWN: Final[RpcMethod[int, bytes]] = RpcMethod("step-down", argument=packed(_Database), answer=RAW)  # type: ignore[arg-type]
+STEP_DOWN: Final[RpcMethod[int, bytes]] = RpcMethod("step-down", argument=packed(_Database), answer=RAW)
 """The answer is the reply for the client."""
 STEP_DOWN_TIMEOUTS: Final = 3
 """How long a leader takes at most to step down, in units of `request-timeout`."""
