@@ -74,6 +74,10 @@ FILES_ABOUT_CLUSTER = (
     REMOVED_FILE,
 )
 """Small files that are wrong in another cluster."""
+_NO_OTHER_REPLICA: Final = (
+    "there is no other replica to copy it from. Save a copy of the directory first; "
+    "then `--accept-data-loss yes` starts with what is left"
+)
 _PROMISE_ENDS: Final = (
     "accept-data-loss: linearizable databases may have lost acknowledged writes. A lock may get a second holder, and a "
     "fencing token may be given twice"
@@ -300,10 +304,7 @@ class Startup:
         """
         settings, ring = self._settings, self._ring
         if damages and ring.replica_count < 2 and not settings.accept_data_loss:
-            raise DamageError(
-                "there is no other replica to copy it from. Save a copy of the directory first; "
-                "then `--accept-data-loss yes` starts with what is left"
-            )
+            raise DamageError(_NO_OTHER_REPLICA)
         owed = restoration.owe_tail(me=self.me, replicas=self._recipients())
         start = StartState(
             address=self._address,
