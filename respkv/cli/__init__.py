@@ -15,6 +15,7 @@
 `probe_connection`  asks that node
 `console/`          serves a page that shows the cluster, and metrics for Prometheus
 `key`               shows where a key is stored and what each replica holds
+`top_keys`          shows the hot and the large keys
 `ring_changes`      lets nodes leave, and first shows what would move
 `cut_off`           refuses to give up nodes that run behind a network cut
 `repair`            compares replicas and shows the progress

@@ -31,6 +31,8 @@ COMMANDS = {
     "status": "status:show_status",
     "ready": "ready:check_ready",
     "key": "key:show_key",
+    "hot": "top_keys:show_hot",
+    "large": "top_keys:show_large",
     "console": "app:console",
     "metrics": "app:metrics",
     "import": "importing:run_import",

@@ -42,6 +42,7 @@ MODULES: Final = (
     "pubsub",
     "cluster.admin",
     "cluster.status",
+    "cluster.top_keys",
     "cluster.ring",
     "cluster.sentinel",
     "cluster.sentinel_admin",

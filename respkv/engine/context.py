@@ -32,6 +32,7 @@ from respkv.engine.users import Users
 from respkv.errors import ClientError
 from respkv.ids import NodeId
 from respkv.indexing.indexing import Indexing
+from respkv.keyspace.heat import Heat
 from respkv.keyspace.limits import Limits
 from respkv.leader.executor import Executor
 from respkv.leader.notifications import Notifications
@@ -111,6 +112,8 @@ class Context:
     refusals_total: int = 0
     """How many entries there were since the start."""
     monitors: list[Client] = field(default_factory=list)
+    heat: Heat
+    """Counts the uses of keys while RESPKV HOT runs."""
     pause: ClientPause = field(default_factory=ClientPause)
     statistics: NodeStatistics
     slow_events: SlowEvents = field(default_factory=SlowEvents)

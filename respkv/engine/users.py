@@ -15,7 +15,7 @@ Rule 5: Nodes of format 3 and earlier lock a user out if they do not know one of
 such rules in key patterns, which the next rule discards: `+@all ~rule:+@all ~rule:-save resetkeys`. The wrapping cannot
 depend on the format in use, because users already exist when a cluster is founded. Nodes of formats 4 to 6 unwrap
 `~rule:`, but do not know the rules about some subcommands. A user with such a rule gets a second layer, `~rule7:`,
-which those nodes discard.
+which those nodes discard. `~rule8:` does the same for nodes of format 7.
 Rule 6: Releases without JSON, search and filters accept any name behind `json.`, `ft.` and `bf.`. Such a typo is
 refused now, but one in a stored user is skipped, because it must not lock the user out.
 Rule 7: Rules about databases are stored only from format 8 on, and never wrapped: a node that cannot enforce them has
@@ -35,6 +35,7 @@ from typing import Final
 
 from respkv.config.command_names import (
     AFTER_FORMAT_6,
+    AFTER_FORMAT_7,
     FORMAT_3_COMMANDS,
     FURTHER_CATEGORIES,
     KNOWN_CONTAINERS,
@@ -144,8 +145,9 @@ SELECTORS_MAX: Final = 20_000
 COMMAND_RULES_MAX: Final = 1000
 """For one selector. It is more than there are commands."""
 _WRAPPER: Final = b"~rule:"
-_WRAPPER_OF_FORMAT_7: Final = b"~rule7:"
-_WRAPPED: Final = re.compile(rb"(?<= )((?:~rule7?:\S+ )+)(resetkeys)?")
+_LAYERS: Final = ((b"~rule7:", AFTER_FORMAT_7), (b"~rule8:", frozenset[str]()))
+"""The wrapper of each further layer, and the commands that its oldest readers do not know."""
+_WRAPPED: Final = re.compile(rb"(?<= )((?:~rule[78]?:\S+ )+)(resetkeys)?")
 _ABOUT_MODULE: Final = re.compile(rb" [+-]((?:json|ft|bf)\.[a-z0-9_.]{1,40})(\|[^ )]+)?(?![^ )])")
 _ALL: Final = b"*"
 NO_CHANNELS: Final = b"resetchannels"
@@ -265,10 +267,13 @@ class Selector:
         older = [rule for rule in self.command_rules if _is_of_format_3(rule)]
         if len(older) == len(self.command_rules):
             return self.shown()
-        wrapped = [_WRAPPER + rule for rule in self.command_rules if rule[1:].decode("latin-1") not in AFTER_FORMAT_6]
-        if len(wrapped) < len(self.command_rules):
-            wrapped += [b"resetkeys", *[_WRAPPER_OF_FORMAT_7 + rule for rule in self.command_rules]]
-        return b" ".join([*older, *wrapped, b"resetkeys", *self._pattern_rules()])
+        wrapped: list[bytes] = []
+        for wrapper, unknown in ((_WRAPPER, AFTER_FORMAT_6 | AFTER_FORMAT_7), *_LAYERS):
+            known = [wrapper + rule for rule in self.command_rules if rule[1:].decode("latin-1") not in unknown]
+            wrapped += [*known, b"resetkeys"]
+            if len(known) == len(self.command_rules):
+                break
+        return b" ".join([*older, *wrapped, *self._pattern_rules()])
 
     def _may_run(self, command: Command, words: list[bytes]) -> bool:
         if self.commands is None or command.name in self.commands or "no_auth" in command.flags:

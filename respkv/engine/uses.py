@@ -1,12 +1,14 @@
-"""Counts the commands of a client as uses of their keys, for eviction, and follows CLIENT NO-TOUCH. Pure."""
+"""Counts the commands of a client as uses of their keys, for eviction and RESPKV HOT. Follows NO-TOUCH. Pure."""
 
 from __future__ import annotations
 
 from respkv import formats
 from respkv.engine.client import Client
 from respkv.engine.context import Context
-from respkv.engine.spec import Command
+from respkv.engine.spec import WRITE, Command
 from respkv.engine.table import find_forwarded
+from respkv.engine.users import access_of
+from respkv.keyspace.sample import NO_USE_GROUPS
 from respkv.leader.internal_names import NO_TOUCH_READER, NO_TOUCH_WRITER
 
 
@@ -16,6 +18,22 @@ def note_uses(context: Context, client: Client, command: Command, words: list[by
     if sample is not None:
         keys, is_blind = command.keys.of(words), command.is_blind(words)
         sample.note_command(command.shown_name, command.group, keys, is_blind=is_blind, no_touch=client.no_touch)
+
+
+def note_heat(context: Context, command: Command, words: list[bytes]) -> None:
+    """Count a command for RESPKV HOT. `words` have their stored names."""
+    for key, is_write in written_or_read(command, words, command.keys.of(words)).items():
+        context.heat.note(key, is_write=is_write)
+
+
+def written_or_read(command: Command, words: list[bytes], keys: list[bytes]) -> dict[bytes, bool]:
+    """Return whether a command writes each of its keys. Scripts count by their calls, and channels are no keys."""
+    found: dict[bytes, bool] = {}
+    if command.group not in NO_USE_GROUPS:
+        access = access_of(command, words)
+        for place, key in enumerate(keys):
+            found[key] = found.get(key, False) or (command.is_write and WRITE in access[-1 if place else 0])
+    return found
 
 
 def with_no_touch(context: Context, client: Client | None, words: list[bytes]) -> list[bytes]:

@@ -12,3 +12,5 @@ Event = tuple[str, bytes]
 Message = tuple[int, bytes, bytes]
 """What a script or a transaction has published: the kind of channel, its name, and the text."""
 CALLED: Final = "called"
+USED: Final = "used"
+"""Its second item says how often a script has read and written each key (see `heat`)."""

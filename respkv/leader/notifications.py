@@ -21,7 +21,8 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.databases import database_of, is_linearizable, shown
 from respkv.ids import NodeId
 from respkv.keyspace import hashes
-from respkv.keyspace.events import CALLED, Event, Message
+from respkv.keyspace.events import CALLED, USED, Event, Message
+from respkv.keyspace.heat import Heat
 from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.subscriptions import CHANNEL
@@ -95,11 +96,13 @@ class Notifications:
         *,
         store: Store,
         turn: Turn,
+        heat: Heat,
         show_line: Callable[[bytes], None],
         events_of: Callable[[list[bytes]], KeyEvents | None],
     ) -> None:
         """`show_line` sends a line to the clients that use MONITOR. `events_of` looks a command up in the table."""
         self._events_of = events_of
+        self._heat = heat
         self._messages = messages
         self._show_line = show_line
         self._store = store
@@ -176,6 +179,8 @@ class Notifications:
             event, key = each
             if event == CALLED:
                 self._show_line(key)
+            elif event == USED:
+                self._heat.note_packed(key)
             elif CLASS_OF[event] in flags and (event != "expired" or self._is_first_region or is_linearizable(key)):
                 if "K" in flags:
                     publish(CHANNEL, b"__keyspace@%d__:%b" % (database_of(key), shown(key)), event.encode())

@@ -123,6 +123,8 @@ class ScriptNode:
     """The open collections, to tell which are large."""
     monitors: Sequence[object]
     """The clients that use MONITOR."""
+    sketches: Sequence[object]
+    """Not empty while hot keys are counted."""
     home_of: Callable[[bytes], int]
     """Returns the same for all keys that are together."""
     names: KeyNames

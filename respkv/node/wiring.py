@@ -46,6 +46,7 @@ from respkv.engine.table import COMMANDS, events_of
 from respkv.ids import NodeId
 from respkv.indexing.cursor_store import ClientConnection
 from respkv.indexing.indexing import Indexing
+from respkv.keyspace.heat import Heat
 from respkv.keyspace.resets import Resets
 from respkv.leader.executor import Executor, OtherWays
 from respkv.leader.notifications import Notifications
@@ -75,6 +76,7 @@ from respkv.node.membership.topology import Topology
 from respkv.node.peers.frame_handlers import FrameHandlers, Framing
 from respkv.node.peers.rpc_server import RpcServer
 from respkv.node.peers.scans import Scans
+from respkv.node.peers.top_keys import TopKeys
 from respkv.node.start_state import StartState
 from respkv.node.stopping import Stopping
 from respkv.node.upkeep.caches import Caches
@@ -266,10 +268,12 @@ class Wiring:
             turn=self._turn,
             hears_of=(lambda client, key: hears_of(self.context, client, key)) if has_shard_port else None,
         )
+        self.heat = Heat()
         self.notifications = Notifications(
             self.messages,
             store=self.store,
             turn=self._turn,
+            heat=self.heat,
             show_line=lambda line: show_line(self.context, line),
             events_of=events_of,
         )
@@ -494,6 +498,7 @@ class Wiring:
             notifications=self.notifications,
             tracking=self.tracking,
             rng=rng,
+            heat=self.heat,
             started=self._turn.now,
             started_wall_ms=self._turn.wall_ms,
             clients=self.clients,
@@ -663,6 +668,7 @@ class Wiring:
             *self.positions.rpc_handlers(),
             *self.anti_entropy.rpc_handlers(),
             *Scans(local, rng=self.context.rng).rpc_handlers(),
+            *TopKeys(local, self.heat).rpc_handlers(),
             *self.regions.rpc_handlers(),
             *self.collection_sync_server.rpc_handlers(),
             *self.collection_syncs.rpc_handlers(),

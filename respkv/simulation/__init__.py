@@ -55,6 +55,7 @@ Mixed seeds:
 `subscribers`     clients that get keyspace events
 `absences`        a node or a region is away for long, while keys die
 `operators`       directories are replaced by copies
+`top_keys`        asks for the hot and the large keys, and checks the lists
 `edits`           files are edited, and the check that the last change of a directive stays
 `observer`        notes the effects of features from the counters of the nodes
 

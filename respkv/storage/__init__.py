@@ -15,6 +15,7 @@
 `dropped_rows`        deletes the sections to which no root refers. Pure
 `section_rows`        large collections in the tables before format 8. Pure
 `key_counts`          counts of the keys in memory and in the tables. Pure
+`large_keys`          remembers which keys are the largest. Pure
 `timetables`          the keys that expire, in the order of their times. Pure
 `overdue`             counts the collections that have expired and cannot be deleted yet. Pure
 `cold_reapable`       the names of tombstones and the like that are only in the tables. Pure

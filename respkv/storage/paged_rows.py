@@ -60,6 +60,12 @@ def cells_bytes(root: bytes) -> int:
     return stamp_at(root, context_end(root) + 9)
 
 
+def cells_count(root: bytes, kind: int) -> int:
+    """Return how many cells of one type a root has."""
+    parts = _body(root)[0]
+    return sum([summary[1] for summary in parts[kind][0][0][2]]) if kind in parts else 0
+
+
 def _body(root: bytes) -> Root:
     body: Root = _decode(root[context_end(root) + _HEAD.size :])
     return body

@@ -42,6 +42,7 @@ from respkv.storage.freeze import REAPED_PARTITION, Freeze, Row
 from respkv.storage.garbage import FREED_PER_TURN, FREED_PER_TURN_MIN, Garbage, shrink
 from respkv.storage.hash_trees import HashTrees
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, KeyCounts
+from respkv.storage.large_keys import LargeKeys
 from respkv.storage.open_collections import OpenCollections
 from respkv.storage.residency import Residency
 from respkv.storage.tree_changes import TreeChanges
@@ -95,6 +96,7 @@ class Store:
         self.newest = ABSENT
         """The record with the latest stamp that was ever in memory."""
         self.key_counts = KeyCounts(partitions_count=count)
+        self.large_keys = LargeKeys(self.layout, self.shards, flush_stamps=self.flush_stamps, elements=self.elements)
         self.dirty = DirtyKeys(partitions_count=count)
         self.frozen: Freeze | None = None
         self.trees = HashTrees(ring_size=ring_size)
@@ -238,6 +240,7 @@ class Store:
     def note_time(self, now_ms: int) -> None:
         """Note the time for rule 7. It goes back with the clock, so that a value that was removed early can return."""
         self._expired_until_ms = now_ms
+        self.large_keys.note_time(now_ms)
 
     def take_in(self, partition: int, key: bytes, record: bytes) -> bool:
         """Do what `merge` does, with a record that no command has made on this node as the leader of its key."""
@@ -332,6 +335,8 @@ class Store:
         self.shards[partition][key] = record + elements
         self.key_counts.resize(partition, self.held(partition, key), len(elements))
         self._record_bytes += len(elements)
+        if len(record) + len(elements) > self.large_keys.gate_bytes:
+            self.large_keys.note(key, self.shards[partition][key])
 
     def update(self, partition: int, key: bytes, collection: Collection) -> bytes:
         """Take over a collection that has changed. Returns its identity, or the plain record that it equals now."""
@@ -377,6 +382,8 @@ class Store:
         self.newest = max(self.newest, record)
         self.tree_changes.note(partition, key, old or ABSENT, record, flush_stamp=self.flush_stamps[partition])
         self._record_bytes += len(record) - (len(old) if old is not None else -len(key) - ENTRY_OVERHEAD_BYTES)
+        if len(record) > self.large_keys.gate_bytes:
+            self.large_keys.note(key, record)
 
     def _tell_feed(self, partition: int, key: bytes, *, old: bytes, new: bytes) -> None:
         if self.has_flush_stamp:
@@ -477,12 +484,16 @@ class Store:
         else:
             self.add_unchanged(partition, key, record)
             self.key_counts.replace(partition, key, ABSENT, record, flush_stamp=self.flush_stamps[partition])
+        # After a flush, a row may be counted again with fewer elements.
+        if len(record) > self.large_keys.gate_bytes or self.has_flush_stamp:
+            self.large_keys.note_row(key, record)
 
     def uncount_row(self, partition: int, key: bytes, record: bytes) -> None:
         """Take a row out of the counts and trees. It was not in memory, and `direct_rows` has deleted it."""
         self.trees.replace(partition, key, identity(record), ABSENT)
         self.key_counts.load(partition, key, record)
         self.key_counts.replace(partition, key, record, ABSENT, flush_stamp=self.flush_stamps[partition])
+        self.large_keys.note_row(key, ABSENT)
         self._partitions_dropped.add(partition)
 
     def delete_rows(self, partition: int, key: bytes, rows: set[int]) -> None:
@@ -502,6 +513,7 @@ class Store:
         if record:
             assert not self.residency.is_on_its_way(partition, key), "rule 2: the tables have what leaves memory"
             assert not self.elements.must_stay(key), "rule 2 of `open_collections`: the tables have its root"
+        self.large_keys.note_leaving(key, record)
         whole, is_unread = record, len(self.residency.unread) > 0 and self.residency.is_unread(partition, key)
         if record and key in self.elements.stored.roots:
             size = self.elements.unload_root(key)
@@ -600,6 +612,7 @@ class Store:
     def clear(self) -> None:
         """Remove all records. A flush has removed each of them, and the tables have no others."""
         self.key_counts.clear()
+        self.large_keys.clear()
         self.garbage.add_dictionaries(self.shards)
         self.shards[:] = [{} for _ in self.flush_stamps]
         self._record_bytes = 0

@@ -35,6 +35,7 @@ def raise_flush_stamps(store: Store, flush_stamps: Mapping[int, bytes], *, highe
     risen = store.set_flush_stamps(flush_stamps)
     if not risen:
         return Flushed(risen, is_empty=False)
+    store.large_keys.open_groups()
     if store.feed.is_on:
         store.feed.note_flush(risen)
     flushed = {partition for partitions in risen for partition in partitions}

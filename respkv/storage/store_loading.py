@@ -152,6 +152,7 @@ def _survey_root(store: Store, partition: int, key: bytes, root: bytes, *, memor
             store.elements.hold_root(key, root)
         else:
             store.elements.stored.cold_bytes[partition] += cells_bytes(root)
+            store.large_keys.note_row(key, root)
 
 
 def end_survey(store: Store, partition: int) -> None:

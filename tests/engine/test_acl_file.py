@@ -50,6 +50,13 @@ def test_rules_about_commands_of_other_servers_are_kept_and_cost_nothing() -> No
     assert not user.is_restricted
 
 
+def test_rules_about_the_newest_subcommands_are_hidden_from_nodes_of_format_7() -> None:
+    user = user_with("on ~a +@all -respkv|moment -respkv|hot")
+    assert read_user(user.name, user.rules()) == user
+    assert [rule for rule in user.rights().split() if b"respkv|hot" in rule] == [b"~rule8:-respkv|hot"]
+    assert b"~rule7:-respkv|moment resetkeys ~rule8:+@all" in user.rights()
+
+
 def test_a_typo_that_an_earlier_release_has_stored_locks_nobody_out() -> None:
     def stored(*rules: str) -> bytes:
         wrapped = " ".join(f"~rule:{rule}" for rule in ("+@all", *rules))

@@ -34,6 +34,7 @@ NAMING_OTHERS = {
     "cluster/databases.py": "counts and leaders",
     "cluster/masters.py": "leaders",
     "cluster/outlook.py": "replicas and quorums",
+    "cluster/top_keys.py": "each node leaves out the keys that the user may not read",
     "connection/basic.py": "SELECT declares its database, and each command after RESET is checked",
     "keys/scan.py": "FLUSHALL declares that it uses all",
     "keys/rename.py": "MOVE and COPY declare their databases",

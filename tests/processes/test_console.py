@@ -102,6 +102,22 @@ def test_the_page_shows_the_cluster_to_those_who_have_the_address(cluster: Clust
         assert cluster[1].ask("CONFIG", "GET", "read-quorum") == [b"read-quorum", b"all"]
 
 
+def check_top_keys(page, port):
+    """Hot and large keys show when they are asked for, as text."""
+    assert ask(port, "SET", "<i>" + "long" * 500, "x" * 100_000) == b"OK"
+    page.get_by_role("button", name="Find large keys").click()
+    expect(page.locator("#top-tables tbody tr").first).to_contain_text(re.compile(r"<i>long.* …0string98 KiB"))
+    page.get_by_role("button", name="Find hot keys").click()
+
+    def shows_hot_key():
+        ask(port, "GET", "<u>hot")
+        if page.locator("#top-hot").is_enabled() and "<u>hot" not in page.locator("#top-tables").text_content():
+            page.locator("#top-hot").click()
+        return "<u>hot" in page.locator("#top-tables").text_content()
+
+    wait_until("the hot key is listed", shows_hot_key)
+
+
 def check_first_screen(page, port, names):
     """The nodes have the names of `respkv up` and their own colours, and ordinary errors and slow commands show."""
     expect(page.locator("#nodes td.name")).to_have_text(names)
@@ -129,6 +145,7 @@ def check_first_screen(page, port, names):
 
     wait_until("the error is listed", lambda: shows("#errors", "WRONGTYPE"))
     wait_until("the slow command is listed", lambda: shows("#slow", "LPUSH <b> element"))
+    check_top_keys(page, port)
 
 
 @pytest.mark.slow

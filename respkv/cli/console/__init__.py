@@ -8,6 +8,7 @@
 `history`        turns what they count into figures of the last minutes
 `events`         finds what has changed between two samples
 `slow_commands`  collects the SLOWLOG of all nodes
+`top_keys`       asks for the hot and the large keys
 `staleness`      predicts what each choice of R and W costs
 `traffic`        writes and reads test keys, and counts older values
 `controls`       stops, kills and starts the nodes of `respkv up`

@@ -33,6 +33,7 @@ from respkv.cli.console.controls import Controls
 from respkv.cli.console.exposition import exposition
 from respkv.cli.console.history import separated
 from respkv.cli.console.sampler import FAILURES, Sampler
+from respkv.cli.console.top_keys import top_keys
 from respkv.cli.console.verdict import judge
 from respkv.cli.local_cluster import is_taken
 from respkv.cli.output import EXIT_OK, addressed
@@ -72,6 +73,7 @@ class Console:
     def app(self) -> Starlette:
         pages = [Route(path, partial(_send_file, name)) for path, name in FILES.items()]
         reads = {"/data": self.data, "/ring": self.ring, "/key": self.key}
+        reads |= {f"/{name}": partial(top_keys, self._sampler, name.upper()) for name in ("hot", "large")}
         changes = {"/settings": self.settings, "/node": self.node, "/cut": self.cut, "/traffic": self.traffic}
         changes["/link"] = self.link
         routes = [

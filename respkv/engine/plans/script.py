@@ -38,7 +38,7 @@ from respkv.engine.monitor import asking_for_calls, line_of
 from respkv.engine.plans.cross_partition import new_token, release
 from respkv.engine.spec import FIRST, Command, Where
 from respkv.engine.table import COMMANDS, INTERNAL, REDIS_VERSION, find, find_with_subcommand
-from respkv.engine.uses import with_no_touch
+from respkv.engine.uses import with_no_touch, written_or_read
 from respkv.errors import (
     NOTHING_DONE,
     ClientError,
@@ -51,7 +51,8 @@ from respkv.errors import (
     error_from,
 )
 from respkv.keyspace import hashes
-from respkv.keyspace.events import CALLED
+from respkv.keyspace.events import CALLED, USED
+from respkv.keyspace.heat import Uses, pack_uses
 from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.keyspace.limits import WRITTEN_BYTES_MAX
 from respkv.keyspace.undo import Undo
@@ -111,6 +112,7 @@ def script_node_of(context: Context) -> ScriptNode:
         settings=context.settings,
         elements=context.store.elements,
         monitors=context.monitors,
+        sketches=context.heat.sketches,
         home_of=context.store.layout.home_of,
         names=HeldNames(context.store, is_behind=lambda: context.me in context.live.behind()),
         receivers=context.subscriptions.receivers,
@@ -209,6 +211,8 @@ class ScriptRun(Caller):
         self._showable_bytes = SHOWN_BYTES_MAX if scripts.node.monitors or scripts.is_monitored else 0
         self._undo: Undo | None = db.new_undo() if self._showable_bytes else None
         """Knows what was written, and the events. Set before the first of them."""
+        self._uses: Uses | None = {} if scripts.node.sketches else None
+        """The reads and writes of each key, while hot keys are counted."""
         self._written_bytes = 0
         """The length of the commands that write or publish."""
         self._is_midway = scripts.transaction is not None
@@ -245,6 +249,8 @@ class ScriptRun(Caller):
                 error = error_from(reply)
                 self.refuse(RefusalError(str(error), code=error.code))
             if not self._needed:
+                if self._uses:
+                    self._db.add_event((USED, pack_uses(self._uses)))
                 return reply
         except NotReadyError:
             pass
@@ -343,6 +349,9 @@ class ScriptRun(Caller):
                 self._admit(key)
         used = named if allowed.command.further_keys is None else named + self._admit_further(allowed, words)
         db.note_uses(allowed.command.shown_name, allowed.command.group, named)
+        if self._uses is not None:
+            for key, is_write in written_or_read(allowed.command, words, named).items():
+                self._uses.setdefault(key, [0, 0])[int(is_write)] += 1
         if allowed.is_write:
             self._begin_write(used)
             if allowed.may_add and not self._scripts.allows_oom:

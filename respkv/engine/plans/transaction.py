@@ -25,7 +25,7 @@ from respkv.engine.plans.quorum_read import heading
 from respkv.engine.plans.script import for_caller
 from respkv.engine.slowlog import note_slow_command
 from respkv.engine.spec import Queued, Where
-from respkv.engine.uses import note_uses, with_no_touch
+from respkv.engine.uses import note_heat, note_uses, with_no_touch
 from respkv.errors import ClientError
 from respkv.leader.internal_names import APART, EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS
 from respkv.resp.numbers import digits
@@ -133,6 +133,8 @@ def _count_calls(request: Request, queued: Queued, replies: list[bytes], *, star
     context.statistics.commands_total += len(queued)
     for (entry, words), reply in zip(queued, replies, strict=True):
         note_uses(context, request.connection, entry, words)
+        if context.heat.sketches:
+            note_heat(context, entry, words)
         entry.statistics.calls += 1
         entry.statistics.failed += reply.startswith(b"-")
     if context.logs_all():

@@ -20,7 +20,7 @@ from respkv.engine.plans.script_thread import run_in_thread
 from respkv.engine.plans.transaction import with_stored_names
 from respkv.engine.spec import Command, Queued, Where
 from respkv.engine.table import INTERNAL
-from respkv.engine.uses import note_uses, with_no_touch
+from respkv.engine.uses import note_heat, note_uses, with_no_touch
 from respkv.errors import ClientError, ConsistencyChangedError, OverloadedError, error_from
 from respkv.leader.internal_names import AT_KEY
 from respkv.leader.jobs import NO_ITEMS, is_deletion
@@ -93,7 +93,9 @@ class Dispatcher:
 
     def note_quick(self, command: Command, key: bytes) -> None:
         """Count a command on the quick way as a use of its key."""
-        room = self.shortcuts.room
+        room, heat = self.shortcuts.room, self.shortcuts.heat
+        if heat is not None and command.group != "scripting":
+            heat.note(key, is_write=command.is_write)
         if room is not None and room.sample.counts(key):
             room.sample.note_command(command.shown_name, command.group, [key], is_blind=False, no_touch=False)
 
@@ -153,6 +155,8 @@ class Dispatcher:
         request.may_wait = not session.is_admitted
         if self.shortcuts.room is not None:
             note_uses(self.context, session.subject, command, request.words)
+        if self.shortcuts.heat is not None:
+            note_heat(self.context, command, request.words)
         if self.is_led(command, request.words, keys) and not (command.blocks and request.may_wait):
             # Only MSET writes several keys blindly. A client reads keys that keep siblings one by one, so each is
             # written by itself.

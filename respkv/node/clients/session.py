@@ -180,7 +180,7 @@ class Session(ScheduledClient):
         coordinator, in_flight_max = dispatcher.coordinator, 0 if self._is_held or self._postponed else self._window
         out, pending, busy, table = self.out, self.pending, self.busy, self._table
         shortcuts, long_bytes_max = dispatcher.shortcuts, schedule.long_bytes_max()
-        are_open, room = shortcuts.are_open(self.mode) and not schedule.is_starting, shortcuts.room
+        are_open, counts_keys = shortcuts.are_open(self.mode) and not schedule.is_starting, shortcuts.counts_keys
         admits_all = are_open and shortcuts.admit_all(self.mode)
         position = sets = gets = quick = 0
         self._schedule.touch(self)
@@ -200,8 +200,6 @@ class Session(ScheduledClient):
                     user = BLIND_WRITES if is_set else READS
                     if pending and busy.get(key, user) != user:
                         break
-                    if room is not None:
-                        room.sample.note(key, is_blind=is_set)
                     try:
                         if is_set:
                             sets += 1
@@ -215,6 +213,8 @@ class Session(ScheduledClient):
                             reply = coordinator.reads.get_plain(self, key)
                     except ClientError as error:
                         reply = dispatcher.command_stats.failed(command, error)
+                    if counts_keys:
+                        shortcuts.count_key(key, is_write=is_set)
                     if reply is not None and not (self.mode.closes_on_timeout and self._close_for(reply) >= 0):
                         if pending:
                             pending.append([reply])
@@ -300,17 +300,17 @@ class Session(ScheduledClient):
         return True
 
     def _may_use(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
-        """Return whether a command on the plain way may use its keys now. If so, that is counted for eviction."""
+        """Return whether a command on the plain way may use its keys now. If so, they are counted as used."""
         if self._rights is not None and not self._rights.allow(command, words, keys):
             return False
-        user, room = BLIND_WRITES if command.is_write else READS, self._dispatcher.shortcuts.room
+        user, shortcuts = BLIND_WRITES if command.is_write else READS, self._dispatcher.shortcuts
         if self.pending:
             for key in keys:
                 if self.busy.get(key, user) != user:
                     return False
-        if room is not None:
+        if shortcuts.counts_keys:
             for key in keys:
-                room.sample.note(key, is_blind=command.is_write)
+                shortcuts.count_key(key, is_write=command.is_write)
         self.last_command = command.shown_name
         return True
 

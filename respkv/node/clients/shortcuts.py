@@ -23,6 +23,7 @@ from respkv.engine.modes import PortMode
 from respkv.engine.spec import Command
 from respkv.engine.users import User
 from respkv.ids import NodeId
+from respkv.keyspace.heat import Heat
 from respkv.keyspace.room import DatabaseLimits
 from respkv.node.clients.redirects import is_cut_off
 
@@ -80,6 +81,10 @@ class Shortcuts:
         """Whether this node is cut off. Computed once in a turn, when a client that follows redirects needs it."""
         self.room: DatabaseLimits | None = None
         """The memory limits of the databases. None if, when the turn began, none had a limit or counted key uses."""
+        self.heat: Heat | None = None
+        """None unless hot keys were being counted when the turn began."""
+        self.counts_keys = False
+        """Whether the plain way has to call `count_key`."""
         self.closed: frozenset[int] = frozenset()
         """The databases that refuse writes in this turn, because their consistency changes."""
         self._is_paused = False
@@ -93,11 +98,20 @@ class Shortcuts:
         context = self._context
         self._is_cut_off = None
         self.room = context.executor.keyspace.room
+        self.heat = context.heat if context.heat.sketches else None
+        self.counts_keys = self.room is not None or self.heat is not None
         self.closed = context.linearizable.closings.closed
         self._is_paused = context.pause.until is not None or context.pause.holds_writers
         self._are_open = not (
             is_overloaded or context.monitors or context.logs_all() or (self._is_paused and context.pause.is_for_all)
         )
+
+    def count_key(self, key: bytes, *, is_write: bool) -> None:
+        """Count a read or a blind write on the plain way, for eviction and for RESPKV HOT."""
+        if self.room is not None:
+            self.room.sample.note(key, is_blind=is_write)
+        if self.heat is not None:
+            self.heat.note(key, is_write=is_write)
 
     def are_open(self, mode: PortMode) -> bool:
         """Return whether any command of a client may take a shortcut. Only the general path replies CLUSTERDOWN."""

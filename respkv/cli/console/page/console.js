@@ -8,6 +8,7 @@ import { describe, nameOf, nodeOf, setNodes, showNodes, stateOf } from "./nodes.
 import { buildQuorums, showQuorums } from "./quorums.js";
 import { buildRegions } from "./regions.js";
 import { drawRing } from "./ring.js";
+import { showTopKeys } from "./top_keys.js";
 
 const INTERVAL_MS = 2000;
 
@@ -177,6 +178,7 @@ async function refresh() {
   showRing();
   showNodes(data, (node, action) => change("node", { node: node.id, action }));
   showCut();
+  showTopKeys(nodes());
   showQuorums(data);
   showEvents(data.events);
   showErrors(data.errors);
