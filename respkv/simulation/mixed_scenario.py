@@ -43,6 +43,8 @@ ROOMY_BYTES: Final = 40_000
 is refused. Indexes need three times as much."""
 PACKETS: Final = 40
 """About this many packets of the usual workload are sent, unless faults hold the clients up."""
+CLOSING_PERIOD: Final = 20
+"""One of this many seeds has `close-on-timeout`."""
 
 
 def draw_features(seed: int, *, forced: Collection[Feature] = ()) -> frozenset[Feature]:
@@ -63,7 +65,7 @@ def draw_without_stock(seed: int, *, forced: Collection[Feature] = (), without: 
         seed=seed,
         features=features,
         nodes=max(rng.choice(NODES), 3 * is_long),
-        directives=_directives(rng, features),
+        directives=_directives(rng, features) | ({} if (seed + 1) % CLOSING_PERIOD else {"close-on-timeout": "port"}),
         emptied=EMPTIED,
         flushed=FLUSHED if Feature.DOCUMENTS in features else None,
         skew_ms=rng.choice((0.0, 0.0, 5.0, 5.0, 100.0)),

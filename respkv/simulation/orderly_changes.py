@@ -1,4 +1,4 @@
-"""An operator who lets a node leave, changes N, or restarts one node after the other, during a mixed load."""
+"""An operator who lets a node leave, changes N, moves leaders, or restarts nodes in turn, during a mixed load."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ ACTIONS: Final = 5
 """About this many pauses between actions fit into the load."""
 DOWN_S: Final = (0.1, 0.8)
 LOOK_S: Final = 0.1
+DRILL_PERIOD: Final = 10
+"""In one of this many seeds the operator sends SENTINEL FAILOVER, unless another change is planned."""
 
 
 class OrderlyChanges(Programs):
@@ -26,7 +28,12 @@ class OrderlyChanges(Programs):
             return [self._repeat([b"RESPKV", b"LEAVE", self.world.processes[0].me.encode()])]
         if scenario.factors:
             return [self._repeat([b"CONFIG", b"SET", b"replication-factor", b"%d" % self.rng.choice(scenario.factors)])]
-        return []
+        return [self._drill()] if (scenario.seed + 1) % DRILL_PERIOD == 0 else []
+
+    def _drill(self) -> Program:
+        databases = sorted({0, *self.world.scenario.databases})
+        while (yield self.pause(ACTIONS)) is None and not self.is_over:
+            yield from self.call(0, [[b"SENTINEL", b"FAILOVER", b"db%d" % self.rng.choice(databases)]])
 
     def _repeat(self, words: list[bytes]) -> Program:
         while (yield self.pause(ACTIONS)) is None and not self.is_over:
