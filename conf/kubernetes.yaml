@@ -22,7 +22,7 @@ metadata:
 data:
   # The same for all nodes. Pods beyond the first three join by themselves.
   respkv.conf: |
-    bind *
+    bind * -::*
     port 6379
     cluster-port 16379
     cluster-nodes respkv-0.respkv:6379 respkv-1.respkv:6379 respkv-2.respkv:6379
@@ -110,7 +110,7 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
-          args: [metrics, --host, respkv, --conf, /etc/respkv/secret.conf, --bind, 0.0.0.0]
+          args: [metrics, --host, respkv, --conf, /etc/respkv/secret.conf, --bind, "*"]
           env:
             - { name: RESPKV_PORT, value: "6379" }
           ports: [{ name: metrics, containerPort: 9121 }]
@@ -139,7 +139,8 @@ spec:
   serviceName: respkv
   replicas: 3
   selector: { matchLabels: { app: respkv } }
-  # The first three nodes need each other to start.
+  # The first three nodes need each other to start. With this policy a rollout may stop a pod while another one is down,
+  # so the node itself waits: see sigterm-waits-for-peers below.
   podManagementPolicy: Parallel
   # After an upgrade of one pod, the others have this time to deliver what it missed.
   minReadySeconds: 30
@@ -150,7 +151,7 @@ spec:
         app.kubernetes.io/name: respkv
         app.kubernetes.io/instance: "respkv"
       annotations:
-        checksum/conf: c966a13c7250261a3a0d0bb948ae322ac2e9b6f4e6357d298c4a60999adbcbbd
+        checksum/conf: 3fdc152cd8113a6adf861e8ad83893b6148d24b2465e47be1d00fdb691b62d69
     spec:
       automountServiceAccountToken: false
       # A Service of some other program could otherwise set variables such as RESPKV_PORT.
@@ -163,8 +164,8 @@ spec:
         runAsUser: 1000
         seccompProfile:
           type: RuntimeDefault
-      # The time of preStop, shutdown-timeout, and 15 seconds to sync the log and to ship it to the archive.
-      terminationGracePeriodSeconds: 30
+      # The time of preStop, the wait for other nodes, shutdown-timeout, and 15 seconds to sync and to archive the log.
+      terminationGracePeriodSeconds: 2592030
       affinity:
         # Two nodes on one machine would fail together.
         podAntiAffinity:
@@ -182,15 +183,21 @@ spec:
             - /etc/respkv/respkv.conf
             - --cluster-announce-ip
             - $(POD_NAME).respkv
+            - --machine-name
+            - $(POD_MACHINE)
+            # To stop a node that waits: kubectl exec POD -- sh -c 'kill -INT 1'
+            - --sigterm-waits-for-peers
+            - "yes"
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: POD_MACHINE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
             - { name: RESPKV_PORT, value: "6379" }
           ports:
             - { name: clients, containerPort: 6379 }
             - { name: nodes, containerPort: 16379 }
           # There is no liveness probe: a node that reads its data, is being rebuilt or is cut off must not restart.
           readinessProbe:
-            exec: { command: [respkv, ready, --conf, /etc/respkv/respkv.conf] }
+            exec: { command: [respkv, ready, --conf, /etc/respkv-at-start/secret.conf] }
             failureThreshold: 3
             periodSeconds: 5
             timeoutSeconds: 10
@@ -204,10 +211,10 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: tmp, mountPath: /tmp }
-            # With subPath, the probe reads the files with which the node has started. Otherwise a new password or a
-            # bad line would reach the probes of all pods at once, and none would be ready.
-            - { name: conf, mountPath: /etc/respkv/respkv.conf, subPath: respkv.conf, readOnly: true }
-            - { name: conf, mountPath: /etc/respkv/secret.conf, subPath: secret.conf, readOnly: true }
+            - { name: conf, mountPath: /etc/respkv, readOnly: true }
+            # With subPath, the probe reads the password with which the node has started. Otherwise a new one would
+            # reach the probes of all pods at once, and none would be ready.
+            - { name: conf-at-start, mountPath: /etc/respkv-at-start/secret.conf, subPath: secret.conf, readOnly: true }
       volumes:
         - { name: tmp, emptyDir: {} }
         - name: conf
@@ -215,7 +222,12 @@ spec:
             defaultMode: 0440
             sources:
               - configMap: { name: respkv }
-              - secret: { name: "respkv", items: [{ key: secret.conf, path: secret.conf }] }
+              - secret: { name: "respkv" }
+        - name: conf-at-start
+          secret:
+            secretName: "respkv"
+            defaultMode: 0440
+            items: [{ key: secret.conf, path: secret.conf }]
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

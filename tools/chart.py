@@ -67,6 +67,7 @@ ALL_OFF: dict[str, Any] = {
     "config": {"maxmemory": 0},
     "spread": {"machines": "none"},
     "disruptionBudget": {"enabled": False},
+    "quorumGuard": {"waitSeconds": 0},
     "metrics": {"enabled": False},
     "podSecurityContext": {"runAsUser": None, "runAsGroup": None, "fsGroup": None},
 }
@@ -76,13 +77,17 @@ ALTERNATIVES: dict[str, Any] = {
         "enabled": True,
         "existingSecret": "certificate",
         "keepPlainPort": True,
-        "betweenNodes": False,
+        "betweenNodes": "optional",
         "clientCertificates": "none",
     },
     "services": {"standalone": {"enabled": True}, "shard": {"enabled": True, "tls": True}},
     "spread": {"machines": "preferred", "zones": "preferred"},
     "archive": {"url": "/archive", "existingClaim": "archive", "retentionSeconds": 31_536_000},
     "serviceAccount": {"name": "default"},
+    "global": {"imageRegistry": "mirror", "imagePullSecrets": ["one", {"name": "two"}], "storageClass": "slow"},
+    "metrics": {"user": "watcher", "existingSecret": "watcher", "extraEnv": [{"name": "TZ", "value": "UTC"}]},
+    "extraVolumes": [{"name": "users", "secret": {"secretName": "users"}}],
+    "extraVolumeMounts": [{"name": "users", "mountPath": "/etc/respkv/users"}],
 }
 """The choices that exclude those of `ALL_ON`."""
 

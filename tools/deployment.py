@@ -24,6 +24,7 @@ from tools.deployments.compose import check_compose
 from tools.deployments.containers import check_containers
 from tools.deployments.image import check_image
 from tools.deployments.kubernetes import check_kubernetes
+from tools.deployments.rollouts import check_rollouts
 from tools.deployments.systemd import check_template, check_unit
 
 EXIT_FAILED = 1
@@ -36,6 +37,7 @@ CHECKS: dict[str, Callable[[Workspace], None]] = {
     "unit": check_unit,
     "template": check_template,
     "kubernetes": check_kubernetes,
+    "rollouts": check_rollouts,
 }
 """The first line of a function's docstring says what it shows."""
 

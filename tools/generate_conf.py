@@ -1,4 +1,4 @@
-"""Write conf/respkv.conf from the directives and the documentation below each of them, and their names for the chart.
+"""Write conf/respkv.conf from the directives and the documentation below each of them, and their forms for the chart.
 
 Tests compare both files with the directives.
 """
@@ -17,8 +17,9 @@ sys.path.insert(0, str(ROOT))
 from respkv.config.conf_file import line_for  # noqa: E402 - found only once the path is set
 from respkv.config.database_directives import PER_DATABASE, Databases  # noqa: E402
 from respkv.config.directive import INT64_MAX, AnyDirective, Choice, Integer, Memory, Quorum, YesNo, show_memory  # noqa: E402
-from respkv.config.directives import ACCEPTED, BY_NAME, GROUPS  # noqa: E402
+from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
 from respkv.config.settings import Settings  # noqa: E402
+from tools.chart_directives import table  # noqa: E402
 
 CONF = ROOT / "conf" / "respkv.conf"
 NAMES = ROOT / "conf" / "helm" / "directives.txt"
@@ -87,8 +88,7 @@ def reference_conf() -> str:
 
 def names() -> str:
     """Return the text of conf/helm/directives.txt."""
-    lines = ["# Generated. The chart refuses other names under `config`.", *sorted({*ACCEPTED, "include", "user"})]
-    return "\n".join(lines) + "\n"
+    return table()
 
 
 def database_documentation() -> list[tuple[AnyDirective, str]]:

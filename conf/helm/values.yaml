@@ -4,6 +4,10 @@
 # if that contains "respkv". It cannot be changed later.
 fullnameOverride: ""
 
+# Values that a parent chart shares: imageRegistry (unless image.repository names one), imagePullSecrets, and
+# storageClass or defaultStorageClass (unless storage.className is set).
+global: {}
+
 image:
   # Build conf/Dockerfile, and push it to your registry.
   repository: respkv
@@ -25,6 +29,7 @@ resources:
 
 # The volume of each node. Kubernetes refuses to change these values later.
 storage:
+  # At least 384Mi. Below 8Gi, hints may take an eighth of it.
   size: 20Gi
   # Empty: the default class.
   className: ""
@@ -40,11 +45,14 @@ config: {}
 # The chart never invents a secret, so none changes at an upgrade. Use either an existing Secret or the two values.
 secret:
   # A Secret whose key secret.conf has the lines cluster-secret and requirepass, and any others, such as users.
+  # All its keys are files in /etc/respkv, so config.aclfile can name one.
   # Empty: the one with the name of the StatefulSet.
   existingSecret: ""
   # With these, the chart makes that Secret. Programs find the password under its key "password".
   clusterSecret: ""
   password: ""
+  # To change clusterSecret, upgrade with the former one here, and then without it.
+  previousClusterSecret: ""
 
 tls:
   enabled: false
@@ -56,7 +64,7 @@ tls:
   clientCertificates: required
   # Keeps the port 6379 open, without TLS.
   keepPlainPort: false
-  # To change this in a running cluster, all pods have to restart together.
+  # true, false or optional. A running cluster goes from one to the other through optional.
   betweenNodes: true
 
 # The Services for clients. They lead to the pods that are ready. Each also takes type and annotations. The last three
@@ -81,6 +89,14 @@ spread:
   # The same number of pods in each zone. From Kubernetes 1.35 on, nodes also learn their zones, and keep the replicas
   # of a key in different ones.
   zones: none
+
+quorumGuard:
+  # How long a pod that is deleted goes on serving while another node is down or behind: 30 days. Then it is killed.
+  # 0: pods do not wait. A change counts for the pods that start afterwards.
+  waitSeconds: 2592000
+  # Helm refuses an upgrade that would stop a pod which does not wait while another one is down, or would leave old and
+  # new nodes without a common secret or protocol. This allows it.
+  force: false
 
 disruptionBudget:
   enabled: true
@@ -110,13 +126,18 @@ serviceAccount:
 # One pod serves the figures of all nodes to Prometheus.
 metrics:
   enabled: true
+  # A user with the rules +info +respkv|status +respkv|latency, and a Secret with its password under the key
+  # "password". Empty: the user default, with requirepass.
+  user: ""
+  existingSecret: ""
+  extraEnv: []
   resources:
     requests: { cpu: 100m }
     limits: { memory: 256Mi }
   # For the Prometheus Operator. It takes the place of the annotations prometheus.io/*.
   serviceMonitor: { enabled: false, interval: 30s, labels: {} }
 
-# After a pod has restarted and is ready, the others have this time to deliver what it missed, before the next one stops.
+# How long a restarted pod must be ready before the next one stops. Kubernetes before 1.34 ignores it.
 minReadySeconds: 30
 readinessProbe: { periodSeconds: 5, timeoutSeconds: 10, failureThreshold: 3 }
 

@@ -45,6 +45,7 @@ def main() -> int:
     from respkv.compilation import load_compiled
 
     if wants_server(arguments):
+        _end_at_sigterm_while_starting()
         # This has to come before the import of the node.
         load_compiled()
         from respkv.server.main import run_server
@@ -55,6 +56,17 @@ def main() -> int:
     from respkv.cli.app import run_app
 
     return run_app(arguments)
+
+
+def _end_at_sigterm_while_starting() -> None:
+    """The kernel drops a signal for the first process of a container unless that has a handler.
+
+    A node that was still reading its log would run on for the whole grace period.
+    """
+    if os.getpid() == 1:
+        import signal
+
+        signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
 
 
 def hide_passwords() -> None:

@@ -9,8 +9,11 @@ import pytest
 
 from respkv import __version__
 from respkv.config.conf_file import configure
+from respkv.config.directive import InvalidArgumentError
+from respkv.config.directives import ACCEPTED
 from respkv.config.memory import resident_bytes_max
 from tools.chart import ALL_OFF, ALL_ON, ALTERNATIVES, CHART, MANIFEST, ChartError, manifest, notes, objects_in, render
+from tools.chart_directives import form_of
 from tools.generate_conf import NAMES, names
 
 needs_helm = pytest.mark.stock("helm")
@@ -83,7 +86,17 @@ def test_a_node_accepts_the_files_and_listens_on_the_ports_of_its_pod_and_of_the
         for port in spec["ports"]
     ]
     assert sorted(for_clients) == sorted(listening - {settings.peer_port})
-    assert pod["spec"]["terminationGracePeriodSeconds"] == settings.shutdown_timeout + 20
+    wait_s = values.get("quorumGuard", {}).get("waitSeconds", 30 * 86400)
+    assert pod["spec"]["terminationGracePeriodSeconds"] == settings.shutdown_timeout + 20 + wait_s
+    assert ("--sigterm-waits-for-peers" in pod["spec"]["containers"][0]["args"]) == (wait_s > 0)
+    assert settings.bind == ("*", "-::*")
+
+
+@needs_helm
+def test_the_values_of_an_earlier_release_render_the_same():
+    """`helm upgrade --reuse-values` adds no defaults."""
+    missing = {"quorumGuard": None, "global": None, "metrics": dict.fromkeys(("user", "existingSecret", "extraEnv"))}
+    assert render(missing | {"secret": {"previousClusterSecret": None}}) in MANIFEST.read_text()
 
 
 @needs_helm
@@ -91,6 +104,42 @@ def test_directives_survive_the_types_of_yaml():
     config = {"maxmemory": 2_000_000_000, "sloppy-quorum": False, "read-repair": False, "save": "", "timeout": None}
     settings = settings_of(objects_in(render({"config": config})))
     assert [settings.show(name) for name in config] == ["2000000000", "no", "off", "", "0"]
+
+
+@pytest.mark.slow
+@needs_helm
+def test_the_chart_accepts_the_default_of_every_directive_that_it_does_not_set_itself():
+    own = (
+        r"requirepass|cluster-(secret.*|nodes|announce-.*)|(.*-)?port|tls-(.*-file|auth-clients|cluster|replication)"
+        r"|archive-.*|sigterm-.*|bind|dir|daemonize|machine-name|maxmemory|rename-command"
+    )
+    config = {name: each.default for name, each in ACCEPTED.items() if not re.fullmatch(own, name)}
+    text = render({"config": config})
+    assert all(f"    {name} " in text for name in config)
+
+
+def test_the_patterns_of_the_chart_accept_what_a_node_accepts():
+    texts = ["", "0", "1", "-1", "16", "007", "1000", "64MB", "1k", "5%", "yes", "All", "KEA", "a lww", "1 2", "99.9"]
+    for directive in set(ACCEPTED.values()) - {ACCEPTED["rename-command"]}:
+        for text in texts:
+            try:
+                directive.parse([text], current=None)
+            except InvalidArgumentError:
+                continue
+            assert re.fullmatch(form_of(directive).pattern, text, re.IGNORECASE), (directive.name, text)
+
+
+@pytest.mark.slow
+@needs_helm
+def test_global_values_reach_the_pods_and_the_metrics_log_in_as_their_user():
+    objects = objects_in(render(ALTERNATIVES))
+    nodes, metrics = (only(objects, kind)["spec"]["template"]["spec"] for kind in ("StatefulSet", "Deployment"))
+    for pod in (nodes, metrics):
+        assert pod["containers"][0]["image"] == "mirror/respkv"
+        assert pod["imagePullSecrets"] == [{"name": "one"}, {"name": "two"}]
+    assert only(objects, "StatefulSet")["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"] == "slow"
+    assert {"name": "RESPKV_USER", "value": "watcher"} in metrics["containers"][0]["env"]
+    assert [volume["name"] for volume in metrics["volumes"]] == ["tmp"], "it needs no secret of the nodes"
 
 
 @pytest.mark.slow_cases
@@ -167,6 +216,31 @@ def test_pods_are_replaced_only_if_their_files_change(change, replaced):
         ({"archive": {"url": "/archive"}}, "needs both archive.existingClaim"),
         ({"archive": {"url": "/data/archive", "existingClaim": "c"}}, "cannot be in /data"),
         ({"archive": {"existingSecret": "s3"}}, "need an archive.url"),
+        ({"global": {"redis": {"password": "x"}}}, "global.redis has no effect"),
+        ({"enabled": False}, "only works in a parent chart"),
+        ({"fullnameOverride": "no"}, "does not read the name no as text"),
+        ({"storage": {"size": "256Mi"}}, "raise storage.size to 384Mi"),
+        ({"storage": {"size": "1Gi"}, "config": {"min-free-disk": "1gb"}}, "raise storage.size to 1152Mi"),
+        ({"resources": {"limits": {"memory": 512}}, "config": {"maxmemory": 1}}, "128Mi or more"),
+        ({"metrics": {"resources": {"limits": {"memory": "16Mi"}}}}, "64Mi or more"),
+        ({"metrics": {"user": "watcher"}}, "metrics.user and metrics.existingSecret"),
+        ({"secret": {"previousClusterSecret": "0123456789abcdef"}}, "another secret.clusterSecret"),
+        ({"podSecurityContext": {"runAsUser": 0}}, "needs runAsNonRoot"),
+        ({"podLabels": {"team": "a b"}}, "podLabels.team"),
+        ({"extraVolumes": [{"name": "tmp"}]}, "the name tmp is taken"),
+        ({"extraVolumeMounts": [{"name": "x", "mountPath": "/x"}]}, "no volume x"),
+        ({"config": {"maxmemory": "1Gi"}}, "config.maxmemory cannot be .1Gi.. It takes: a size"),
+        ({"config": {"memtable-size": "1kb"}}, "from 1mb to 16gb"),
+        ({"config": {"timeout": -1}}, "config.timeout cannot be"),
+        ({"config": {"db1-consistency": "strong"}}, "It takes: .*linearizable"),
+        ({"config": {"rename-command": ['FLUSHAL ""']}}, "config.rename-command cannot be"),
+        ({"config": {"syslog-ident": "it's"}}, "unbalanced quotes"),
+        ({"config": {"logfile": "/var/log/respkv.log"}}, "config.logfile must be in /data"),
+        ({"config": {"w": 3, "replication-factor": 2}}, "write-quorum cannot be more than 2"),
+        ({"config": {"primary-read-quorum": "all"}}, "cannot be more than read-quorum"),
+        ({"config": {"min-replicas-to-write": 2}}, "must be less than write-quorum"),
+        ({"config": {"db0-consistency": "linearizable"}}, "cluster-enabled: false"),
+        ({"config": {"peer-queue-limit": "2mb"}}, "proto-max-bulk-len .* cannot be more than peer-queue-limit"),
     ],
 )
 @pytest.mark.slow_cases

@@ -16,7 +16,8 @@ CONF = Path(__file__).parent.parent.parent / "conf"
 @pytest.mark.parametrize(("name", "node"), [("compose.yaml", "node{}"), ("kubernetes.yaml", "respkv-{}.respkv")])
 def test_three_nodes_found_the_cluster_and_others_join(name: str, node: str) -> None:
     lines = [line.strip() for line in (CONF / name).read_text().splitlines()]
-    shared = "\n".join(lines[lines.index("bind *") : lines.index("include /etc/respkv/secret.conf") + 1])
+    first = next(at for at, line in enumerate(lines) if line.startswith("bind *"))
+    shared = "\n".join(lines[first : lines.index("include /etc/respkv/secret.conf") + 1])
     texts = {"/etc/respkv/respkv.conf": shared, "/etc/respkv/secret.conf": "cluster-secret 0123456789abcdef"}
     founders = set()
     for number in range(5):

@@ -133,6 +133,7 @@ class Pod:
 
     def _environment(self, zone: str) -> dict[str, str]:
         fields = {"metadata.name": self.name, "metadata.labels['topology.kubernetes.io/zone']": zone}
+        fields["spec.nodeName"] = f"machine-of-{self.name}"
         variables = {
             "PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin",
             "HOME": "/",
@@ -145,8 +146,12 @@ class Pod:
             keys = self._kubelet.content("Secret", source["secretRef"]["name"])
             variables |= {key: data.decode() for key, data in keys.items()}
         for each in self._container.get("env", []):
-            has_value = "value" in each
-            variables[each["name"]] = each["value"] if has_value else fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
+            if "value" in each:
+                variables[each["name"]] = each["value"]
+            elif key := each["valueFrom"].get("secretKeyRef"):
+                variables[each["name"]] = self._kubelet.content("Secret", key["name"])[key["key"]].decode()
+            else:
+                variables[each["name"]] = fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
         return variables
 
     def _sandbox_options(self) -> list[str]:
@@ -183,7 +188,7 @@ class Pod:
     def delete(self) -> None:
         """Send SIGTERM, and expect an orderly end within the grace period. preStop, which only sleeps, is left out."""
         os.kill(json.loads((self._folder / "started").read_text())["child-pid"], signal.SIGTERM)
-        assert self.process.wait(self._spec.get("terminationGracePeriodSeconds", 30)) == 0
+        assert self.process.wait(min(self._spec.get("terminationGracePeriodSeconds", 30), PATIENCE_S)) == 0
 
     def log(self) -> str:
         return (self._folder / "log").read_text()

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
+import signal
 import subprocess
 import urllib.request
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -15,7 +17,7 @@ from tests.processes.namespaces import UNSHARE, needs_namespace, run_in_namespac
 from tests.processes.pods import ISOLATION, KERNEL_FILES, METRICS_HOST, Kubelet, Pod
 from tests.support.certificates import Authority
 from tools.chart import ALL_ON, objects_in, render
-from tools.cluster.harness import wait_until
+from tools.cluster.harness import PATIENCE_S, PROGRAM, ROOT, wait_until
 from tools.cluster.s3 import KEY_ID, SECRET, running_s3
 from tools.programs import find
 
@@ -35,6 +37,7 @@ class Shop:
         secrets = {
             "certificate": {name: Path(authority.path(name)).read_bytes() for name in ("tls.crt", "tls.key", "ca.crt")},
             "s3": {"AWS_ACCESS_KEY_ID": KEY_ID.encode(), "AWS_SECRET_ACCESS_KEY": SECRET.encode()},
+            "watcher": {"password": b"watching"},
         }
         self.kubelet = Kubelet(folder, secrets)
         self._values = ALL_ON | {"archive": ALL_ON["archive"] | {"endpoint": endpoint}}
@@ -67,7 +70,7 @@ class Shop:
 
 
 def edit_and_roll(shop: Shop) -> None:
-    """A directive of the cluster, one of a node, one that is removed, and the password."""
+    """A directive of the cluster, one of a node, one that is removed, the password, the secret, and TLS."""
 
     def directives(pod: Pod, password: str) -> list[str]:
         names = ("write-quorum", "request-timeout", "maxclients")
@@ -75,13 +78,20 @@ def edit_and_roll(shop: Shop) -> None:
 
     assert directives(shop.pods[0], FIRST_PASSWORD) == ["all", "1000", "10000"]
     config = {"request-timeout": 9000, "maxclients": 500, "shutdown-timeout": 20}
-    shop.upgrade(config=config, secret=ALL_ON["secret"] | {"password": PASSWORD})
+    secret = {"clusterSecret": "the second cluster secret", "previousClusterSecret": ALL_ON["secret"]["clusterSecret"]}
+    shop.upgrade(
+        config=config | {"user": ["watcher on >watching +info +respkv|status +respkv|latency"]},
+        secret=secret | {"password": PASSWORD},
+        tls=ALL_ON["tls"] | {"betweenNodes": "optional"},
+        metrics={"user": "watcher", "existingSecret": "watcher"},
+    )
     assert all(pod.is_ready() for pod in shop.pods), "the new password must not reach the probes of old pods"
     for number in (2, 1, 0):
         shop.pods[number].delete()
         shop.pods[number] = shop.start(number)
         shop.pods[number].wait_ready()
     assert [directives(pod, PASSWORD) for pod in shop.pods] == [["quorum", "9000", "500"]] * 3
+    assert shop.pods[0].run("cat", "/etc/respkv/password").stdout == PASSWORD, "all keys of the Secret are files"
 
 
 def check_ports(shop: Shop) -> None:
@@ -106,6 +116,7 @@ def scale_up_and_down(shop: Shop) -> None:
     added = shop.start(3)
     wait_until("it has joined", lambda: shop.nodes("standing").get("shop-3") == "member", every_s=0.3)
     assert shop.nodes("zone") == {"shop-0": "a", "shop-1": "b", "shop-2": "c", "shop-3": "a"}
+    assert shop.nodes("machine")["shop-3"] == "machine-of-shop-3"
     address = f"shop-3.{DOMAIN}:{TLS_PORT}"
     shop.respkv("leave", address, "--yes", "-a", PASSWORD)
     wait_until("it has left", lambda: shop.nodes("standing")["shop-3"] == "left", every_s=0.3)
@@ -131,6 +142,30 @@ def life_of_a_release(folder: Path) -> None:
             saving = "respkv", "archive", ALL_ON["archive"]["url"], "--rdb", "/data/all.rdb"
             wait_until("the archive can be read", lambda: shop.pods[0].run(*saving).returncode == 0, every_s=1)
             assert b"kept" in (folder / "data-shop-0" / "all.rdb").read_bytes()
+
+
+def child_of(parent: int) -> int:
+    for path in Path("/proc").glob("[0-9]*/status"):
+        with suppress(OSError):
+            if f"\nPPid:\t{parent}\n" in path.read_text():
+                return int(path.parent.name)
+    raise AssertionError(f"{parent} has no child")
+
+
+@needs_namespace
+def test_the_first_process_of_a_container_ends_at_sigterm_before_it_serves() -> None:
+    alone = [*UNSHARE, "--pid", "--kill-child"]
+    if subprocess.run([*alone, "true"], capture_output=True, check=False).returncode:
+        pytest.skip("this system allows no namespace for process ids")
+    with subprocess.Popen([*alone, *PROGRAM, "-"], stdin=subprocess.PIPE, cwd=ROOT) as parent:
+        try:
+            # This is more than a pipe holds, so the node is reading its configuration afterwards.
+            parent.stdin.write(b"#\n" * 200_000)
+            parent.stdin.flush()
+            os.kill(child_of(parent.pid), signal.SIGTERM)
+            assert parent.wait(PATIENCE_S) == 128 + signal.SIGTERM
+        finally:
+            parent.kill()
 
 
 @needs_namespace

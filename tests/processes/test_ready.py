@@ -27,8 +27,9 @@ def command_in_both_files(name: str, *, folder: Path) -> list[str]:
     for file in ("compose.yaml", "kubernetes.yaml"):
         (line,) = re.findall(rf"{name},? --[^]\n]*", (ROOT / "conf" / file).read_text())
         line = re.sub(r"(--host|--bind) \S+", rf"\1 {HOST}", line.replace(",", ""))
-        found.append(line.replace("/etc/respkv", str(folder)).split())
-    assert found[0] == found[1]
+        found.append(re.sub(r"/etc/respkv[-\w]*", str(folder), line).split())
+    # The probe of a pod takes only the password from a file.
+    assert [word.replace("respkv.conf", "secret.conf") for word in found[0]] == found[1]
     return found[0]
 
 

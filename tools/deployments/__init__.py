@@ -7,4 +7,6 @@
 `systemd`         boots it, and runs both units there
 `control_plane`   runs the control plane of Kubernetes on loopback
 `kubernetes`      gives it the Helm chart and conf/kubernetes.yaml
+`kubelet`         runs its pods as real nodes
+`rollouts`        upgrades and rolls back these pods while one is down
 """

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import json
 import secrets
+import ssl
 import subprocess
+import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -27,6 +29,7 @@ class ControlPlane:
         self._kubeconfig = folder / "kubeconfig"
         self._environment = ["env", "-i", f"HOME={folder}", f"KUBECONFIG={self._kubeconfig}"]
         self._running: dict[str, subprocess.Popen[bytes]] = {}
+        self._url = self._token = ""
         self.kubectl = [*self._environment, need("kubectl", conda_forge="kubernetes-client")]
         self.helm = [*self._environment, need("helm", conda_forge="kubernetes-helm")]
 
@@ -34,6 +37,7 @@ class ControlPlane:
         """Start etcd and the API server. Nothing of respkv is involved, so a program that ends skips the check."""
         folder, token = self._folder, secrets.token_hex()
         store, peer, url = (f"{HOST}:{port}" for port in free_ports(3))
+        self._url, self._token = f"https://{url}", token
         self._start(
             need("etcd", conda_forge="etcd"),
             f"--data-dir={folder}/etcd",
@@ -102,6 +106,17 @@ class ControlPlane:
     def get(self, *words: str) -> Any:
         self.check_running()
         return json.loads(run(*self.kubectl, "get", *words, "--output=json"))
+
+    def request(self, method: str, route: str, body: object = None) -> Any:
+        """Ask the API server directly, which is much cheaper than kubectl. The body of PATCH is a merge patch."""
+        headers = {"Authorization": f"Bearer {self._token}"}
+        if body:
+            headers["Content-Type"] = "application/merge-patch+json"
+        data = json.dumps(body).encode() if body else None
+        trust = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=self._folder / "apiserver.crt"))
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), trust)
+        with opener.open(urllib.request.Request(self._url + route, data, headers, method=method), timeout=20) as answer:
+            return json.load(answer)
 
     def create(self, *objects: Any, namespace: str = "default") -> None:
         listed = {"apiVersion": "v1", "kind": "List", "items": objects}

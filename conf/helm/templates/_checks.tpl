@@ -4,18 +4,24 @@
 {{- $name := include "respkv.name" . }}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$" $name) }}
 {{- fail (printf "the name %s must begin with a letter, and have at most 52 letters, digits and dashes: set fullnameOverride" $name) }}
+{{- else if regexMatch "^(y|n|yes|no|on|off|true|false|null)$" $name }}
+{{- fail (printf "YAML does not read the name %s as text: set another fullnameOverride" $name) }}
 {{- end }}
 {{- range $label := list "app" "app.kubernetes.io/name" "app.kubernetes.io/instance" }}
 {{- if hasKey $.Values.podLabels $label }}{{ fail (printf "podLabels cannot have %s: the chart sets it" $label) }}{{ end }}
 {{- end }}
+{{- include "respkv.checkGlobals" . }}
+{{- include "respkv.checkPods" . }}
 {{- include "respkv.checkSecret" .Values.secret }}
 {{- include "respkv.checkPorts" . }}
 {{- include "respkv.checkArchive" .Values.archive }}
 {{- include "respkv.checkConfig" . }}
 {{- include "respkv.checkMemory" . }}
+{{- include "respkv.checkStorage" . }}
 {{- include "respkv.checkRequests" (list "resources" .Values.resources) }}
 {{- include "respkv.checkRequests" (list "metrics.resources" .Values.metrics.resources) }}
 {{- include "respkv.checkScaleDown" . }}
+{{- include "respkv.checkUpgrade" . }}
 {{- end }}
 
 {{- define "respkv.checkSecret" -}}
@@ -25,6 +31,8 @@
 {{- fail "secret.clusterSecret and secret.password must be set together" }}
 {{- else if and .clusterSecret (lt (len .clusterSecret) 16) }}
 {{- fail "secret.clusterSecret needs at least 16 characters: `openssl rand -hex 32` makes a good one" }}
+{{- else if and .previousClusterSecret (or (not .clusterSecret) (eq .previousClusterSecret .clusterSecret) (lt (len .previousClusterSecret) 16)) }}
+{{- fail "secret.previousClusterSecret needs at least 16 characters, and another secret.clusterSecret" }}
 {{- end }}
 {{- end }}
 
@@ -49,33 +57,57 @@
 {{- fail "archive.existingSecret, region and endpoint need an archive.url of the form s3://BUCKET/PREFIX" }}
 {{- else if ne (hasPrefix "/" .url) (not (empty .existingClaim)) }}
 {{- fail "an archive in a folder needs both archive.existingClaim, and the path at which to mount it as archive.url" }}
-{{- else if regexMatch "^/(data|tmp|etc)(/|$)" .url }}
-{{- fail "archive.url cannot be in /data, /tmp or /etc: use /archive" }}
+{{- else if regexMatch "^/(data|tmp|etc|usr|bin|lib|lib64|dev|proc|sys)(/|$)" .url }}
+{{- fail "archive.url cannot be in /data, /tmp or a folder of the system: use /archive" }}
 {{- end }}
 {{- end }}
 
-{{- define "respkv.checkConfig" -}}
-{{- $owners := dict
-  "^(requirepass|cluster-secret)$" "secret, because a ConfigMap is not secret"
-  "^(port|tls-(port|cert-file|key-file|ca-cert-file|auth-clients|cluster|replication))$" "tls"
-  "^(standalone|sentinel|shard)-port$" "services"
-  "^archive-" "archive"
-  "^cluster-(nodes|port|announce-(ip|((bus|standalone|sentinel|shard)-)?port))$" "nodes and clusterDomain"
-}}
-{{- $known := .Files.Lines "directives.txt" }}
-{{- range $directive, $_ := .Values.config }}
-{{- range $pattern, $owner := $owners }}
-{{- if regexMatch $pattern $directive }}
-{{- fail (printf "config.%s is set by the chart: use the values under %s" $directive $owner) }}
+{{/* Helm gives each subchart all the global values of its parent, also those that are meant for other charts. */}}
+{{- define "respkv.checkGlobals" -}}
+{{- if not (contains "/charts/" .Template.BasePath) }}
+{{- range $name, $_ := omit (.Values.global | default dict) "imageRegistry" "imagePullSecrets" "storageClass" "defaultStorageClass" }}
+{{- fail (printf "global.%s has no effect: the chart takes imageRegistry, imagePullSecrets, storageClass and defaultStorageClass" $name) }}
 {{- end }}
 {{- end }}
-{{- if has $directive (list "bind" "dir" "daemonize") }}
-{{- fail (printf "config.%s cannot be changed in a pod" $directive) }}
-{{- else if not (has $directive $known) }}
-{{- fail (printf "config.%s is no directive of respkv %s: docs/configuration.md lists them" $directive $.Chart.AppVersion) }}
-{{- else if and (eq $directive "availability-zone") (ne $.Values.spread.zones "none") }}
-{{- fail "give either config.availability-zone or spread.zones" }}
+{{- if eq (toString .Values.enabled) "false" }}
+{{- fail "enabled: false only works in a parent chart, whose dependency needs a condition that names it" }}
 {{- end }}
+{{- end }}
+
+{{- define "respkv.checkPods" -}}
+{{- if and .Values.serviceAccount.annotations (not .Values.serviceAccount.create) }}
+{{- fail "serviceAccount.annotations need serviceAccount.create" }}
+{{- else if ne (empty .Values.metrics.user) (empty .Values.metrics.existingSecret) }}
+{{- fail "metrics.user and metrics.existingSecret must be set together" }}
+{{- end }}
+{{- $context := .Values.podSecurityContext | default dict }}
+{{- if and (eq (toString $context.runAsUser) "0") (ne (toString $context.runAsNonRoot) "false") }}
+{{- fail "podSecurityContext.runAsUser 0 needs runAsNonRoot: false" }}
+{{- end }}
+{{- range concat .Values.extraEnv (.Values.metrics.extraEnv | default list) }}
+{{- if has .name (list "POD_NAME" "POD_MACHINE" "RESPKV_PORT") }}{{ fail (printf "extraEnv cannot have %s: the chart sets it" .name) }}{{ end }}
+{{- end }}
+{{- $volumes := list "data" "tmp" "conf" "conf-at-start" }}
+{{- if .Values.tls.enabled }}{{ $volumes = append $volumes "tls" }}{{ end }}
+{{- if .Values.archive.existingClaim }}{{ $volumes = append $volumes "archive" }}{{ end }}
+{{- range .Values.extraVolumes }}
+{{- if has .name $volumes }}{{ fail (printf "extraVolumes: the name %s is taken" .name) }}{{ end }}
+{{- $volumes = append $volumes .name }}
+{{- end }}
+{{- range .Values.extraVolumeMounts }}
+{{- if not (has .name $volumes) }}
+{{- fail (printf "extraVolumeMounts: there is no volume %s in extraVolumes" .name) }}
+{{- else if has (trimSuffix "/" .mountPath) (list "/data" "/tmp" "/etc/respkv") }}
+{{- fail (printf "extraVolumeMounts: the chart mounts %s itself" .mountPath) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "respkv.checkStorage" -}}
+{{- $reserve := kindIs "invalid" (index .Values.config "min-free-disk") | ternary "256mb" (index .Values.config "min-free-disk") }}
+{{- $needed := add (div (include "respkv.bytes" $reserve) 1048576) 128 }}
+{{- if lt (div (include "respkv.bytes" .Values.storage.size) 1048576) $needed }}
+{{- fail (printf "raise storage.size to %dMi or more, or lower config.min-free-disk (%v), which a node keeps free" $needed $reserve) }}
 {{- end }}
 {{- end }}
 
@@ -86,10 +118,17 @@
 {{- fail "set resources.limits.memory to 128Mi or more, or set config.maxmemory" }}
 {{- end }}
 {{- else if $limit }}
+{{- if lt (include "respkv.bytes" $limit | int64) 134217728 }}{{ fail "set resources.limits.memory to 128Mi or more" }}{{ end }}
 {{- $wanted := include "respkv.bytes" .Values.config.maxmemory | int64 }}
 {{- if or (eq $wanted 0) (ge $wanted (include "respkv.bytes" $limit | int64)) }}
 {{- fail (printf "config.maxmemory must be well below resources.limits.memory (%v), and not 0, or the kernel kills the nodes" $limit) }}
 {{- end }}
+{{- end }}
+{{- if and $limit (ge (include "respkv.bytes" (get .Values.config "table-cache-size" | default 0) | int64) (include "respkv.bytes" $limit | int64)) }}
+{{- fail (printf "config.table-cache-size must be well below resources.limits.memory (%v)" $limit) }}
+{{- end }}
+{{- with and .Values.metrics.enabled ((.Values.metrics.resources).limits).memory }}
+{{- if lt (include "respkv.bytes" . | int64) 67108864 }}{{ fail "set metrics.resources.limits.memory to 64Mi or more" }}{{ end }}
 {{- end }}
 {{- end }}
 

@@ -8,9 +8,16 @@
 {{- end -}}
 {{- end }}
 
+{{/* Given a directive and its value. YAML reads off as false. */}}
+{{- define "respkv.arguments" -}}
+{{- if and (eq (first .) "read-repair") (eq (toString (last .)) "false") }}off
+{{- else }}{{ include "respkv.argument" (last .) }}
+{{- end -}}
+{{- end }}
+
 {{/* The bytes of a size such as 2Gi (Kubernetes) or 2gb (a directive). */}}
 {{- define "respkv.bytes" -}}
-{{- $text := include "respkv.argument" . | lower }}
+{{- $text := include "respkv.argument" . | lower | trimAll `"' ` }}
 {{- $units := dict "k" 1e3 "m" 1e6 "g" 1e9 "t" 1e12 "ki" 1024 "mi" 1048576 "gi" 1073741824 "ti" 1099511627776 }}
 {{- $unit := regexFind "[a-z]*$" $text | replace "b" "i" }}
 {{- mulf (regexFind "^[0-9.]+" $text) (get $units $unit | default 1) | int64 -}}
@@ -44,13 +51,18 @@ A tenth of the limit is left for these keys and for the buffers of clients. Half
 {{- $name := include "respkv.name" . }}
 {{- $onlyTls := include "respkv.onlyTls" . }}
 {{- $port := $onlyTls | empty | ternary "6379" (printf "%d@16379" (int .Values.tls.port)) -}}
-bind *
+bind * -::*
 port {{ $onlyTls | empty | ternary 6379 0 }}
 cluster-port 16379
 cluster-nodes{{ range until 3 }} {{ $name }}-{{ . }}.{{ include "respkv.domain" $ }}:{{ $port }}{{ end }}
 dir /data/respkv
 {{- if kindIs "invalid" .Values.config.maxmemory }}
 maxmemory {{ include "respkv.maxmemory" . }}mb
+{{- end }}
+{{- $hints := div (include "respkv.bytes" .Values.storage.size) 8388608 }}
+{{- if and (lt $hints 1024) (kindIs "invalid" (index .Values.config "max-hints-size")) }}
+{{- /* With the default, hints for a node that is away could fill a small volume. */}}
+max-hints-size {{ $hints }}mb
 {{- end }}
 {{- range include "respkv.clientPorts" . | fromYamlArray }}
 {{- if ne .service "clients" }}
@@ -76,11 +88,8 @@ archive-retention {{ int64 .retentionSeconds }}
 {{- end }}
 {{- range $directive, $value := .Values.config }}
 {{- range kindIs "slice" $value | ternary $value (list $value) }}
-{{- if and (eq $directive "read-repair") (eq (toString .) "false") }}
-{{- /* YAML reads off as false. */}}
-read-repair off
-{{- else if not (kindIs "invalid" .) }}
-{{ $directive }} {{ include "respkv.argument" . }}
+{{- if not (kindIs "invalid" .) }}
+{{ $directive }} {{ include "respkv.arguments" (list $directive .) }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -93,5 +102,8 @@ include /etc/respkv/secret.conf
 
 {{- define "respkv.secretConf" -}}
 cluster-secret {{ include "respkv.quoted" .Values.secret.clusterSecret }}
+{{- with .Values.secret.previousClusterSecret }}
+cluster-secret-previous {{ include "respkv.quoted" . }}
+{{- end }}
 requirepass {{ include "respkv.quoted" .Values.secret.password }}
 {{ end }}

@@ -18,6 +18,22 @@
 {{- .Values.serviceAccount.name | default (.Values.serviceAccount.create | ternary (include "respkv.name" .) "") -}}
 {{- end }}
 
+{{/* Kubernetes refuses to change the class, so a global value counts only for a new StatefulSet. */}}
+{{- define "respkv.storageClass" -}}
+{{- $class := (.Values.global).storageClass | default (.Values.global).defaultStorageClass | default "" }}
+{{- if $class }}
+{{- range lookup "apps/v1" "StatefulSet" .Release.Namespace (include "respkv.name" .) | dig "spec" "volumeClaimTemplates" list }}
+{{- $class = .spec.storageClassName | default "" }}
+{{- end }}
+{{- end }}
+{{- .Values.storage.className | default $class -}}
+{{- end }}
+
+{{/* `helm upgrade --reuse-values` does not add the defaults of new values. */}}
+{{- define "respkv.waitSeconds" -}}
+{{- dig "waitSeconds" 2592000 (.Values.quorumGuard | default dict) | int -}}
+{{- end }}
+
 {{- define "respkv.labels" -}}
 app.kubernetes.io/name: respkv
 app.kubernetes.io/instance: {{ .Release.Name | quote }}

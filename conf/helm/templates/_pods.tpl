@@ -29,10 +29,10 @@ securityContext:
   {{- if not (kindIs "invalid" $value) }}{{ $_ := set $context $name $value }}{{ end }}
   {{- end }}
   {{- toYaml $context | nindent 2 }}
-{{- with .Values.image.pullSecrets }}
+{{- with concat .Values.image.pullSecrets ((.Values.global).imagePullSecrets | default list) }}
 imagePullSecrets:
   {{- range . }}
-  - name: {{ quote . }}
+  - name: {{ if kindIs "map" . }}{{ quote .name }}{{ else }}{{ quote . }}{{ end }}
   {{- end }}
 {{- end }}
 {{- range $name := list "nodeSelector" "tolerations" "priorityClassName" }}
@@ -43,7 +43,9 @@ imagePullSecrets:
 {{- end }}
 
 {{- define "respkv.container" -}}
-image: "{{ .Values.image.repository }}{{ with .Values.image.tag }}:{{ . }}{{ end }}"
+{{- $hasRegistry := regexMatch "^([^/]*[.:][^/]*|localhost)/" .Values.image.repository -}}
+{{- $registry := $hasRegistry | ternary "" ((.Values.global).imageRegistry | default "") -}}
+image: "{{ with $registry }}{{ trimSuffix "/" . }}/{{ end }}{{ .Values.image.repository }}{{ with .Values.image.tag }}:{{ . }}{{ end }}"
 {{- with .Values.image.pullPolicy }}
 imagePullPolicy: {{ . }}
 {{- end }}

@@ -1,6 +1,7 @@
 {{- if .Values.metrics.enabled }}
 {{- $name := printf "%s-metrics" (include "respkv.name" .) }}
 {{- $monitor := .Values.metrics.serviceMonitor }}
+{{- $user := .Values.metrics.user }}
 {{- $onlyTls := include "respkv.onlyTls" . -}}
 # One pod serves the figures of all nodes to Prometheus, also of those that are not ready.
 apiVersion: apps/v1
@@ -24,21 +25,34 @@ spec:
       containers:
         - name: metrics
           {{- include "respkv.container" . | nindent 10 }}
-          args: [metrics, --host, {{ include "respkv.name" . }}, --conf, /etc/respkv/secret.conf, --bind, 0.0.0.0]
-          env: {{- include "respkv.commandEnv" . | nindent 12 }}
+          args: [metrics, --host, {{ include "respkv.name" . }}{{ if not $user }}, --conf, /etc/respkv/secret.conf{{ end }}, --bind, "*"]
+          env:
+            {{- include "respkv.commandEnv" . | nindent 12 }}
+            {{- if $user }}
+            - { name: RESPKV_USER, value: {{ quote $user }} }
+            - name: REDISCLI_AUTH
+              valueFrom: { secretKeyRef: { name: {{ quote .Values.metrics.existingSecret }}, key: password } }
+            {{- end }}
+            {{- with .Values.metrics.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           ports: [{ name: metrics, containerPort: 9121 }]
           # Not /metrics, which has the status 503 until a node answers.
           readinessProbe: { tcpSocket: { port: metrics } }
           resources: {{- toYaml .Values.metrics.resources | nindent 12 }}
           volumeMounts:
             - { name: tmp, mountPath: /tmp }
+            {{- if not $user }}
             - { name: secret, mountPath: /etc/respkv, readOnly: true }
+            {{- end }}
             {{- if $onlyTls }}
             {{- include "respkv.tlsMount" . | nindent 12 }}
             {{- end }}
       volumes:
         - { name: tmp, emptyDir: {} }
+        {{- if not $user }}
         - { name: secret, secret: { secretName: {{ include "respkv.secretName" . | quote }}, defaultMode: 0440 } }
+        {{- end }}
         {{- if $onlyTls }}
         {{- include "respkv.tlsVolume" . | nindent 8 }}
         {{- end }}

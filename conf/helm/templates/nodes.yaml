@@ -1,5 +1,6 @@
 {{- $name := include "respkv.name" . }}
 {{- $hasZones := ne .Values.spread.zones "none" }}
+{{- $wait := include "respkv.waitSeconds" . | int }}
 {{- $archive := .Values.archive -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -10,7 +11,8 @@ spec:
   serviceName: {{ $name }}
   replicas: {{ int .Values.nodes }}
   selector: { matchLabels: { app: {{ $name }} } }
-  # The first three nodes need each other to start.
+  # The first three nodes need each other to start. With this policy a rollout may stop a pod while another one is down,
+  # so the node itself waits: see sigterm-waits-for-peers below.
   podManagementPolicy: Parallel
   # After an upgrade of one pod, the others have this time to deliver what it missed.
   minReadySeconds: {{ int .Values.minReadySeconds }}
@@ -26,9 +28,9 @@ spec:
       {{- with include "respkv.serviceAccountName" . }}
       serviceAccountName: {{ quote . }}
       {{- end }}
-      # The time of preStop, shutdown-timeout, and 15 seconds to sync the log and to ship it to the archive.
+      # The time of preStop, the wait for other nodes, shutdown-timeout, and 15 seconds to sync and to archive the log.
       {{- $timeout := get .Values.config "shutdown-timeout" | default 10 }}
-      terminationGracePeriodSeconds: {{ add 5 (int $timeout) 15 }}
+      terminationGracePeriodSeconds: {{ add 5 $wait (int $timeout) 15 }}
       {{- if or .Values.nodeAffinity (ne .Values.spread.machines "none") }}
       affinity:
         {{- with .Values.nodeAffinity }}
@@ -62,12 +64,20 @@ spec:
             - /etc/respkv/respkv.conf
             - --cluster-announce-ip
             - $(POD_NAME).{{ include "respkv.domain" . }}
+            - --machine-name
+            - $(POD_MACHINE)
+            {{- if $wait }}
+            # To stop a node that waits: kubectl exec POD -- sh -c 'kill -INT 1'
+            - --sigterm-waits-for-peers
+            - "yes"
+            {{- end }}
             {{- if $hasZones }}
             - --availability-zone
             - $(POD_ZONE)
             {{- end }}
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: POD_MACHINE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
             {{- if $hasZones }}
             # Kubernetes 1.35 and later copy this label from the machine. Without it, the node has no zone.
             - name: POD_ZONE
@@ -93,7 +103,7 @@ spec:
             - { name: nodes, containerPort: 16379 }
           # There is no liveness probe: a node that reads its data, is being rebuilt or is cut off must not restart.
           readinessProbe:
-            exec: { command: [respkv, ready, --conf, /etc/respkv/respkv.conf] }
+            exec: { command: [respkv, ready, --conf, /etc/respkv-at-start/secret.conf] }
             {{- toYaml .Values.readinessProbe | nindent 12 }}
           # A node stops within a second, but Services take longer to stop sending it new clients.
           lifecycle: { preStop: { exec: { command: [sleep, "5"] } } }
@@ -101,10 +111,16 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: tmp, mountPath: /tmp }
-            # With subPath, the probe reads the files with which the node has started. Otherwise a new password or a
-            # bad line would reach the probes of all pods at once, and none would be ready.
+            {{- if contains `"mountPath":"/etc/respkv/` (toJson .Values.extraVolumeMounts) }}
+            {{- /* Nothing can be mounted inside a read-only volume. */}}
             - { name: conf, mountPath: /etc/respkv/respkv.conf, subPath: respkv.conf, readOnly: true }
             - { name: conf, mountPath: /etc/respkv/secret.conf, subPath: secret.conf, readOnly: true }
+            {{- else }}
+            - { name: conf, mountPath: /etc/respkv, readOnly: true }
+            {{- end }}
+            # With subPath, the probe reads the password with which the node has started. Otherwise a new one would
+            # reach the probes of all pods at once, and none would be ready.
+            - { name: conf-at-start, mountPath: /etc/respkv-at-start/secret.conf, subPath: secret.conf, readOnly: true }
             {{- if .Values.tls.enabled }}
             {{- include "respkv.tlsMount" . | nindent 12 }}
             {{- end }}
@@ -121,7 +137,12 @@ spec:
             defaultMode: 0440
             sources:
               - configMap: { name: {{ $name }} }
-              - secret: { name: {{ include "respkv.secretName" . | quote }}, items: [{ key: secret.conf, path: secret.conf }] }
+              - secret: { name: {{ include "respkv.secretName" . | quote }} }
+        - name: conf-at-start
+          secret:
+            secretName: {{ include "respkv.secretName" . | quote }}
+            defaultMode: 0440
+            items: [{ key: secret.conf, path: secret.conf }]
         {{- if .Values.tls.enabled }}
         {{- include "respkv.tlsVolume" . | nindent 8 }}
         {{- end }}
@@ -137,7 +158,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources: { requests: { storage: {{ .Values.storage.size }} } }
-        {{- with .Values.storage.className }}
+        {{- with include "respkv.storageClass" . }}
         storageClassName: {{ quote . }}
         {{- end }}
 {{- if .Values.disruptionBudget.enabled }}

@@ -1,0 +1,115 @@
+"""Describes the arguments of each directive in a form that a template of Helm can check: conf/helm/directives.txt.
+
+Rule: The chart must accept whatever a node accepts. A pattern may therefore be wider than the node's own check.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from respkv.config import directive as kinds
+from respkv.config.command_names import KNOWN_COMMANDS
+from respkv.config.directives import ACCEPTED
+from respkv.config.redis_directives import Only
+
+HEADING: Final = (
+    "# Generated. What the chart accepts under `config`. Columns: name, usual name, minimum, maximum, pattern, advice."
+)
+_INTEGER: Final = "0|-?[1-9][0-9]{0,18}"
+_MEMORY: Final = "[0-9]{1,19}[kmg]?b?"
+_NAME: Final = "[-_.a-z0-9]"
+
+
+class Form(NamedTuple):
+    """The arguments of a directive, without quotes and with single blanks between them."""
+
+    pattern: str
+    """For both Python and Go. It has to match all of them, in any case."""
+    advice: str
+    minimum: int | str = ""
+    maximum: int | str = ""
+
+
+def _several(item: str) -> str:
+    return f"(({item})( ({item}))*)?"
+
+
+_SHUTDOWN_FLAGS: Final = Form(_several("default|save|nosave|now|force|safe|failover"), "flags of SHUTDOWN")
+_BUFFER_LIMIT: Final = f"(normal|replica|slave|pubsub) {_MEMORY} {_MEMORY} [0-9]{{1,9}}"
+_BY_NAME: Final = {
+    "availability-zone": Form(f"{_NAME}*", "letters, digits and -_."),
+    "client-output-buffer-limit": Form(f"{_BUFFER_LIMIT}( {_BUFFER_LIMIT})*", "CLASS HARD SOFT SECONDS"),
+    "close-on-timeout": Form(_several("port|standalone-port|shard-port"), "port, standalone-port or shard-port"),
+    "cluster-gateway": Form(r"|127\.[0-9.]+|[0:]+1", "a loopback address"),
+    "conflict-resolution-prefix": Form(_several("[^ ]+ (lww|siblings)"), "prefixes, each with lww or siblings"),
+    "dbfilename": Form(r"[^/]+", "the name of a file, without a folder"),
+    "include": Form(".+", "a path"),
+    "latency-tracking-info-percentiles": Form(_several(r"0?[0-9]{1,2}(\.[0-9]+)?|100(\.0+)?"), "numbers up to 100"),
+    "maxmemory-clients": Form(f"{_MEMORY}|0*([0-9]{{1,2}}|100)%", "a size such as 64mb, or a percentage"),
+    "notify-keyspace-events": Form(
+        f"(?-i:[A{kinds.USUAL_EVENTS}nKEm{kinds.FURTHER_EVENTS}]*)", f"letters of A{kinds.USUAL_EVENTS}nKEm"
+    ),
+    "oom-score-adj-values": Form(_several("-?[0-9]{1,4}"), "whole numbers"),
+    "region": Form(f"([a-z]{_NAME}{{0,23}})?", "a letter, and up to 23 letters, digits and -_."),
+    "rename-command": Form(
+        f"({'|'.join(sorted(name for name in KNOWN_COMMANDS if name.replace('_', '').replace('-', '').isalnum()))}"
+        r"|[^ ]+\.[^ ]+) [^ ]*",
+        "a command, and its new name or two quotes",
+    ),
+    "ring-size": Form("|".join(str(1 << bits) for bits in range(15)), "a power of two"),
+    "save": Form(_several("[1-9][0-9]* [0-9]+"), "pairs of seconds and changes"),
+    "sentinel-names": Form(_several("[!-~]{1,128}"), "names of ASCII characters"),
+    "shutdown-on-sigint": _SHUTDOWN_FLAGS,
+    "shutdown-on-sigterm": _SHUTDOWN_FLAGS,
+    "tls-protocols": Form(r"|.*tlsv1\.[23].*", "a list with TLSv1.2 or TLSv1.3"),
+    "unixsocketperm": Form("0*[0-7]{1,3}", "permissions in octal, in quotes"),
+    "user": Form(".+", "a name and rules"),
+}
+
+
+def _one_of(words: tuple[str, ...]) -> Form:
+    pattern = "|".join(re.sub(r"[^\w -]", r"\\\g<0>", word) for word in words)
+    return Form(pattern, " or ".join(word or "empty" for word in words))
+
+
+def _number(directive: kinds.Integer) -> Form:
+    is_memory = isinstance(directive, kinds.Memory)
+    show = kinds.show_memory if is_memory else str
+    is_open = directive.is_capped or directive.maximum == kinds.INT64_MAX
+    limits = f"from {show(directive.minimum)}" + ("" if is_open else f" to {show(directive.maximum)}")
+    pattern, advice = (_MEMORY, "a size such as 64mb") if is_memory else (_INTEGER, "a whole number")
+    form = _BY_NAME.get(directive.name, Form(pattern, advice))
+    return Form(form.pattern, f"{form.advice}, {limits}", directive.minimum, "" if is_open else directive.maximum)
+
+
+def form_of(directive: kinds.AnyDirective) -> Form:
+    match directive:
+        case kinds.DatabaseDirective():
+            form = form_of(directive.kind)
+            return form._replace(pattern=f"|{form.pattern}")
+        case _ if isinstance(directive.check, Only):
+            return _one_of((*directive.check.values, *[""] * (not directive.default)))
+        case kinds.YesNo():
+            return _one_of(("yes", "no"))
+        case kinds.Choice():
+            return _one_of(directive.choices)
+        case kinds.Quorum():
+            words = "|".join(kinds.QUORUM_WORDS)
+            advice = f"one, quorum, all, or {directive.minimum} to {directive.maximum}"
+            return Form(f"{words}|{_INTEGER}", advice, directive.minimum, directive.maximum)
+        case kinds.Integer() if not isinstance(directive, kinds.MemoryOrPercent):
+            return _number(directive)
+        case _:
+            return _BY_NAME.get(directive.name, Form(".*", "text"))
+
+
+def table() -> str:
+    """Return the text of the file. Tabs separate the columns."""
+    rows = {name: (directive.name, form_of(directive)) for name, directive in ACCEPTED.items()}
+    rows |= {name: (name, _BY_NAME[name]) for name in ("include", "user")}
+    lines = [
+        "\t".join(map(str, (name, usual, form.minimum, form.maximum, form.pattern, form.advice)))
+        for name, (usual, form) in sorted(rows.items())
+    ]
+    return "\n".join([HEADING, *lines]) + "\n"
