@@ -9,19 +9,11 @@ could be on any of them.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
-from types import MappingProxyType
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Iterable
+from typing import NamedTuple
 
-from respkv.ids import NodeId
 from respkv.placement.claim import Candidate, find_machine_limit
-
-if TYPE_CHECKING:
-    from respkv.placement.ring import Member, Ring
-
-Machines = Mapping[NodeId, str]
-"""The machine of each node for which it is known."""
-NO_MACHINES: Machines = MappingProxyType({})
+from respkv.placement.ring import Machines, Ring
 
 
 class Shared(NamedTuple):
@@ -30,12 +22,6 @@ class Shared(NamedTuple):
     every_copy: set[int]
     majority: set[int]
     """Includes `every_copy`."""
-
-
-def candidates(members: Sequence[Member], machines: Machines) -> list[Candidate]:
-    """Return the members of one region for a plan."""
-    are_known = all(member.node in machines for member in members if member.weight)  # Rule 2.
-    return [Candidate(each.zone, each.weight, machines.get(each.node, "") if are_known else "") for each in members]
 
 
 def is_crowded(ring: Ring, region: str, machines: Machines) -> bool:

@@ -15,8 +15,8 @@ from collections.abc import Generator, Iterable, Mapping
 
 from respkv.config.directives import REPLICAS_MAX
 from respkv.placement.claim import Plan, with_even_owners
-from respkv.placement.machines import NO_MACHINES, Machines, candidates, is_crowded
-from respkv.placement.ring import Member, ReplicaSet, Ring, joined_sets
+from respkv.placement.machines import is_crowded
+from respkv.placement.ring import NO_MACHINES, Machines, Member, ReplicaSet, Ring, candidates, joined_sets
 
 
 def wanted_counts(members: Iterable[Member], replication_factor: int) -> dict[str, int]:

@@ -25,6 +25,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cache, cached_property
 from itertools import islice
+from types import MappingProxyType
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -33,9 +34,8 @@ from respkv import formats
 from respkv.databases import DATABASES
 from respkv.errors import ConfigurationError
 from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId
-from respkv.placement.claim import few_first_sets, first_sets, in_turns, with_even_owners
+from respkv.placement.claim import Candidate, few_first_sets, first_sets, in_turns, with_even_owners
 from respkv.placement.layout import Layout
-from respkv.placement.machines import NO_MACHINES, Machines, candidates
 from respkv.placement.packing import NOBODY, OPTIONAL_DEFAULTS, PackedMember, pack_rows
 
 T = TypeVar("T")
@@ -55,6 +55,9 @@ RECOVERY_LEAP = 1000
 
 ReplicaSet = tuple[int, ...]
 """Places in the list of members. The first node is the owner."""
+Machines = Mapping[NodeId, str]
+"""The machine of each node for which it is known."""
+NO_MACHINES: Machines = MappingProxyType({})
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True, order=True):
@@ -554,6 +557,12 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return self._next(
             members=self._members_keeping(set().union(*self.different_sets)), stage=0, moves=(), is_due=False
         )
+
+
+def candidates(members: Sequence[Member], machines: Machines) -> list[Candidate]:
+    """Return the members of one region for a plan: without machines, unless all that stay have a known one."""
+    are_known = all(member.node in machines for member in members if member.weight)
+    return [Candidate(each.zone, each.weight, machines.get(each.node, "") if are_known else "") for each in members]
 
 
 def _packed(members: Iterable[Member]) -> list[PackedMember]:

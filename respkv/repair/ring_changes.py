@@ -32,10 +32,9 @@ from respkv.cluster.gossip import Membership
 from respkv.cluster.published import CLEANUP, DISK, MOVES, REFUSES, RING_EPOCH, machines_of
 from respkv.cluster.ring_paxos import CopiedVotersError, RingPaxos
 from respkv.ids import NodeId
-from respkv.placement.machines import NO_MACHINES, Machines
 from respkv.placement.moves import Move, regional_moves
 from respkv.placement.planning import copies_problem, has_wanted_counts, next_counts, plan_sets
-from respkv.placement.ring import BOTH, COPY, Member, ReplicaSet, Ring
+from respkv.placement.ring import BOTH, COPY, NO_MACHINES, Machines, Member, ReplicaSet, Ring
 from respkv.repair.moving import is_done
 from respkv.repair.partition_transfer import sources_needed
 from respkv.resp.writer import OK

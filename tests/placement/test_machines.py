@@ -11,9 +11,9 @@ import pytest
 
 from respkv import formats
 from respkv.placement.claim import OVERLOAD_MAX, Candidate, Plan, Sets, find_machine_limit, find_shares, first_sets
-from respkv.placement.machines import Machines, can_be_mended, find_shared
+from respkv.placement.machines import can_be_mended, find_shared
 from respkv.placement.planning import next_counts, plan_sets
-from respkv.placement.ring import Member, Ring, first_ring
+from respkv.placement.ring import Machines, Member, Ring, first_ring
 
 
 def cluster(*sizes: int, zones: Sequence[str] = (), region: str = "default") -> tuple[list[Member], dict[str, str]]:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from respkv.commands.cluster.reports import Part, Sharing
-from respkv.placement.machines import Machines, can_be_mended, find_shared
-from respkv.placement.ring import Ring
+from respkv.placement.machines import can_be_mended, find_shared
+from respkv.placement.ring import Machines, Ring
 
 
 def describe_sharing(ring: Ring, machines: Machines) -> Sharing | None:

@@ -28,9 +28,8 @@ from respkv.config.founders import REGION_LEN_MAX, MemberAddress, host_and_port,
 from respkv.config.shared_config import SharedConfig, for_format, limited_to_databases, users_in
 from respkv.errors import ClientError, RespkvError
 from respkv.ids import NodeId
-from respkv.placement.machines import NO_MACHINES, Machines
 from respkv.placement.planning import copies_problem
-from respkv.placement.ring import DEFAULT_REGION, Member, first_ring
+from respkv.placement.ring import DEFAULT_REGION, NO_MACHINES, Machines, Member, first_ring
 
 HEARD_S = 10.0
 """How long a node founds no cluster after it has heard of one."""
