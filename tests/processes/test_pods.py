@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import socket
 import subprocess
 import urllib.request
 from contextlib import closing, suppress
@@ -13,6 +14,7 @@ from pathlib import Path
 import pytest
 import redis
 
+from respkv.cli.console.metrics import _listen
 from tests.processes.namespaces import UNSHARE, needs_namespace, run_in_namespace
 from tests.processes.pods import ISOLATION, KERNEL_FILES, METRICS_HOST, Kubelet, Pod
 from tests.support.certificates import Authority
@@ -142,6 +144,23 @@ def life_of_a_release(folder: Path) -> None:
             saving = "respkv", "archive", ALL_ON["archive"]["url"], "--rdb", "/data/all.rdb"
             wait_until("the archive can be read", lambda: shop.pods[0].run(*saving).returncode == 0, every_s=1)
             assert b"kept" in (folder / "data-shop-0" / "all.rdb").read_bytes()
+
+
+def reach_the_metrics_by_all_families(_: Path) -> None:
+    addresses = Path("/proc/net/if_inet6")
+    has_ipv6 = addresses.exists() and bool(addresses.read_text())
+    with _listen("*", 9121):
+        for host in ["127.0.0.1", "::1"] if has_ipv6 else ["127.0.0.1"]:
+            socket.create_connection((host, 9121), PATIENCE_S).close()
+    with suppress(OSError):
+        Path("/proc/sys/net/ipv6/conf/all/disable_ipv6").write_text("1")
+    with _listen("*", 9122):
+        socket.create_connection(("127.0.0.1", 9122), PATIENCE_S).close()
+
+
+@needs_namespace
+def test_the_metrics_listen_with_and_without_ipv6(tmp_path: Path) -> None:
+    run_in_namespace(reach_the_metrics_by_all_families, tmp_path)
 
 
 def child_of(parent: int) -> int:
