@@ -341,6 +341,7 @@ def _call_directly(world: World) -> None:
         "compare-without": encode([[], 1]),
         "mark": peer.me.encode(),
         "answered": encode([1]),
+        "cursor-reader": encode([node.me, 1, 1]),
         "summaries": encode([partition, [[partition, 0]]]),
     }
     for sequence, (name, argument) in enumerate(rpcs.items(), 1 << 20):
