@@ -10,8 +10,6 @@ from typing import Final, NamedTuple
 
 from respkv.cluster.published import decode_numbers
 
-OVERVIEW: Final = "overview"
-"""USED,MAX,PROCESS,MAX;MARK,...;MARK,...: see `Overview`. Releases up to 0.6.0 publish none."""
 MARKS_MAX: Final = 12
 """How many indexes each of the two lists names, so that the text fits into a published value."""
 SIGNIFICANT_BITS: Final = 7

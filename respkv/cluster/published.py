@@ -1,4 +1,8 @@
-"""The values that each node publishes by gossip. Pure."""
+"""The values that each node publishes by gossip. Pure.
+
+Rule: Every key is declared here, so that a test can count them. A node has room for `APPLICATION_KEYS_MAX` keys, and
+earlier releases refuse gossip with more. Nearly all are taken: let a new figure share a value, as those of OVERVIEW do.
+"""
 
 from __future__ import annotations
 
@@ -108,6 +112,13 @@ DEAD_KEYS = "dead_keys"
 """While it cannot reap: the dead keys that it keeps (see `DeadKeys`). Otherwise empty."""
 ARCHIVE = "archive"
 """With `archive-url`: how far its archive reaches (see `Archive`)."""
+ARCHIVE_ROLE = "archive_role"
+"""ROLE,URL_DIGEST,CLAIM,START (see `engine.archiving`). CLAIM is 1 while RESPKV CLAIM-ARCHIVE is in force, and START is
+`Report.starts_ms`. Release 0.6.0 ignores it."""
+OVERVIEW = "overview"
+"""USED,MAX,PROCESS,MAX;MARK,...;MARK,...: see `cluster.overview`. Releases up to 0.6.0 publish none."""
+RANKS = "ranks"
+"""DATABASE:RANK,...: see `cluster.ranks`. Missing until the node first steps down. Release 0.6.0 ignores it."""
 ID_DIGITS = 8
 
 

@@ -13,8 +13,6 @@ from typing import Final
 from respkv.cluster.published import decode_hints
 from respkv.databases import DATABASES
 
-RANKS: Final = "ranks"
-"""DATABASE:RANK,... Missing until the node first steps down. Releases up to 0.6.0 do not read it."""
 RANK_MAX: Final = 10**10
 """With this limit, the ranks of all databases fit into one published value."""
 

@@ -23,9 +23,6 @@ from respkv.errors import ClientError
 from respkv.moments.recorder import Recorder
 from respkv.transport.turn import Turn
 
-ROLE_KEY: Final = "archive_role"
-"""The gossip key for `ROLE,URL_DIGEST,CLAIM,START`. CLAIM is 1 while RESPKV CLAIM-ARCHIVE is in force, and START is
-`Report.starts_ms`. 0.6.0 ignores it."""
 CLAIM_S: Final = 60.0
 """How long RESPKV CLAIM-ARCHIVE is in force. A forgotten claim must not take effect when the originals stop later."""
 
@@ -61,7 +58,7 @@ class Report(msgspec.Struct, frozen=True):
 
 
 def start_ms_in(text: object) -> int:
-    """Return START from a value of `ROLE_KEY`, or 0 if it has none."""
+    """Return START from a value of `ARCHIVE_ROLE`, or 0 if it has none."""
     start = f"{text},,,".split(",")[3]
     return int(start) if start.isdecimal() else 0
 
@@ -121,8 +118,8 @@ class Archiving:
         for member in self._membership.members(self._turn.now):
             if member.state is not MemberState.UP:
                 continue
-            if ROLE_KEY in member.application:
-                role, url_digest, claim, *_ = f"{member.application[ROLE_KEY]},,".split(",")
+            if published.ARCHIVE_ROLE in member.application:
+                role, url_digest, claim, *_ = f"{member.application[published.ARCHIVE_ROLE]},,".split(",")
                 if url_digest == self._url_digest:
                     roles[role] += 1
                     is_claimed |= claim == "1"
@@ -138,7 +135,7 @@ class Archiving:
         self._membership.publish(published.ARCHIVE, published.encode_archive(self._state))
         is_claiming = self._turn.now < self._claim_until
         self._membership.publish(
-            ROLE_KEY, f"{self._role.value},{self._url_digest},{int(is_claiming)},{self._starts_ms}"
+            published.ARCHIVE_ROLE, f"{self._role.value},{self._url_digest},{int(is_claiming)},{self._starts_ms}"
         )
 
     def info(self) -> dict[str, int | str]:

@@ -110,7 +110,8 @@ def test_sections() -> None:
         "Keyspace",
     ]
     assert titles(client) == titles(client, "default") == default + ours
-    everything = [*default[:8], "Search", "Commandstats", "Errorstats", "Latencystats", "Cluster", "Keyspace", *ours]
+    later = ["Search", "Commandstats", "Errorstats", "Latencystats", "Cluster", "Keyspace"]
+    everything = [*default[:5], "TLS", *default[5:8], *later, *ours]
     assert titles(client, "all") == titles(client, "EVERYTHING") == everything
     assert titles(client, "memory", "Server") == ["Server", "Memory"]
     assert titles(client, "default", "commandstats") == [

@@ -7,10 +7,10 @@ from msgspec.structs import replace
 from respkv.cli.status_summary import Line, summary
 from respkv.cluster import published
 from respkv.cluster.members import APPLICATION_KEYS_MAX, APPLICATION_TEXT_LEN_MAX
-from respkv.cluster.overview import OVERVIEW, Overview, encode_overview, mark_of_index
+from respkv.cluster.overview import Overview, encode_overview, mark_of_index
 from respkv.commands.cluster.margins import Demand, Need, margin_of
 from respkv.commands.cluster.reports import Status
-from respkv.engine.archiving import ROLE_KEY, Report
+from respkv.engine.archiving import Report
 from tests.simulation.scene import Scene
 
 pytestmark = pytest.mark.slow
@@ -143,7 +143,7 @@ def test_a_node_has_room_for_all_that_it_can_publish():
     """The limit cannot be raised, because earlier releases refuse gossip with more values."""
     texts = {value for name, value in vars(published).items() if name.isupper() and isinstance(value, str)}
     keys = {text for text in texts if text.isidentifier()} - {published.DONE}
-    assert len({*keys, *published.SIZES, OVERVIEW, ROLE_KEY}) <= APPLICATION_KEYS_MAX
+    assert len({*keys, *published.SIZES}) <= APPLICATION_KEYS_MAX
 
 
 def test_only_times_that_all_nodes_have_are_called_restorable(monkeypatch):

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from respkv.cluster.overview import OVERVIEW, decode_overview, mark_of_index
+from respkv.cluster.overview import decode_overview, mark_of_index
+from respkv.cluster.published import OVERVIEW
 from respkv.commands.cluster.margins import STOPPED, Nodes, margin_of
 from respkv.commands.cluster.reports import Database, Index, Margin, Memory, Node
 from respkv.engine.context import Context

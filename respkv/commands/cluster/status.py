@@ -12,9 +12,9 @@ from typing import Any
 import msgspec
 
 from respkv.cluster.members import MemberState, MemberView
-from respkv.cluster.overview import OVERVIEW
 from respkv.cluster.published import (
     ARCHIVE,
+    ARCHIVE_ROLE,
     BYTES,
     CLEANED_KEYS,
     DEAD_KEYS,
@@ -25,6 +25,7 @@ from respkv.cluster.published import (
     LAGS,
     MEMORY_EXCEEDED,
     MEMORY_FULL,
+    OVERVIEW,
     REBUILDING,
     REBUILT_KEYS,
     REFUSES,
@@ -52,7 +53,7 @@ from respkv.commands.cluster.members import (
 from respkv.commands.cluster.reports import Archive, Cluster, Node, Region, Status, Work
 from respkv.commands.cluster.sharing import describe_sharing
 from respkv.config.shared_config import mark_of
-from respkv.engine.archiving import ROLE_KEY, start_ms_in
+from respkv.engine.archiving import start_ms_in
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
 from respkv.ids import NodeId
@@ -142,7 +143,7 @@ def _describe_work(text: object) -> Work | None:
 
 
 def _describe_archive(published: Mapping[str, Any], *, wall_ms: int) -> Archive | None:
-    found, start_ms = decode_archive(published.get(ARCHIVE)), start_ms_in(published.get(ROLE_KEY))
+    found, start_ms = decode_archive(published.get(ARCHIVE)), start_ms_in(published.get(ARCHIVE_ROLE))
     if found is None:
         return None
     period_ms = (start_ms, found.since_ms) if found.is_begun and start_ms else None

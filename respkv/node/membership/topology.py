@@ -19,7 +19,7 @@ from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.members import MemberState
-from respkv.cluster.ranks import RANKS, decode_ranks, encode_ranks
+from respkv.cluster.ranks import decode_ranks, encode_ranks
 from respkv.cluster.state import ClusterState
 from respkv.config.shared_config import effective_sloppy, marked_nodes, quorums_among
 from respkv.coordinator.operations import Operations
@@ -186,7 +186,7 @@ class Topology:
         value = self._membership.application_value
         found: list[tuple[NodeId, int, int]] = []
         for node in nodes:
-            if text := value(node, RANKS):
+            if text := value(node, published.RANKS):
                 found += [(node, database, rank) for database, rank in decode_ranks(text).items()]
         for node in nodes if found else ():
             newest = value(node, published.FORMAT)
@@ -197,9 +197,9 @@ class Topology:
     def step_down(self, database: int) -> None:
         """Let all other replicas of a database come before this node as its leader, and tell all nodes."""
         membership = self._membership
-        ranks = decode_ranks(membership.application_value(self._cluster.me, RANKS))
+        ranks = decode_ranks(membership.application_value(self._cluster.me, published.RANKS))
         ranks[database] = 1 + max([rank for _, number, rank in self._ranks if number == database], default=0)
-        membership.publish(RANKS, encode_ranks(ranks))
+        membership.publish(published.RANKS, encode_ranks(ranks))
         self.recompute()
 
     def _post_gossip(self, messages: list[tuple[NodeId, bytes]]) -> None:

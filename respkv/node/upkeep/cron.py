@@ -13,7 +13,7 @@ from respkv import formats
 from respkv.background.local_node import LocalNode
 from respkv.cluster import published
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
-from respkv.cluster.overview import OVERVIEW, Overview, encode_overview, mark_of_index
+from respkv.cluster.overview import Overview, encode_overview, mark_of_index
 from respkv.config.link_policy import unfinished_changes
 from respkv.config.memory import resident_bytes_max_of
 from respkv.config.settings import Settings
@@ -156,7 +156,7 @@ class Cron:
                 building=[mark_of_index(place) for place in building],
                 lacking=[mark_of_index(place) for place in lacking],
             )
-            self._membership.publish(OVERVIEW, encode_overview(overview))
+            self._membership.publish(published.OVERVIEW, encode_overview(overview))
 
     def _publish_unless_empty(self, name: str, value: str | int) -> None:
         if value or self._membership.application_value(self._me, name):
