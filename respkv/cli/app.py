@@ -36,6 +36,7 @@ COMMANDS = {
     "console": "app:console",
     "metrics": "app:metrics",
     "import": "importing:run_import",
+    "export": "exporting:run_export",
     "backup": "backup:run_backup",
     "restore": "restoring:run_restore",
     "archive": "archive:run_archive",

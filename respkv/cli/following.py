@@ -1,8 +1,8 @@
-"""Runs `respkv import --follow` until a signal arrives, and then decides whether both sides are equal.
+"""Runs `respkv import --follow` or `respkv export` until a signal arrives, and decides whether both sides are equal.
 
 After the signal, the keys that have changed are copied in rounds. A round handles all changes that either side had
 reported when it began. Both sides are equal when the rounds have found no difference for a while, and the numbers of
-keys agree.
+keys agree. An export without `--follow` needs no signal: it ends in the same way after its first pass.
 """
 
 from __future__ import annotations
@@ -37,6 +37,8 @@ QUIET_AFTER_WRITES_S: Final = 3.0
 """Takes the place of `QUIET_S` if the writers were still running after the signal."""
 OUTAGE_S_MAX: Final = 30.0
 """How long a server is waited for after the signal. Before it, there is no limit."""
+LAG_S_MAX: Final = 10.0
+"""If a change waits longer than this, the user is told that the copy is falling behind."""
 RECOUNTS: Final = 3
 NOT_EQUAL: Final = "the two sides are not known to be equal"
 UNLIMITED: Final = (
@@ -47,16 +49,19 @@ UNLIMITED: Final = (
 T = TypeVar("T")
 
 
-def run_following(origin: RedisNode, cluster: RedisNode, plan: Plan) -> int:
-    """Follow until SIGINT or SIGTERM, and return the exit code."""
+def run_following(origin: RedisNode, cluster: RedisNode, plan: Plan, *, is_once: bool = False) -> int:
+    """Follow until SIGINT or SIGTERM, or with `is_once` until all keys are copied. Return the exit code."""
     with closing(Follower(origin, cluster, plan, TERMINAL)) as follower:
         follower.look()
-        run = _Run(follower, Rest(follower, cluster, plan, TERMINAL))
+        rest = Rest(follower, cluster, plan, TERMINAL)
+        if plan.is_export:
+            rest.refuse_conflicts()
+        run = _Run(follower, rest, is_once=is_once)
         try:
             with (
                 _signals(run.on_signal, signal.SIGINT, signal.SIGTERM),
                 _signals(run.on_suspension, signal.SIGTSTP),
-                progress_bar("following") as show,
+                progress_bar("copying" if is_once else "following") as show,
             ):
                 return run.run(show)
         except KeyboardInterrupt:
@@ -91,15 +96,19 @@ class _Every:
 
 
 class _Run:
-    def __init__(self, follower: Follower, rest: Rest) -> None:
-        self._follower, self._rest = follower, rest
+    def __init__(self, follower: Follower, rest: Rest, *, is_once: bool) -> None:
+        self._follower, self._rest, self._is_once = follower, rest, is_once
+        self._quiet_s = follower.source.quiet_s()
         self._of_definitions = Tally("copied")
         """The failures of the last copy of functions and indexes before the signal."""
         self._of_databases = Tally("copied")
         """The databases in which only the cluster had keys at the start."""
         self._show: Callable[..., None] = lambda **_: None
-        self._signal: int | None = None
-        self._signalled_at = math.inf
+        self._signal: int | None = signal.SIGTERM if is_once else None
+        self._signalled_at = time.monotonic() if is_once else math.inf
+        self._is_late = False
+        self._unsettled_at = math.inf
+        """When the source was first found unsettled after the signal."""
         self._looks, self._retries, self._lines = map(_Every, (LOOK_INTERVAL_S, RETRY_INTERVAL_S, LINE_INTERVAL_S))
         self._announced_at = -math.inf
         """`scanned_at` of the follower when the user was last told that it has caught up."""
@@ -116,14 +125,16 @@ class _Run:
 
     def run(self, show: Callable[..., None]) -> int:
         self._show = show
-        say(f"following {', '.join(str(node.address) for node in self._follower.source.nodes)}")
+        addresses = ", ".join(str(node.address) for node in self._follower.source.nodes)
+        say(f"copying from {addresses}" if self._is_once else f"following {addresses}")
         if not self._follower.source.limits_buffers:
             complain(UNLIMITED)
         self._patiently(lambda: self._rest.check_databases(self._of_databases))
-        while self._signal is None:
+        while self._signal is None or (self._is_once and self._follower.is_scanning):
             self._patiently(self._follow)
-        rest = "all keys that the pass has not reached" if self._follower.is_scanning else "the rest"
-        say(f"copying {rest}. Another Ctrl-C gives up")
+        if not self._is_once:
+            rest = "all keys that the pass has not reached" if self._follower.is_scanning else "the rest"
+            say(f"copying {rest}. Another Ctrl-C gives up")
         self._follower.retry_failed()
         self._patiently(lambda: self._round(is_watching=False))
         return self._end()
@@ -162,13 +173,25 @@ class _Run:
             self._rest.copy_definitions(self._of_definitions)
         if not follower.step():
             time.sleep(IDLE_S)
-        if self._announced_at != follower.scanned_at and follower.has_reached(follower.scanned_at):
+        if not self._is_once:
+            self._announce()
+        self._show_progress()
+
+    def _announce(self) -> None:
+        """Tell the user when the copy has caught up, and when it has fallen behind."""
+        follower = self._follower
+        was_late, limit_s = self._is_late, LAG_S_MAX / 10 if self._is_late else LAG_S_MAX
+        self._is_late = not follower.is_scanning and follower.lag_s() > limit_s
+        if self._is_late:
+            self._announced_at = -math.inf
+            if not was_late:
+                complain("warning: falling behind: the source changes faster than its keys can be copied")
+        elif self._announced_at != follower.scanned_at and follower.has_reached(follower.scanned_at):
             self._announced_at = follower.scanned_at
             for tally in (self.failures(), self._of_definitions, self._of_databases):
                 for line in tally.failures():
                     say(line)
             say("caught up. Stop the writers, press Ctrl-C, and wait for the result before you move the clients")
-        self._show_progress()
 
     def _show_progress(self) -> None:
         follower = self._follower
@@ -195,17 +218,24 @@ class _Run:
         return self._follower.take_differences() + definitions, tally
 
     def _end(self) -> int:
-        quiet_since, quiet_s, miscounts, complaints = math.inf, QUIET_S, 0, _Every(LINE_INTERVAL_S)
+        quiet_since, quiet_s, miscounts, complaints = math.inf, max(QUIET_S, self._quiet_s), 0, _Every(LINE_INTERVAL_S)
         while True:
             began = time.monotonic()
             differences, tally = self._patiently(self._round)
             if differences:
                 text = f"the writers have not stopped. Still changing: {show_keys(differences, len(differences))}"
                 if self._signal == signal.SIGTERM:
-                    raise RefusedError(text)
+                    raise RefusedError(f"{text}. Stop them, or use --follow" if self._is_once else text)
                 if complaints.is_due():
                     complain(f"{text}. Waiting for them")
-                quiet_since, quiet_s = math.inf, QUIET_AFTER_WRITES_S
+                quiet_since, quiet_s = math.inf, max(QUIET_AFTER_WRITES_S, self._quiet_s)
+            elif reason := self._follower.source.why_unsettled:
+                self._unsettled_at, quiet_since = min(self._unsettled_at, began), math.inf
+                if began >= self._unsettled_at + OUTAGE_S_MAX:
+                    tally.fail(b"the latest writes, if any", reason)
+                    return self._report(tally, {})
+                if complaints.is_due():
+                    complain(f"waiting for the cluster: {reason}")
             elif began < quiet_since + quiet_s:
                 quiet_since = min(quiet_since, time.monotonic())
             else:
@@ -245,5 +275,6 @@ class _Run:
         which = f"database{'s' if len(pairs) > 1 else ''} {shown}" if pairs else "the source has no keys"
         if self._rest.uncompared:
             say(self._rest.uncompared)
-        say(f"both sides are equal ({which}), {show_duration(time.monotonic() - self._signalled_at)} after the signal")
+        took = show_duration(time.monotonic() - self._signalled_at)
+        say(f"both sides are equal ({which}), {took} after the {'start' if self._is_once else 'signal'}")
         return EXIT_OK

@@ -28,6 +28,16 @@ PORT_DEFAULT: Final = 6379
 URL_ADVICE: Final = "Put it into the URL: redis://user:password@host"
 TLS_FILES: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 
+UrlArgument = Annotated[
+    str,
+    typer.Argument(
+        metavar="URL", help="redis://[user:password@]HOST:PORT[/DATABASE], rediss:// for TLS, or unix:///PATH[?db=N]."
+    ),
+]
+MatchOption = Annotated[
+    str | None, typer.Option(help="Only keys that match this pattern, and no functions or indexes.", show_default="all")
+]
+PrefixOption = Annotated[str, typer.Option(help="Text to put before each name.", show_default="none")]
 FollowOption = Annotated[
     bool, typer.Option("--follow", help="Keep copying what changes, including deletions, until Ctrl-C.")
 ]
@@ -47,19 +57,10 @@ ReplaceAllOption = Annotated[
 
 def run_import(
     address: Address,
-    url: Annotated[
-        str,
-        typer.Argument(
-            metavar="URL",
-            help="redis://[user:password@]HOST:PORT[/DATABASE], rediss:// for TLS, or unix:///PATH[?db=N].",
-        ),
-    ],
+    url: UrlArgument,
     *,
-    match: Annotated[
-        str | None,
-        typer.Option(help="Only keys that match this pattern, and no functions or indexes.", show_default="all"),
-    ] = None,
-    prefix: Annotated[str, typer.Option(help="Text to put before each name.", show_default="none")] = "",
+    match: MatchOption = None,
+    prefix: PrefixOption = "",
     into: IntoOption = None,
     bitmaps: BitmapsOption = "",
     follow: FollowOption = False,
@@ -85,10 +86,10 @@ def run_import(
     Exit code 0: everything was copied, whole; 1: something was not, and the reason was shown; 2: a server did not
     answer.
     """
-    source = _address_in(url, cluster=address)
+    source = address_in(url, cluster=address)
     origin, cluster = RedisNode(source), RedisNode(address)
     advice = f"`{_url_of(source, 'N')} --into M` copies one database into another"
-    selection = _selection_of(match or "*", prefix=prefix, bitmaps=bitmaps)
+    selection = selection_of(match or "*", prefix=prefix, bitmaps=bitmaps)
     if follow:
         _refuse_same_cluster(origin, cluster, advice="--follow needs another server as its source")
         plan = Plan(
@@ -107,7 +108,7 @@ def run_import(
     return _copy_once(origin, cluster, selection, match=match, into=into, advice=advice)
 
 
-def _selection_of(match: str, *, prefix: str, bitmaps: str) -> Selection:
+def selection_of(match: str, *, prefix: str, bitmaps: str) -> Selection:
     pattern, start = (text.encode("utf-8", "surrogateescape") for text in (match, prefix))
     return Selection(pattern, start, pattern_of(bitmaps))
 
@@ -159,7 +160,7 @@ def _copy_keys(
     tally.enter(0)
 
 
-def _address_in(url: str, *, cluster: Address) -> Address:
+def address_in(url: str, *, cluster: Address) -> Address:
     parse_url: Callable[[str], dict[str, Any]] = redis.connection.parse_url
     try:
         options: dict[str, Any] = parse_url(url) | {"decode_responses": False}
@@ -210,9 +211,13 @@ def _url_of(source: Address, database: str) -> str:
     return f"unix://{source}?db={database}" if "path" in source.options else f"redis://{source}/{database}"
 
 
-def _refuse_same_cluster(source: RedisNode, cluster: RedisNode, *, advice: str) -> None:
-    """Raise RefusedError if two servers are known to have the same keys."""
+def is_same(source: RedisNode, cluster: RedisNode) -> bool:
+    """Return whether two servers are known to have the same keys."""
     theirs, ours = source.info(), cluster.info()
-    is_same = any(ours.get(name) and ours[name] == theirs.get(name) for name in ("respkv_cluster_id", "run_id"))
-    if is_same or str(source.address) == str(cluster.address):
+    has_same_id = any(ours.get(name) and ours[name] == theirs.get(name) for name in ("respkv_cluster_id", "run_id"))
+    return has_same_id or str(source.address) == str(cluster.address)
+
+
+def _refuse_same_cluster(source: RedisNode, cluster: RedisNode, *, advice: str) -> None:
+    if is_same(source, cluster):
         raise RefusedError(f"{source.address} is the cluster itself, so keys would be copied onto themselves. {advice}")

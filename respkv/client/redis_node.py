@@ -55,6 +55,9 @@ def _may_repeat(command: Command, reply: Any) -> bool:
 class RedisNode:
     """A server from which keys are read, or to which they are written."""
 
+    called = "the cluster"
+    """What messages call the server when it is written to."""
+
     def __init__(self, address: Address, *, is_asking: bool = False) -> None:
         """With `is_asking`, a node of a Redis Cluster also answers for the slots that are moving to it."""
         self.address = address
@@ -73,6 +76,10 @@ class RedisNode:
         if number == self.database:
             return self
         return RedisNode(replace(self.address, options={**self.address.options, "db": number}))
+
+    def parts(self) -> list[RedisNode]:
+        """Return the servers that have the keys and the functions: this one, unless it stands for several masters."""
+        return [self]
 
     def info(self) -> dict[str, str]:
         """Return the fields of INFO: none if the user may not ask."""
@@ -95,6 +102,10 @@ class RedisNode:
                 replies[place] = reply
         self._refusal = next(compress(replies, map(_may_repeat, commands, replies)), None)
         return replies
+
+    def ask_once(self, commands: Sequence[Command]) -> list[Any]:
+        """Like `ask`, for a caller that does the retries."""
+        return self._send(commands)
 
     def check_serving(self) -> None:
         """Raise UnreachableError if all retries of the last request failed because of an outage or an overload."""

@@ -1,4 +1,4 @@
-"""Copies data into and out of a cluster: backups, restores and imports. It reaches all servers as their client.
+"""Copies data into and out of a cluster: backups, restores, imports and exports. It is a client of all servers.
 
 Backups and archives:
 `backups`          writes all keys of a running cluster into an RDB file
@@ -25,7 +25,11 @@ Reading from a Redis, a Valkey or a cluster of respkv:
 Writing into the cluster:
 `redis_target`     writes keys and functions
 `large_keys`       writes a large key in pieces
-`follow/`          keeps copying what changes in the source, for `respkv import --follow`
+`follow/`          keeps copying what changes in the source, for `respkv import --follow` and `respkv export`
+
+Writing into the target of an export, which then takes the place of the cluster above:
+`export_target`    makes a Redis Cluster look like one server, and asks what the target can hold
+`export_writer`    writes the keys that Redis and Valkey need in another form
 
 For all of them:
 `reporter`         shows messages and progress, in the way that the caller chooses

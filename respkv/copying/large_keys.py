@@ -41,7 +41,6 @@ PUSHES_MAX: Final = 5
 _EVICTED: Final = "it was evicted, or clients removed from it, while it was written in pieces"
 _PUSHED_TWICE: Final = "a piece of it has timed out, and may have been added twice"
 _INTERRUPTED: Final = "the command was interrupted while it was written in pieces"
-_PART_LEFT: Final = "a part of it may be in the cluster"
 _NOT_OFFERED: Final = re.compile(
     rf"has no permissions to run|{NO_PIECES}|unknown (sub)?command|does not know the command"
 )
@@ -60,18 +59,37 @@ class LargeKeys:
     """Replaces keys of a cluster, one at a time. Its methods raise LeftOutError once they have cleaned up."""
 
     def __init__(
-        self, cluster: RedisNode, tally: Tally, reporter: Reporter, *, is_expiry_absolute: bool, word_bytes_max: int
+        self,
+        cluster: RedisNode,
+        tally: Tally,
+        reporter: Reporter,
+        *,
+        is_expiry_absolute: bool,
+        word_bytes_max: int,
+        too_long: str = TOO_LONG,
     ) -> None:
         """`tally` is told of the key that was being written when the cluster stopped answering."""
         self._cluster = cluster
         self._tally = tally
         self._reporter = reporter
         self._is_expiry_absolute = is_expiry_absolute
-        self._word_bytes_max = word_bytes_max
+        self._word_bytes_max, self._too_long = word_bytes_max, too_long
+        self._part_left = f"a part of it may be in {cluster.called}"
 
     def write_scanned(self, value: Large) -> bool:
         """Write a collection while it is read. Returns False if it has gone from the source meanwhile."""
         return self._replace(value.key, self._add_elements(value), value.expiry)
+
+    def write_commands(self, key: bytes, commands: Iterable[Command], last_expiry: Callable[[], int | None]) -> bool:
+        """Build a key with any commands. The caller has to compare it afterwards, because it may have been evicted."""
+        return self._replace(key, self._run(commands), last_expiry)
+
+    def _run(self, commands: Iterable[Command]) -> Iterator[None]:
+        for batch in batched(commands, lambda command: COMMAND_WORK + sum(_lengths_in(command)), WORK_MAX):
+            if max(_lengths_in(batch[-1])) > self._word_bytes_max:
+                raise LeftOutError(self._too_long)
+            self._need(*batch)
+            yield
 
     def write_elements(
         self, key: bytes, kind: Kind[Any, Any], elements: Iterable[Element], *, expiry: int, read_at: float
@@ -82,9 +100,7 @@ class LargeKeys:
         """
 
         def last_expiry() -> int:
-            if not expiry or self._is_expiry_absolute:
-                return expiry
-            return max(expiry - int((time.monotonic() - read_at) * 1000), 1)
+            return expiry if self._is_expiry_absolute else remaining(expiry, read_at)
 
         if self._has_passed(expiry):
             self._need([b"DEL", key])
@@ -118,14 +134,14 @@ class LargeKeys:
                     self._need([b"PEXPIREAT" if self._is_expiry_absolute else b"PEXPIRE", key, expiry])
             except LeftOutError as error:
                 # The refusal is about one piece. The key itself was replaced.
-                reason = str(error).removesuffix(NOTHING_DONE) + ("" if self._delete(key) else f"; {_PART_LEFT}")
+                reason = str(error).removesuffix(NOTHING_DONE) + ("" if self._delete(key) else f"; {self._part_left}")
                 if is_interrupted():
                     self._reporter.complain(f"{show_keys([key], 1)} is missing: {reason}")
                 raise type(error)(reason) from None
             except UnreachableError:
                 # It may be the source that is gone.
                 reason = "a server stopped answering while it was written in pieces"
-                self._tally.fail(key, reason if self._delete(key) else f"{reason}; {_PART_LEFT}")
+                self._tally.fail(key, reason if self._delete(key) else f"{reason}; {self._part_left}")
                 raise
         return True
 
@@ -164,7 +180,7 @@ class LargeKeys:
                 has_repeated = True
                 self._need([b"LTRIM", value.key, 0, count - 1] if count else [b"DEL", value.key])
                 replies = self._cluster.ask(command)
-            _checked(replies)
+            self._checked(replies)
             count += len(piece)
             yield
         (length,) = self._need([value.pieces.measure, value.key])
@@ -204,22 +220,34 @@ class LargeKeys:
     # --- both
 
     def _pieces(self, elements: Iterable[Element]) -> Iterator[list[Element]]:
-        for piece in batched(elements, _work_of, WORK_MAX):
+        for piece in pieces_of(elements):
             # Only the last element can be long, because that ends a piece. A node would close the connection.
             if max(map(len, piece[-1])) > self._word_bytes_max:
-                raise LeftOutError(TOO_LONG)
+                raise LeftOutError(self._too_long)
             yield piece
 
     def _need(self, *commands: Command) -> list[Any]:
-        return _checked(self._cluster.ask(*commands))
+        return self._checked(self._cluster.ask(*commands))
+
+    def _checked(self, replies: list[Any]) -> list[Any]:
+        for reply in replies:
+            if isinstance(reply, Exception):
+                error = NotOfferedError if is_not_offered(reply) else LeftOutError
+                raise error(f"{self._cluster.called} answered: {refusal_of(reply)}")
+        return replies
 
 
-def _checked(replies: list[Any]) -> list[Any]:
-    for reply in replies:
-        if isinstance(reply, Exception):
-            error = NotOfferedError if is_not_offered(reply) else LeftOutError
-            raise error(f"the cluster answered: {refusal_of(reply)}")
-    return replies
+def remaining(expiry: int, read_at: float) -> int:
+    """Return what is left of a relative expiry that was read at a monotonic time. 0 is no expiry."""
+    return expiry and max(expiry - int((time.monotonic() - read_at) * 1000), 1)
+
+
+def pieces_of(elements: Iterable[Element]) -> Iterator[list[Element]]:
+    return batched(elements, _work_of, WORK_MAX)
+
+
+def _lengths_in(command: Command) -> list[int]:
+    return [len(word) for word in command if isinstance(word, bytes)]
 
 
 def _work_of(element: Element) -> int:

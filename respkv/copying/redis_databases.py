@@ -22,7 +22,7 @@ def find_databases(nodes: Iterable[RedisNode], reporter: Reporter) -> dict[int, 
     """Return the number of keys in each database that has some, or None if the servers do not tell."""
     counts: Counter[int] = Counter()
     for node in nodes:
-        found = _databases_of(node, warn=reporter.complain)
+        found = databases_of(node, warn=reporter.complain)
         if found is None:
             return None
         counts += Counter(found)
@@ -31,11 +31,17 @@ def find_databases(nodes: Iterable[RedisNode], reporter: Reporter) -> dict[int, 
 
 def databases_with_keys(cluster: RedisNode) -> list[int] | None:
     """Return the databases that have keys, or None if the server does not tell. It gives no warnings."""
-    counts = _databases_of(cluster, warn=lambda _: None)
-    return None if counts is None else [number for number, count in counts.items() if count]
+    numbers: set[int] = set()
+    for part in cluster.parts():
+        counts = databases_of(part, warn=lambda _: None)
+        if counts is None:
+            return None
+        numbers |= {number for number, count in counts.items() if count}
+    return sorted(numbers)
 
 
-def _databases_of(node: RedisNode, *, warn: Callable[[str], None]) -> dict[int, int] | None:
+def databases_of(node: RedisNode, *, warn: Callable[[str], None]) -> dict[int, int] | None:
+    """Return the numbers of keys on one server, or None if it does not tell. Those of respkv include zeros."""
     fields = node.info()
     if fields and "respkv_version" not in fields:
         return counts_in(fields)

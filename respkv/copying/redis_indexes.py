@@ -5,6 +5,7 @@ Rule: An index that cannot be copied is reported, and the copy goes on. No key d
 
 from __future__ import annotations
 
+import re
 from collections.abc import Container, Iterator, Mapping
 from functools import cache
 from typing import Any, Final
@@ -12,6 +13,7 @@ from typing import Any, Final
 from respkv import formats
 from respkv.client.connection import is_database_refused, pairs_of, refusal_of
 from respkv.client.redis_node import RedisNode, is_unknown
+from respkv.copying.export_target import Target
 from respkv.copying.index_aliases import aliases_of
 from respkv.copying.index_extras import Extras, is_redis
 from respkv.copying.index_words import are_equivalent, words_in
@@ -22,9 +24,11 @@ from respkv.datatypes.rdb.files import Index
 from respkv.errors import NAME_IS_ALIAS
 from respkv.search.approximation import words_to_recreate
 from respkv.search.arguments import quoted
-from respkv.search.definitions import EXACT
+from respkv.search.definitions import APPROXIMATE, EXACT
 
 _RIGHTS: Final = "The user needs +ft._list +ft.info"
+_EXISTS: Final = re.compile(r"Index (.* )?already exists")
+"""Valkey puts the name into this error, and Redis may put a code before it."""
 
 Place = tuple[int, bytes]
 """The database and the name of an index in the cluster."""
@@ -100,7 +104,9 @@ def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
 
     The aliases of a replaced index stay. Returns whether the index is there with all its aliases.
     """
-    creation, aliases = [b"FT.CREATE", index.name, *words_to_recreate(index.name, index.words)], index.aliases
+    is_respkv = not isinstance(cluster, Target) or cluster.is_respkv
+    words = words_to_recreate(index.name, index.words) if is_respkv else _without_mark(index.words)
+    creation, aliases = [b"FT.CREATE", index.name, *words], index.aliases
     (reply,) = cluster.ask(creation)
     if str(reply).removeprefix("ERR ") == f"Unknown argument {quoted(EXACT)}":
         # The node runs an earlier release, in which every index is exact.
@@ -109,16 +115,22 @@ def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
     # The cluster validates the arguments before it gives these errors, so FT.CREATE will succeed after the drop.
     if str(reply) == NAME_IS_ALIAS:
         reply = cluster.ask([b"FT.ALIASDEL", index.name], creation, together=2)[1]
-    elif str(reply) == "Index already exists":
+    elif _EXISTS.search(str(reply)):
         if (other := _read_back(cluster, index.name)) and are_equivalent(other, index):
             reply, aliases = b"OK", tuple([alias for alias in aliases if alias not in other.aliases])
         else:
             reply = cluster.ask([b"FT.DROPINDEX", index.name], creation, together=2)[1]
             aliases = tuple(dict.fromkeys(aliases + (other.aliases if other else ())))
     if isinstance(reply, Exception):
-        tally.fail(shown_index(index.name), f"the cluster answered: {refusal_of(reply)}")
+        tally.fail(shown_index(index.name), f"{cluster.called} answered: {refusal_of(reply)}")
         return False
     return _change_aliases(cluster, [[b"FT.ALIASUPDATE", alias, index.name] for alias in aliases], tally)
+
+
+def _without_mark(words: tuple[bytes, ...]) -> tuple[bytes, ...]:
+    """Only respkv knows the option that makes an index approximate. Elsewhere, the algorithm of a field decides."""
+    at = words.index(b"SCHEMA")
+    return tuple(word for word in words[:at] if word != APPROXIMATE) + words[at:]
 
 
 def _change_aliases(cluster: RedisNode, commands: list[list[bytes]], tally: Tally) -> bool:
@@ -126,7 +138,7 @@ def _change_aliases(cluster: RedisNode, commands: list[list[bytes]], tally: Tall
     replies = [(command[1], cluster.ask(command)[0]) for command in commands]
     refused = [(alias, reply) for alias, reply in replies if isinstance(reply, Exception)]
     for alias, reply in refused:
-        tally.fail_in_part(b"the alias " + alias, f"the cluster answered: {refusal_of(reply)}")
+        tally.fail_in_part(b"the alias " + alias, f"{cluster.called} answered: {refusal_of(reply)}")
     return not refused
 
 
@@ -164,6 +176,21 @@ class Indexes:
         dropped = [place[1] for place in gone if self.drop(place, tally)]
         return [*dropped, *self._write({(targets[index.database], index.name): index for index in indexes}, tally)]
 
+    def conflicts(self, source: RedisNode, targets: Mapping[int, int] | None) -> list[bytes]:
+        """Return the names of the indexes that `copy` would replace with different ones."""
+        tally = Tally("read")
+        names = {
+            number: each for number, each in find_indexes(source, tally).items() if number in (targets or [number])
+        }
+        ours = find_indexes(self._cluster, tally)
+        found: list[bytes] = []
+        for index in read_indexes(source, names, tally, prefix=self._prefix):
+            number = targets[index.database] if targets else index.database
+            if index.name in ours.get(number, ()):
+                other = _read_back(self._in_database(number), index.name)
+                found += [] if other and are_equivalent(other, index) else [index.name]
+        return found
+
     def surplus(self, databases: Container[int], tally: Tally) -> list[Place]:
         """Return the indexes with the prefix that only the cluster had at the last copy, in some of its databases."""
         if self._listed is None:
@@ -198,7 +225,7 @@ class Indexes:
             return False
         (reply,) = cluster.ask([b"FT.DROPINDEX", place[1]])
         if isinstance(reply, Exception) and place[1] in cluster.demand(b"FT._LIST"):
-            tally.fail(b"the deletion of " + shown_index(place[1]), f"the cluster answered: {refusal_of(reply)}")
+            tally.fail(b"the deletion of " + shown_index(place[1]), f"{cluster.called} answered: {refusal_of(reply)}")
         else:
             self._written.pop(place, None)
         return not isinstance(reply, Exception)

@@ -7,7 +7,7 @@ from typing import Final
 
 from respkv.client.connection import pairs_of, refusal_of
 from respkv.client.redis_node import RedisNode, is_unknown
-from respkv.copying.redis_target import Writer
+from respkv.copying.export_writer import writer_for
 from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
 
@@ -32,22 +32,42 @@ class Libraries:
         theirs = {_name_of(source): source for source in sources}
         for name in {_name_of(source) for source in sources if theirs[_name_of(source)] != source}:
             tally.fail(b"the function library " + name, "the masters of the source have different ones of this name")
-        ours = {_name_of(source): source for source in libraries_of([self._cluster], tally, side="cluster")}
+        held = self._held(tally)
+        ours = {name for libraries in held for name in libraries}
         if tally.failed_count > failed_count:
             return []
-        self._names = (self._names & ours.keys()) | theirs.keys()
-        self.surplus = sorted(ours.keys() - self._names)
+        self._names = (self._names & ours) | theirs.keys()
+        self.surplus = sorted(ours - self._names)
         # Deletions come first, because a function may have moved to another library.
         changed = [name for name in sorted(self._names - theirs.keys()) if self.delete(name, tally)]
-        writer = Writer(self._cluster, tally, self._reporter, is_expiry_absolute=False)
+        writer = writer_for(self._cluster, tally, self._reporter)
         return changed + [
-            name for name, text in theirs.items() if ours.get(name) != text and writer.write_library(text)
+            name
+            for name, text in theirs.items()
+            if any(each.get(name) != text for each in held) and writer.write_library(text)
         ]
+
+    def _held(self, tally: Tally) -> list[dict[bytes, bytes]]:
+        """Return the libraries of each master that is written to, by name."""
+        side = self._cluster.called
+        return [
+            {_name_of(text): text for text in libraries_of([part], tally, side=side)} for part in self._cluster.parts()
+        ]
+
+    def conflicts(self, nodes: list[RedisNode]) -> list[bytes]:
+        """Return the names of the libraries that a copy would overwrite with other code."""
+        tally = Tally("read")
+        theirs = {_name_of(text): text for text in libraries_of(nodes, tally)}
+        return sorted(
+            {name for each in self._held(tally) for name, text in each.items() if theirs.get(name, text) != text}
+        )
 
     def delete(self, name: bytes, tally: Tally) -> bool:
         (reply,) = self._cluster.ask([b"FUNCTION", b"DELETE", name])
         if isinstance(reply, Exception):
-            tally.fail(b"the deletion of the function library " + name, f"the cluster answered: {refusal_of(reply)}")
+            tally.fail(
+                b"the deletion of the function library " + name, f"{self._cluster.called} answered: {refusal_of(reply)}"
+            )
         return not isinstance(reply, Exception)
 
 
@@ -56,7 +76,7 @@ def _name_of(source: bytes) -> bytes:
     return found[1] if found else source
 
 
-def libraries_of(nodes: list[RedisNode], tally: Tally, *, side: str = "source") -> list[bytes]:
+def libraries_of(nodes: list[RedisNode], tally: Tally, *, side: str = "the source") -> list[bytes]:
     """Return the sources of the function libraries, which Redis has had since 7.0.
 
     Each master has its own, usually the same ones.
@@ -68,7 +88,7 @@ def libraries_of(nodes: list[RedisNode], tally: Tally, *, side: str = "source") 
             sources |= {dict(zip(each[::2], each[1::2], strict=True))[b"library_code"]: None for each in libraries}
         elif _libraries_count(node) not in ({"0", None} if is_unknown(libraries) else {"0"}):
             advice = "The user needs +function|list; --match '*' copies only the keys"
-            tally.fail(b"function libraries", f"the {side} answered: {refusal_of(libraries)}. {advice}")
+            tally.fail(b"function libraries", f"{side} answered: {refusal_of(libraries)}. {advice}")
             break
     return list(sources)
 

@@ -72,6 +72,18 @@ class Masters:
                 return False
         return True
 
+    def found_again(self, first: RedisNode, *, called: str) -> Masters:
+        """Return the present masters of a cluster. If `first` does not name them, its other nodes are asked."""
+        problems: list[Exception] = []
+        for address in (first.address, *self.addresses):
+            try:
+                masters = Masters(RedisNode(address))
+                if masters.addresses and masters.knows_migrations:
+                    return masters
+            except (UnreachableError, RefusedError) as error:
+                problems.append(error)
+        raise UnreachableError(str(problems[0]) if problems else f"no node of {called} names its masters")
+
     def routes(self) -> tuple[dict[int, RedisNode], dict[int, RedisNode]]:
         """Return the master of each slot, and the receiver of each that is moving. A single server has neither.
 

@@ -168,7 +168,9 @@ class KeyReader:
                 return Spool(bitmap_cells(self._need(b"STRLEN", key), chunks))
             if kind is STREAM_KIND:
                 self._need_room(redis_streams.summary_bytes(self._need, key))
-                spool, has_producers = redis_streams.read_stream(self._need, key, self._pace(key, size, b"XLEN"))
+                spool, has_producers = redis_streams.read_stream(
+                    self._need, key, self._pace(key, size, b"XLEN"), tells_late=self._tells_late(key)
+                )
                 if has_producers:
                     self._tally.fail_in_part(key, WITHOUT_PRODUCERS)
                 return spool
@@ -283,8 +285,8 @@ class KeyReader:
     def _in_chunks(self, key: bytes, kind: Kind[Any, Any]) -> bytes | Spool | None:
         """Return the payload or the cells of a value, or None if `_read_whole` has to read it.
 
-        On respkv a plain string is one record, and only DUMP shows the late entries of a stream. But respkv refuses
-        DUMP for a bitmap or a stream that is larger than `maxmemory`.
+        On respkv a plain string is one record, and DUMP shows a stream at one moment. But respkv refuses DUMP for a
+        bitmap or a stream that is larger than `maxmemory`.
         """
         if kind is STRING_KIND and self._bitmaps and matches(self._bitmaps, key):
             return self.read_cells(key, kind)
@@ -294,9 +296,21 @@ class KeyReader:
                 body = self._string(key)
                 return None if body is None else sealed(body)
             return None
+        if kind is STREAM_KIND and self._is_followed and self._tells_late(key):
+            return self.read_cells(key, kind)
         if self._is_respkv and kind in {STRING_KIND, STREAM_KIND} and not self._is_too_large_to_dump(key):
             return None
         return self.read_cells(key, kind)
+
+    def _tells_late(self, key: bytes) -> bool:
+        """Return whether the server is respkv, and short commands show all late entries of a stream.
+
+        Earlier releases lack RESPKV LATE, and the user may lack the right.
+        """
+        if not self._is_respkv:
+            return False
+        names = [group[1] for group in self._need(b"XINFO", b"GROUPS", key)]
+        return not names or isinstance(self._node.ask([b"RESPKV", b"LATE", key, names[0]])[0], list)
 
     def _is_too_large_to_dump(self, key: bytes) -> bool:
         (reply,) = self._node.ask([b"DUMP", key])
@@ -306,7 +320,7 @@ class KeyReader:
         expiry = self._last_expiry(key)
         if expiry is None:
             return []
-        if self._is_respkv and kind is STREAM_KIND and self._need(b"XINFO", b"GROUPS", key):
+        if self._is_respkv and kind is STREAM_KIND and not self._tells_late(key):
             self._tally.fail_in_part(key, _WITHOUT_LATE)
         item = LongItem(key, expiry, kind, cells, lambda: sealed(kind.dump_cells(cells)))
         # A few pieces of a bitmap can stand for a very long string.
@@ -346,7 +360,8 @@ class KeyReader:
         with suppress(AskError):  # The key has moved on, and `_last_expiry` will say that it is gone.
             if pieces.scan == b"LRANGE":
                 with _spooling():
-                    yield from self._list_of_respkv(key, size) if self._is_respkv else self._list(key, size)
+                    is_watched = self._is_respkv and not self._is_followed
+                    yield from self._list_of_respkv(key, size) if is_watched else self._list(key, size)
                 return
             pace = self._pace(key, size, pieces.measure)
             cursor: bytes | int = 0
@@ -445,10 +460,11 @@ def _spooling() -> Iterator[None]:
 def scan_names(node: RedisNode, pattern: bytes) -> Iterator[list[bytes]]:
     """Yield the names that match, as SCAN returns them."""
     options: Command = [] if pattern == b"*" else [b"MATCH", pattern]
-    cursor: bytes | int = 0
-    while cursor != b"0":
-        cursor, names = node.demand(b"SCAN", cursor, *options, b"COUNT", SCAN_COUNT)
-        yield names
+    for part in node.parts():
+        cursor: bytes | int = 0
+        while cursor != b"0":
+            cursor, names = part.demand(b"SCAN", cursor, *options, b"COUNT", SCAN_COUNT)
+            yield names
 
 
 def _asking_expiries(key: bytes, names: list[bytes]) -> Command:

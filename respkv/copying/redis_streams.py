@@ -13,7 +13,7 @@ from typing import Any, Final
 from respkv.client.redis_node import COUNT_MAX
 from respkv.copying.redis_pieces import Ask, Pace
 from respkv.copying.spools import Spool
-from respkv.datatypes.rdb.streams import GroupStart, cells_of_group, last_cells
+from respkv.datatypes.rdb.streams import GroupStart, as_late, cells_of_group, last_cells
 from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Pending
 from respkv.datatypes.types.entry_ids import NO_ID, format_id, id_after, pack_id
 from respkv.datatypes.types.streams import StreamState
@@ -28,13 +28,15 @@ def summary_bytes(ask: Ask, key: bytes) -> int:
     return CONSUMER_BYTES * sum(int(_by_name(group)[b"consumers"]) for group in ask(b"XINFO", b"GROUPS", key))
 
 
-def read_stream(ask: Ask, key: bytes, pace: Pace) -> tuple[Spool, bool]:
-    """Return the cells, and whether the stream remembers producers of XADD IDMP."""
+def read_stream(ask: Ask, key: bytes, pace: Pace, *, tells_late: bool = False) -> tuple[Spool, bool]:
+    """Return the cells, and whether the stream remembers producers of XADD IDMP. `tells_late` is for RESPKV LATE."""
     summary = _by_name(ask(b"XINFO", b"STREAM", key, b"FULL", b"COUNT", 1))
     groups, cells = [_by_name(group) for group in summary[b"groups"]], Spool()
     # Pending entries come first, because consumers change them sooner than the stream is trimmed.
     for group in groups:
         cells.extend(cells_of_group(group[b"name"], _members_of(ask, key, group)))
+        late_ids = ask(b"RESPKV", b"LATE", key, group[b"name"]) if tells_late else ()
+        cells.extend(cells_of_group(group[b"name"], (as_late(_id_in(each)) for each in late_ids)))
     last_id, members_count = _id_in(summary[b"last-generated-id"]), len(cells)
     cells.extend(_entries(ask, key, last_id, pace))
     count = len(cells) - members_count

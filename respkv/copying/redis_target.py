@@ -31,15 +31,6 @@ from respkv.versions.records import STRING
 _LIBRARY_NAME: Final = re.compile(rb"#!.*?\bname=(\S+)")
 
 
-def _payload_bytes_max(cluster: RedisNode) -> int:
-    """Return `proto-max-bulk-len`, or its default if CONFIG is renamed, as it often is."""
-    question = (b"CONFIG", b"GET", b"proto-max-bulk-len")
-    (reply,) = cluster.ask(question)
-    if is_unknown(reply):
-        return Settings().proto_max_bulk_len
-    return int((reply if isinstance(reply, list) else cluster.demand(*question))[1])
-
-
 class Bitmap(Item):
     """A string that respkv had stored as a bitmap, in pieces. It is restored in that form."""
 
@@ -49,14 +40,29 @@ class Bitmap(Item):
 class Writer:
     """Writes into a cluster, and notes what it has refused."""
 
+    too_long = TOO_LONG
+
     def __init__(self, cluster: RedisNode, tally: Tally, reporter: Reporter, *, is_expiry_absolute: bool) -> None:
         self._cluster = cluster
         self._tally = tally
         self._is_expiry_absolute = is_expiry_absolute
-        self._payload_bytes_max = _payload_bytes_max(cluster)
+        self._payload_bytes_max = self._ask_payload_bytes_max()
         self._large = LargeKeys(
-            cluster, tally, reporter, is_expiry_absolute=is_expiry_absolute, word_bytes_max=self._payload_bytes_max
+            cluster,
+            tally,
+            reporter,
+            is_expiry_absolute=is_expiry_absolute,
+            word_bytes_max=self._payload_bytes_max,
+            too_long=self.too_long,
         )
+
+    def _ask_payload_bytes_max(self) -> int:
+        """Return `proto-max-bulk-len`, or its default if CONFIG is renamed, as it often is."""
+        question = (b"CONFIG", b"GET", b"proto-max-bulk-len")
+        (reply,) = self._cluster.ask(question)
+        if is_unknown(reply):
+            return Settings().proto_max_bulk_len
+        return int((reply if isinstance(reply, list) else self._cluster.demand(*question))[1])
 
     def write(self, items: Iterable[AnyItem]) -> None:
         """Write some keys. Small ones share their round trips, and large ones take several."""
@@ -70,7 +76,7 @@ class Writer:
                 if isinstance(item, LongItem):
                     self._write_long(item)
                     continue
-                value, work = _weighed(item.payload)
+                value, work = weighed(item.payload)
                 if work > large_keys.WORK_MAX:
                     self._write_large(item, value)
                     continue
@@ -91,7 +97,7 @@ class Writer:
             name = _LIBRARY_NAME.match(source)
             self._tally.fail(
                 b"the function library " + (name[1] if name else b"without a name"),
-                f"the cluster answered: {refusal_of(reply)}",
+                f"{self._cluster.called} answered: {refusal_of(reply)}",
             )
         return not isinstance(reply, Exception)
 
@@ -149,7 +155,7 @@ class Writer:
         sent: list[Item] = []
         for item in items:
             if len(item.payload) > self._payload_bytes_max:
-                self._tally.fail(item.key, TOO_LONG)
+                self._tally.fail(item.key, self.too_long)
             else:
                 sent.append(item)
         options: Command = [b"REPLACE", b"ABSTTL"] if self._is_expiry_absolute else [b"REPLACE"]
@@ -165,10 +171,10 @@ class Writer:
         elif str(reply) == MalformedDumpError.text:
             self._tally.fail(item.key, why_refused(item.payload))
         else:
-            self._tally.fail(item.key, f"the cluster answered: {refusal_of(reply)}")
+            self._tally.fail(item.key, f"{self._cluster.called} answered: {refusal_of(reply)}")
 
 
-def _weighed(payload: bytes) -> tuple[Value, int]:
+def weighed(payload: bytes) -> tuple[Value, int]:
     """Return what a payload holds, and the work of its RESTORE. Raises LeftOutError if no node could read it."""
     try:
         value, size = restored_with_size(payload)

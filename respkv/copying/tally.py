@@ -1,4 +1,4 @@
-"""Counts what a backup, a restore or an import has copied, and names what it has not."""
+"""Counts what a backup, a restore, an import or an export has copied, and names what it has not."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Tally:
         self._counts: Counter[str] = Counter()
         self._names: defaultdict[str, list[bytes]] = defaultdict(list)
         """The number of failures and the names of the failed keys, by reason."""
-        self._surplus_reasons: set[str] = set()
+        self._surplus_sides: dict[str, str] = {}
 
     def enter(self, database: int) -> None:
         """Mention this database of the source in the failures that follow, unless it is database 0."""
@@ -56,9 +56,9 @@ class Tally:
         self._partial_count += 1
         self.fail(key, reason)
 
-    def fail_as_surplus(self, name: bytes, advice: str) -> None:
-        """Note something that the cluster has, and the source does not."""
-        self._surplus_reasons.add(self._place + advice)
+    def fail_as_surplus(self, name: bytes, advice: str, *, side: str) -> None:
+        """Note something that the source lacks. `side` is what messages call the server that has it."""
+        self._surplus_sides[self._place + advice] = side
         self.fail(name, advice)
 
     @property
@@ -83,7 +83,7 @@ class Tally:
     def failures(self) -> Iterator[str]:
         """Yield a line for each reason."""
         for reason, names in self._names.items():
-            heading = "only in the cluster" if reason in self._surplus_reasons else f"not {self._verb}"
+            heading = f"only in {self._surplus_sides[reason]}" if reason in self._surplus_sides else f"not {self._verb}"
             yield f"{heading}: {show_keys(names, self._counts[reason])}: {printable(reason)}"
 
 

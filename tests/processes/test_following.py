@@ -1,28 +1,27 @@
-"""`respkv import --follow` keeps a cluster equal to a Redis, a Valkey or a Redis Cluster that is in use."""
+"""`respkv import --follow` keeps a cluster equal to a Redis, a Valkey or a Redis Cluster that is in use.
+
+The tests that take `way` also run `respkv export --follow`, in the other direction.
+"""
 
 from __future__ import annotations
 
 import signal
 import socket
 import subprocess
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
-from itertools import count
+from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
 
 import pytest
 import redis
-from redis.backoff import NoBackoff
-from redis.retry import Retry
 
 from respkv.placement.slots import key_slot
 from tests.support.certificates import Authority
 from tests.support.command_line import respkv
-from tests.support.following import following
+from tests.support.copy_servers import Server, emptied, groups_of, id_of, redis_cluster, repeated
+from tests.support.following import Way, following
 from tests.support.full_source import assert_unharmed, change_large_keys, fill_with_large_keys, leave_room
-from tests.support.sample_data import LIBRARY, contents, fill
+from tests.support.sample_data import LIBRARY, fill
 from tests.support.stock import stock_server
 from tools.cluster.harness import HOST, Cluster, free_ports, wait_until
 
@@ -32,39 +31,9 @@ PROGRAMS = [pytest.param(name, marks=pytest.mark.stock(name)) for name in ("redi
 SMALL_PIECES = "redis_source.BATCH_BYTES_MAX = 5000"
 
 
-class Server:
-    """A source or the cluster. `server[3]` is a client of a database."""
-
-    def __init__(self, port: int) -> None:
-        self.port, self.url = port, f"redis://{HOST}:{port}"
-
-    def __getitem__(self, database: int) -> Any:
-        return redis.Redis(HOST, self.port, db=database, protocol=2, retry=Retry(NoBackoff(), 0))
-
-    def run(self, *lines: str) -> Any:
-        with self[0] as client:
-            client.response_callbacks.clear()
-            return [client.execute_command(*line.split()) for line in lines][-1]
-
-    def data(self, *databases: int) -> list[dict[bytes, Any]]:
-        """Return the values, and whether each key expires."""
-        return [
-            {key: (expiry > 0, value) for key, (expiry, value) in contents(self[number]).items()}
-            for number in databases or [0]
-        ]
-
-
 @pytest.fixture
 def ours(cluster: Cluster) -> Iterator[Server]:
-    server = Server(cluster[0].port)
-
-    def prepare(timeout_ms: int) -> None:
-        for line in ("FLUSHALL", "FUNCTION FLUSH", f"CONFIG SET request-timeout {timeout_ms}"):
-            wait_until(f"all nodes have run {line}", lambda line=line: cluster[0].ask(*line.split()) == b"OK")
-
-    prepare(10_000)
-    yield server
-    prepare(1000)
+    yield from emptied(cluster)
 
 
 @pytest.fixture
@@ -79,96 +48,76 @@ def theirs(program: str, tmp_path: Path) -> Iterator[Server]:
         yield Server(port)
 
 
-@contextmanager
-def repeated(write: Callable[[int], object]) -> Iterator[None]:
-    """Write in a thread, again and again."""
-    is_over = threading.Event()
-
-    def repeat() -> None:
-        for number in count():
-            write(number)
-            if is_over.wait(0.02):
-                return
-
-    thread = threading.Thread(target=repeat)
-    thread.start()
-    try:
-        yield
-    finally:
-        is_over.set()
-        thread.join()
-
-
-def groups_of(client: Any, key: str) -> list[Any]:
-    return [
-        (
-            group["name"],
-            group["last-delivered-id"],
-            [(each["message_id"], each["consumer"]) for each in client.xpending_range(key, group["name"], "-", "+", 9)],
-        )
-        for group in client.xinfo_groups(key)
-    ]
+@pytest.fixture(params=["import", "export"])
+def way(request: pytest.FixtureRequest, theirs: Server, ours: Server) -> Way:
+    return Way(request.param, theirs=theirs, ours=ours)
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_all_changes_arrive_also_those_that_the_source_does_not_name(theirs: Server, ours: Server) -> None:
-    fill(theirs[0])
-    theirs.run("XADD s 1-1 f v", "XADD s 2-1 f v", "XADD s 3-1 f v", "XGROUP CREATE s g 0", "XGROUP CREATE s old 0")
-    theirs.run(
+def test_all_changes_arrive_also_those_that_the_source_does_not_name(way: Way) -> None:
+    fill(way.source[0])
+    way.source.run("XADD s 1-1 f v", "XADD s 2-1 f v", "XADD s 3-1 f v", "XGROUP CREATE s g 0", "XGROUP CREATE s old 0")
+    way.source.run(
         "PFADD sparse a b", f"PFADD dense {' '.join(map(str, range(9000)))}", "PFCOUNT dense", "SETBIT bits 999999 1"
     )
-    theirs.run("INCRBY number 7", "SADD numbers 1 2", "ZADD zero -0 a 1e300 b", "XGROUP CREATE empty g $ MKSTREAM")
-    theirs[0].set("", "", ex=1000)
-    theirs[0].function_load(LIBRARY)
-    with following(theirs.url, ours.port, setup=SMALL_PIECES) as process:
+    way.source.run("INCRBY number 7", "SADD numbers 1 2", "ZADD zero -0 a 1e300 b", "XGROUP CREATE empty g $ MKSTREAM")
+    way.source[0].set("", "", ex=1000)
+    way.source[0].function_load(LIBRARY)
+    with way.following(setup=SMALL_PIECES) as process:
         process.wait_for("caught up")
-        theirs.run("DEL list:5", "RENAME set:5 renamed", "PERSIST hash:5", "EXPIRE zset:5 1000", "MOVE string:5 3")
-        theirs.run("LPOP list:1500", "HSET hash:1500 new 1", "ZADD zset:1500 -2 new", "DEL set:1500", "SET list:1 a")
-        wait_until("the changes have arrived", lambda: ours[3].exists("string:5") and ours[0].exists("renamed"))
-        theirs.run("XREADGROUP GROUP g c COUNT 2 STREAMS s >", "XACK s g 1-1", "XCLAIM s g d 0 2-1")
-        theirs.run("XGROUP DESTROY s old", "FUNCTION DELETE mine", "SET last 1")
-        theirs[0].function_load(LIBRARY.replace("mine", "later").replace("'hi'", "'later'"))
+        way.source.run("DEL list:5", "RENAME set:5 renamed", "PERSIST hash:5", "EXPIRE zset:5 1000", "MOVE string:5 3")
+        way.source.run(
+            "LPOP list:1500", "HSET hash:1500 new 1", "ZADD zset:1500 -2 new", "DEL set:1500", "SET list:1 a"
+        )
+        wait_until(
+            "the changes have arrived", lambda: way.target[3].exists("string:5") and way.target[0].exists("renamed")
+        )
+        way.source.run("XREADGROUP GROUP g c COUNT 2 STREAMS s >", "XACK s g 1-1", "XCLAIM s g d 0 2-1")
+        way.source.run("XGROUP DESTROY s old", "FUNCTION DELETE mine", "SET last 1")
+        way.source[0].function_load(LIBRARY.replace("mine", "later").replace("'hi'", "'later'"))
         said = process.end()
     assert "(databases 0, 3)" in said
     assert "again" not in said
-    assert ours.data(0, 3) == theirs.data(0, 3)
-    assert groups_of(ours[0], "s") == [(b"g", b"2-1", [(b"2-1", b"d")])]
-    assert ours.run("FCALL hello 0") == b"later"
+    assert way.target.data(0, 3) == way.source.data(0, 3)
+    assert groups_of(way.target[0], "s") == [(b"g", b"2-1", [(b"2-1", b"d")])]
+    assert way.target.run("FCALL hello 0") == b"later"
 
 
-def test_what_only_the_cluster_has_is_named_or_deleted(theirs: Server, ours: Server) -> None:
+def test_what_only_the_target_has_is_named_or_deleted(way: Way) -> None:
     """The jobs of a trial stayed in a database that was empty in the source, and both sides were called equal."""
-    theirs.run("SET a 1")
-    ours[1].rpush("jobs", *range(50))
-    ours[0].function_load(LIBRARY)
-    ours[2].execute_command("FT.CREATE", "trial", "SCHEMA", "n", "NUMERIC")
-    with following(theirs.url, ours.port, "--replace") as process:
-        process.wait_for(
-            "library mine", "index trial in database 2", "only in the cluster: the keys of database 1", "caught up"
-        )
-        ours[3].set("later", 1)
+    way.source.run("SET a 1")
+    way.target[1].rpush("jobs", *range(50))
+    way.target[0].function_load(LIBRARY)
+    has_search = way.target is way.ours
+    indexes = ["index trial in database 2"] * has_search
+    if has_search:
+        way.target.run("SELECT 2", "FT.CREATE trial SCHEMA n NUMERIC")
+    with way.following("--replace") as process:
+        process.wait_for("library mine", *indexes, f"only in {way.called}: the keys of database 1", "caught up")
+        way.target[3].set("later", 1)
         said = process.end(code=1).partition("the two sides are not equal")[2]
-    assert all(each in said for each in ("mine", "trial", "database 1", "database 3", "--replace-all"))
-    with following(theirs.url + "/0", ours.port, "--replace-all") as process:
+    assert all(each in said for each in ("mine", *indexes, "database 1", "database 3", "--replace-all"))
+    with way.following("--replace-all", database=0) as process:
         process.wait_for("caught up")
         assert "keeps its own function libraries: mine" in process.end()
-    assert (ours[1].llen("jobs"), ours[2].execute_command("FT._LIST")) == (50, [b"trial"])
-    with following(theirs.url, ours.port, "--replace-all") as process:
+    assert way.target[1].llen("jobs") == 50
+    assert way.ours[2].execute_command("FT._LIST") == [b"trial"] * has_search
+    with way.following("--replace-all") as process:
         process.wait_for("deleted 1 keys in database 1", "caught up")
-        ours[4].set("later", 1)
+        way.target[4].set("later", 1)
         process.end()
-    assert ours.data(*range(5)) == theirs.data(*range(5))
-    assert ours[0].function_list() == ours[2].execute_command("FT._LIST") == []
+    assert way.target.data(*range(5)) == way.source.data(*range(5))
+    assert way.target[0].function_list() == way.ours[2].execute_command("FT._LIST") == []
 
 
-def test_an_empty_source_is_not_equal_to_the_database_of_into(theirs: Server, ours: Server) -> None:
-    ours[5].mset({"own": 1, "old:trial": 1})
-    ours[6].set("old:other", 1)
+def test_an_empty_source_is_not_equal_to_the_database_of_into(way: Way) -> None:
+    way.target[5].mset({"own": 1, "old:trial": 1})
+    way.target[6].set("old:other", 1)
     for option, code in (("--replace", 1), ("--replace-all", 0)):
-        with following(theirs.url, ours.port, "--into", 5, "--prefix", "old:", option) as process:
+        with way.following("--into", 5, "--prefix", "old:", option) as process:
             process.wait_for("caught up")
             process.end(code=code)
-    assert (ours[5].keys(), ours[6].keys()) == ([b"own"], [b"old:other"])
+    assert (way.target[5].keys(), way.target[6].keys()) == ([b"own"], [b"old:other"])
 
 
 @pytest.mark.parametrize("program", PROGRAMS[1:2])
@@ -186,8 +135,8 @@ def test_a_nearly_full_source_evicts_nothing(theirs: Server, ours: Server) -> No
     assert groups_of(ours[0], "stream") == groups_of(source, "stream")
 
 
-def test_a_source_buffers_no_names_for_a_process_that_stalls(theirs: Server, ours: Server) -> None:
-    source, name = theirs[0], "n" * 50_000
+def test_a_source_buffers_no_names_for_a_process_that_stalls(way: Way) -> None:
+    source, name = way.source[0], "n" * 50_000
 
     def write_until_disconnected() -> None:
         for _ in range(1000):
@@ -196,7 +145,7 @@ def test_a_source_buffers_no_names_for_a_process_that_stalls(theirs: Server, our
             source.pipeline(transaction=False).set(name, 1).delete(name).execute()
         pytest.fail("the source still buffers names")
 
-    with following(theirs.url, ours.port) as process:
+    with way.following() as process:
         process.wait_for("caught up")
         process.process.send_signal(signal.SIGTSTP)
         wait_until("Ctrl-Z has disconnected it", lambda: not source.client_list("pubsub"))
@@ -209,74 +158,86 @@ def test_a_source_buffers_no_names_for_a_process_that_stalls(theirs: Server, our
             write_until_disconnected()
         process.wait_for("comparing all keys again", "caught up")
         process.end()
-    assert ours.data() == theirs.data()
+    assert way.target.data() == way.source.data()
 
 
-def test_a_listener_that_falls_behind_disconnects(theirs: Server, ours: Server) -> None:
-    with following(theirs.url, ours.port, setup="changes.LAG_BYTES_MAX, changes.LAG_S_MAX = 5000, 0") as process:
+def test_a_listener_that_falls_behind_disconnects(way: Way) -> None:
+    with way.following(setup="changes.LAG_BYTES_MAX, changes.LAG_S_MAX = 5000, 0") as process:
         process.wait_for("caught up")
-        theirs[0].set("n" * 6000, 1)
+        way.source[0].set("n" * 6000, 1)
         process.wait_for("faster than they could be read", "caught up")
         process.end()
-    assert ours.data() == theirs.data()
+    assert way.target.data() == way.source.data()
 
 
-def test_all_keys_are_compared_again_when_names_are_missing(theirs: Server, ours: Server) -> None:
-    theirs.run("MSET a 1 b 2 c 3", "MOVE c 1")
+def test_falling_behind_is_announced(way: Way) -> None:
+    """With a limit of 0, any change that is left after a batch is late."""
+    way.source.run("SET a 1")
+    with way.following(setup="run.LAG_S_MAX, follower.BATCH_NAMES = 0, 1") as process:
+        process.wait_for("caught up")
+        way.source.run("MSET {a}1 1 {a}2 2 {a}3 3 {a}4 4")
+        process.wait_for("falling behind", "caught up")
+
+
+def test_all_keys_are_compared_again_when_names_are_missing(way: Way) -> None:
+    way.source.run("MSET a 1 b 2 c 3", "MOVE c 1")
     many = " ".join(f"many{number} 1" for number in range(51))
-    with following(theirs.url, ours.port, setup="changes.NAMES_MAX = 50") as process:
+    with way.following(setup="changes.NAMES_MAX = 50") as process:
         process.wait_for("caught up")
         for server, lines, reason in [
-            (theirs, ["SWAPDB 0 1"], "has run SWAPDB"),
-            (theirs, ["SWAPDB 0 1", "CONFIG RESETSTAT"], "has run SWAPDB"),
+            (way.theirs, ["SWAPDB 0 1"], "has run SWAPDB"),
+            (way.theirs, ["SWAPDB 0 1", "CONFIG RESETSTAT"], "has run SWAPDB"),
             (
-                theirs,
+                way.source,
                 ["CLIENT KILL TYPE pubsub", "CLIENT KILL TYPE normal", "DEL a", "SET b new"],
-                f"{theirs.port} was lost",
+                f"{way.source.port} was lost",
             ),
-            (ours, ["CLIENT KILL TYPE normal", "SET foreign 1", "SET b foreign"], f"{ours.port} was lost"),
-            (ours, ["FLUSHALL"], "any key may have changed"),
-            (theirs, ["FLUSHDB", "SET d 4"], "any key may have changed"),
-            (theirs, [f"MSET {many}", "DEL " + " ".join(many.split()[2::2])], "too many keys have changed"),
+            (way.target, ["CLIENT KILL TYPE normal", "SET foreign 1", "SET b foreign"], f"{way.target.port} was lost"),
+            (way.target, ["FLUSHALL"], "any key may have changed"),
+            (way.source, ["FLUSHDB", "SET d 4"], "any key may have changed"),
+            (way.source, [f"MSET {many}", "DEL " + " ".join(many.split()[2::2])], "too many keys have changed"),
         ]:
             with process.frozen():
                 server.run(*lines)
             process.wait_for(reason, "caught up")
-            wait_until(f"both are equal after {lines}", lambda: ours.data(0, 1) == theirs.data(0, 1))
+            wait_until(f"both are equal after {lines}", lambda: way.target.data(0, 1) == way.source.data(0, 1))
         with process.frozen():
-            theirs.run("SWAPDB 0 2")
+            way.theirs.run("SWAPDB 0 2" if way.source is way.theirs else "SWAPDB 0 1")
             process.process.send_signal(signal.SIGTERM)
         process.end(None)
-    assert ours.data(0, 1, 2) == theirs.data(0, 1, 2)
+    assert way.target.data(0, 1, 2) == way.source.data(0, 1, 2)
 
 
-def test_writes_to_the_cluster_are_undone_in_each_type(theirs: Server, ours: Server) -> None:
+def test_writes_to_the_target_are_undone_in_each_type(way: Way) -> None:
     """Only the comparison of values can find these: the source names nothing, and the numbers of keys stay."""
-    fill(theirs[0])
-    theirs.run("ZADD zset:5 -1 score", "XGROUP CREATE stream:5 g 0")
-    with following(theirs.url, ours.port, setup=SMALL_PIECES) as process:
+    fill(way.source[0])
+    way.source.run("ZADD zset:5 -1 score", "XGROUP CREATE stream:5 g 0")
+    with way.following(setup=SMALL_PIECES) as process:
         process.wait_for("caught up")
         with process.frozen():
             for size in (5, 1500):
-                ours.run(f"APPEND string:{size} x", f"LMOVE list:{size} list:{size} LEFT RIGHT", f"SPOP set:{size}")
-                ours.run(f"HSET hash:{size} f v", f"ZADD zset:{size} -2 score")
-            ours.run("EXPIRE list:1 1000", "PERSIST hash:1", "XGROUP SETID stream:5 g $", "RENAME set:1 other")
+                way.target.run(
+                    f"APPEND string:{size} x", f"LMOVE list:{size} list:{size} LEFT RIGHT", f"SPOP set:{size}"
+                )
+                way.target.run(f"HSET hash:{size} f v", f"ZADD zset:{size} -2 score")
+            way.target.run("EXPIRE list:1 1000", "PERSIST hash:1", "XGROUP SETID stream:5 g $", "RENAME set:1 other")
         process.end()
-    assert ours.data() == theirs.data()
-    assert groups_of(ours[0], "stream:5") == groups_of(theirs[0], "stream:5")
+    assert way.target.data() == way.source.data()
+    assert groups_of(way.target[0], "stream:5") == groups_of(way.source[0], "stream:5")
 
 
 @pytest.mark.parametrize("program", PROGRAMS[1:2])
-def test_keys_and_fields_that_expire_are_no_writers(theirs: Server, ours: Server) -> None:
-    theirs.run("SET lasting 1", "DEBUG SET-ACTIVE-EXPIRE 0", "SET uncollected 1 PX 1")
-    with following(theirs.url, ours.port) as process, following(theirs.url + "/0", ours.port, "--into", 1) as second:
+def test_keys_and_fields_that_expire_are_no_writers(way: Way) -> None:
+    way.theirs.run("DEBUG SET-ACTIVE-EXPIRE 0")
+    way.source.run("SET lasting 1", "SET uncollected 1 PX 1")
+    with way.following() as process, way.following("--into", 1, database=0) as second:
         second.wait_for("caught up")
         process.wait_for("caught up")
-        theirs.run("SET uncollected 1 PX 1")
+        way.source.run("SET uncollected 1 PX 1")
         second.end()
-        ours[1].delete("lasting", "uncollected")
-        theirs.run("DEBUG SET-ACTIVE-EXPIRE 1")
-        with theirs[0].pipeline() as pipeline:
+        way.target[1].delete("lasting", "uncollected")
+        way.theirs.run("DEBUG SET-ACTIVE-EXPIRE 1")
+        with way.source[0].pipeline() as pipeline:
             for number in range(1, 60):
                 pipeline.set(f"key{number}", 1, px=number * 150)
                 for key in ("hash", f"hash{number}"):
@@ -286,49 +247,55 @@ def test_keys_and_fields_that_expire_are_no_writers(theirs: Server, ours: Server
 
 
 @pytest.mark.parametrize("ending", ["they stop", "second signal", "SIGTERM"])
-def test_writers_that_have_not_stopped_are_named(theirs: Server, ours: Server, ending: str) -> None:
+def test_writers_that_have_not_stopped_are_named(way: Way, ending: str) -> None:
     """The writer keeps changing a list that travels in pieces."""
-    source = theirs[0]
+    source = way.source[0]
     source.rpush("busy", *range(5000))
-    with following(theirs.url, ours.port, setup=SMALL_PIECES) as process:
+    with way.following(setup=SMALL_PIECES) as process:
         with repeated(lambda number: source.pipeline().lpop("busy").rpush("busy", number).execute()):
             process.wait_for("caught up")
             source.set("small", 1)
-            wait_until("other keys get their turn", lambda: ours[0].exists("small"))
+            wait_until("other keys get their turn", lambda: way.target[0].exists("small"))
             process.process.send_signal(signal.SIGTERM if ending == "SIGTERM" else signal.SIGINT)
             process.wait_for("the writers have not stopped. Still changing: busy")
             if ending != "they stop":
                 process.end(signal.SIGINT if ending == "second signal" else None, code=1)
                 return
         process.end(None)
-    assert ours.data() == theirs.data()
+    assert way.target.data() == way.source.data()
 
 
-def test_only_the_chosen_keys_are_touched(theirs: Server, ours: Server, capsys: pytest.CaptureFixture[str]) -> None:
-    theirs[2].mset({"user:1": 1, "user:2": 2, "user:10": 10, "job": 1})
+def test_only_the_chosen_keys_are_touched(way: Way, capsys: pytest.CaptureFixture[str]) -> None:
+    way.source[2].mset({"user:1": 1, "user:2": 2, "user:10": 10, "job": 1})
     own = {b"own": b"1", b"[a]job": b"2", b"auser:3": b"3"}
-    ours[5].mset({**own, "[a]user:3": "stale"})
+    way.target[5].mset({**own, "[a]user:3": "stale"})
     options = ("--into", 5, "--match", "user:?", "--prefix", "[a]")
-    assert respkv("import", theirs.url, "--follow", "-p", ours.port, *options) == 1
-    assert "nothing was written, because database 5 of the cluster has keys" in capsys.readouterr().err
-    with following(theirs.url + "/2", ours.port, *options, "--replace") as process, ExitStack() as stack:
-        stack.enter_context(repeated(lambda number: (theirs[2].set("job", number), theirs[0].set("user:1", number))))
+    assert respkv(way.verb, way.theirs.url, "--follow", "-p", way.ours.port, *options) == 1
+    assert f"nothing was written, because database 5 of {way.called} has keys" in capsys.readouterr().err
+    with way.following(*options, "--replace", database=2) as process, ExitStack() as stack:
+        stack.enter_context(
+            repeated(lambda number: (way.source[2].set("job", number), way.source[0].set("user:1", number)))
+        )
         process.wait_for("caught up")
-        theirs[2].pipeline().delete("user:2").set("user:4", 4).set("user:40", 4).execute()
+        way.source[2].pipeline().delete("user:2").set("user:4", 4).set("user:40", 4).execute()
         assert "(database 2 as 5)" in process.end(signal.SIGTERM)
-    assert {key: ours[5].get(key) for key in ours[5].scan_iter()} == {**own, b"[a]user:1": b"1", b"[a]user:4": b"4"}
-    assert ours[0].dbsize() == 0
+    assert {key: way.target[5].get(key) for key in way.target[5].scan_iter()} == {
+        **own,
+        b"[a]user:1": b"1",
+        b"[a]user:4": b"4",
+    }
+    assert way.target[0].dbsize() == 0
 
 
-def test_a_bitmap_is_followed_in_pieces(theirs: Server, ours: Server) -> None:
-    theirs[0].setbit("bits", 8 << 21, 1)
-    with following(theirs.url, ours.port, "--bitmaps", "bits") as run:
+def test_a_bitmap_is_followed_in_pieces(way: Way) -> None:
+    way.source[0].setbit("bits", 8 << 21, 1)
+    with way.following("--bitmaps", "bits") as run:
         run.wait_for("caught up")
-        theirs[0].setbit("bits", 7, 1)
-        ours[0].setbit("bits", 9, 1)
+        way.source[0].setbit("bits", 7, 1)
+        way.target[0].setbit("bits", 9, 1)
         run.end()
-    assert ours[0].get("bits") == theirs[0].get("bits")
-    assert ours[0].memory_usage("bits") < 1 << 20
+    assert way.target[0].get("bits") == way.source[0].get("bits")
+    assert way.ours[0].memory_usage("bits") < 1 << 20
 
 
 @pytest.mark.stock("openssl")
@@ -390,21 +357,21 @@ def test_a_source_that_restarts_is_waited_for_while_it_loads(ours: Server, tmp_p
     assert ours.data() == [{b"%d" % number: (False, b"v" * 2000) for number in range(20)}]
 
 
-def test_a_key_whose_copy_never_becomes_equal_is_named(theirs: Server, ours: Server) -> None:
-    theirs.run("RPUSH list a", "SET string a")
-    with following(theirs.url, ours.port, setup="equality.are_payloads_equal = lambda *_, **__: False") as process:
+def test_a_key_whose_copy_never_becomes_equal_is_named(way: Way) -> None:
+    way.source.run("RPUSH list a", "SET string a")
+    with way.following(setup="equality.are_payloads_equal = lambda *_, **__: False") as process:
         process.wait_for("caught up")
         assert "not copied: list: it differs after each copy" in process.end(code=1)
 
 
-def test_a_key_that_only_the_counts_show_is_found(theirs: Server, ours: Server) -> None:
+def test_a_key_that_only_the_counts_show_is_found(way: Way) -> None:
     """This stands for a server that changes keys without naming them."""
-    theirs.run("SET a 1")
-    with following(theirs.url, ours.port, setup="source.Selection.of_source = lambda *_: []") as process:
+    way.source.run("SET a 1")
+    with way.following(setup="source.Selection.of_source = lambda *_: []") as process:
         process.wait_for("caught up")
-        theirs.run("MSET b 2 c 3 d 4")
-        assert "the source counts 4 keys, and the cluster 1" in process.end()
-    assert ours.data() == theirs.data()
+        way.source.run("MSET b 2 c 3 d 4")
+        assert f"the source counts 4 keys, and {way.called} 1" in process.end()
+    assert way.target.data() == way.source.data()
 
 
 def test_respkv_is_not_followed(cluster: Cluster, theirs: Server, capsys: pytest.CaptureFixture[str]) -> None:
@@ -417,27 +384,7 @@ def test_respkv_is_not_followed(cluster: Cluster, theirs: Server, capsys: pytest
 
 @pytest.fixture
 def shards(program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Server]]:
-    """Two masters, and a replica of the first."""
-    ports = free_ports(6)
-    with ExitStack() as stack:
-        for port, bus in zip(ports[:3], ports[3:], strict=True):
-            options = ["--port", str(port), "--cluster-enabled", "yes", "--cluster-port", str(bus)]
-            options += ["--repl-diskless-sync-delay", "0", "--cluster-node-timeout", "3000"]
-            stack.enter_context(stock_server(tmp_path_factory.mktemp("redis"), *options, program=program))
-        first, second, replica = servers = [Server(port) for port in ports[:3]]
-        first.run("CLUSTER SET-CONFIG-EPOCH 1", "CLUSTER ADDSLOTSRANGE 0 8191")
-        second.run("CLUSTER SET-CONFIG-EPOCH 2", "CLUSTER ADDSLOTSRANGE 8192 16383")
-        for port, bus in zip(ports[1:3], ports[4:], strict=True):
-            first.run(f"CLUSTER MEET {HOST} {port} {bus}")
-        wait_until("all know all slots", lambda: all(b"state:ok" in each.run("CLUSTER INFO") for each in servers))
-        replica.run(f"CLUSTER REPLICATE {id_of(first)}")
-        wait_until("the replica has synced", lambda: b"master_link_status:up" in replica.run("INFO replication"))
-        wait_until("all know the replica", lambda: all(b"slave" in each.run("CLUSTER NODES") for each in servers))
-        yield servers
-
-
-def id_of(server: Server) -> str:
-    return str(server.run("CLUSTER MYID").decode())
+    yield from redis_cluster(program, tmp_path_factory)
 
 
 @pytest.mark.parametrize("program", PROGRAMS[::2])

@@ -98,8 +98,10 @@ def test_a_stream_that_is_too_large_for_dump_is_followed_and_imported(tmp_path, 
             run.wait_for("caught up")
             run.end()
         assert TOO_LARGE in str(node.ask("DUMP", "stream"))
-        assert respkv("import", f"redis://{HOST}:{node.port}/0", "--into", 1, "-p", node.port) == 1
+        assert node.ask("ACL", "SETUSER", "limited", "on", ">x", "~*", "+@all", "-respkv|late") == b"OK"
+        assert respkv("import", f"redis://limited:x@{HOST}:{node.port}/0", "--into", 1, "-p", node.port) == 1
         assert "its late entries" in "".join(capsys.readouterr())
+        assert respkv("import", f"redis://{HOST}:{node.port}/0", "--into", 1, "-p", node.port) == 0
         assert respkv("backup", saved, "-p", node.port) == 0
         # Of keys with one name, the digest is that of the last database.
         with node.client(db=1) as copy:

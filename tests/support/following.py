@@ -1,4 +1,4 @@
-"""Runs `respkv import --follow` as a process, and reads what it prints."""
+"""Runs `respkv import --follow` or `respkv export` as a process, and reads what it prints."""
 
 from __future__ import annotations
 
@@ -8,12 +8,15 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
+from tests.support.copy_servers import Server
 from tools.cluster.harness import wait_until
 
 PATIENCE_S = 120
+NO_FAULTS = "cluster_source.LiveCluster.quiet_s = lambda _: 0"
+"""Spares an export the seconds in which it would notice that a node is cut off."""
 
 
 class Following:
@@ -57,20 +60,42 @@ class Following:
 
 
 @contextmanager
-def following(url: str, port: int, *options: object, setup: str = "") -> Iterator[Following]:
+def following(
+    url: str, port: int, *options: object, setup: str = "", command: str = "import --follow"
+) -> Iterator[Following]:
     """`setup` is code that runs first, such as a lower limit."""
     imports = (
         "from respkv.cli import entry, following as run\n"
         "from respkv.copying import redis_source\n"
-        "from respkv.copying.follow import changes, equality, source"
+        "from respkv.copying.follow import changes, cluster_source, equality, follower, source"
     )
     program = f"{imports}\n{setup}\nraise SystemExit(entry.main())"
-    command = [sys.executable, "-c", program, "import", url, "--follow", "-p", str(port), *map(str, options)]
+    words = [sys.executable, "-c", program, *command.split(), url, "-p", str(port), *map(str, options)]
     with tempfile.NamedTemporaryFile() as output:
-        process = subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT)
+        process = subprocess.Popen(words, stdout=output, stderr=subprocess.STDOUT)
         try:
             yield Following(process, Path(output.name))
         finally:
             process.kill()
             process.wait()
             print(Path(output.name).read_text())  # noqa: T201
+
+
+class Way:
+    """An import from a Redis, or an export to it."""
+
+    def __init__(self, verb: str, *, theirs: Server, ours: Server) -> None:
+        self.verb, self.theirs, self.ours = verb, theirs, ours
+        self.source, self.target = (theirs, ours) if verb == "import" else (ours, theirs)
+        self.called = "the cluster" if verb == "import" else "the target"
+
+    def following(
+        self, *options: object, database: int | None = None, setup: str = ""
+    ) -> AbstractContextManager[Following]:
+        """`database` is the only one of the source that is followed."""
+        url = self.theirs.url
+        if database is not None and self.verb == "import":
+            url += f"/{database}"
+        elif database is not None:
+            options += ("--database", database)
+        return following(url, self.ours.port, *options, setup=f"{NO_FAULTS}\n{setup}", command=f"{self.verb} --follow")

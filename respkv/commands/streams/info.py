@@ -107,6 +107,14 @@ def groups(db: Keyspace, words: list[bytes]) -> bytes:
     return encode(described, db.resp)
 
 
+@key_command("RESPKV|LATE key group", flags="readonly")
+def respkv_late(db: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the IDs of the entries that a consumer group has gone beyond, and still has to get."""
+    group = group_of(existing_stream(db, words[2]), words)
+    late_ids = group.late_ids(db.collection(words[2]).context)
+    return encode([format_id(each) for each in late_ids if group.find_pending(each) is None], db.resp)
+
+
 @key_command(
     "XINFO|CONSUMERS key group", flags="readonly", since="5.0.0", instead="XINFO GROUPS, or XPENDING with a count"
 )

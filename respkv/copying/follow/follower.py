@@ -15,9 +15,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from respkv.client.redis_node import RedisNode
-from respkv.copying.follow.changes import Backlog, Listener
+from respkv.copying.follow.changes import Backlog
+from respkv.copying.follow.cluster_source import LiveCluster
 from respkv.copying.follow.mirror import Mirror
 from respkv.copying.follow.source import LiveSource, Selection
+from respkv.copying.follow.target import watched
 from respkv.copying.redis_databases import check_target, show_databases
 from respkv.copying.reporter import Reporter
 from respkv.errors import RefusedError
@@ -35,7 +37,7 @@ COPIES_MAX: Final = 3
 """How many times a key is copied if it keeps differing, although the source has reported no change."""
 FAILED_MAX: Final = 100_000
 DIFFERENCES_MAX: Final = 10_000
-KEEPS_DIFFERING: Final = "it differs after each copy. Does the cluster evict it, or does a client write it there?"
+KEEPS_DIFFERING: Final = "it differs after each copy. Does {} evict it, or does a client write it there?"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +46,7 @@ class Plan:
 
     selection: Selection
     database: int | None
-    """The database in the URL of the source."""
+    """The one database of the source that is copied."""
     into: int | None
     may_replace: bool
     may_replace_all: bool
@@ -53,6 +55,8 @@ class Plan:
     """Whether functions and search indexes are copied."""
     advice: str
     """How to copy one database into another."""
+    is_export: bool = False
+    """Whether the source is the cluster, and `cluster` in this package stands for the server in the URL."""
 
     @property
     def is_whole_server(self) -> bool:
@@ -67,8 +71,13 @@ class Follower:
         self._cluster, self._plan, self._reporter = cluster, plan, reporter
         self._changed, self._unchecked = Backlog(), Backlog()
         """The keys to copy, and those to compare."""
-        self.source = LiveSource(origin, self._changed, plan.selection)
-        self._listener: Listener | None = None
+        self.source = (
+            LiveCluster(origin, self._changed, plan.selection, database=plan.database, reporter=reporter)
+            if plan.is_export
+            else LiveSource(origin, self._changed, plan.selection)
+        )
+        self._target = watched(cluster, self._unchecked, plan.selection)
+        self._has_looked = False
         self.mirrors: dict[int, Mirror] = {}
         self._unscanned: dict[int, bool] = {}
         """The databases that the pass has yet to finish, and whether the cluster has none of their keys."""
@@ -77,7 +86,7 @@ class Follower:
         """The keys that rest (see `REST_FACTOR`), each with the time from which it may be copied again."""
         self._copies: Counter[tuple[int, bytes]] = Counter()
         self._unnamed: object = None
-        """`unnamed_changes` of the source when all streams were last equal."""
+        """`unnamed_changes` of both sides when all streams were last equal."""
         self._is_ending = False
         self._differences: list[bytes] | None = None
         self.scanned_at = 0.0
@@ -86,8 +95,7 @@ class Follower:
 
     def close(self) -> None:
         self.source.close()
-        if self._listener:
-            self._listener.close()
+        self._target.close()
 
     # --- progress
 
@@ -107,6 +115,10 @@ class Follower:
         """Return the age of the oldest change that has not been copied."""
         return max(time.monotonic() - self._changed.oldest(), 0)
 
+    def lag_s(self) -> float:
+        """Like `behind_s`, but without the keys that rest."""
+        return max(time.monotonic() - self._changed.oldest(skipped=self._resting), 0)
+
     def has_reached(self, moment: float) -> bool:
         """Return whether all keys that waited at a moment are done, except for those that rest."""
         oldest = min(self._changed.oldest(skipped=self._resting), self._unchecked.oldest())
@@ -117,21 +129,16 @@ class Follower:
 
     def look(self) -> None:
         """Renew lost connections, and find new masters and databases."""
-        is_first = self._listener is None
-        self.source.look()
-        if self._listener is None or self._listener.is_lost:
-            address, selection = self._cluster.address, self._plan.selection
-            prefix = selection.prefix + selection.start
-            self._listener = Listener(
-                address, self._unchecked, prefix=prefix, chosen=selection.of_cluster, is_source=False
-            )
-            if not is_first:
-                self._unchecked.note_gap(f"the connection to {address} was lost")
-        if is_first:
-            self._unnamed = self.source.unnamed_changes()
+        self.source.look(is_ending=self._is_ending)
+        self._target.look()
+        if not self._has_looked:
+            self._has_looked, self._unnamed = True, self._unnamed_changes()
         for number, target in self._new_databases().items():
             self._add_mirror(number, target)
         self._close_gaps()
+
+    def _unnamed_changes(self) -> object:
+        return self.source.unnamed_changes(), self._target.unnamed_changes()
 
     def step(self) -> bool:
         """Scan, copy and compare one batch each, and return whether there was any."""
@@ -191,7 +198,7 @@ class Follower:
         if is_consumed:
             self._unnamed = None
         else:
-            mirror.give_up(name, KEEPS_DIFFERING)
+            mirror.give_up(name, KEEPS_DIFFERING.format(self._cluster.called))
         return False
 
     # --- databases
@@ -223,7 +230,7 @@ class Follower:
         if not is_empty and not self._plan.may_replace:
             which = "keys" if self._plan.selection.is_everything else "keys with such names"
             raise RefusedError(
-                f"{outcome}, because database {target} of the cluster has {which}. "
+                f"{outcome}, because database {target} of {self._cluster.called} has {which}. "
                 "With --replace, they are made equal to the source, and those that it lacks are deleted"
             )
         self.mirrors[number], self._unscanned[number] = mirror, is_empty
@@ -261,9 +268,14 @@ class Follower:
             self._reporter.say("slots of the source have moved during the pass: comparing all keys again")
             self.scanned_count = 0
             return
-        for names in () if is_empty else mirror.scan_cluster():
-            self._unchecked.add(self.source.locate(number, names).absent if names else ())
-            yield
+        while not is_empty:
+            moves_count = self._target.moves_count
+            for names in mirror.scan_cluster():
+                self._unchecked.add(self.source.locate(number, names).absent if names else ())
+                yield
+            self._target.look()
+            if self._target.moves_count == moves_count:
+                break
         del self._unscanned[number]
 
     # --- the end
@@ -276,10 +288,9 @@ class Follower:
         self._is_ending, self._resting, began = True, {}, time.monotonic()
         self._differences = (self._differences or []) if is_watching else None
         self.look()
-        assert self._listener is not None
         self.source.wait_until_heard(began)
-        self._listener.wait_until_heard(began)
-        if self._unnamed != (unnamed := self.source.unnamed_changes()):
+        self._target.wait_until_heard(began)
+        if self._unnamed != (unnamed := self._unnamed_changes()):
             self._unnamed = unnamed
             self._compare_streams()
         self._close_gaps()
@@ -301,14 +312,11 @@ class Follower:
             self._unchecked.add(mirror.streams)
 
     def miscounted(self) -> dict[int, str]:
-        """Return the databases whose numbers of keys differ. The source's numbers are from the last `look`.
-
-        Redis counts expired keys until it finds them, so with keys that expire there is only a range.
-        """
+        """Return the databases whose numbers of keys differ. The numbers of a Redis are from the last `look`."""
         found: dict[int, str] = {}
-        keys, expiring = self.source.counts(), self.source.counts("expires")
         for number, mirror in self.mirrors.items() if self._plan.selection.is_everything else ():
-            count = mirror.target.demand(b"DBSIZE")
-            if not mirror.failed and not keys[number] - expiring[number] <= count <= keys[number]:
-                found[number] = f"the source counts {keys[number]} keys, and the cluster {count}"
+            least, count = self._target.count_range(mirror.target.database)
+            source_least, source_count = self.source.count_range(number)
+            if not mirror.failed and (count < source_least or source_count < least):
+                found[number] = f"the source counts {source_count} keys, and {self._cluster.called} {count}"
         return found

@@ -12,6 +12,7 @@ from redis.exceptions import NoPermissionError
 
 from respkv.client.connection import refusal_of
 from respkv.client.redis_node import Command, RedisNode, batched, is_unknown
+from respkv.copying.export_writer import writer_for
 from respkv.copying.follow import equality
 from respkv.copying.follow.source import LiveSource, Places, Selection
 from respkv.copying.redis_source import (
@@ -26,12 +27,12 @@ from respkv.copying.redis_source import (
     expiry_of,
     scan_names,
 )
-from respkv.copying.redis_target import Writer
 from respkv.copying.reporter import Reporter
 from respkv.copying.tally import Tally
-from respkv.datatypes.dumps import restored
+from respkv.datatypes.dumps import rereading_for, restored
 from respkv.datatypes.kinds.strings import STRING_KIND
 from respkv.datatypes.kinds.table import KINDS
+from respkv.datatypes.rdb.encoding import sealed
 from respkv.errors import ClientError, RefusedError
 
 LARGE_BYTES: Final = 64 << 10
@@ -69,7 +70,7 @@ class Mirror:
         self._reader_of = lru_cache(READERS_MAX)(
             partial(KeyReader, tally=self._unread, expiry=b"PTTL", is_followed=True, bitmaps=selection.bitmaps)
         )
-        self._writer = Writer(target, self._unwritten, reporter, is_expiry_absolute=False)
+        self._writer = writer_for(target, self._unwritten, reporter)
         self.failed: dict[bytes, str] = {}
         """The keys whose last copy has failed, with the reason."""
         self.streams: set[bytes] = set()
@@ -96,7 +97,7 @@ class Mirror:
             (reply,) = self.target.ask([b"DEL", *[prefix + name for name in batch]])
             self.target.check_serving()
             if isinstance(reply, Exception):
-                failed |= dict.fromkeys(batch, f"the cluster answered: {refusal_of(reply)}")
+                failed |= dict.fromkeys(batch, f"{self.target.called} answered: {refusal_of(reply)}")
         began = time.monotonic()
         for items in self._read(places):
             self._write([item._replace(key=prefix + item.key) for item in items])
@@ -175,7 +176,7 @@ class Mirror:
     def _differing_items(self, items: list[Item], began: float) -> Iterator[bytes]:
         texts = _short_strings(items)
         others = [item.key for item in items if item.key not in texts]
-        copies = dict(zip(others, self._ask_cluster(b"DUMP", others), strict=True))
+        copies = self._payloads(others)
         if texts:
             (reply,) = self._read_back([b"MGET", *[self._selection.prefix + name for name in texts]])
             copies |= zip(texts, reply if isinstance(reply, list) else [reply] * len(texts), strict=True)
@@ -190,6 +191,15 @@ class Mirror:
                 is_equal &= isinstance(copy, bytes) and equality.are_payloads_equal(item.payload, copy, now_ms=now_ms)
             if not is_equal:
                 yield item.key
+
+    def _payloads(self, names: list[bytes]) -> dict[bytes, Any]:
+        """Return the replies to DUMP. A value in a version that respkv cannot read is asked for in another way."""
+        payloads = dict(zip(names, self._ask_cluster(b"DUMP", names), strict=True))
+        for name, payload in payloads.items():
+            if isinstance(payload, bytes) and (way := rereading_for(payload)):
+                (reply,) = self._ask_cluster(way.verb, [name])
+                payloads[name] = sealed(way.dump(reply)) if isinstance(reply, bytes) else reply
+        return payloads
 
     def _is_large_equal(self, value: Large) -> bool:
         reader = KeyReader(self.target, _Failures(), expiry=b"PTTL")
@@ -227,7 +237,9 @@ class Mirror:
         self.target.check_serving()
         for reply in replies:
             if isinstance(reply, NoPermissionError) or is_unknown(reply):
-                raise RefusedError(f"keys cannot be compared, because the cluster answered: {refusal_of(reply)}")
+                raise RefusedError(
+                    f"keys cannot be compared, because {self.target.called} answered: {refusal_of(reply)}"
+                )
         return replies
 
 

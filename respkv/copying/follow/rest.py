@@ -6,6 +6,7 @@ Rule: What only the cluster has may be left from a trial, or may belong to anoth
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Container
 from typing import Final
 
@@ -18,12 +19,12 @@ from respkv.copying.redis_indexes import Indexes, shown_index
 from respkv.copying.redis_libraries import Libraries
 from respkv.copying.redis_source import scan_names
 from respkv.copying.reporter import Reporter
-from respkv.copying.tally import Tally
-from respkv.databases import DATABASES
+from respkv.copying.tally import Tally, show_keys
+from respkv.errors import RefusedError
 
 _ONLY_KEYS: Final = (
     "if a trial has left them, run FLUSHDB there or pass --replace-all. "
-    "If they belong to another program, name the source's database in the URL, and use --into"
+    "If they belong to another program, name the source's database {}, and use --into"
 )
 _ONLY_DEFINITION: Final = "delete it there or pass --replace-all. To keep it, compare only keys with --match '*'"
 
@@ -46,8 +47,23 @@ class Rest:
             return "functions and search indexes were not compared, because of --match"
         if self._libraries.surplus and not self._owns_libraries:
             names = ", ".join(map(printable, self._libraries.surplus))
-            return f"only a part of the cluster was followed, so it keeps its own function libraries: {names}"
+            return (
+                f"only a part of {self._cluster.called} was followed, so it keeps its own function libraries: {names}"
+            )
         return ""
+
+    def refuse_conflicts(self) -> None:
+        """Raise RefusedError if a copy would overwrite a function library or an index that differs."""
+        if self._plan.may_replace or not self._plan.has_definitions:
+            return
+        nodes = self._follower.source.nodes
+        names = [*map(_shown_library, self._libraries.conflicts(nodes))]
+        names += map(shown_index, self._indexes.conflicts(nodes[0], self._follower.targets()))
+        if names:
+            raise RefusedError(
+                f"nothing was written, because {self._cluster.called} has its own version of "
+                f"{show_keys(names, len(names))}. With --replace, it gets that of the source"
+            )
 
     def copy_definitions(self, tally: Tally) -> list[bytes]:
         """Make functions and indexes equal, and return those that were not."""
@@ -67,14 +83,14 @@ class Rest:
 
     def _may_delete(self, shown: bytes, tally: Tally) -> bool:
         if self._plan.may_replace_all:
-            self._reporter.say(f"deleting {printable(shown)}, which only the cluster has")
+            self._reporter.say(f"deleting {printable(shown)}, which only {self._cluster.called} has")
         else:
-            tally.fail_as_surplus(shown, _ONLY_DEFINITION)
+            tally.fail_as_surplus(shown, _ONLY_DEFINITION, side=self._cluster.called)
         return self._plan.may_replace_all
 
     def _databases(self) -> Container[int]:
         """Return the databases of the cluster that have to become equal."""
-        return range(DATABASES) if self._plan.is_whole_server else [self._plan.into or 0]
+        return range(sys.maxsize) if self._plan.is_whole_server else [self._plan.into or 0]
 
     def check_databases(self, tally: Tally) -> None:
         """Report or empty the databases that have keys in the cluster, but have never had any in the source."""
@@ -82,7 +98,9 @@ class Rest:
             return
         numbers = databases_with_keys(self._cluster)
         if numbers is None:
-            tally.fail(b"empty databases, if any", "the user of the cluster needs +select +dbsize to compare them")
+            tally.fail(
+                b"empty databases, if any", f"the user of {self._cluster.called} needs +select +dbsize to compare them"
+            )
         followed = {mirror.target.database for mirror in self._follower.mirrors.values()}
         for number in numbers or ():
             if number in self._databases() and number not in followed:
@@ -94,17 +112,19 @@ class Rest:
         deleted_count = 0
         for names in batches:
             if not self._plan.may_replace_all:
-                tally.fail_as_surplus(shown, _ONLY_KEYS)
+                advice = _ONLY_KEYS.format("with --database" if self._plan.is_export else "in the URL")
+                tally.fail_as_surplus(shown, advice, side=self._cluster.called)
                 return
             (reply,) = database.ask([b"DEL", *names])
             database.check_serving()
             if isinstance(reply, Exception):
-                tally.fail(b"the deletion of " + shown, f"the cluster answered: {refusal_of(reply)}")
+                tally.fail(b"the deletion of " + shown, f"{self._cluster.called} answered: {refusal_of(reply)}")
                 return
             deleted_count += reply
         if deleted_count:
             self._reporter.say(
-                f"deleted {deleted_count} keys in database {number} of the cluster, which is empty in the source"
+                f"deleted {deleted_count} keys in database {number} of {self._cluster.called}, "
+                "which is empty in the source"
             )
 
 

@@ -27,7 +27,7 @@ from respkv.placement.slots import SLOT_COUNT, key_slot
 from respkv.resp.glob import matches
 
 REDIRECTS_MAX: Final = 5
-_OTHER_MASTERS: Final = "the source has restarted, or has other masters"
+_OTHER_MASTERS: Final = "has restarted, or has other masters"
 _UNNAMED: Final = re.compile(r"cmdstat_x(readgroup|ack|claim|autoclaim|setid|group|nack|cfgset|idmprecord)")
 _LITERAL_START: Final = re.compile(rb"[^*?\[\\]*")
 
@@ -76,13 +76,18 @@ class Places:
 class LiveSource:
     """A Redis, or the masters of a Redis Cluster, while they are in use."""
 
-    def __init__(self, first: RedisNode, backlog: Backlog, selection: Selection) -> None:
+    called = "the source"
+    why_unsettled = ""
+    """Why the source may have writes that it cannot show yet, as of the last look."""
+
+    def __init__(self, first: RedisNode, backlog: Backlog, selection: Selection, *, is_whole: bool = False) -> None:
+        """`is_whole` says that the first server answers for all keys."""
         self._first, self._backlog, self._selection = first, backlog, selection
         self._listeners: dict[str, Listener] = {}
         self._infos: dict[str, dict[str, str]] = {}
         """The listener and the last INFO of each master, by its `run_id`."""
         self._connections: dict[tuple[str, int, bool], RedisNode] = {}
-        self._masters = Masters(first)
+        self._masters = Masters(first, is_whole=is_whole)
         if not self._masters.knows_migrations:
             raise RefusedError(
                 f"{first.address} may be a part of a cluster. The user needs +cluster|slots +cluster|nodes"
@@ -104,14 +109,17 @@ class LiveSource:
         for listener in self._listeners.values():
             listener.close()
 
-    def look(self) -> None:
-        """Find the masters, listen to each, and note a gap if changes may have been missed."""
+    def look(self, *, is_ending: bool = False) -> None:
+        """Find the masters, listen to each, and note a gap if changes may have been missed.
+
+        With `is_ending`, the numbers of keys have to be up to date. Those of Redis always are.
+        """
         if not self._masters.is_current():
             self._find_masters()
         infos = {info.get("run_id", str(node.address)): (node, info) for node in self.nodes for info in [_info(node)]}
         for run in self._listeners.keys() - infos.keys():
             self._listeners.pop(run).close()
-            self._backlog.note_gap(_OTHER_MASTERS)
+            self._backlog.note_gap(f"{self.called} {_OTHER_MASTERS}")
         for run, (node, info) in infos.items():
             if run not in self._listeners or self._listeners[run].is_lost:
                 self._listen(run, node.address)
@@ -128,37 +136,38 @@ class LiveSource:
         for listener in self._listeners.values():
             listener.wait_until_heard(moment)
 
+    def quiet_s(self) -> float:
+        """Return how long after a write `wait_until_heard` may still miss it."""
+        return 0.0
+
+    def _new_listener(self, address: Address) -> Listener:
+        selection = self._selection
+        return Listener(address, self._backlog, prefix=selection.start, chosen=selection.of_source, is_source=True)
+
     def _listen(self, run: str, address: Address) -> None:
-        former, selection = self._listeners.get(run), self._selection
-        self._listeners[run] = Listener(
-            address, self._backlog, prefix=selection.start, chosen=selection.of_source, is_source=True
-        )
+        former, self._listeners[run] = self._listeners.get(run), self._new_listener(address)
         if former is not None:
             lag = f"{address} has named keys faster than they could be read"
             self._backlog.note_gap(lag if former.has_lagged else f"the connection to {address} was lost")
         elif self._infos:
-            self._backlog.note_gap(_OTHER_MASTERS)
+            self._backlog.note_gap(f"{self.called} {_OTHER_MASTERS}")
 
     def _find_masters(self) -> None:
-        problems: list[Exception] = []
-        for address in (self._first.address, *self._masters.addresses):
-            try:
-                masters = Masters(RedisNode(address))
-                if masters.addresses and masters.knows_migrations:
-                    self._owners, self._receivers = masters.routes()
-                    self._masters = masters
-                    self._connections.clear()
-                    self.moves_count += 1
-                    return
-            except (UnreachableError, RefusedError) as error:
-                problems.append(error)
-        raise UnreachableError(str(problems[0]) if problems else "no node of the source names its masters")
+        self._masters = self._masters.found_again(self._first, called=self.called)
+        self._owners, self._receivers = self._masters.routes()
+        self._connections.clear()
+        self.moves_count += 1
 
     # --- what INFO said at the last look
 
     def counts(self, field: str = "keys") -> Counter[int]:
         """Return the number of `keys` in each database, or that of `expires`."""
         return sum((Counter(counts_in(info, field)) for info in self._infos.values()), Counter())
+
+    def count_range(self, database: int) -> tuple[int, int]:
+        """Return the least and the most keys of a database. Redis counts expired keys until it finds them."""
+        count = self.counts()[database]
+        return count - self.counts("expires")[database], count
 
     def unnamed_changes(self) -> set[tuple[str, str, str]]:
         """Return the call counts of the commands that change a stream without reporting its key."""
@@ -244,7 +253,10 @@ def _info(node: RedisNode) -> dict[str, str]:
         )
     info = pairs_of(reply)
     if "respkv_version" in info:
-        raise RefusedError(f"{node.address} is a node of respkv, and --follow only follows Redis and Valkey")
+        raise RefusedError(
+            f"{node.address} is a node of respkv, and --follow only follows Redis and Valkey. "
+            "Run `respkv export --follow` on that cluster instead"
+        )
     return info
 
 

@@ -29,7 +29,7 @@ from respkv.datatypes.rdb.encoding import STEP_BYTES, FileReader, Reader, length
 from respkv.datatypes.rdb.listpacks import listpack, listpack_elements
 from respkv.datatypes.types.consumer_groups import UNKNOWN, Consumer, Group, Pending, groups_of
 from respkv.datatypes.types.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID, pack_id, unpack_id
-from respkv.datatypes.types.streams import Stream, StreamState
+from respkv.datatypes.types.streams import LATE_PREFIX, Stream, StreamState
 from respkv.errors import MalformedDumpError
 from respkv.resp.budget import Budget
 from respkv.resp.numbers import INTEGER_MAX
@@ -101,11 +101,7 @@ def _signed(difference: int) -> int:
 
 
 def _pack_group(group: Group, known: CausalContext) -> Iterator[bytes]:
-    late = [
-        Pending(entry_id, _LATE.name, 0, 0)
-        for entry_id in group.late_ids(known)
-        if group.find_pending(entry_id) is None
-    ]
+    late = [as_late(entry_id) for entry_id in group.late_ids(known) if group.find_pending(entry_id) is None]
     yield string(group.name) + _pack_numbers(group.position().last_id) + length(group.read_count() % _MODULUS)
     yield length(group.pending_count() + len(late))
     counts: Counter[bytes] = Counter()
@@ -322,13 +318,44 @@ def _read_members(reader: FileReader, version: int) -> Iterator[Consumer | Pendi
         raise MalformedDumpError
 
 
+def without_entries(cells: Iterable[tuple[bytes, ...]]) -> tuple[Stream, StreamState]:
+    """Return a stream that has the groups of these cells, and to which XADD can add their entries.
+
+    The second result is the state that the stream needs afterwards, but its `removed_count` counts all entries.
+    """
+    stream, count, newest_id = _detached(), 0, NO_ID
+    late: list[bytes] = []
+    for name, value in cells:
+        if name >= FIRST_ID:
+            count, newest_id = count + 1, max(newest_id, name)
+        elif name.startswith(LATE_PREFIX):
+            late.append(name)
+        else:
+            stream.put(name, value)
+    # A mark without its entry would not be dumped.
+    for group in groups_of(stream):
+        for entry_id in group.marked_among(late):
+            group.put_consumer(_LATE)
+            group.put_pending(as_late(entry_id))
+    state = stream.state()
+    state = StreamState(max(state.last_id, newest_id), state.deleted_id, state.removed_count + count)
+    stream.set_state(StreamState(removed_count=state.removed_count))
+    return stream, state
+
+
+def as_late(entry_id: bytes) -> Pending:
+    """Return the pending entry that stands for a late one."""
+    return Pending(entry_id, _LATE.name, 0, 0)
+
+
 def cells_of_group(name: bytes, members: Iterator[Consumer | Pending]) -> Iterator[tuple[bytes, bytes]]:
     """Yield the cells of the consumers and the pending entries of a group."""
     while some := list(islice(members, _MEMBERS_PER_STEP)):
         group = Group(_detached(), name)
         for member in some:
             if isinstance(member, Consumer):
-                group.put_consumer(member)
+                if not _is_late(member):
+                    group.put_consumer(member)
             elif member[1:] == (_LATE.name, 0, 0):
                 group.put_late(member.entry_id)
             else:

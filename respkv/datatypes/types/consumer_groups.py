@@ -197,6 +197,11 @@ class Group:
         noted = {name[-ID_BYTES:] for name, _ in self._cells(LATE) if name[-ID_BYTES:] in self.stream.cells}
         return sorted(noted.union(self._missed_ids(known) if self._may_have_missed(known) else ()))
 
+    def marked_among(self, names: list[bytes]) -> list[bytes]:
+        """Return the IDs that some names of cells mark as late for this group, except for pending ones."""
+        ids = [name[-ID_BYTES:] for name in names if name[:-ID_BYTES] == self._name(LATE)]
+        return [entry_id for entry_id in ids if self.find_pending(entry_id) is None]
+
     def has_new(self) -> bool:
         self.note_late()
         return bool(
