@@ -52,7 +52,7 @@ cluster|flushslot cluster|getslotmigrations cluster|migrateslots cluster|migrati
 commandlog commandlog|get commandlog|help commandlog|len commandlog|reset delex delifeq digest failover hexpire
 hexpireat hexpiretime hgetdel hgetex hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop hpersist
 hpexpire hpexpireat hpexpiretime hpttl hsetex httl increx lolwut memory|malloc-stats migrate move msetex pfdebug
-pfselftest psync replconf replicaof respkv|hot respkv|large respkv|moment respkv|piece
+pfselftest psync replconf replicaof respkv|hot respkv|large respkv|late respkv|moment respkv|piece
 restore-asking save script|show sentinel
 sentinel|ckquorum sentinel|config sentinel|debug sentinel|failover sentinel|flushconfig sentinel|get-master-addr-by-name
 sentinel|get-primary-addr-by-name sentinel|help sentinel|info-cache sentinel|is-master-down-by-addr
@@ -79,7 +79,7 @@ KNOWN_COMMANDS: Final = FORMAT_3_COMMANDS | frozenset(_FURTHER.split()) | frozen
 """With those of Redis 7.0, Redis 8.8, Valkey 9.1 and Sentinel. Each command of respkv has to be here."""
 AFTER_FORMAT_6: Final = frozenset({"json.debug|help", "json.debug|memory", "respkv|moment", "respkv|piece"})
 """The known commands about which nodes of format 6 refuse a rule."""
-AFTER_FORMAT_7: Final = frozenset({"respkv|hot", "respkv|large"})
+AFTER_FORMAT_7: Final = frozenset({"respkv|hot", "respkv|large", "respkv|late"})
 """The same for nodes of format 7 and earlier."""
 KNOWN_CONTAINERS: Final = frozenset(name.partition("|")[0] for name in KNOWN_COMMANDS if "|" in name)
 """Those that have subcommands."""
