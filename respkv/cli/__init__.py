@@ -27,7 +27,7 @@
 
 The commands that copy data, with the package `copying`:
 `importing`         copies the keys of a running Redis into the cluster
-`exporting`         `respkv export`
+`exporting`         copies the cluster to another server, with the same code
 `following`         runs `import --follow`: handles signals and outages, and decides when both sides are equal
 `backup`            writes all keys into a file
 `restoring`         writes the keys of such a file, or of a time in an archive, into the cluster
