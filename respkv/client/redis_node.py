@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import compress
@@ -62,6 +63,8 @@ class RedisNode:
         """With `is_asking`, a node of a Redis Cluster also answers for the slots that are moving to it."""
         self.address = address
         self.client = connect(address, timeout_s=REPLY_TIMEOUT_S)
+        # A traceback can keep the node in a cycle. The collector might then find its socket before it is closed.
+        weakref.finalize(self, self.client.connection_pool.disconnect)
         self._is_asking = is_asking
         self._refusal: Exception | None = None
         """The error of the last request, if all its retries failed. The next request is then not retried, or an outage
