@@ -45,7 +45,7 @@ def main() -> int:
     from respkv.compilation import load_compiled
 
     if wants_server(arguments):
-        _end_at_sigterm_while_starting()
+        _handle_signals_of_a_container()
         # This has to come before the import of the node.
         load_compiled()
         from respkv.server.main import run_server
@@ -58,15 +58,21 @@ def main() -> int:
     return run_app(arguments)
 
 
-def _end_at_sigterm_while_starting() -> None:
+def _handle_signals_of_a_container() -> None:
     """The kernel drops a signal for the first process of a container unless that has a handler.
 
-    A node that was still reading its log would run on for the whole grace period.
+    A node that was still reading its log would ignore SIGTERM for the whole grace period.
+
+    The kernel also drops SIGKILL from within the container, and a kubelet does not shorten a grace period that has
+    begun. So SIGUSR1 ends a node that hangs. Its handler is `_exit` of the C library, which needs no running Python.
     """
     if os.getpid() == 1:
+        import ctypes
         import signal
 
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
+        library = ctypes.CDLL(None)
+        library.signal(signal.SIGUSR1, library["_exit"])
 
 
 def hide_passwords() -> None:

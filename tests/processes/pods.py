@@ -186,8 +186,15 @@ class Pod:
         wait_until(f"{self.name} is ready", self.is_ready, every_s=0.3)
 
     def delete(self) -> None:
-        """Send SIGTERM, and expect an orderly end within the grace period. preStop, which only sleeps, is left out."""
+        self.terminate()
+        self.wait_ended()
+
+    def terminate(self) -> None:
+        """Send SIGTERM. preStop, which only sleeps, is left out."""
         os.kill(json.loads((self._folder / "started").read_text())["child-pid"], signal.SIGTERM)
+
+    def wait_ended(self) -> None:
+        """Expect an orderly end within the grace period."""
         assert self.process.wait(min(self._spec.get("terminationGracePeriodSeconds", 30), PATIENCE_S)) == 0
 
     def log(self) -> str:

@@ -43,7 +43,8 @@ class Shop:
         }
         self.kubelet = Kubelet(folder, secrets)
         self._values = ALL_ON | {"archive": ALL_ON["archive"] | {"endpoint": endpoint}}
-        self.upgrade(nodes=3)
+        # A guarded stop takes five seconds, so only the pods after the rollout have the guard.
+        self.upgrade(nodes=3, quorumGuard={"waitSeconds": 0})
         self.pods = [self.start(number) for number in range(3)]
 
     def upgrade(self, **changes: object) -> None:
@@ -86,6 +87,7 @@ def edit_and_roll(shop: Shop) -> None:
         secret=secret | {"password": PASSWORD},
         tls=ALL_ON["tls"] | {"betweenNodes": "optional"},
         metrics={"user": "watcher", "existingSecret": "watcher"},
+        quorumGuard={},
     )
     assert all(pod.is_ready() for pod in shop.pods), "the new password must not reach the probes of old pods"
     for number in (2, 1, 0):
@@ -141,9 +143,12 @@ def life_of_a_release(folder: Path) -> None:
             check_ports(shop)
             scale_up_and_down(shop)
             assert shop.ask(shop.pods[1], "GET", "kept") == "yes"
+            shop.pods[2].terminate()
             saving = "respkv", "archive", ALL_ON["archive"]["url"], "--rdb", "/data/all.rdb"
             wait_until("the archive can be read", lambda: shop.pods[0].run(*saving).returncode == 0, every_s=1)
             assert b"kept" in (folder / "data-shop-0" / "all.rdb").read_bytes()
+            shop.pods[2].wait_ended()
+            assert "shutting down once the other nodes are up" in shop.pods[2].log()
 
 
 def reach_the_metrics_by_all_families(_: Path) -> None:
@@ -172,7 +177,8 @@ def child_of(parent: int) -> int:
 
 
 @needs_namespace
-def test_the_first_process_of_a_container_ends_at_sigterm_before_it_serves() -> None:
+@pytest.mark.parametrize(("sent", "code"), [(signal.SIGTERM, 128 + signal.SIGTERM), (signal.SIGUSR1, signal.SIGUSR1)])
+def test_a_signal_ends_the_first_process_of_a_container_before_it_serves(sent: int, code: int) -> None:
     alone = [*UNSHARE, "--pid", "--kill-child"]
     if subprocess.run([*alone, "true"], capture_output=True, check=False).returncode:
         pytest.skip("this system allows no namespace for process ids")
@@ -181,8 +187,8 @@ def test_the_first_process_of_a_container_ends_at_sigterm_before_it_serves() -> 
             # This is more than a pipe holds, so the node is reading its configuration afterwards.
             parent.stdin.write(b"#\n" * 200_000)
             parent.stdin.flush()
-            os.kill(child_of(parent.pid), signal.SIGTERM)
-            assert parent.wait(PATIENCE_S) == 128 + signal.SIGTERM
+            os.kill(child_of(parent.pid), sent)
+            assert parent.wait(PATIENCE_S) == code
         finally:
             parent.kill()
 
