@@ -93,3 +93,22 @@ def test_all_nodes_stop_together(nodes: int) -> None:
         terminate(scene, index)
         scene.run(0.5)
     scene.wait_until(lambda: not list(scene.world.nodes()), within_s=LONG_S)
+
+
+def test_nobody_waits_for_a_node_that_has_left() -> None:
+    scene = cluster(4)
+    leaver = scene.node(3).me
+    assert scene.ask(0, f"RESPKV LEAVE {leaver}") == [b"OK"]
+    scene.wait_until(lambda: all(leaver not in node.cluster.ring.active for _, node in scene.world.nodes()))
+    terminate(scene, 3)
+    scene.wait_until(lambda: scene.process(3).node is None, within_s=GOSSIP_S)
+    terminate(scene, 2)
+    scene.wait_until(lambda: running(scene) == [0, 1], within_s=LONG_S)
+
+
+def test_a_node_waits_only_for_its_region() -> None:
+    scene = Scene(regions="eu eu eu us", directives={"sigterm-waits-for-peers": "yes"})
+    scene.kill_region("us")
+    terminate(scene, 1, 2)
+    scene.run(2 * LONG_S)
+    assert running(scene) in ([0, 1], [0, 2])
