@@ -9,13 +9,16 @@ import re
 from typing import Final, NamedTuple
 
 from respkv.config import directive as kinds
-from respkv.config.command_names import KNOWN_COMMANDS
+from respkv.config.command_names import FURTHER_CATEGORIES, KNOWN_COMMANDS
 from respkv.config.directives import ACCEPTED
 from respkv.config.redis_directives import Only
+from respkv.engine.users import CATEGORIES
 
 HEADING: Final = (
     "# Generated. What the chart accepts under `config`. Columns: name, usual name, minimum, maximum, pattern, advice."
 )
+ONE_ARGUMENT: Final = "one argument"
+"""The chart counts the arguments of the directives that have this advice."""
 _INTEGER: Final = "0|-?[1-9][0-9]{0,18}"
 _MEMORY: Final = "[0-9]{1,19}[kmg]?b?"
 _NAME: Final = "[-_.a-z0-9]"
@@ -37,6 +40,14 @@ def _several(item: str) -> str:
 
 _SHUTDOWN_FLAGS: Final = Form(_several("default|save|nosave|now|force|safe|failover"), "flags of SHUTDOWN")
 _BUFFER_LIMIT: Final = f"(normal|replica|slave|pubsub) {_MEMORY} {_MEMORY} [0-9]{{1,9}}"
+_COMMAND: Final = "|".join(
+    [*sorted(name for name in KNOWN_COMMANDS if name.replace("_", "").replace("-", "").isalnum()), r"[^ ]+\.[^ ]+"]
+)
+_ACL_RULE: Final = (
+    "on|off|nopass|(all|no)commands|all(keys|channels|dbs)|reset(pass|keys|channels|dbs)?|clearselectors"
+    "|(skip-)?sanitize-payload|([<>~&]|%[rw]{1,2}~|db=)[^ ]*|[#!][0-9a-f]{64}"
+    rf"|[-+]@({'|'.join(sorted({'all', *CATEGORIES, *FURTHER_CATEGORIES}))})|[-+]({_COMMAND})(\|[^ ]+)?"
+)
 _BY_NAME: Final = {
     "availability-zone": Form(f"{_NAME}*", "letters, digits and -_."),
     "client-output-buffer-limit": Form(f"{_BUFFER_LIMIT}( {_BUFFER_LIMIT})*", "CLASS HARD SOFT SECONDS"),
@@ -50,21 +61,19 @@ _BY_NAME: Final = {
     "notify-keyspace-events": Form(
         f"(?-i:[A{kinds.USUAL_EVENTS}nKEm{kinds.FURTHER_EVENTS}]*)", f"letters of A{kinds.USUAL_EVENTS}nKEm"
     ),
-    "oom-score-adj-values": Form(_several("-?[0-9]{1,4}"), "whole numbers"),
+    "oom-score-adj-values": Form("-?[0-9]{1,4}( -?[0-9]{1,4}){2}", "three whole numbers"),
     "region": Form(f"([a-z]{_NAME}{{0,23}})?", "a letter, and up to 23 letters, digits and -_."),
-    "rename-command": Form(
-        f"({'|'.join(sorted(name for name in KNOWN_COMMANDS if name.replace('_', '').replace('-', '').isalnum()))}"
-        r"|[^ ]+\.[^ ]+) [^ ]*",
-        "a command, and its new name or two quotes",
-    ),
+    "rename-command": Form(f"({_COMMAND}) [^ ]*", "a command, and its new name or two quotes"),
     "ring-size": Form("|".join(str(1 << bits) for bits in range(15)), "a power of two"),
     "save": Form(_several("[1-9][0-9]* [0-9]+"), "pairs of seconds and changes"),
     "sentinel-names": Form(_several("[!-~]{1,128}"), "names of ASCII characters"),
     "shutdown-on-sigint": _SHUTDOWN_FLAGS,
     "shutdown-on-sigterm": _SHUTDOWN_FLAGS,
-    "tls-protocols": Form(r"|.*tlsv1\.[23].*", "a list with TLSv1.2 or TLSv1.3"),
+    "tls-protocols": Form(
+        r"|(tlsv1(\.[123])? )*tlsv1\.[23]( tlsv1(\.[123])?)*", "TLSv1.2, TLSv1.3, or both with a blank between them"
+    ),
     "unixsocketperm": Form("0*[0-7]{1,3}", "permissions in octal, in quotes"),
-    "user": Form(".+", "a name and rules"),
+    "user": Form(rf"[^ ]+( \(?({_ACL_RULE})?\)?)*", "a name and the rules of ACL SETUSER"),
 }
 
 
@@ -100,6 +109,8 @@ def form_of(directive: kinds.AnyDirective) -> Form:
             return Form(f"{words}|{_INTEGER}", advice, directive.minimum, directive.maximum)
         case kinds.Integer() if not isinstance(directive, kinds.MemoryOrPercent):
             return _number(directive)
+        case kinds.Text() if directive.name not in _BY_NAME:
+            return Form(".*", ONE_ARGUMENT)
         case _:
             return _BY_NAME.get(directive.name, Form(".*", "text"))
 

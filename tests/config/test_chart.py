@@ -99,11 +99,36 @@ def test_the_values_of_an_earlier_release_render_the_same():
     assert render(missing | {"secret": {"previousClusterSecret": None}}) in MANIFEST.read_text()
 
 
+@pytest.mark.slow
+@needs_helm
+def test_an_image_of_an_earlier_release_gets_only_the_options_that_it_knows():
+    objects = objects_in(render({"image": {"tag": "0.6.0"}}))
+    nodes, metrics = (only(objects, kind)["spec"]["template"]["spec"] for kind in ("StatefulSet", "Deployment"))
+    assert nodes["containers"][0]["args"][2:] == ["--cluster-announce-ip", "$(POD_NAME).respkv"]
+    assert nodes["terminationGracePeriodSeconds"] == 30
+    assert metrics["containers"][0]["args"][-2:] == ["--bind", "0.0.0.0"]
+
+
 @needs_helm
 def test_directives_survive_the_types_of_yaml():
     config = {"maxmemory": 2_000_000_000, "sloppy-quorum": False, "read-repair": False, "save": "", "timeout": None}
     settings = settings_of(objects_in(render({"config": config})))
     assert [settings.show(name) for name in config] == ["2000000000", "no", "off", "", "0"]
+
+
+@pytest.mark.slow
+@needs_helm
+def test_less_usual_values_are_accepted():
+    users = [
+        f"app reset on #{'0a' * 32} %R~a:* &* db=1,2 +@read -KEYS +config|get +json.get (~b:* +set) ( +get )",
+        'App on ">two words" allcommands',
+    ]
+    config = {"user": users, "tls-auth-clients-user": False, "syslog-ident": '"two words"'}
+    image = {"repository": "mirror:5000/respkv", "tag": "10.6.0"}
+    objects = objects_in(render({"config": config, "image": image, "global": {"storageClass": "-"}}))
+    settings = settings_of(objects)
+    assert (settings.show("tls-auth-clients-user"), settings.syslog_ident) == ("off", "two words")
+    assert only(objects, "StatefulSet")["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"] == ""
 
 
 @pytest.mark.slow
@@ -114,6 +139,7 @@ def test_the_chart_accepts_the_default_of_every_directive_that_it_does_not_set_i
         r"|archive-.*|sigterm-.*|bind|dir|daemonize|machine-name|maxmemory|rename-command"
     )
     config = {name: each.default for name, each in ACCEPTED.items() if not re.fullmatch(own, name)}
+    config["proc-title-template"] = f'"{config["proc-title-template"]}"'
     text = render({"config": config})
     assert all(f"    {name} " in text for name in config)
 
@@ -217,6 +243,17 @@ def test_pods_are_replaced_only_if_their_files_change(change, replaced):
         ({"archive": {"url": "/data/archive", "existingClaim": "c"}}, "cannot be in /data"),
         ({"archive": {"existingSecret": "s3"}}, "need an archive.url"),
         ({"global": {"redis": {"password": "x"}}}, "global.redis has no effect"),
+        ({"global": {"storageClass": "Fast SSD"}}, "global.storageClass"),
+        ({"global": {"imageRegistry": "https://mirror"}}, "global.imageRegistry"),
+        ({"nodes": None}, "nodes"),
+        ({"image": {"repository": "shop/respkv:1", "tag": "2"}}, "has a tag already"),
+        ({"image": {"repository": "respkv:0.6.0"}, "tls": {"betweenNodes": "optional"}}, "upgrade the image first"),
+        ({"config": {"user": "app on >secret ~* +@al"}}, "config.user cannot be"),
+        ({"config": {"user": ["app on", "app off"]}}, "config.user has app twice"),
+        ({"config": {"rename-command": ['KEYS ""', 'keys ""']}}, "has keys twice"),
+        ({"config": {"syslog-ident": "two words"}}, "takes one argument"),
+        ({"config": {"tls-protocols": "TLSv1.2,TLSv1.3"}}, "config.tls-protocols cannot be"),
+        ({"config": {"aclfile": "users.acl"}}, "give the whole path"),
         ({"enabled": False}, "only works in a parent chart"),
         ({"fullnameOverride": "no"}, "does not read the name no as text"),
         ({"storage": {"size": "256Mi"}}, "raise storage.size to 384Mi"),

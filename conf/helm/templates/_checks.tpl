@@ -11,6 +11,7 @@
 {{- if hasKey $.Values.podLabels $label }}{{ fail (printf "podLabels cannot have %s: the chart sets it" $label) }}{{ end }}
 {{- end }}
 {{- include "respkv.checkGlobals" . }}
+{{- include "respkv.checkImage" . }}
 {{- include "respkv.checkPods" . }}
 {{- include "respkv.checkSecret" .Values.secret }}
 {{- include "respkv.checkPorts" . }}
@@ -22,6 +23,14 @@
 {{- include "respkv.checkRequests" (list "metrics.resources" .Values.metrics.resources) }}
 {{- include "respkv.checkScaleDown" . }}
 {{- include "respkv.checkUpgrade" . }}
+{{- end }}
+
+{{- define "respkv.checkImage" -}}
+{{- if and .Values.image.tag (regexMatch ":[^/]*$" .Values.image.repository) }}
+{{- fail "image.repository has a tag already: remove it there, or leave image.tag empty" }}
+{{- else if and (include "respkv.hasEarlierImage" .) (or .Values.secret.previousClusterSecret (eq (toString .Values.tls.betweenNodes) "optional")) }}
+{{- fail "release 0.6.0 has neither secret.previousClusterSecret nor tls.betweenNodes=optional: upgrade the image first" }}
+{{- end }}
 {{- end }}
 
 {{- define "respkv.checkSecret" -}}

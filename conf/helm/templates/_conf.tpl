@@ -10,7 +10,7 @@
 
 {{/* Given a directive and its value. YAML reads off as false. */}}
 {{- define "respkv.arguments" -}}
-{{- if and (eq (first .) "read-repair") (eq (toString (last .)) "false") }}off
+{{- if and (has (first .) (list "read-repair" "tls-auth-clients-user")) (eq (toString (last .)) "false") }}off
 {{- else }}{{ include "respkv.argument" (last .) }}
 {{- end -}}
 {{- end }}

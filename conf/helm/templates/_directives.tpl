@@ -6,6 +6,7 @@
 {{- $_ := set $rows (splitList "\t" . | first) (splitList "\t" .) }}
 {{- end }}
 {{- $given := dict }}
+{{- $named := dict }}
 {{- range $directive, $value := .Values.config }}
 {{- include "respkv.checkOwner" (list $ $directive) }}
 {{- $row := get $rows $directive }}
@@ -19,7 +20,19 @@
 {{- fail (printf "config.%s has unbalanced quotes" $directive) }}
 {{- end }}
 {{- $text := regexReplaceAll `["']` (regexReplaceAll `\s+` (trim $line) " ") "" }}
+{{- $words := regexFindAll `([^\s"']|"(\\.|[^"\\])*"|'(\\'|[^'])*')+` $line -1 }}
+{{- if and (eq (last $row) "one argument") (gt (len $words) 1) }}
+{{- fail (printf "config.%s takes one argument: put quotes around it, within those of YAML" $directive) }}
+{{- end }}
+{{- /* Without its quotes, a password with blanks would look like several rules. */}}
+{{- if or (ne $directive "user") (eq (len $words) (len (splitList " " $text))) }}
 {{- include "respkv.checkArguments" (list $row $text) }}
+{{- end }}
+{{- if has $directive (list "user" "rename-command") }}
+{{- $name := splitList " " (eq $directive "user" | ternary $text (lower $text)) | first }}
+{{- if hasKey $named (print $directive " " $name) }}{{ fail (printf "config.%s has %s twice" $directive $name) }}{{ end }}
+{{- $_ := set $named (print $directive " " $name) true }}
+{{- end }}
 {{- include "respkv.checkPath" (list $ $directive $text) }}
 {{- $_ := set $given (index $row 1) (lower $text) }}
 {{- end }}
@@ -71,13 +84,13 @@
 {{- $path := last . }}
 {{- $isWritten := has $directive (list "logfile" "unixsocket") }}
 {{- $isRead := regexMatch "^(include|aclfile|tls-client-(cert|key)-file)$" $directive }}
-{{- if and (or $isWritten $isRead) (hasPrefix "/" $path) }}
+{{- if or (and $isRead $path) (and $isWritten (hasPrefix "/" $path)) }}
 {{- $folders := $isWritten | ternary (list "/data" "/tmp" "/dev") (list "/data" "/etc/respkv" "/etc/respkv-tls") }}
 {{- range (first .).Values.extraVolumeMounts }}{{ $folders = append $folders (trimSuffix "/" .mountPath) }}{{ end }}
 {{- $isMounted := false }}
 {{- range $folders }}{{ $isMounted = or $isMounted (hasPrefix (print . "/") (print $path "/")) }}{{ end }}
 {{- if not $isMounted }}
-{{- fail (printf "config.%s must be in %s, or in one of extraVolumeMounts" $directive (join " or " $folders)) }}
+{{- fail (printf "config.%s must be in %s, or in one of extraVolumeMounts: give the whole path" $directive (join " or " $folders)) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -18,20 +18,26 @@
 {{- .Values.serviceAccount.name | default (.Values.serviceAccount.create | ternary (include "respkv.name" .) "") -}}
 {{- end }}
 
-{{/* Kubernetes refuses to change the class, so a global value counts only for a new StatefulSet. */}}
+{{/* Kubernetes refuses to change the class, so a global value counts only for a new StatefulSet. "-" is no class. */}}
 {{- define "respkv.storageClass" -}}
 {{- $class := (.Values.global).storageClass | default (.Values.global).defaultStorageClass | default "" }}
 {{- if $class }}
 {{- range lookup "apps/v1" "StatefulSet" .Release.Namespace (include "respkv.name" .) | dig "spec" "volumeClaimTemplates" list }}
-{{- $class = .spec.storageClassName | default "" }}
+{{- $class = hasKey .spec "storageClassName" | ternary (.spec.storageClassName | default "-") "" }}
 {{- end }}
 {{- end }}
 {{- .Values.storage.className | default $class -}}
 {{- end }}
 
+{{/* Empty unless the image is of release 0.6.0, whose node would not start with the options that came later. */}}
+{{- define "respkv.hasEarlierImage" -}}
+{{- regexFind `:v?0\.6\.0:?(@|$)` (print .Values.image.repository ":" .Values.image.tag) -}}
+{{- end }}
+
 {{/* `helm upgrade --reuse-values` does not add the defaults of new values. */}}
 {{- define "respkv.waitSeconds" -}}
-{{- dig "waitSeconds" 2592000 (.Values.quorumGuard | default dict) | int -}}
+{{- $seconds := dig "waitSeconds" 2592000 (.Values.quorumGuard | default dict) | int }}
+{{- include "respkv.hasEarlierImage" . | empty | ternary $seconds 0 -}}
 {{- end }}
 
 {{- define "respkv.labels" -}}

@@ -25,7 +25,7 @@ spec:
       containers:
         - name: metrics
           {{- include "respkv.container" . | nindent 10 }}
-          args: [metrics, --host, {{ include "respkv.name" . }}{{ if not $user }}, --conf, /etc/respkv/secret.conf{{ end }}, --bind, "*"]
+          args: [metrics, --host, {{ include "respkv.name" . }}{{ if not $user }}, --conf, /etc/respkv/secret.conf{{ end }}, --bind, {{ include "respkv.hasEarlierImage" . | empty | ternary "*" "0.0.0.0" | quote }}]
           env:
             {{- include "respkv.commandEnv" . | nindent 12 }}
             {{- if $user }}

@@ -64,8 +64,10 @@ spec:
             - /etc/respkv/respkv.conf
             - --cluster-announce-ip
             - $(POD_NAME).{{ include "respkv.domain" . }}
+            {{- if not (include "respkv.hasEarlierImage" .) }}
             - --machine-name
             - $(POD_MACHINE)
+            {{- end }}
             {{- if $wait }}
             # To stop a node that waits: kubectl exec POD -- sh -c 'kill -INT 1'
             - --sigterm-waits-for-peers
@@ -159,7 +161,7 @@ spec:
         accessModes: [ReadWriteOnce]
         resources: { requests: { storage: {{ .Values.storage.size }} } }
         {{- with include "respkv.storageClass" . }}
-        storageClassName: {{ quote . }}
+        storageClassName: {{ trimPrefix "-" . | quote }}
         {{- end }}
 {{- if .Values.disruptionBudget.enabled }}
 ---
