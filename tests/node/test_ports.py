@@ -176,7 +176,7 @@ def test_sentinel_port_answers_those_who_manage_it():
     assert others[b"7202"][b"down-after-milliseconds"] == b"2500"
 
 
-def test_named_master_shows_its_live_replicas_to_the_clients_of_that_database():
+def test_named_master_shows_its_live_replicas_whichever_database_is_selected():
     world = world_of(3)
     leader, second, third = replicas_of(world, 1)
 
@@ -190,10 +190,22 @@ def test_named_master_shows_its_live_replicas_to_the_clients_of_that_database():
 
     assert shown(STANDALONE, leader) == [second, third]
     other = next(number for number in range(1, 16) if replicas_of(world, number)[0] != leader)
-    assert shown(USUAL, leader) == shown(STANDALONE, second) == shown(STANDALONE, leader, other) == []
+    assert sorted(shown(STANDALONE, leader, other)) == sorted([second, third])
+    assert shown(USUAL, leader) == []
     world.crash(second)
     world.run(2.0)
     assert shown(STANDALONE, leader) == [third]
+
+
+def test_only_a_node_that_is_named_for_some_database_shows_replicas():
+    """Exporters and health checks select no database, and clients of `mymaster` may select any."""
+    world = world_of(3, databases="2")
+    sentinel = at(world, SENTINEL)
+    while len(named := {int(sentinel("SENTINEL", "GET-MASTER-ADDR-BY-NAME", name)[1]) for name in ("db0", "db1")}) < 2:
+        assert sentinel("SENTINEL", "FAILOVER", "db1") == b"OK"
+    for index in range(3):
+        shown = info(at(world, STANDALONE, index), "replication")["connected_slaves"]
+        assert shown == ("2" if STANDALONE + index in named else "0")
 
 
 def test_each_port_gets_its_own_messages():

@@ -69,15 +69,18 @@ def replicas_of(context: Context, database: int, mode: PortMode) -> list[NodeId]
 def followers(context: Context, client: Client | None) -> list[Address]:
     """Return the live replicas that INFO and ROLE show to a client.
 
-    There are some only on a standalone port, if this node's sentinel port names it for the client's database.
+    There are some only on a standalone port, if this node's sentinel port names it as a master. They are those of the
+    client's database if this node leads it, or else of the first that it leads: a name selects no database.
     """
     mode = context.modes.further.get(SENTINEL)
     if client is None or mode is None or client.mode.kind != STANDALONE:
         return []
-    if master_of(context, client.database, mode) != context.me:
+    numbers = (client.database, *range(context.settings.databases))
+    database = next((number for number in numbers if master_of(context, number, mode) == context.me), None)
+    if database is None:
         return []
     members, ports = members_by_id(context), offered_ports(context, STANDALONE)
-    others = [node for node in replicas_of(context, client.database, mode) if node != context.me]
+    others = [node for node in replicas_of(context, database, mode) if node != context.me]
     return [
         Address(members[node].address.host, ports[node]) for node in others if node in context.coordinator.table.usable
     ]
