@@ -194,3 +194,20 @@ def test_the_unsafe_advice_of_an_earlier_release_is_not_passed_on() -> None:
     problem = "Start them. If they are lost for ever, with all that only they had: respkv recover --without a b"
     (line,) = warnings(Status(msgspec.structs.replace(status.cluster, problem=problem), status.nodes))
     assert line.plain == f"[WARN] Start them. {IF_GONE}"
+
+
+@pytest.mark.parametrize(("word", "step"), [("secret", "remove cluster-secret-previous"), ("tls", "set it to yes")])
+def test_the_last_step_of_a_change_is_not_advised_while_it_could_lock_a_node_out(word: str, step: str) -> None:
+    def advice(state: str, standing: str = "member") -> str:
+        status, replace = status_of("up", "up", state), msgspec.structs.replace
+        nodes = [
+            replace(status.nodes[0], unfinished=word),
+            status.nodes[1],
+            replace(status.nodes[2], standing=standing),
+        ]
+        return next(line.plain for line in warnings(replace(status, nodes=nodes)) if "still accepted" in line.plain)
+
+    assert step in advice("up")
+    assert step in advice("down", "left")
+    assert step not in advice("down")
+    assert advice("down").endswith("by n0: keep it so while nodes are down, because they may need it to return: n2")
