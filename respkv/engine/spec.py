@@ -209,6 +209,8 @@ class Command:
     """Whether clients may cache what it reads (CLIENT TRACKING). Scripts read, too."""
     blocks: bool = field(init=False)
     """Whether it may wait until a key holds something."""
+    is_timed: bool = field(init=False)
+    """Whether the time until its reply counts for SLOWLOG and LATENCY. A command that waits by design is not slow."""
     needs_others: bool = field(init=False)
     """Whether it reads or writes keys, or is about messages. All other commands are answered even while the node
     starts."""
@@ -218,6 +220,8 @@ class Command:
         self.is_write = "write" in self.flags or self.writes
         self.is_tracked = "readonly" in self.flags or self.writes
         self.blocks = "blocking" in self.flags
+        # EXEC has the flag, too, but its time is that of the queued commands.
+        self.is_timed = not self.blocks and ("skip_slowlog" not in self.flags or self.runs_queued)
         has_keys = bool(self.keys) and self.group != "pubsub"
         self.uses_selected = self.uses_selected or has_keys or not self.flags.isdisjoint(("write", "readonly"))
         self.needs_others = self.is_write or not self.flags.isdisjoint(("readonly", "pubsub")) or self.reads

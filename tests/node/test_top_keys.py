@@ -226,3 +226,12 @@ def test_names_are_escaped_and_cut_and_bad_requests_are_refused() -> None:
         scene.send(0, "RESPKV HOT SECONDS 5")
     scene.run(0.1)
     assert "are under way" in hot(scene, lambda: None).gaps[0].reason
+
+
+@pytest.mark.parametrize("threshold_us", [0, 10_000])
+def test_the_time_of_counting_is_no_slowness(threshold_us: int) -> None:
+    scene = Scene(nodes=3)
+    scene.ask(0, f"CONFIG SET slowlog-log-slower-than {threshold_us} latency-monitor-threshold 1000")
+    hot(scene, lambda: None)
+    entries, events = scene.ask(0, "SLOWLOG GET -1", "LATENCY LATEST")
+    assert ([entry[3] for entry in entries if entry[3][0] == b"RESPKV"], events) == ([], [])

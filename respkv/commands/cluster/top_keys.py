@@ -97,7 +97,7 @@ def _databases(words: list[bytes]) -> list[bytes]:
     return [words[place + 1] for place in range(2, len(words) - 1, 2) if words[place].upper() == b"DB"]
 
 
-@command(f"RESPKV|HOT [SECONDS seconds:integer] {_OPTIONS}", flags=_FLAGS, names_databases=_databases)
+@command(f"RESPKV|HOT [SECONDS seconds:integer] {_OPTIONS}", flags=f"{_FLAGS} skip_slowlog", names_databases=_databases)
 def respkv_hot(request: Request) -> Steps:
     """Counts for some seconds, and returns as JSON the keys of the cluster that were read and written most often."""
     context = request.context

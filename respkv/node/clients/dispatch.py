@@ -396,8 +396,7 @@ class _Waiting:
         dispatcher, command = self._dispatcher, self._command
         if dispatcher.client_writes.running:
             dispatcher.client_writes.running.pop(self, None)
-        # A command that waits for an element is not slow.
-        took_s = 0.0 if command.blocks else dispatcher.context.turn.now - self._started
+        took_s = dispatcher.context.turn.now - self._started if command.is_timed else 0.0
         dispatcher.command_stats.ended(
             command,
             self._words,
