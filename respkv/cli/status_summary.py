@@ -102,7 +102,7 @@ def _indexes(indexes: Sequence[Index]) -> Line | None:
 
 
 def _archive(status: Status, running: Sequence[Node]) -> Line | None:
-    """Give the period that the present chains of all running nodes have. Earlier chains may reach further back."""
+    """Give the period that the present chains of all running nodes have. Earlier times may be restorable, too."""
     if not any(node.archive for node in running):
         return None
     periods = {node.name: node.archive and node.archive.period_ms for node in running if node.standing != "joining"}
@@ -117,7 +117,7 @@ def _archive(status: Status, running: Sequence[Node]) -> Line | None:
     period = f"from {_show_time(first_s)} to {_show_time(last_s)}"
     if any(node.state == "down" and not node.has_left for node in status.nodes):
         return Line("Archive", f"the running nodes have their data {period}; {ask}")
-    return Line("Archive", f"can be restored {period}")
+    return Line("Archive", f"can be restored at least {period}; {ask}")
 
 
 def _show_time(unix_s: int) -> str:

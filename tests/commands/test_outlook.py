@@ -154,7 +154,10 @@ def test_only_times_that_all_nodes_have_are_called_restorable(monkeypatch):
     scene.node(1).context.archiving.on_report(Report(reaches_ms=95_000, starts_ms=20_500))
     scene.run(3)
     status = status_of(scene)
-    assert line_of(status, "Archive").text == "can be restored from 21 to 90"
+    assert (
+        line_of(status, "Archive").text
+        == "can be restored at least from 21 to 90; `respkv archive URL` lists all times"
+    )
     nodes = [status.nodes[0], replace(status.nodes[1], state="down")]
     assert line_of(replace(status, nodes=nodes), "Archive").text.startswith("the running nodes have their data from")
 
