@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
 from typing import Annotated, Final
 
 import typer
@@ -48,7 +49,7 @@ def show_hot(
     Exit code 0: all nodes have counted; 1: the list is partial; 2: the node did not answer.
     """
     words = _words(SECONDS=seconds, COUNT=count, DB=database, NODE=node)
-    with explained(address), connect(address, timeout_s=seconds + REPLY_TIMEOUT_S) as client:
+    with _explained(address, database), connect(address, timeout_s=seconds + REPLY_TIMEOUT_S) as client:
         report = report_of(client, Hot, "HOT", *words)
     if as_json:
         print_json(report)
@@ -69,13 +70,18 @@ def show_large(
 
     Exit code 0: a replica of each key has answered; 1: the lists are partial; 2: the node did not answer.
     """
-    with explained(address), connect(address) as client:
+    with _explained(address, database), connect(address) as client:
         report = report_of(client, Large, "LARGE", *_words(COUNT=count, DB=database, NODE=node))
     if as_json:
         print_json(report)
     else:
         print_parts(*large_parts(report), *gap_parts(report))
     return EXIT_PROBLEM if report.is_partial else EXIT_OK
+
+
+def _explained(address: Address, database: int | None) -> AbstractContextManager[None]:
+    """If the user may not use the database, the error names it."""
+    return explained(address.in_database(database or 0))
 
 
 def _words(**options: int | str | None) -> list[str]:

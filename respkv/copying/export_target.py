@@ -20,14 +20,14 @@ from respkv.placement.slots import key_slot
 
 REDIRECTS_MAX: Final = 5
 DOCUMENTS, FILTERS, EXPIRING_FIELDS = "JSON documents", "Bloom filters", "hashes whose fields expire"
-STREAMS = "streams"
+STREAMS, INDEXES = "streams", "search indexes"
 _NEEDED: Final = {
     DOCUMENTS: b"JSON.SET",
     FILTERS: b"BF.LOADCHUNK",
     EXPIRING_FIELDS: b"HPEXPIREAT",
     STREAMS: b"FUNCTION",
     "function libraries": b"FUNCTION",
-    "search indexes": b"FT.CREATE",
+    INDEXES: b"FT.CREATE",
 }
 """The command that shows whether a server can take something.
 

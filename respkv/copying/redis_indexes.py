@@ -13,7 +13,7 @@ from typing import Any, Final
 from respkv import formats
 from respkv.client.connection import is_database_refused, pairs_of, refusal_of
 from respkv.client.redis_node import RedisNode, is_unknown
-from respkv.copying.export_target import Target
+from respkv.copying.export_target import INDEXES, Target
 from respkv.copying.index_aliases import aliases_of
 from respkv.copying.index_extras import Extras, is_redis
 from respkv.copying.index_words import are_equivalent, words_in
@@ -104,6 +104,9 @@ def write_index(cluster: RedisNode, index: Index, tally: Tally) -> bool:
 
     The aliases of a replaced index stay. Returns whether the index is there with all its aliases.
     """
+    if isinstance(cluster, Target) and INDEXES in cluster.lacks:
+        tally.fail(shown_index(index.name), f"the target cannot hold {INDEXES}")
+        return False
     is_respkv = not isinstance(cluster, Target) or cluster.is_respkv
     words = words_to_recreate(index.name, index.words) if is_respkv else _without_mark(index.words)
     creation, aliases = [b"FT.CREATE", index.name, *words], index.aliases

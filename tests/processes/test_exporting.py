@@ -28,7 +28,10 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.stock("redis-se
 
 Export = Callable[..., tuple[int, str]]
 FOLLOW = "export --follow"
-READER = "+@read +@connection +info +config|get +function|list +respkv|status +ft._list +ft.info +ft.aliaslist"
+READER = (
+    "+@read +@connection +info +config|get +function|list +respkv|status +ft._list +ft.info +ft.aliaslist "
+    "+subscribe &__redis__:invalidate"
+)
 
 
 @pytest.fixture
@@ -106,7 +109,7 @@ def test_large_keys_arrive_in_pieces_and_what_the_target_cannot_hold_is_named(
     assert "warning: the target cannot hold JSON documents, Bloom filters" in said
     assert "document: in database 1: the target cannot hold JSON documents" in said
     assert "filter: in database 1: the target cannot hold Bloom filters" in said
-    assert "the search index index: in database 1: the target answered: unknown command" in said
+    assert "the search index index: in database 1: the target cannot hold search indexes" in said
     assert said.count("not copied") == 3 + (program == "redis-7.2"), said
     for key in ("long", "ambiguous"):
         assert [each["message_id"] for each in target.xpending_range(key, "g", "-", "+", 9, "respkv:late")] == [b"1-0"]
@@ -176,6 +179,7 @@ def test_both_sides_have_their_own_login(
         code, said = export(url.format("secret"), "-a", "own")
         ours.run("ACL DELUSER reader")
         assert (code, "secret" in said, theirs.data()) == (0, False, ours.data()), said
+        assert "without a limit" not in said
 
 
 def test_another_cluster_gets_all_types_and_indexes(ours: Server, export: Export, tmp_path: Path) -> None:

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 import redis
 
 from respkv.client.connection import Address
 from respkv.client.redis_node import RedisNode
+from respkv.copying.follow.cluster_source import LiveCluster
 from tests.support.command_line import respkv
+from tests.support.copy_servers import Server
+from tests.support.following import following
+from tests.support.stock import stock_server
 from tools.cluster.harness import HOST, Cluster, free_ports, running_cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -75,6 +80,44 @@ def test_a_key_is_shown_only_in_the_databases_of_the_user(run):
     for number in (0, 3):
         code, said = run("team", "key", "k", "--db", number)
         assert (code, f"No permissions to access database {number}" in said) == (2, True), said
+
+
+@pytest.mark.parametrize("command", ["hot", "large"])
+def test_a_refused_list_of_keys_names_the_database(run, command):
+    code, said = run("team", command, "--db", 3)
+    assert (code, said.endswith("No permissions to access database 3")) == (2, True), said
+
+
+@pytest.fixture
+def other(tmp_path: Path) -> Iterator[Server]:
+    (port,) = free_ports(1)
+    with stock_server(tmp_path, "--port", str(port), program="valkey-9"):
+        yield Server(port)
+
+
+@pytest.mark.stock("valkey-9")
+def test_an_export_says_how_to_copy_the_databases_of_the_user(run, other, monkeypatch):
+    monkeypatch.setattr(LiveCluster, "quiet_s", lambda _: 0)
+    for user in ("team", "first"):
+        code, said = run(user, "export", other.url)
+        assert (code, "alldbs" in said, "--database" in said, other.data(0)) == (1, True, True, [{}]), said
+    other.run("ACL SETUSER writer on >p ~* &* +@all db=5")
+    code, said = run("team", "export", f"redis://writer:p@{HOST}:{other.port}/5", "--database", 1)
+    assert (code, other[5].get("k"), other[5].fcall("f", 0)) == (0, b"1", 1), said
+
+
+@pytest.mark.stock("valkey-9")
+@pytest.mark.parametrize("path", ["", "/0"])
+def test_following_into_a_database_needs_no_other(cluster, other, monkeypatch, path):
+    other.run("SET followed 1")
+    other[0].function_load("#!lua name=more\nredis.register_function('g', function() return 2 end)")
+    monkeypatch.setenv("RESPKV_USER", "team")
+    with following(other.url + path, cluster[0].port, "-a", "p", "--into", 2, "--replace") as follower:
+        follower.wait_for("caught up")
+        follower.end()
+    with cluster[0].client(db=2) as client:
+        assert (client.getdel("followed"), client.fcall("g", 0)) == (b"1", 2)
+        client.function_delete("more")
 
 
 def test_a_tool_does_not_stay_in_a_database_that_it_has_only_tried(cluster):

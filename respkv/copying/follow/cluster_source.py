@@ -133,7 +133,10 @@ class LiveCluster(LiveSource):
             self._first.check_serving()
             raise
         if counts is None:
-            raise RefusedError(f"{self._first.address} does not count the keys of all databases. {RIGHTS}")
+            raise RefusedError(
+                f"{self._first.address} does not count the keys of all databases. {RIGHTS} alldbs. "
+                "With a user who is limited by db=, export each of its databases with --database"
+            )
         return counts
 
     def counts(self, field: str = "keys") -> Counter[int]:

@@ -35,7 +35,8 @@ class Rest:
     def __init__(self, follower: Follower, cluster: RedisNode, plan: Plan, reporter: Reporter) -> None:
         self._follower, self._cluster, self._plan = follower, cluster, plan
         self._reporter = reporter
-        self._libraries = Libraries(cluster, reporter)
+        # Libraries belong to all databases, but the user may be limited to the one that is written to.
+        self._libraries = Libraries(cluster.in_database(plan.into) if plan.into else cluster, reporter)
         self._indexes = Indexes(cluster, reporter, prefix=plan.selection.prefix)
         self._owns_libraries = plan.is_whole_server and plan.selection.is_everything
         """Libraries belong to no database and get no prefix, so other programs may have their own."""
@@ -96,11 +97,10 @@ class Rest:
         """Report or empty the databases that have keys in the cluster, but have never had any in the source."""
         if self._plan.database is not None:
             return
-        numbers = databases_with_keys(self._cluster)
+        numbers = databases_with_keys(self._cluster) if self._plan.into is None else [self._plan.into]
         if numbers is None:
-            tally.fail(
-                b"empty databases, if any", f"the user of {self._cluster.called} needs +select +dbsize to compare them"
-            )
+            reason = f"the user of {self._cluster.called} needs +select +dbsize and all databases to compare them"
+            tally.fail(b"empty databases, if any", reason)
         followed = {mirror.target.database for mirror in self._follower.mirrors.values()}
         for number in numbers or ():
             if number in self._databases() and number not in followed:
