@@ -61,7 +61,7 @@ _HOT_BY_PACKAGE: Final = {
     "indexing": "documents slices local_index indexes coverage server queries",
     "linearizable": "leadership majority_read",
     "leader": "host reservations script_cache jobs summaries batching executor notifications takeovers internal_names "
-    "blocked waking",
+    "wait_list blocked waking",
     "engine": "spec modes client context forwarding catching_up table uses effects monitor pause",
     "engine.plans": "script_thread script transaction",
     "commands": "hashes hash_fields lists sets internal transactions",

@@ -82,7 +82,7 @@ from respkv.leader.internal_names import (
 from respkv.leader.key_names import NotListedError
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.leader.script_cache import ABANDONED_S
-from respkv.leader.wait_list import decode_wait
+from respkv.leader.waits import decode_wait
 from respkv.resp.numbers import parse_integer
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2, OK, ONE, ZERO, array, bulk, bulks

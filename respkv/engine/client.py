@@ -15,7 +15,7 @@ from respkv.engine.read_contexts import CausalContexts
 from respkv.engine.spec import Command, Queued
 from respkv.engine.users import DEFAULT_USER, User
 from respkv.errors import as_text
-from respkv.leader.wait_list import Wait
+from respkv.leader.waits import Wait
 from respkv.pubsub.subscriptions import HeldReplies, Topic
 from respkv.pubsub.tracking import Mode
 from respkv.resp.writer import NULL_2, null

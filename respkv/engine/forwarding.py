@@ -36,7 +36,7 @@ from respkv.leader.blocked import WAIT_MAX_S
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import RELEASE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job, Sender, extra_time_s
-from respkv.leader.wait_list import decode_wait
+from respkv.leader.waits import decode_wait
 from respkv.resp.replies import are_replies
 from respkv.transport.bounds import LONG_BYTES
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed

@@ -8,7 +8,8 @@
 `blocked`         has the commands that wait until their key holds something, or is released.
 `reservations`    has the keys that only some commands may use.
 `host`            is how the handlers of commands reach these and the scripts.
-`wait_list`       keeps those that wait for a key, by age and by deadline.
+`waits`           are commands that wait for a key, as they travel between nodes.
+`wait_list`       keeps them at the leader, by age and by deadline.
 `waking`          serves them when another region or a repair has brought something for their key.
 `takeovers`       keeps blocked clients in order while the leader of their keys changes.
 `script_cache`    has the texts of Lua scripts and libraries, and gets those of other nodes.

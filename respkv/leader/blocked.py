@@ -20,6 +20,8 @@ Rule 7: The node of a long script's client learns the token from the leader's re
 it. If that reply is lost, nobody can release the keys. So an unclaimed reservation ends once the reply has failed or is
 overdue. The held commands of that node fail then, because the script may have been sent before them.
 Rule 8: A held command fails when its time is up, however long the reservation lasts.
+Rule 9: After a write, at most one reader of each line (see `wait_list`) runs in vain. So a read of a stream may return
+nothing only if the stream has nothing for its line, whatever its COUNT is.
 """
 
 from __future__ import annotations
@@ -49,7 +51,8 @@ from respkv.leader.internal_names import (
 )
 from respkv.leader.jobs import Job
 from respkv.leader.reservations import Reservations
-from respkv.leader.wait_list import Waiter, WaitList, decode_wait
+from respkv.leader.wait_list import Waiter, WaitList
+from respkv.leader.waits import Wait, decode_wait
 from respkv.resp.writer import NULL_2
 from respkv.transport.turn import Turn
 from respkv.versions.records import STREAM
@@ -128,7 +131,7 @@ class BlockedCommands:
 
     def concern(self, key: bytes) -> bool:
         """Return whether commands wait for this key, or it is reserved."""
-        return bool(self._waits.on(key)) or self.is_taken(key)
+        return self._waits.has(key) or self.is_taken(key)
 
     def is_taken(self, key: bytes) -> bool:
         """Return whether a new command on this key would be held."""
@@ -208,11 +211,11 @@ class BlockedCommands:
             for key in wait.commands:
                 self._collecting.setdefault(key, until)
         if not self._collecting.keys().isdisjoint(wait.commands):
-            self._begin(job)
+            self._begin(job, wait)
             return True
         firsts = [self._waits.on(key) for key in wait.commands if self._keyspace.kind(key)]
         if firsts and all(others and others[0].is_away and others[0].wait.since < wait.since for others in firsts):
-            self._begin(job)
+            self._begin(job, wait)
             return True
         return False
 
@@ -238,7 +241,7 @@ class BlockedCommands:
         if job.words[0] == WAIT and job.reply in NOTHING:
             wait = decode_wait(job.words[1])
             if wait.milliseconds or wait.is_renewed:
-                self._begin(job)
+                self._begin(job, wait)
             else:
                 job.reply = AGAIN
             return []
@@ -254,24 +257,39 @@ class BlockedCommands:
         if job.words[0] == ISOLATE and job.words[-1] in {BUSY, BUSY_FUNCTION}:
             # Those that wait already get the error, too.
             self._is_released = True
-        ready = [key for key in changed if self._waits.on(key)]
+        ready = [key for key in changed if self._waits.has(key)]
         for key in ready:
-            for waiting in [] if key in self._collecting else list(self._waits.on(key)):
-                kind, wait = self._keyspace.kind(key), waiting.wait
-                is_reserved = key in self._reservations.reserved
-                if (
-                    (not kind and wait.kind != STREAM)
-                    or (is_reserved and not self._may_join(waiting.job))
-                    or waiting.is_away
-                ):
-                    break
-                if (kind == wait.kind or wait.needs_keys) and self._serve(waiting, key):
-                    served.append(waiting.job)
-                    ready += [other for other in waiting.job.keys if self._waits.on(other)]
-                elif is_reserved:
-                    # All elements are being moved.
-                    break
+            if key not in self._collecting:
+                ready += self._serve_pops(key, served)
+                self._serve_readers(key, served)
         return served
+
+    def _serve_pops(self, key: bytes, served: list[Job]) -> list[bytes]:
+        """Add the pops and moves that a key ends to `served`. Returns the awaited keys that they may have changed."""
+        changed: list[bytes] = []
+        for waiting in list(self._waits.on(key)):
+            kind, is_reserved = self._keyspace.kind(key), key in self._reservations.reserved
+            if not kind or kind == STREAM or (is_reserved and not self._may_join(waiting.job)) or waiting.is_away:
+                break
+            if kind == waiting.wait.kind and self._serve(waiting, key):
+                served.append(waiting.job)
+                changed += [other for other in waiting.job.keys if self._waits.has(other)]
+            elif is_reserved:
+                # All elements are being moved.
+                break
+        return changed
+
+    def _serve_readers(self, key: bytes, served: list[Job]) -> None:
+        """Add the readers that a stream ends to `served` (rule 9)."""
+        for line in self._waits.lines(key):
+            if not line[0].wait.needs_keys and self._keyspace.kind(key) != STREAM:
+                continue
+            while line and key not in self._reservations.reserved:
+                first = line[0]
+                if self._serve(first, key):
+                    served.append(first.job)
+                elif line and line[0] is first:
+                    break
 
     def _follow_claims(self, job: Job) -> None:
         """Note that a long script has reserved its keys, or that its node has claimed them (rule 7)."""
@@ -316,8 +334,7 @@ class BlockedCommands:
         self._is_released = self._is_released or bool(freed)
         return freed
 
-    def _begin(self, job: Job) -> None:
-        wait = decode_wait(job.words[1])
+    def _begin(self, job: Job, wait: Wait) -> None:
         job.reply = b""
         job.write_by = math.inf
         self._waits.add(Waiter(job, wait), due=self._turn.now + wait.milliseconds / 1000)
@@ -416,7 +433,7 @@ class BlockedCommands:
             self._waits.discard(waiting.wait.token)
             self._run_again_on({key for key in waiting.wait.commands if self._keyspace.kind(key)})
             return
-        unserved = [key for key in waiting.wait.commands if key in self._collecting or self._waits.on(key)[0].is_away]
+        unserved = [key for key in waiting.wait.commands if key in self._collecting or self._is_kept(key)]
         if unserved and (not self._keyspace.has_loaded(unserved) or any(map(self._keyspace.kind, unserved))):
             # Do not time out while the key has elements and this wait has not had its turn.
             self._waits.set_due(waiting, self._turn.now + LOOK_S)
@@ -429,6 +446,11 @@ class BlockedCommands:
         waiting.job.reply = AGAIN
         waiting.job.finish()
 
+    def _is_kept(self, key: bytes) -> bool:
+        """Return whether the elements of a key are kept for a wait that is away."""
+        pops = self._waits.on(key)
+        return len(pops) > 0 and pops[0].is_away
+
     def _let_go(self, waiting: Waiter, *, comes_back: bool) -> None:
         # All readers of a stream get its entries, so none has to wait for another.
         if comes_back and waiting.wait.kind != STREAM:
@@ -439,16 +461,15 @@ class BlockedCommands:
 
     def _look(self) -> None:
         """Run the commands again whose streams are gone."""
-        keyspace, waiting = self._keyspace, [each for each in self._waits if each.wait.needs_keys]
-        self._look_at = self._turn.now + LOOK_S if waiting else math.inf
-        # Thousands may wait for the same stream.
-        keys = {key for each in waiting for key in each.wait.commands}
-        gone = {key for key in keys if keyspace.has_loaded([key]) and keyspace.kind(key) != STREAM}
+        keyspace, keys = self._keyspace, self._waits.needed_streams()
+        self._look_at = self._turn.now + LOOK_S if keys else math.inf
+        gone = [key for key in keys if keyspace.has_loaded([key]) and keyspace.kind(key) != STREAM]
         if gone:
-            self._run_again([each for each in waiting if not gone.isdisjoint(each.wait.commands)])
+            self._run_again([each for each in self._waits.all_on(gone) if each.wait.needs_keys])
 
     def _run_again_on(self, keys: set[bytes]) -> None:
-        self._run_again(list({each: None for key in sorted(keys) for each in self._waits.on(key) if not each.is_away}))
+        if keys:
+            self._run_again([each for each in self._waits.all_on(sorted(keys)) if not each.is_away])
 
     def _run_again(self, waiting: list[Waiter]) -> None:
         """Run commands as if they had just arrived, the one that has waited longest first."""

@@ -2,6 +2,10 @@
 
 `blocked` decides when a wait begins, is served or ends. Only `WaitList` keeps waits, so each is either listed under its
 token, all its keys and its deadline, or not at all.
+
+A pop empties its key, and the leader stops there. A read leaves its stream as it is for other readers. So the readers
+of a stream stand in lines, one for each consumer group and one for each ID after which XREAD waits. If the first reader
+of a line finds nothing in the stream, the others of that line would find nothing either.
 """
 
 from __future__ import annotations
@@ -12,49 +16,44 @@ from bisect import insort
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-import msgspec
-
-from respkv.leader.internal_names import WAIT
+from respkv.leader.internal_names import UNREAD
 from respkv.leader.jobs import Job
-from respkv.transport import codec
+from respkv.leader.waits import Wait
+from respkv.versions.records import STREAM
+
+READ_OPTIONS: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0, b"CLAIM": 1}
+"""The options of XREAD and XREADGROUP, and how many arguments each has."""
 
 
-class Wait(msgspec.Struct, array_like=True, frozen=True):
-    """A command that waits until one of its keys holds something."""
-
-    commands: dict[bytes, list[bytes]]
-    """What to run for each key, in the order in which they are tried. XREAD has one command for all, at the first
-    key."""
-    kind: int
-    """The type that the keys must have."""
-    token: bytes
-    since: int
-    """When the client began to wait: a stamp of the clock that all nodes share."""
-    milliseconds: int
-    """How long it waits at most before its node repeats it."""
-    needs_keys: bool = False
-    """Whether it fails if a key is gone or has another type. All others go on to wait."""
-    has_lost_leader: bool = False
-    """Whether its last leader did not answer, or does not lead any more."""
-    is_renewed: bool = False
-    """Whether its node will repeat it after `milliseconds`, because the client waits longer."""
-
-    def words(self) -> list[bytes]:
-        """Return the command that brings it to the leader."""
-        return [WAIT, msgspec.msgpack.encode(self)]
-
-
-decode_wait: Final = codec.decoder(Wait)
+def _line_names(wait: Wait) -> dict[bytes, bytes]:
+    """Return the name of a reader's line for each of its streams."""
+    words = next(iter(wait.commands.values()), [])
+    if len(words) > 3 and words[0].startswith(b"@") and words[-3] == UNREAD:
+        return dict.fromkeys(wait.commands, b">" + words[-1])
+    place, group = 1, b""
+    while place + 2 < len(words) and words[place] != b"STREAMS":
+        if words[place] == b"GROUP":
+            group = b">" + words[place + 1]
+        place += 1 + READ_OPTIONS.get(words[place], 0)
+    names = dict.fromkeys(wait.commands, group)
+    if not group:
+        count = (len(words) - place - 1) // 2
+        for at in range(place + 1, place + 1 + count):
+            if words[at] in names:
+                names[words[at]] += b" " + words[at + count]
+    return names
 
 
 class Waiter:
     """A command that has found nothing yet."""
 
-    __slots__ = ("due", "is_away", "job", "wait")
+    __slots__ = ("due", "is_away", "job", "line_names", "since", "wait")
 
     def __init__(self, job: Job, wait: Wait) -> None:
         self.job = job
         self.wait = wait
+        self.since = wait.since
+        self.line_names: dict[bytes, bytes] = _line_names(wait) if wait.kind == STREAM else {}
         self.due = math.inf
         """Only `WaitList` changes it."""
         self.is_away = False
@@ -62,7 +61,7 @@ class Waiter:
         AGAIN."""
 
     def __lt__(self, other: Waiter) -> bool:
-        return self.wait.since < other.wait.since
+        return self.since < other.since
 
 
 class WaitList:
@@ -71,9 +70,11 @@ class WaitList:
     def __init__(self) -> None:
         self._by_token: dict[bytes, Waiter] = {}
         self._by_key: dict[bytes, list[Waiter]] = {}
-        """The oldest wait is first. No list is empty."""
+        """The pops and moves. The oldest wait is first. No list is empty."""
+        self._lines: dict[bytes, dict[bytes, list[Waiter]]] = {}
+        """The readers, by stream and by the name of their line. The oldest is first. No line is empty."""
         self._dues: list[tuple[float, bytes]] = []
-        """A heap of (time, token). It keeps the entries of waits that have ended or have another deadline."""
+        """A heap of (time, token). It may keep the entries of waits that have ended or have another deadline."""
 
     def __len__(self) -> int:
         return len(self._by_token)
@@ -84,27 +85,60 @@ class WaitList:
     def get(self, token: bytes) -> Waiter | None:
         return self._by_token.get(token)
 
+    def has(self, key: bytes) -> bool:
+        """Return whether any command waits for a key."""
+        return key in self._by_key or key in self._lines
+
     def on(self, key: bytes) -> Sequence[Waiter]:
-        """Return the waits for a key, the oldest first. Copy the result before adding or removing any."""
+        """Return the pops and moves that wait for a key, the oldest first. Copy them before adding or removing any."""
         return self._by_key.get(key, ())
+
+    def lines(self, key: bytes) -> list[list[Waiter]]:
+        """Return the lines of a stream's readers, first the one with the oldest. `discard` shortens them in place."""
+        lines = self._lines.get(key)
+        return [] if lines is None else sorted(lines.values())
+
+    def all_on(self, keys: list[bytes]) -> list[Waiter]:
+        """Return each wait for any of some keys once."""
+        found: list[Waiter] = []
+        for key in keys:
+            found.extend(self.on(key))
+            for line in self.lines(key):
+                found += line
+        return list(dict.fromkeys(found))
+
+    def needed_streams(self) -> list[bytes]:
+        """Return the keys whose readers fail if they are gone."""
+        return [key for key, lines in self._lines.items() if any(line[0].wait.needs_keys for line in lines.values())]
 
     def add(self, waiting: Waiter, *, due: float) -> None:
         """List a wait, in place of an earlier one with the same token."""
         self.discard(waiting.wait.token)
         self._by_token[waiting.wait.token] = waiting
-        for key in waiting.wait.commands:
-            insort(self._by_key.setdefault(key, []), waiting)
+        if waiting.line_names:
+            for key, name in waiting.line_names.items():
+                insort(self._lines.setdefault(key, {}).setdefault(name, []), waiting)
+        else:
+            for key in waiting.wait.commands:
+                insort(self._by_key.setdefault(key, []), waiting)
         self.set_due(waiting, due)
 
     def discard(self, token: bytes) -> None:
         """Remove the wait with this token, if there is one."""
         waiting = self._by_token.pop(token, None)
-        if waiting is not None:
+        if waiting is None:
+            return
+        if waiting.line_names:
+            for key, name in waiting.line_names.items():
+                _remove(self._lines[key], name, waiting)
+                if not self._lines[key]:
+                    del self._lines[key]
+        else:
             for key in waiting.wait.commands:
-                others = self._by_key[key]
-                others.remove(waiting)
-                if not others:
-                    del self._by_key[key]
+                _remove(self._by_key, key, waiting)
+        # Otherwise the deadline of each wait that was served would still wake the node.
+        while self._dues and self._dues[0][1] not in self._by_token:
+            heapq.heappop(self._dues)
 
     def set_due(self, waiting: Waiter, due: float) -> None:
         """Change the deadline of a listed wait."""
@@ -122,3 +156,10 @@ class WaitList:
             waiting = self._by_token.get(token)
             if waiting is not None and waiting.due == due:
                 yield waiting
+
+
+def _remove(lists: dict[bytes, list[Waiter]], name: bytes, waiting: Waiter) -> None:
+    others = lists[name]
+    others.remove(waiting)
+    if not others:
+        del lists[name]

@@ -13,7 +13,7 @@ from respkv.datatypes.elements import sections
 from respkv.datatypes.elements.cells import versions_in
 from respkv.datatypes.types import consumer_groups
 from respkv.datatypes.types.consumer_groups import Group
-from respkv.datatypes.types.entry_ids import NO_ID, new_id
+from respkv.datatypes.types.entry_ids import NO_ID, new_id, pack_id
 from respkv.datatypes.types.streams import GROUP, Stream
 from respkv.datatypes.validity import is_well_formed
 from respkv.resp.writer import bulks
@@ -212,3 +212,22 @@ def test_consumers_that_find_nothing_write_nothing() -> None:
     position = regions.stream(0).cells[GROUP + b"g"]
     assert not Group(regions.stream(0), b"g").has_new()
     assert regions.stream(0).cells[GROUP + b"g"] == position
+
+
+def test_late_entries_that_were_deleted_do_not_use_up_the_count() -> None:
+    """The reply was empty, and a blocked consumer went on waiting although its group had an entry to get."""
+    history = History(random.Random(0), readers=1)
+    ids = [pack_id(number, 0) for number in (1, 2, 3, 4)]
+
+    def act(stream: Stream) -> None:
+        for entry_id in ids:
+            stream.put(entry_id, bulks([b"f", b"v"]))
+        group = Group(stream, b"g")
+        group.start(ids[-1], 0)
+        for entry_id in ids:
+            group.put_late(entry_id)
+        stream.remove_entries(ids[:2])
+
+    history.change(0, act)
+    history.read(0, count=1)
+    assert history.delivered == {ids[2]: 1}

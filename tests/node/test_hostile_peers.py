@@ -19,7 +19,7 @@ from respkv.datatypes.elements.causal_context import CausalContext
 from respkv.engine.forwarding import NOT_KNOWN
 from respkv.engine.plans.cross_partition import joined
 from respkv.leader.internal_names import WAIT
-from respkv.leader.wait_list import Wait
+from respkv.leader.waits import Wait
 from respkv.node import turns
 from respkv.transport import frames
 from respkv.versions.records import SET, identity, string

@@ -34,6 +34,7 @@ from respkv.keyspace.keyspace import Keyspace
 from respkv.keyspace.limits import TOO_MUCH
 from respkv.leader.internal_names import LAST, NOTHING, UNREAD
 from respkv.leader.notifications import NO_EVENT
+from respkv.leader.wait_list import READ_OPTIONS
 from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import INTEGER_MAX, parse_integer, parse_milliseconds
 from respkv.resp.replies import blobs_in
@@ -42,7 +43,6 @@ from respkv.transport.steps import Lead, Step, Steps
 from respkv.versions.records import STREAM
 
 _COUNT_AND_BLOCK = "[COUNT count:integer] [BLOCK milliseconds:integer]"
-_OPTIONS: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0, b"CLAIM": 1}
 OLDEST: Final = b"@oldest"
 """An internal command. Only leaders that know CLAIM get it."""
 CLAIM_PAUSE_S: Final = 0.05
@@ -76,6 +76,10 @@ class Reading:
         """Return whether a stream is named several times."""
         return len(self.streams) > 1 and len({key for key, _ in self.streams}) < len(self.streams)
 
+    def wants_only_new(self) -> bool:
+        """Return whether a consumer asks only for entries that its group has not got yet."""
+        return self.group is not None and self.claim_ms is None and all(start == b">" for _, start in self.streams)
+
     def words(self, streams: Streams) -> list[bytes]:
         """Return the command for some of the streams. It does not wait."""
         return [*self.options, b"STREAMS", *[key for key, _ in streams], *[start for _, start in streams]]
@@ -85,7 +89,7 @@ def _split_at_streams(words: list[bytes]) -> tuple[list[bytes], list[bytes]]:
     """Return the options, and the words after STREAMS. A group or a consumer may be called STREAMS, too."""
     place = 1
     while place < len(words) and words[place].upper() != b"STREAMS":
-        place += 1 + _OPTIONS.get(words[place].upper(), 0)
+        place += 1 + READ_OPTIONS.get(words[place].upper(), 0)
     return words[1:place], words[place + 1 :]
 
 
@@ -97,7 +101,7 @@ def _places_of_keys(words: list[bytes]) -> range:
 def parse_reading(words: list[bytes]) -> Reading:
     reading, is_group = Reading(words[:1]), words[0].upper() == b"XREADGROUP"
     options, keys_and_ids = _split_at_streams(words)
-    for name, arguments in options_in(options, _OPTIONS):
+    for name, arguments in options_in(options, READ_OPTIONS):
         if name == b"BLOCK":
             reading.block_s = parse_milliseconds(arguments[0])
             continue
@@ -149,9 +153,11 @@ def read_streams(request: Request, _: Command) -> Steps:
             raise_error(check)
             check_start_in_group(stream[1])
     parts = [[stream] for stream in streams] if is_apart else [streams]
-    reply = _joined((yield from _read_parts(request, reading, parts)))
-    if reply not in NOTHING or not may_wait:
-        return reply
+    # A wait begins with a read. Consumers mostly find nothing, so a read before it would double their requests.
+    if not may_wait or is_apart or not reading.wants_only_new():
+        reply = _joined((yield from _read_parts(request, reading, parts)))
+        if reply not in NOTHING or not may_wait:
+            return reply
     assert reading.block_s is not None
     blocked = Blocked(request, reading.block_s)
     if reading.claim_ms is not None:

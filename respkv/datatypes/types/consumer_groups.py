@@ -25,7 +25,6 @@ from __future__ import annotations
 import struct
 from bisect import bisect_left
 from collections.abc import Iterator
-from itertools import islice
 from typing import Final, NamedTuple
 
 from respkv.datatypes.elements.causal_context import CausalContext, unpack_context
@@ -212,11 +211,16 @@ class Group:
         """Return (ID, fields) of entries that the group has not got yet, and note that they were delivered."""
         self.note_late()
         stream, position = self.stream, self.position()
-        late = [name for name, _ in islice(self._cells(LATE), count or None)]
+        late: list[bytes] = []
         found: list[tuple[bytes, bytes]] = []
+        # A mark whose entry was deleted does not count. The reply would be empty although the group has entries to get.
+        for name, _ in self._cells(LATE):
+            late.append(name)
+            found += stream.entries(name[-ID_BYTES:], name[-ID_BYTES:])
+            if 0 < count == len(found):
+                break
         for name in late:
             stream.remove(name)
-            found += stream.entries(name[-ID_BYTES:], name[-ID_BYTES:])
         last_id, read_count = (
             position.last_id,
             position.read_count + len(found) if position.read_count != UNKNOWN else UNKNOWN,

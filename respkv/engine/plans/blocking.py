@@ -28,7 +28,7 @@ from respkv.engine.table import find_with_subcommand
 from respkv.errors import ClientError, NoQuorumError, SyntaxProblemError
 from respkv.leader.blocked import WAIT_MAX_S
 from respkv.leader.internal_names import AGAIN, ELSEWHERE, MOVE, NOTHING, RELEASE
-from respkv.leader.wait_list import Wait
+from respkv.leader.waits import Wait
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least, parse_double
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import null_array

@@ -42,7 +42,7 @@ from respkv.leader.executor import Executor
 from respkv.leader.internal_names import AGAIN, COPY, ELSEWHERE, INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.takeovers import DISPUTE_MAX_S
-from respkv.leader.wait_list import decode_wait
+from respkv.leader.waits import decode_wait
 from respkv.node.membership.topology import Topology
 from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
