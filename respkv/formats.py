@@ -188,6 +188,11 @@ DATABASE_RULES: Final = Feature(
     "an `ACL SETUSER` or `ACL LOAD` with one. It waits for the switch",
     until="A node refuses to start if its files would add such a user",
 )
+RUNS: Final = Feature(
+    8,
+    "a short reply to `CLUSTER SLOTS`",
+    "nothing. Only a cluster that is founded in it has one, because no data moves for it",
+)
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
 """All of the above. The table in docs/upgrading.md is generated from it."""
 

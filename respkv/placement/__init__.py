@@ -5,6 +5,7 @@
 `ring`      the members and their regions, the replicas of each partition, partitions that move, preference lists
 `packing`   the bytes of a ring; `decoding` reads and checks them
 `claim`     decides which nodes hold each partition, and moves as few copies as possible when the members change
+`runs`      keeps neighbouring partitions on the same nodes, so that the map of slots is short
 `machines`  which replicas share a machine
 `planning`  does that for each region of a ring
 `moves`     what a change of the ring means for each region

@@ -7,6 +7,7 @@ Each partition has a replica set: the nodes that hold a copy of it. These are th
    operator has asked for zones, but machines are found by themselves, and must not fill a lone node with all the data.
 3. Balance: each node holds replicas in proportion to its weight.
 4. Few moves: as few replicas as possible move, because each move copies data.
+5. Runs: neighbouring partitions have the same replicas, so that the map of slots is short (see `runs`).
 
 `first_sets` divides the partitions of a new ring. `Plan` finds the next replica sets after nodes have come or gone. It
 moves one replica at a time. Each node has bounds for the number of its replicas. While a node is outside its bounds, a
@@ -22,8 +23,11 @@ import math
 import random
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from itertools import pairwise
 from typing import NamedTuple, TypeVar
+
+from respkv.placement.runs import SMALL_RING, Runs
 
 T = TypeVar("T")
 VACANT = -1
@@ -36,6 +40,10 @@ OVERLOAD_MAX = 1.5
 """Keeping machines apart may raise the share of a node by this factor. Machines with 2, 1 and 1 nodes need 4/3."""
 SETS_PER_MEMBER = 2
 """In the first ring of a large cluster."""
+SMALL_CLUSTER = 6
+"""Up to this many members, the first ring has a run for each owner and each node that could replace it."""
+OWNED_RATIO_MAX = 1.02
+"""A run is only split to even out two owners if one owns more than this many times as much as the other."""
 
 
 class Candidate(NamedTuple):
@@ -130,11 +138,20 @@ class Plan:
     """The next replica sets while they are being worked out."""
 
     def __init__(
-        self, sets: Sets, members: Sequence[Candidate], *, replica_count: int, rng: random.Random, mends: bool = True
+        self,
+        sets: Sets,
+        members: Sequence[Candidate],
+        *,
+        replica_count: int,
+        rng: random.Random,
+        mends: bool = True,
+        in_runs: bool = False,
+        is_exact: bool = False,
     ) -> None:
         """`sets` are the present replica sets. Members of weight 0 hold nothing afterwards.
 
         Without `mends`, no replica moves only because its machine has too many, but none is added to such a machine.
+        With `in_runs`, aim 5 counts. With `is_exact`, every node gets its whole share, as only new ones otherwise do.
         """
         nodes = {place: member for place, member in enumerate(members) if member.weight}
         self._rng = rng
@@ -146,7 +163,7 @@ class Plan:
         self._site_of = {place: node.site for place, node in nodes.items()}
         self._machine_limit = find_machine_limit(list(nodes.values()), self._replica_count)
         self._shares = find_shares(nodes, replica_count=self._replica_count, partition_count=len(sets))
-        holders = set().union(*set(sets))
+        holders = set() if is_exact else set().union(*set(sets))
         self._most = {VACANT: 0}
         self._least = {VACANT: 0}
         # A ring that is not mended may also keep the shares that it had without regard to machines.
@@ -156,6 +173,7 @@ class Plan:
             self._most[place] = max(math.ceil(high), round(MOST * high))
             self._least[place] = round(LEAST * low) if place in holders else math.floor(low)
         self._sets: list[list[int]] = []
+        self._runs = Runs(self._sets) if in_runs else None
         self._held: dict[int, set[int]] = {place: set() for place in self._most}
         """The partitions of each node."""
         self._held_before: dict[int, set[int]] = {place: set() for place in self._most}
@@ -173,14 +191,19 @@ class Plan:
             if partition % PARTITIONS_PER_STEP == 0:
                 yield
             self._begin(partition, [place for place in replicas if place in self._shares])
+        if self._runs:
+            for partition in range(len(self._sets)):
+                if partition % PARTITIONS_PER_STEP == 0:
+                    yield
+                self._runs.look_at(partition)
         while chain := self._next_chain():
             yield
             count = self._surplus(*chain) if len(chain) == 2 else 1
             for giver, taker in pairwise(chain):
                 best = self._best_spread(self._cheapest(giver, taker)[1], giver, taker)
-                for partition in self._rng.sample(sorted(best), min(count, len(best))):
+                for partition in self._choose(best, count, giver, taker):
                     self._replace(partition, giver, taker)
-        yield from self._spread_owners()
+        yield from self._spread_owners_in_runs(self._runs) if self._runs else self._spread_owners()
 
     def result(self) -> tuple[tuple[int, ...], ...]:
         """Return the replica sets after all steps."""
@@ -200,7 +223,7 @@ class Plan:
             self._held[place].add(partition)
             self._held_before[place].add(partition)
         while excess := self._excess(replicas):
-            fullest = max(excess, key=self._fullness)
+            fullest = max(self._dropped_before(partition, excess) or excess, key=self._fullness)
             replicas.remove(fullest)
             self._held[fullest].remove(partition)
         if len(replicas) < self._replica_count:
@@ -208,6 +231,18 @@ class Plan:
         self._sets.append(replicas + [VACANT] * (self._replica_count - len(replicas)))
         self._look_at_zones(partition, replicas)
         self._look_at_machines(partition, replicas)
+
+    def _dropped_before(self, partition: int, places: list[int]) -> list[int]:
+        """Return those of some nodes that have given up the previous partition, if this one should follow it."""
+        if not self._runs or partition % max(len(self._present) // SMALL_RING, 1) == 0:
+            return []
+        return [each for each in places if each in self._present[partition - 1] and each not in self._sets[-1]]
+
+    def _choose(self, offers: set[int], count: int, giver: int, taker: int) -> list[int]:
+        """Return up to `count` of the offers, which are equally good for all aims but runs."""
+        if self._runs:
+            return self._runs.choose(offers, count, changed=partial(_replaced, giver=giver, taker=taker), rng=self._rng)
+        return self._rng.sample(sorted(offers), min(count, len(offers)))
 
     def _excess(self, replicas: list[int]) -> list[int]:
         """Return the replicas of which one has to go."""
@@ -221,6 +256,9 @@ class Plan:
 
     def _surplus(self, giver: int, taker: int) -> int:
         """Return how many partitions to hand over at once: not all, so that other givers have their turn."""
+        if self._runs and giver == VACANT and not self._held_before[taker]:
+            # New nodes that took turns would cut each other's runs short.
+            return max(math.floor(self._shares[taker]) - len(self._held[taker]), 1)
         spare = len(self._held[giver]) - self._least[giver]
         room = self._most[taker] - len(self._held[taker])
         return max(min(spare, room) // BATCH_SHARE, 1)
@@ -298,8 +336,9 @@ class Plan:
 
     def _replace(self, partition: int, giver: int, taker: int) -> None:
         """Put one node in the place of another one."""
-        replicas = self._sets[partition]
-        replicas[replicas.index(giver)] = taker
+        replicas = self._sets[partition] = _replaced(self._sets[partition], giver, taker)
+        if self._runs:
+            self._runs.note_change(partition)
         self._held[taker].add(partition)
         if giver not in replicas:  # A replica set can have several vacant places.
             self._held[giver].remove(partition)
@@ -347,6 +386,47 @@ class Plan:
                     owned[other] += 1
                     owned[owner] -= 1
                     changed = True
+
+    def _spread_owners_in_runs(self, runs: Runs) -> Iterator[None]:
+        """Like `_spread_owners`, but shift the ends of runs, and split a run only when that no longer helps."""
+        owned = Counter(replicas[0] for replicas in self._sets)
+
+        def ratio(partition: int, taker: int) -> float:
+            """Return a number above 1 if the owners are more even when another replica owns a partition."""
+            owner = self._sets[partition][0]
+            return (owned[owner] / self._shares[owner]) / ((owned[taker] + 1) / self._shares[taker])
+
+        def hand_over(end: int, replicas: list[int]) -> None:
+            for partition in runs.starting_at(end):
+                if ratio(partition, replicas[0]) <= 1:
+                    return
+                owned[self._sets[partition][0]] -= 1
+                owned[replicas[0]] += 1
+                self._sets[partition] = replicas
+                runs.note_change(partition)
+
+        while True:
+            splits, has_shifted = list[tuple[float, int, list[int]]](), False
+            for number, end in enumerate(sorted(runs.ends)):
+                if number % PARTITIONS_PER_STEP == 0:
+                    yield
+                for taker in self._sets[end][1:]:
+                    if (gain := ratio(end, taker)) > 1:
+                        replicas = runs.led_by(taker, end)
+                        if runs.added_by(end, replicas) <= 0:
+                            hand_over(end, replicas)
+                            has_shifted = True
+                            break
+                        splits.append((gain, end, replicas))
+            if not has_shifted:
+                if not splits or max(splits)[0] <= OWNED_RATIO_MAX:
+                    return
+                hand_over(*max(splits)[1:])
+
+
+def _replaced(replicas: list[int], giver: int, taker: int) -> list[int]:
+    at = replicas.index(giver)
+    return [*replicas[:at], taker, *replicas[at + 1 :]]
 
 
 def first_sets(nodes: Sequence[Candidate], *, ring_size: int, replica_count: int) -> tuple[tuple[int, ...], ...]:
@@ -411,6 +491,27 @@ def few_first_sets(members: Sequence[Candidate], *, ring_size: int, replica_coun
     few = first_sets(members, ring_size=count, replica_count=replica_count)
     sets = [few[partition % count] for partition in range(ring_size)]
     return Plan(sets, members, replica_count=replica_count, rng=random.Random(count)).complete()
+
+
+def first_runs(members: Sequence[Candidate], *, ring_size: int, replica_count: int) -> tuple[tuple[int, ...], ...]:
+    """Like `few_first_sets`, but give each replica set one run of partitions, and put those of an owner together."""
+    is_small = len(members) <= SMALL_CLUSTER
+    each = max(len(members) - 1, 1) if is_small else SETS_PER_MEMBER
+    count = min(each * len(members), ring_size)
+    few = first_sets(members, ring_size=count, replica_count=replica_count)
+    ordered = sorted(_with_even_successors(with_even_owners(few, members)))
+    sets = [ordered[partition * count // ring_size] for partition in range(ring_size)]
+    rng = random.Random(count)
+    return Plan(sets, members, replica_count=replica_count, rng=rng, in_runs=True, is_exact=is_small).complete()
+
+
+def _with_even_successors(sets: Sets) -> Iterator[tuple[int, ...]]:
+    """Reorder replica sets so that different nodes come second in those of an owner. They lead when it is down."""
+    seen: Counter[tuple[int, ...]] = Counter()
+    for owner, *others in sets:
+        replicas = (owner, *(place for _, place in sorted((seen[owner, place], place) for place in others)))
+        seen[replicas[:2]] += 1
+        yield replicas
 
 
 def with_even_owners(sets: Sets, members: Sequence[Candidate]) -> tuple[tuple[int, ...], ...]:

@@ -17,6 +17,7 @@ from respkv.config.directives import REPLICAS_MAX
 from respkv.placement.claim import Plan, with_even_owners
 from respkv.placement.machines import is_crowded
 from respkv.placement.ring import NO_MACHINES, Machines, Member, ReplicaSet, Ring, candidates, joined_sets
+from respkv.placement.runs import keeps_runs
 
 
 def wanted_counts(members: Iterable[Member], replication_factor: int) -> dict[str, int]:
@@ -69,7 +70,8 @@ def _plan_region(
     present = [inside[replicas] for replicas in ring.sets]
     found: tuple[ReplicaSet, ...] = ()
     for sets in filter(None, (present[: ring.size], present[ring.size :])):
-        plan = Plan(sets, members, replica_count=count, rng=random.Random(ring.epoch), mends=mends)
+        in_runs = not found and keeps_runs(ring.size, ring.format)
+        plan = Plan(sets, members, replica_count=count, rng=random.Random(ring.epoch), mends=mends, in_runs=in_runs)
         yield
         yield from plan.steps()
         found += with_even_owners(plan.result(), members) if found else plan.result()

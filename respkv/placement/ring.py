@@ -34,9 +34,10 @@ from respkv import formats
 from respkv.databases import DATABASES
 from respkv.errors import ConfigurationError
 from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId
-from respkv.placement.claim import Candidate, few_first_sets, first_sets, in_turns, with_even_owners
+from respkv.placement.claim import Candidate, few_first_sets, first_runs, first_sets, in_turns, with_even_owners
 from respkv.placement.layout import Layout
 from respkv.placement.packing import NOBODY, OPTIONAL_DEFAULTS, PackedMember, pack_rows
+from respkv.placement.runs import keeps_runs
 
 T = TypeVar("T")
 RING_SIZE_MIN = 16
@@ -47,6 +48,8 @@ FALLBACKS_MAX = 16
 """How many further nodes a preference list has. More would only make routes expensive in large clusters."""
 OWNERS_MAX = 64
 """Among the owners of this many partitions there are nearly always that many nodes, or all."""
+STRIDE_SHARE = 0.382
+"""Steps of this part of the ring, the golden section, visit all its parts evenly."""
 COPY, BOTH = 1, 2
 _STAGE_NEWS = {0: "no data moves any more", COPY: "data is copied", BOTH: "new copies are compared"}
 DEFAULT_REGION = "default"
@@ -322,12 +325,15 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         """Return the replicas of a partition, and then their fallbacks (Dynamo section 4.3).
 
         These are the owners of the following partitions. So the load of a failed node is spread over all others.
+        Neighbours in a run have the same owner, so a ring that keeps runs is walked in long steps.
         """
         number = self.layout.set_number(partition)
         known = self._preference_lists.get(number)
         if known is None:
             replicas = self.sets[number] if number < len(self.sets) else ()
-            following = self._owners[number % self.size + 1 : number % self.size + 1 + OWNERS_MAX]
+            size, owners = self.size, self._owners
+            stride = int(size * STRIDE_SHARE) | 1 if keeps_runs(size, self.format) else 1
+            following = [owners[(number + step * stride) % size] for step in range(1, min(OWNERS_MAX, size) + 1)]
             places = dict.fromkeys((*replicas, *following, *self._staying))
             places.pop(NOBODY, None)
             known = self._preference_lists[number] = self.names(tuple(islice(places, len(replicas) + FALLBACKS_MAX)))
@@ -340,15 +346,12 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def _owners(self) -> list[int]:
-        """The owner of each partition, twice, because the first partition follows the last one.
-
-        NOBODY: it is to leave.
-        """
+        """The owner of each partition. NOBODY: it is to leave."""
         owners = {
             replicas: replicas[0] if replicas and self.members[replicas[0]].weight else NOBODY
             for replicas in self.different_sets
         }
-        return [owners[replicas] for replicas in self.sets[: self.size]] * 2
+        return [owners[replicas] for replicas in self.sets[: self.size]]
 
     @cached_property
     def _staying(self) -> list[int]:
@@ -603,6 +606,7 @@ def first_ring(
     cluster = hashlib.sha256(msgspec.msgpack.encode((_packed(ordered), ring_size))).digest()[:CLUSTER_BYTES]
     # Each node that is migrated from format 1 works out this ring alone, so that of earlier formats cannot change.
     divide = few_first_sets if formats.FEW_SETS.is_in(format_in_use) else first_sets
+    divide = first_runs if keeps_runs(ring_size, format_in_use) else divide
     parts = []
     for region in sorted({member.region for member in ordered}):
         inside = [place for place, member in enumerate(ordered) if member.region == region]

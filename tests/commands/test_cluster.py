@@ -5,6 +5,7 @@ from itertools import pairwise
 
 import pytest
 
+from respkv.resp.writer import encode
 from tests.support.harness import Connection, World
 
 
@@ -54,6 +55,16 @@ def test_slots_list_each_node_as_a_master_first() -> None:
     assert list(roles.values()) == ["master"] * 5
     assert sum(last - first + 1 for first, last, *_ in entries) == 16384
     assert sum(len(entry) == 5 for entry in entries) > len(entries) // 2
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize("count", [3, 6, 9])
+def test_the_map_of_a_new_cluster_is_short_and_names_the_replicas(count: int) -> None:
+    entries = World(count, ring_size=1024).connect()("CLUSTER", "SLOTS")
+    assert len(encode(entries, 2)) < 10_000
+    assert sorted(slot for first, last, *_ in entries for slot in range(first, last + 1)) == list(range(16384))
+    # Only the partition that introduces a master lacks them.
+    assert [last - first + 1 for first, last, *nodes in entries if len(nodes) < 3] == [16] * count
 
 
 def test_shards() -> None:

@@ -185,16 +185,17 @@ def _encode_slots(request: Request, places: list[tuple[NodeId, str, int]]) -> by
         (master, *(node for node in table.primaries(partition) if node != master and node in shown))
         for partition, master in enumerate(slot_masters(request.context, request.mode))
     ]
-    introductions: dict[
-        NodeId, bytes
-    ] = {}  # The first range of each master, listed first and without replicas: rule 3.
+    width = SLOT_COUNT // len(live)
+    # The first partition of each master is listed first, and without replicas: rule 3.
+    introductions: dict[NodeId, bytes] = {}
     rest = []
     for first, last, nodes in _join(live):
-        slots = [integer(first), integer(last)]
-        if nodes[0] in introductions:
-            rest.append(array(slots + [encoded[node] for node in nodes]))
-        else:
-            introductions[nodes[0]] = array([*slots, encoded[nodes[0]]])
+        start = first
+        if nodes[0] not in introductions:
+            start = first + width if len(nodes) > 1 else last + 1
+            introductions[nodes[0]] = array([integer(first), integer(start - 1), encoded[nodes[0]]])
+        if start <= last:
+            rest.append(array([integer(start), integer(last), *(encoded[node] for node in nodes)]))
     return array([*introductions.values(), *rest])
 
 
