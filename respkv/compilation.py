@@ -35,7 +35,8 @@ _HOT_BY_PACKAGE: Final = {
     "versions": "clock policy records",
     "resp": "numbers budget replies pipeline writer reader",
     "transport": "codec bounds frames packets steps rpc_methods turn",
-    "datatypes.types": "deadlines lists sorted_sets entry_ids streams unions ranking receipt_part fields filters",
+    "datatypes.types": "deadlines lists sorted_sets entry_ids streams unions ranking receipt_part fields filters "
+    "consumer_groups",
     "datatypes.elements": "causal_context cells numbers units packed_units directory sections parts receipts names",
     "datatypes.json": "texts selectors paths cells totals orphans containers tree parts documents",
     "datatypes.kinds": "base strings hashes sets sorted_sets lists streams filters documents hidden table",
@@ -70,7 +71,7 @@ _HOT_BY_PACKAGE: Final = {
     "commands.scripting": "scripts pipelines",
     "commands.shared": "gathering elements expiry options",
     "commands.sorted_sets": "basic ranges",
-    "commands.streams": "basic",
+    "commands.streams": "basic reads",
     "commands.strings": "counters basic",
     "node.clients": "script_pipelines schedule offered redirects command_stats shortcuts session transaction dispatch "
     "admission client_writes",

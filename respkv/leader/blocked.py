@@ -33,6 +33,8 @@ from typing import Final
 import msgspec
 
 from respkv.databases import is_linearizable, prefix_of
+from respkv.datatypes.kinds.streams import STREAM_KIND
+from respkv.datatypes.types.consumer_groups import Group
 from respkv.errors import BusyScriptError, ClientError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.keyspace.keyspace import Keyspace
@@ -288,8 +290,18 @@ class BlockedCommands:
                 first = line[0]
                 if self._serve(first, key):
                     served.append(first.job)
+                    if line and first.group is not None and not self._may_have_new(key, first.group):
+                        break
                 elif line and line[0] is first:
                     break
+
+    def _may_have_new(self, key: bytes, group: bytes) -> bool:
+        """Return whether to run the next consumer of a group. Even an empty read would be a write to replicate."""
+        keyspace = self._keyspace
+        if keyspace.kind(key) != STREAM:
+            return True
+        collection = keyspace.collection(key)
+        return Group(STREAM_KIND.part_in(collection), group).may_have_new(collection.context)
 
     def _follow_claims(self, job: Job) -> None:
         """Note that a long script has reserved its keys, or that its node has claimed them (rule 7)."""

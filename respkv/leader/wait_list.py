@@ -25,35 +25,41 @@ READ_OPTIONS: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0, b"CLA
 """The options of XREAD and XREADGROUP, and how many arguments each has."""
 
 
-def _line_names(wait: Wait) -> dict[bytes, bytes]:
-    """Return the name of a reader's line for each of its streams."""
+def _parse_reader(wait: Wait) -> tuple[bytes | None, dict[bytes, bytes]]:
+    """Return the group of a reader, if it has one, and the name of its line for each of its streams."""
     words = next(iter(wait.commands.values()), [])
+    group: bytes | None = None
+    place = 1
     if len(words) > 3 and words[0].startswith(b"@") and words[-3] == UNREAD:
-        return dict.fromkeys(wait.commands, b">" + words[-1])
-    place, group = 1, b""
-    while place + 2 < len(words) and words[place] != b"STREAMS":
-        if words[place] == b"GROUP":
-            group = b">" + words[place + 1]
-        place += 1 + READ_OPTIONS.get(words[place], 0)
-    names = dict.fromkeys(wait.commands, group)
-    if not group:
+        group = words[-1]
+    else:
+        while place + 2 < len(words) and words[place] != b"STREAMS":
+            if words[place] == b"GROUP":
+                group = words[place + 1]
+            place += 1 + READ_OPTIONS.get(words[place], 0)
+    names = dict.fromkeys(wait.commands, b"" if group is None else b">" + group)
+    if group is None:
         count = (len(words) - place - 1) // 2
         for at in range(place + 1, place + 1 + count):
             if words[at] in names:
                 names[words[at]] += b" " + words[at + count]
-    return names
+    return group, names
 
 
 class Waiter:
     """A command that has found nothing yet."""
 
-    __slots__ = ("due", "is_away", "job", "line_names", "since", "wait")
+    __slots__ = ("due", "group", "is_away", "job", "line_names", "since", "wait")
 
     def __init__(self, job: Job, wait: Wait) -> None:
         self.job = job
         self.wait = wait
         self.since = wait.since
-        self.line_names: dict[bytes, bytes] = _line_names(wait) if wait.kind == STREAM else {}
+        self.group: bytes | None = None
+        """The consumer group for which it reads."""
+        self.line_names: dict[bytes, bytes] = {}
+        if wait.kind == STREAM:
+            self.group, self.line_names = _parse_reader(wait)
         self.due = math.inf
         """Only `WaitList` changes it."""
         self.is_away = False

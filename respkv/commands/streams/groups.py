@@ -190,7 +190,7 @@ def xack(db: Keyspace, words: list[bytes]) -> bytes:
     if entries is None or not Group(entries, words[2]).exists():
         return ZERO
     ids = [parse_id(word) for word in words[3:]]
-    if not any(map(Group(entries, words[2]).find_pending, ids)):
+    if not any(map(Group(entries, words[2]).is_pending, ids)):
         return ZERO
     group = Group(db.write(words[1], STREAM_KIND), words[2])
     return integer(sum(map(group.acknowledge, ids)))

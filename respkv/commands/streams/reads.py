@@ -5,7 +5,6 @@ from __future__ import annotations
 import heapq
 import math
 from collections.abc import Generator, Iterator
-from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -42,7 +41,7 @@ from respkv.resp.writer import EMPTY_ARRAY, array, bulk, integer, mapping, null_
 from respkv.transport.steps import Lead, Step, Steps
 from respkv.versions.records import STREAM
 
-_COUNT_AND_BLOCK = "[COUNT count:integer] [BLOCK milliseconds:integer]"
+_COUNT_AND_BLOCK: Final = "[COUNT count:integer] [BLOCK milliseconds:integer]"
 OLDEST: Final = b"@oldest"
 """An internal command. Only leaders that know CLAIM get it."""
 CLAIM_PAUSE_S: Final = 0.05
@@ -54,23 +53,25 @@ Streams = list[tuple[bytes, bytes]]
 """(key, ID after which the stream is read, as the client has written it)."""
 
 
-@dataclass(slots=True)
 class Reading:
     """The arguments of XREAD and XREADGROUP."""
 
-    options: list[bytes]
-    """The words before STREAMS, without BLOCK."""
-    count: int = 0
-    """How many entries of each stream are wanted, or 0 for all of them."""
-    block_s: float | None = None
-    """How long to wait for new entries. 0 means forever, and None not at all."""
-    streams: Streams = field(default_factory=list)
-    group: bytes | None = None
-    consumer: bytes = b""
-    is_pending: bool = True
-    """Whether the entries have to be acknowledged."""
-    claim_ms: int | None = None
-    """Pending entries that have been idle for so long are delivered before new ones."""
+    __slots__ = ("block_s", "claim_ms", "consumer", "count", "group", "is_pending", "options", "streams")
+
+    def __init__(self, name: bytes) -> None:
+        self.options = [name]
+        """The words before STREAMS, without BLOCK."""
+        self.count = 0
+        """How many entries of each stream are wanted, or 0 for all of them."""
+        self.block_s: float | None = None
+        """How long to wait for new entries. 0 means forever, and None not at all."""
+        self.streams: Streams = []
+        self.group: bytes | None = None
+        self.consumer = b""
+        self.is_pending = True
+        """Whether the entries have to be acknowledged."""
+        self.claim_ms: int | None = None
+        """Pending entries that have been idle for so long are delivered before new ones."""
 
     def has_repeats(self) -> bool:
         """Return whether a stream is named several times."""
@@ -85,27 +86,32 @@ class Reading:
         return [*self.options, b"STREAMS", *[key for key, _ in streams], *[start for _, start in streams]]
 
 
-def _split_at_streams(words: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-    """Return the options, and the words after STREAMS. A group or a consumer may be called STREAMS, too."""
+def _place_of_streams(words: list[bytes]) -> int:
+    """Return where the word STREAMS is, or else the end. A group or a consumer may be called STREAMS, too."""
     place = 1
-    while place < len(words) and words[place].upper() != b"STREAMS":
-        place += 1 + READ_OPTIONS.get(words[place].upper(), 0)
-    return words[1:place], words[place + 1 :]
+    while place < len(words):
+        name = words[place].upper()
+        if name == b"STREAMS":
+            return place
+        place += 1 + READ_OPTIONS.get(name, 0)
+    return len(words)
 
 
-def _places_of_keys(words: list[bytes]) -> range:
-    count = len(_split_at_streams(words)[1])
-    return range(len(words) - count, len(words) - count + count // 2)
+def _places_of_keys(words: list[bytes]) -> list[int]:
+    first = _place_of_streams(words) + 1
+    return [first + number for number in range((len(words) - first) // 2)]
 
 
 def parse_reading(words: list[bytes]) -> Reading:
-    reading, is_group = Reading(words[:1]), words[0].upper() == b"XREADGROUP"
-    options, keys_and_ids = _split_at_streams(words)
-    for name, arguments in options_in(options, READ_OPTIONS):
+    reading, is_group = Reading(words[0]), words[0].upper() == b"XREADGROUP"
+    place = _place_of_streams(words)
+    keys_and_ids = words[place + 1 :]
+    for name, arguments in options_in(words[1:place], READ_OPTIONS):
         if name == b"BLOCK":
             reading.block_s = parse_milliseconds(arguments[0])
             continue
-        reading.options += (name, *arguments)
+        reading.options.append(name)
+        reading.options += arguments
         if name == b"COUNT":
             reading.count = max(parse_integer(arguments[0]), 0)
         elif not is_group:
@@ -128,11 +134,11 @@ def parse_reading(words: list[bytes]) -> Reading:
     if is_group and reading.group is None:
         raise ClientError("Missing GROUP option for XREADGROUP")
     half = len(keys_and_ids) // 2
-    reading.streams = list(zip(keys_and_ids[:half], keys_and_ids[half:], strict=True))
+    reading.streams = [(keys_and_ids[number], keys_and_ids[half + number]) for number in range(half)]
     return reading
 
 
-def read_streams(request: Request, _: Command) -> Steps:
+def read_streams(request: Request, _command: Command) -> Steps:
     """Run XREAD or XREADGROUP. What they read from several leaders is not from the same moment."""
     reading = parse_reading(request.words)
     streams = reading.streams
@@ -173,7 +179,8 @@ def _wait_or_claim(request: Request, blocked: Blocked, reading: Reading, parts: 
     assert reading.group is not None
     assert reading.claim_ms is not None
     # Each XADD runs the waiting command, which must not look through the pending entries every time.
-    only_new = replace(reading, options=[*reading.options, b"CLAIM", b"%d" % INTEGER_MAX])
+    only_new = parse_reading(reading.words(reading.streams))
+    only_new.options += [b"CLAIM", b"%d" % INTEGER_MAX]
     while True:
         replies = yield from lead_or_raise([[OLDEST, key, reading.group] for key in dict(reading.streams)])
         left_ms = reading.claim_ms - max(parse_integer(blobs_in(reply)[0]) for reply in replies)
@@ -411,6 +418,8 @@ def _with_past(entry: bytes, *, idle_ms: int, deliveries_count: int) -> bytes:
 
 def check_start_in_group(word: bytes) -> None:
     """Raise an error if XREADGROUP cannot read a stream after this ID."""
+    if word == b">":
+        return
     if word in {b"$", b"+"}:
         sign = word.decode()
         raise ClientError(
@@ -418,21 +427,22 @@ def check_start_in_group(word: bytes) -> None:
             "history of this consumer by specifying a "
             f"proper ID, or use the > ID to get new messages. The {sign} ID would just return an empty result set."
         )
-    if word != b">":
-        parse_id(word)
+    parse_id(word)
 
 
 def find_group(db: Keyspace, key: bytes, name: bytes, *, suffix: str = "") -> Group:
     """Return a group that exists. `suffix` ends the text of the error otherwise."""
     entries = db.read(key, STREAM_KIND)
-    if entries is None or not Group(entries, name).exists():
+    group = None if entries is None else Group(entries, name)
+    if group is None or not group.exists():
         raise ClientError(
             f"No such key '{as_text(shown(key))}' or consumer group '{as_text(name)}'{suffix}", code="NOGROUP"
         )
-    return Group(entries, name)
+    return group
 
 
-find_group_to_read: Final = partial(find_group, suffix=" in XREADGROUP with GROUP option")
+def find_group_to_read(db: Keyspace, key: bytes, name: bytes) -> Group:
+    return find_group(db, key, name, suffix=" in XREADGROUP with GROUP option")
 
 
 def note_consumer(db: Keyspace, key: bytes, group: Group, name: bytes, *, is_active: bool) -> None:

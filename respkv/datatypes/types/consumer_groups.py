@@ -33,7 +33,8 @@ from respkv.datatypes.types.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID
 from respkv.datatypes.types.streams import GROUP, LATE, SEEN_AT, STATE, Stream
 from respkv.versions.records import ACTOR_AT, INTERVAL_BYTES, VERSION_BYTES
 
-CONSUMER, PENDING = b"c", b"p"
+CONSUMER: Final = b"c"
+PENDING: Final = b"p"
 UNKNOWN: Final = -1
 """Stands for an unknown number of delivered entries, as after XGROUP SETID, and for the time of a consumer that has
 never got an entry."""
@@ -47,12 +48,15 @@ _POSITION: Final = struct.Struct(">16sq")
 _TIMES: Final = struct.Struct(">qq")
 
 
-class Position(NamedTuple):
-    """How far a group has come."""
+class Position:
+    """How far a group has come, and which writes the leader had seen then."""
 
-    last_id: bytes
-    read_count: int
-    seen: CausalContext
+    __slots__ = ("last_id", "read_count", "seen")
+
+    def __init__(self, last_id: bytes, read_count: int, seen: CausalContext) -> None:
+        self.last_id = last_id
+        self.read_count = read_count
+        self.seen = seen
 
 
 class Consumer(NamedTuple):
@@ -111,8 +115,9 @@ class Group:
 
     def position(self) -> Position:
         """Return how far the group has come. Late entries are not counted."""
-        *others, position = self._positions()
-        return position._replace(read_count=UNKNOWN) if others else position
+        positions = self._positions()
+        last = positions[-1]
+        return last if len(positions) == 1 else Position(last.last_id, UNKNOWN, last.seen)
 
     def read_count(self) -> int:
         """Return how many entries were delivered, or UNKNOWN."""
@@ -128,7 +133,10 @@ class Group:
 
     def _positions(self) -> list[Position]:
         """Return the position, or one for each side of a cut, the furthest one last."""
-        values = entries_of(self.stream.cells.get(GROUP + self.name))[0]
+        cell = self.stream.cells.get(GROUP + self.name)
+        if isinstance(cell, bytes):
+            return [_unpack_position(cell[VERSION_BYTES:])]
+        values = entries_of(cell)[0]
         return [_unpack_position(value) for value in sorted([value[VERSION_BYTES:] for value in values])]
 
     def start(self, last_id: bytes, read_count: int) -> None:
@@ -169,12 +177,12 @@ class Group:
             stream.note_searched(cell_name, position.last_id)
 
     def _may_have_missed(self, known: CausalContext) -> bool:
-        seen, cell = self._positions()[-1].seen, self.stream.cells[GROUP + self.name]
-        if isinstance(cell, bytes) and seen.floor == known.floor:
-            # Ignore the actor that wrote the position: the entries that it has added since have higher IDs.
-            writer = cell[ACTOR_AT:VERSION_BYTES]
-            return _without(seen, writer) != _without(known, writer)
-        return True
+        cell = self.stream.cells.get(GROUP + self.name)
+        if not isinstance(cell, bytes):
+            return True
+        # Ignore the actor that wrote the position: the entries that it has added since have higher IDs.
+        seen, writer = _unpack_position(cell[VERSION_BYTES:]).seen, cell[ACTOR_AT:VERSION_BYTES]
+        return seen.floor != known.floor or _without(seen, writer) != _without(known, writer)
 
     def _missed_ids(self, known: CausalContext) -> Iterator[bytes]:
         """Yield the late entries that `note_late` has not found yet."""
@@ -199,49 +207,73 @@ class Group:
     def marked_among(self, names: list[bytes]) -> list[bytes]:
         """Return the IDs that some names of cells mark as late for this group, except for pending ones."""
         ids = [name[-ID_BYTES:] for name in names if name[:-ID_BYTES] == self._name(LATE)]
-        return [entry_id for entry_id in ids if self.find_pending(entry_id) is None]
+        return [entry_id for entry_id in ids if not self.is_pending(entry_id)]
 
     def has_new(self) -> bool:
         self.note_late()
-        return bool(
-            self.stream.entries(self.position().last_id + b"\0", LAST_ID, count=1) or next(self._cells(LATE), None)
-        )
+        return self._has_known_new()
+
+    def may_have_new(self, known: CausalContext) -> bool:
+        """Return False only if the group exists and `deliver` would find nothing. It changes nothing."""
+        return self._may_have_missed(known) or self._has_known_new()
+
+    def _has_known_new(self) -> bool:
+        return self._has_after(self.position().last_id) or self._has_marks()
+
+    def _has_after(self, entry_id: bytes) -> bool:
+        last = self.stream.cells.last()
+        return last > entry_id and last >= FIRST_ID
+
+    def _has_marks(self) -> bool:
+        """Return whether any entry is marked as late."""
+        prefix = self._name(LATE)
+        for names, _ in self.stream.cells.walk(left=True, start=prefix, end=prefix + LAST_ID + b"\0"):
+            if names:
+                return True
+        return False
 
     def deliver(self, consumer: bytes, *, count: int, now_ms: int, is_pending: bool) -> list[tuple[bytes, bytes]]:
         """Return (ID, fields) of entries that the group has not got yet, and note that they were delivered."""
         self.note_late()
-        stream, position = self.stream, self.position()
-        late: list[bytes] = []
-        found: list[tuple[bytes, bytes]] = []
-        # A mark whose entry was deleted does not count. The reply would be empty although the group has entries to get.
-        for name, _ in self._cells(LATE):
-            late.append(name)
-            found += stream.entries(name[-ID_BYTES:], name[-ID_BYTES:])
-            if 0 < count == len(found):
-                break
-        for name in late:
-            stream.remove(name)
-        last_id, read_count = (
-            position.last_id,
-            position.read_count + len(found) if position.read_count != UNKNOWN else UNKNOWN,
-        )
-        if not count or len(found) < count:
-            deleted_id, first_id = stream.state().deleted_id, self._first_id()
-            for entry_id, fields in stream.entries(last_id + b"\0", LAST_ID, count=count and count - len(found)):
+        position, has_marks = self.position(), self._has_marks()
+        last_id, read_count = position.last_id, position.read_count
+        found = self._take_late(count) if has_marks else []
+        if read_count != UNKNOWN:
+            read_count += len(found)
+        if (not count or len(found) < count) and self._has_after(last_id):
+            deleted_id, first_id = self.stream.state().deleted_id, self._first_id()
+            for entry_id, fields in self.stream.entries(last_id + b"\0", LAST_ID, count=count and count - len(found)):
                 is_counted = read_count != UNKNOWN and entry_id > deleted_id and last_id >= first_id
                 read_count = read_count + 1 if is_counted else self.distance(entry_id)
                 last_id = entry_id
                 found.append((entry_id, fields))
-        if late or found:
+        if has_marks or found:
             self._move(last_id, self._checked(read_count, last_id))
         if is_pending:
             for entry_id, _ in found:
                 self.put_pending(Pending(entry_id, consumer, now_ms, 1))
         return found
 
+    def _take_late(self, count: int) -> list[tuple[bytes, bytes]]:
+        """Return late entries, and remove their marks.
+
+        A mark whose entry was deleted does not count. Otherwise a read could be empty although entries are left.
+        """
+        marks: list[bytes] = []
+        found: list[tuple[bytes, bytes]] = []
+        for name, _ in self._cells(LATE):
+            marks.append(name)
+            found += self.stream.entries(name[-ID_BYTES:], name[-ID_BYTES:])
+            if 0 < count == len(found):
+                break
+        for name in marks:
+            self.stream.remove(name)
+        return found
+
     def _first_id(self) -> bytes:
         """Return the ID of the first entry of the stream, or a very late one if it is empty."""
-        return next((entry_id for entry_id, _ in self.stream.entries(FIRST_ID, LAST_ID, count=1)), LAST_ID)
+        first = self.stream.entries(FIRST_ID, LAST_ID, count=1)
+        return first[0][0] if first else LAST_ID
 
     def distance(self, entry_id: bytes) -> int:
         """Return how many entries had been added to the stream when this one was the last, or UNKNOWN."""
@@ -347,9 +379,12 @@ class Group:
         value = self.stream.get(self._name(PENDING, entry_id))
         return None if value is None else _unpack_pending(entry_id, value)
 
+    def is_pending(self, entry_id: bytes) -> bool:
+        return self._name(PENDING, entry_id) in self.stream.cells
+
     def is_outstanding(self, entry_id: bytes) -> bool:
         """Return whether an entry is pending, or is known to be late."""
-        return any(self._name(letter, entry_id) in self.stream.cells for letter in (PENDING, LATE))
+        return self.is_pending(entry_id) or self._name(LATE, entry_id) in self.stream.cells
 
     def put_pending(self, pending: Pending) -> None:
         value = _TIMES.pack(pending.delivered_ms, min(pending.deliveries_count, DELIVERIES_MAX)) + pending.consumer
