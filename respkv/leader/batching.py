@@ -23,6 +23,46 @@ def _asks_for_regions(job: Job, default: Quorums) -> bool:
     return (job.quorum or default).regions > 1
 
 
+class BatchKind:
+    """What queues must have in common to share a batch, besides their route.
+
+    Reads do not wait for the writes of others, and keys in memory do not wait for the disk. Blind commands run even if
+    the version check fails, so they share it only with each other.
+    """
+
+    __slots__ = ("is_alone", "is_blind", "is_cold", "is_confirmed", "is_write", "piece", "queues", "quorum")
+
+    def __init__(self, queue: PartitionQueue, *, is_alone: bool) -> None:
+        self.queues = [queue]
+        """The queues of this kind that were found in this turn."""
+        self.is_alone = is_alone
+        """Whether the batch takes no other queue."""
+        self.is_blind = queue.waiting[0].is_blind
+        self.is_write = False
+        self.is_confirmed = True
+        """Whether the commands need no version check (rule 6 of `executor`)."""
+        self.is_cold = False
+        self.piece = 0
+        """If keys are on disk: the number of the group of keys that is loaded together."""
+        self.quorum: Quorums | None = None
+        """Enough for each command."""
+
+    def join_any(self, others: list[BatchKind]) -> bool:
+        """Add the queues to an equal kind among others with the same route. Returns whether there is one."""
+        for other in reversed(others):
+            if (
+                other.is_write == self.is_write
+                and other.is_confirmed == self.is_confirmed
+                and other.is_blind == self.is_blind
+                and other.is_cold == self.is_cold
+                and other.piece == self.piece
+                and (other.quorum is self.quorum or other.quorum == self.quorum)
+            ):
+                other.queues.extend(self.queues)
+                return True
+        return False
+
+
 class CommandBatch:
     """Commands that share a version check and a write."""
 
@@ -71,19 +111,35 @@ class CommandBatch:
         self.routes = routes
         self.jobs: list[Job] = []
         for queue in queues:
-            self.jobs += queue.waiting
+            for job in queue.waiting:
+                self.jobs.append(job)
             queue.waiting.clear()
             queue.batch, queue.is_ready = self, False
         self.keys: list[bytes] = []
         self.partitions: list[int] = []
-        self._list_keys()
+        self._add_keys()
 
     def _list_keys(self) -> None:
-        places: dict[bytes, int] = {}
+        self.keys, self.partitions = [], []
+        self._add_keys()
+
+    def _add_keys(self) -> None:
+        listed: set[bytes] = set()
         for job in self.jobs:
             for key in job.keys:
-                places[key] = job.partition if len(job.keys) == 1 else self._layout.partition(key)
-        self.keys, self.partitions = list(places), list(places.values())
+                if key not in listed:
+                    listed.add(key)
+                    self.keys.append(key)
+                    self.partitions.append(job.partition if len(job.keys) == 1 else self._layout.partition(key))
+
+    def unfinished_writes(self) -> list[WriteBatch]:
+        """Return the earlier writes of its queues that have no quorum yet, each once."""
+        writes: list[WriteBatch] = []
+        for queue in self.queues:
+            last = queue.last
+            if last is not None and last.open and not (writes and writes[-1] is last):
+                writes.append(last)
+        return list(dict.fromkeys(writes)) if len(writes) > 2 else writes
 
     def failed(self, error: ClientError) -> None:
         """Too few replicas have acknowledged the write."""
@@ -97,9 +153,10 @@ class CommandBatch:
 
     def take_late(self, now: float) -> list[Job]:
         """Remove the commands that are too late, and forget their keys. No version check may be under way."""
-        if late := [job for job in self.jobs if now >= job.write_by]:
-            self.jobs = [job for job in self.jobs if now < job.write_by]
-            self._list_keys()
+        if not any(now >= job.write_by for job in self.jobs):
+            return NO_ITEMS
+        late = [job for job in self.jobs if now >= job.write_by]
+        self.keep_only([job for job in self.jobs if now < job.write_by])
         return late
 
     def keep_first(self, count: int) -> list[Job]:
@@ -175,21 +232,24 @@ class CommandBatch:
             job.finish()
 
 
+class BatchRunner:
+    """Gets the outcome of version checks. Compiled, these calls are direct, unlike those of callbacks."""
+
+    def answered(self, batch: CommandBatch, found: list[bytes]) -> None:
+        raise NotImplementedError
+
+    def fail(self, batch: CommandBatch, error: ClientError) -> None:
+        raise NotImplementedError
+
+
 class VersionCheck:
     """Collects what the replicas know of the keys of a batch."""
 
-    __slots__ = ("_answered", "_batch", "_failed", "_found", "_is_open", "_left")
+    __slots__ = ("_batch", "_found", "_is_open", "_left", "_runner")
 
-    def __init__(
-        self,
-        batch: CommandBatch,
-        *,
-        answered: Callable[[CommandBatch, list[bytes]], None],
-        failed: Callable[[CommandBatch, ClientError], None],
-    ) -> None:
+    def __init__(self, batch: CommandBatch, runner: BatchRunner) -> None:
         self._batch = batch
-        self._answered = answered
-        self._failed = failed
+        self._runner = runner
         self._left = len(batch.keys)
         self._is_open = True
         self._found: list[bytes] = []
@@ -199,9 +259,10 @@ class VersionCheck:
         """A quorum of the replicas knows no more of one key than this record."""
         self._left -= 1
         if not is_identity(record):
-            self._found += (self._batch.keys[index], record)
+            self._found.append(self._batch.keys[index])
+            self._found.append(record)
         if not self._left and self._is_open:
-            self._answered(self._batch, self._found)
+            self._runner.answered(self._batch, self._found)
 
     def failed(self, error: ClientError) -> None:
         """Too few replicas have answered.
@@ -210,7 +271,7 @@ class VersionCheck:
         """
         if self._is_open:
             self._is_open = False
-            self._failed(self._batch, error)
+            self._runner.fail(self._batch, error)
 
 
 class PartitionQueue:

@@ -24,9 +24,9 @@ import random
 from collections.abc import Callable, Container
 from functools import partial
 from itertools import takewhile
-from typing import Any, Final
+from typing import Final
 
-from respkv.config.quorums import Quorums, strictest
+from respkv.config.quorums import strictest
 from respkv.config.settings import Settings
 from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.coordinator.comparisons import Inequality
@@ -56,7 +56,7 @@ from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.keyspace.limits import Limits
 from respkv.keyspace.resets import Resets
 from respkv.keyspace.rules import Rules, rules_for
-from respkv.leader.batching import CommandBatch, PartitionQueue, VersionCheck, queues_of
+from respkv.leader.batching import BatchKind, BatchRunner, CommandBatch, PartitionQueue, VersionCheck, queues_of
 from respkv.leader.blocked import BlockedCommands
 from respkv.leader.host import CommandHost
 from respkv.leader.internal_names import ELSEWHERE, WAIT
@@ -110,7 +110,7 @@ class OtherWays:
         """Returns whether the commands on a key have to be held, given how its copies differ."""
 
 
-class Executor:
+class Executor(BatchRunner):
     """The commands that this node runs as the leader of their keys."""
 
     def __init__(
@@ -337,8 +337,9 @@ class Executor:
         self._route, self._routes_count = None, 0
 
     def _take_changes(self) -> list[bytes]:
-        for key, collection in self.keyspace.collections.items():
-            self.fold_candidates.note(key, collection)
+        if self.keyspace.collections:
+            for key, collection in self.keyspace.collections.items():
+                self.fold_candidates.note(key, collection)
         return self.keyspace.take()
 
     def resume(self, jobs: list[Job]) -> None:
@@ -356,53 +357,68 @@ class Executor:
         if not self._ready or self.is_resting():
             return False
         ready, self._ready = self._ready, []
-        shared: dict[Any, list[PartitionQueue]] = {}
         later: list[tuple[PartitionQueue, list[Job]]] = []
-        cold_bytes = 0
-        for queue in ready:
-            if queue.waiting:
-                if self._coordinator.table.has_regions:
-                    later.append((queue, queue.take_unlike(self._routes[queue.partition].quorum)))
-                sharing: Any = self._sharing_key(queue)
-                if sharing[2][2]:
-                    # A batch has all its keys in memory at once, so it takes only one piece of those on disk.
-                    count, size = self._first_piece(queue.waiting)
-                    if count < len(queue.waiting):
-                        later.append((queue, queue.waiting[count:]))
-                        del queue.waiting[count:]
-                    cold_bytes += size
-                    sharing = ((sharing[0], cold_bytes // PIECE_BYTES), sharing[1], sharing[2], sharing[3])
-                shared.setdefault(sharing, []).append(queue)
-            else:
-                queue.is_ready = False
+        kinds = self._sort_by_kind(ready, later)
         # All batches are formed before one runs, because that may add commands to the other queues.
         batches = [
-            (
-                CommandBatch(
-                    queues,
-                    quorum,
-                    layout=self._store.layout,
-                    routes=self._routes,
-                    doubtful=self._writes.doubtful,
-                    publish=self.publish,
-                ),
-                is_confirmed,
+            CommandBatch(
+                kind.queues,
+                kind.quorum,
+                layout=self._store.layout,
+                routes=self._routes,
+                doubtful=self._writes.doubtful,
+                publish=self.publish,
             )
-            for (_, quorum, _, is_confirmed), queues in shared.items()
+            for kind in kinds
         ]
         for queue, jobs in later:
             queue.waiting[:0] = jobs
-        for batch, is_confirmed in batches:
-            scripts = [job.script for job in batch.jobs if job.script]
+        for place, batch in enumerate(batches):
             route = self._routes[batch.queues[0].partition]
-            begin = self.others.decide if route.is_linearizable else self.load_and_ask
-            if is_confirmed:
-                self._run(batch, [])
-            elif scripts:
-                self.fetch(scripts, route, partial(begin, batch))
+            if kinds[place].is_confirmed:
+                self._run(batch, NO_ITEMS)
+            elif any(len(job.script) > 0 for job in batch.jobs):
+                self.fetch([job.script for job in batch.jobs if job.script], route, partial(self._begin, batch, route))
             else:
-                begin(batch)
+                self._begin(batch, route)
         return True
+
+    def _begin(self, batch: CommandBatch, route: Route) -> None:
+        if route.is_linearizable:
+            self.others.decide(batch)
+        else:
+            self.load_and_ask(batch)
+
+    def _sort_by_kind(
+        self, ready: list[PartitionQueue], later: list[tuple[PartitionQueue, list[Job]]]
+    ) -> list[BatchKind]:
+        """Return which queues share a batch. Commands that do not fit into it move from their queue to `later`."""
+        kinds: list[BatchKind] = []
+        by_route: dict[Route, list[BatchKind]] = {}
+        cold_bytes = 0
+        for queue in ready:
+            if not queue.waiting:
+                queue.is_ready = False
+                continue
+            route = self._routes[queue.partition]
+            if self._coordinator.table.has_regions:
+                later.append((queue, queue.take_unlike(route.quorum)))
+            kind = self._kind_of(queue, route)
+            if kind.is_cold:
+                # A batch has all its keys in memory at once, so it takes only one piece of those on disk.
+                count, size = self._first_piece(queue.waiting)
+                if count < len(queue.waiting):
+                    later.append((queue, queue.waiting[count:]))
+                    del queue.waiting[count:]
+                cold_bytes += size
+                kind.piece = cold_bytes // PIECE_BYTES
+            if not kind.is_alone:
+                others = by_route.setdefault(route, [])
+                if kind.join_any(others):
+                    continue
+                others.append(kind)
+            kinds.append(kind)
+        return kinds
 
     def _first_piece(self, jobs: list[Job]) -> tuple[int, int]:
         """Return how many of the first jobs may be loaded together, and about how many bytes that brings."""
@@ -420,33 +436,25 @@ class Executor:
             size += job_bytes
         return len(jobs), size
 
-    def _sharing_key(self, queue: PartitionQueue) -> tuple[Any, Quorums | None, tuple[bool, bool, bool], bool]:
-        """Return what partitions must have in common to share a batch: (replicas, quorum, kind, needs no check).
-
-        The quorum is enough for each command. Reads do not wait for the writes of others, keys in memory not for the
-        disk, and nobody for a script of others. Blind commands run even if the version check fails, so they share it
-        only with each other.
-        """
-        jobs, route, is_alone = queue.waiting, self._routes[queue.partition], queue.is_alone
-        is_alone = is_alone or route.is_linearizable
-        queue.is_alone = is_write = has_quorum = is_cold = False
-        is_confirmed, is_blind, may_be_cold = True, jobs[0].is_blind, not self._load_queue.is_unneeded()
+    def _kind_of(self, queue: PartitionQueue, route: Route) -> BatchKind:
+        """Return with which other queues one may share a batch. No command waits for the script text of others."""
+        jobs, kind = queue.waiting, BatchKind(queue, is_alone=queue.is_alone or route.is_linearizable)
+        queue.is_alone = has_quorum = False
+        may_be_cold = not self._load_queue.is_unneeded()
         for job in jobs:
-            is_confirmed = is_confirmed and self._is_confirmed_by_sender(job, route)
+            kind.is_confirmed = kind.is_confirmed and self._is_confirmed_by_sender(job, route)
             job.sender = None
-            is_write = is_write or job.is_write
-            is_alone = is_alone or job.is_blind != is_blind or len(job.script) > 0
+            kind.is_write = kind.is_write or job.is_write
+            kind.is_alone = kind.is_alone or job.is_blind != kind.is_blind or len(job.script) > 0
             has_quorum = has_quorum or job.quorum is not None
-            is_cold = is_cold or (
+            kind.is_cold = kind.is_cold or (
                 may_be_cold and not all(self._load_queue.is_clear(key, self._store.partition(key)) for key in job.keys)
             )
-        quorum = strictest({job.quorum for job in jobs}, route.quorum) if has_quorum else None
-        return (
-            queue.partition if is_alone else route,
-            quorum,
-            (is_write, is_blind, is_cold),
-            is_confirmed and not (is_alone or self._summaries.are_wanted(queue.partition, jobs)),
-        )
+        if has_quorum:
+            kind.quorum = strictest({job.quorum for job in jobs}, route.quorum)
+        if kind.is_confirmed and (kind.is_alone or self._summaries.are_wanted(queue.partition, jobs)):
+            kind.is_confirmed = False
+        return kind
 
     def _is_confirmed_by_sender(self, job: Job, route: Route) -> bool:
         """Return whether the node that has passed a command on has given the only answer that is needed (rule 6)."""
@@ -472,7 +480,10 @@ class Executor:
 
     def load_and_ask(self, batch: CommandBatch) -> None:
         """Ask the replicas about the keys of a batch, once they are in memory."""
-        self._load_queue.when_loaded(batch.keys, lambda: self._ask(batch))
+        if self._load_queue.is_unneeded():
+            self._ask(batch)
+        else:
+            self._load_queue.when_loaded(batch.keys, partial(self._ask, batch))
 
     def _ask(self, batch: CommandBatch) -> None:
         self._end_late(batch)
@@ -482,12 +493,7 @@ class Executor:
         if batch.routes is self._routes:
             batch.equal_keys = self._summaries.compare(batch.jobs, batch.quorum, waits=self.waits)
         try:
-            self._reads.compare(
-                VersionCheck(batch, answered=self.answered, failed=self.fail),
-                batch.keys,
-                batch.partitions,
-                batch.quorum,
-            )
+            self._reads.compare(VersionCheck(batch, self), batch.keys, batch.partitions, batch.quorum)
         except ClientError as error:
             self.fail(batch, error)
 
@@ -508,7 +514,10 @@ class Executor:
                     self.others.hold(batch, unequal)
                 return
             self.others.repair(unequal)
-        self._load_queue.when_loaded(batch.keys, lambda: self._run(batch, found))
+        if self._load_queue.is_unneeded():
+            self._run(batch, found)
+        else:
+            self._load_queue.when_loaded(batch.keys, partial(self._run, batch, found))
 
     def _run(self, batch: CommandBatch, found: list[bytes]) -> None:
         """Merge what the replicas knew, then run the commands in order, and send what they have changed."""
@@ -529,13 +538,12 @@ class Executor:
         if batch.equal_keys is not None and batch.routes is self._routes:
             known = batch.equal_keys
         keyspace.begin_batch(known, has_fragments=self._me not in route.primary_set)
-        self._merge(found)
+        if found:
+            self._merge(found)
         self._run_jobs(batch, partition, bytes_max=RUN_BYTES_MAX)
         keyspace.end_batch()
         pairs = self._take_changes()
-        before = list(
-            dict.fromkeys([queue.last for queue in batch.queues if queue.last is not None and queue.last.open])
-        )
+        before = batch.unfinished_writes()
         if before and self._coordinator.table.has_regions and not batch.waits_for_regions(route.quorum):
             before = [write for write in dict.fromkeys([each.near or each for each in before]) if write.open]
         if pairs:
@@ -568,7 +576,7 @@ class Executor:
         """Run the commands in order. Afterwards the batch has those that have a reply, and waits that were served."""
         keyspace = self.keyspace
         write_error = self._write_error(batch, partition, is_deletion=False)
-        deletion_error = write_error and self._write_error(batch, partition, is_deletion=True)
+        deletion_error = None if write_error is None else self._write_error(batch, partition, is_deletion=True)
         served: list[Job] = []
         left_bytes = bytes_max
         place = 0

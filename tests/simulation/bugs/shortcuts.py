@@ -75,13 +75,15 @@ def run_now_left_on() -> list[Patch]:
 @bug("forwarded versions left on")
 def forwarded_versions_left_on() -> list[Patch]:
     """A command runs without a round if the replica that has forwarded it holds the same record."""
-    sharing_key = Executor._sharing_key
+    kind_of = Executor._kind_of
 
-    def trusting(self: Executor, queue: Any) -> Any:
-        is_confirmed = all(self._is_confirmed_by_sender(job, self._routes[queue.partition]) for job in queue.waiting)
-        return (*sharing_key(self, queue)[:-1], is_confirmed)
+    def trusting(self: Executor, queue: Any, route: Route) -> Any:
+        is_confirmed = all(self._is_confirmed_by_sender(job, route) for job in queue.waiting)
+        kind = kind_of(self, queue, route)
+        kind.is_confirmed = is_confirmed
+        return kind
 
-    return [(Executor, "_sharing_key", trusting)]
+    return [(Executor, "_kind_of", trusting)]
 
 
 @bug("blind commands run unasked")
