@@ -126,22 +126,25 @@ class KeyCounts:
 
     def replace(self, partition: int, key: bytes, old: bytes, new: bytes, *, flush_stamp: bytes) -> None:
         """Note that a record in memory was replaced. An old one below `flush_stamp` is not counted any more."""
-        before, now = 0, traits(new)
+        is_counted = old >= flush_stamp
+        before, now = traits(old) if is_counted else 0, traits(new)
         if now & IS_TIMED:
             self._expect(partition, key, new)
             self.volatile_total += 1
-        if now & HOLDS_VALUE:
-            self.live_bytes[partition] += entry_bytes(key, new)
-        if old >= flush_stamp:
-            before = traits(old)
-            if before & HOLDS_VALUE:
-                self.live_bytes[partition] -= entry_bytes(key, old)
-            if before & IS_TIMED and self.overdue.counts[partition]:
-                self.overdue.remove(partition, key)
-            if before == now:
-                return
-        self.live[partition] += bool(now & HOLDS_VALUE) - bool(before & HOLDS_VALUE)
-        self.conflicted[partition] += bool(now & HOLDS_SIBLINGS) - bool(before & HOLDS_SIBLINGS)
+        # Each list that is touched costs a miss in the processor's cache, so those that stay the same are left alone.
+        more_bytes = entry_bytes(key, new) if now & HOLDS_VALUE else 0
+        if before & HOLDS_VALUE:
+            more_bytes -= entry_bytes(key, old)
+        if more_bytes:
+            self.live_bytes[partition] = self.live_bytes[partition] + more_bytes
+        if before & IS_TIMED and self.overdue.counts[partition]:
+            self.overdue.remove(partition, key)
+        if is_counted and before == now:
+            return
+        if (now ^ before) & HOLDS_VALUE:
+            self.live[partition] = self.live[partition] + (1 if now & HOLDS_VALUE else -1)
+        if (now ^ before) & HOLDS_SIBLINGS:
+            self.conflicted[partition] += 1 if now & HOLDS_SIBLINGS else -1
         if (now | before) & HAS_DEADLINES:
             self._note_deadlines(partition, key, now)
         if old and not now & IS_TIMED:
@@ -154,7 +157,7 @@ class KeyCounts:
 
     def resize(self, partition: int, record: bytes, more_bytes: int) -> None:
         """Note that a record has only changed its length."""
-        if holds_value(record):
+        if more_bytes and holds_value(record):
             self.live_bytes[partition] += more_bytes
 
     def _note_deadlines(self, partition: int, key: bytes, now: int) -> None:

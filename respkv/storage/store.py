@@ -143,6 +143,10 @@ class Store:
         record = self.shards[partition].get(key, ABSENT)
         return ABSENT if self.has_flush_stamp and record < self.flush_stamps[partition] else record
 
+    def _flush_stamp(self, partition: int) -> bytes:
+        """Avoid the list if it has no stamp. An item of so long a list is seldom in the processor's cache."""
+        return self.flush_stamps[partition] if self.has_flush_stamp else ABSENT
+
     def packed(self, partition: int, record: bytes) -> bytes | None:
         """The elements of a collection, given what `held` returns.
 
@@ -151,7 +155,7 @@ class Store:
         return record[context_end(record) :] if self.is_packed(partition, record) else None
 
     def is_packed(self, partition: int, record: bytes) -> bool:
-        flush_stamp = self.flush_stamps[partition]
+        flush_stamp = self._flush_stamp(partition)
         return len(record) > context_end(record) and not (flush_stamp and floor_of(record) < flushed_floor(flush_stamp))
 
     def lowest_version(self, partition: int) -> bytes:
@@ -208,7 +212,7 @@ class Store:
 
     def merge(self, partition: int, key: bytes, record: bytes) -> bool:
         """Merge a record into a key. Returns whether the key already has another version that wins over it."""
-        old, flush_stamp = self.shards[partition].get(key), self.flush_stamps[partition]
+        old, flush_stamp = self.shards[partition].get(key), self._flush_stamp(partition)
         if old is None or record > old:
             if record < flush_stamp:
                 return True
@@ -380,7 +384,7 @@ class Store:
         self.shards[partition][key] = record
         self.dirty.note(partition, key, old)
         self.newest = max(self.newest, record)
-        self.tree_changes.note(partition, key, old or ABSENT, record, flush_stamp=self.flush_stamps[partition])
+        self.tree_changes.note(partition, key, old or ABSENT, record, flush_stamp=self._flush_stamp(partition))
         self._record_bytes += len(record) - (len(old) if old is not None else -len(key) - ENTRY_OVERHEAD_BYTES)
         if len(record) > self.large_keys.gate_bytes:
             self.large_keys.note(key, record)
