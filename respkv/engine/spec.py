@@ -12,6 +12,7 @@ from respkv.formats import Feature
 from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.leader.notifications import KeyEvents
 from respkv.metrics import LatencyHistogram
+from respkv.resp.numbers import plain_number
 from respkv.transport.steps import Steps, Write
 
 READ: Final = "R"
@@ -71,14 +72,21 @@ class KeyPositions:
             last = min(self.last, len(words) - 1) if self.last >= 0 else len(words) + self.last
             _add_places(found, self.first, last + 1, self.step)
         if self.count_at:
-            start, word = self.count_at + 1, words[self.count_at]
-            count = int(word) * self.count_step if word.isdigit() and len(word) < 10 else 0
+            start, count = self.count_at + 1, _count_in(words[self.count_at]) * self.count_step
             if not 0 < count <= len(words) - start:
                 return []
             _add_places(found, start, start + count, self.count_step)
         if self.find_places is not None:
             found.extend(self.find_places(words))
         return found
+
+
+def _count_in(word: bytes) -> int:
+    """Return the number of keys that a word announces, or 0. It may begin with zeros."""
+    if len(word) >= 10:
+        return 0
+    count = plain_number(word)
+    return count if count >= 0 else int(word) if word.isdigit() else 0
 
 
 def _add_places(places: list[int], place: int, end: int, step: int) -> None:

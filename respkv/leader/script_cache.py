@@ -47,6 +47,9 @@ OTHERS: Final = b":2\r\n"
 """The answer to KILL if there are only functions instead of scripts, or the other way round."""
 LUA_BYTES_MAX: Final = 128 << 20
 """How much memory all scripts and their values may take."""
+HASHED_MAX: Final = 128
+HASHED_BYTES_MAX: Final = 4096
+"""The SHA1s of this many texts of at most this length are remembered."""
 TEXTS_MAX: Final = 1000
 TEXT_BYTES_MAX: Final = 4 << 20
 """Beyond these limits, the least recently used texts are forgotten. Some clients write a new script for each call."""
@@ -340,6 +343,8 @@ class Scripts:
         self._turn, self.texts, self.node = turn, texts, node
         self.names = node.names
         self._machine: Machine | None = None
+        self._sha1s: dict[bytes, bytes] = {}
+        """The SHA1s of recent short texts."""
         self.caller = b""
         """The name and the rights of the user for whom scripts run now. Empty if there is nothing that the user may not
         do."""
@@ -429,10 +434,21 @@ class Scripts:
 
     def compile(self, source: bytes) -> Script:
         """Return the script with this text, and keep it. Raises ClientError if it is wrong."""
-        sha1 = sha1_of(source)
+        sha1 = self._sha1_of(source)
         if not self.texts.knows(sha1):
             self.texts.keep(sha1, _Text(source, self.machine.compile(source)))
         return self.script(sha1)
+
+    def _sha1_of(self, source: bytes) -> bytes:
+        """Clients send the same short texts again and again, and a SHA1 takes as long as a `redis.call`."""
+        if len(source) > HASHED_BYTES_MAX:
+            return sha1_of(source)
+        sha1 = self._sha1s.get(source)
+        if sha1 is None:
+            if len(self._sha1s) >= HASHED_MAX:
+                self._sha1s.clear()
+            sha1 = self._sha1s[source] = sha1_of(source)
+        return sha1
 
     # --- scripts that take long
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from pathlib import Path
 
 import pytest
@@ -501,3 +502,14 @@ def test_functions_can_be_copied_from_and_to_redis(tmp_path: Path) -> None:
             (payload,) = decoded(source.ask("FUNCTION DUMP"))
             assert target.ask([b"FUNCTION", b"RESTORE", payload, b"REPLACE"]) == b"+OK\r\n"
             assert decoded(target.ask("FCALL a 0", "FCALL b 0")) == [b"a" * 100, b"b" * 100]
+
+
+def test_remembered_sha1s_are_bounded_and_do_not_outlast_a_flush(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("respkv.leader.script_cache.HASHED_MAX", 3)
+    client = World(1).connect()
+    for number in (0, 1, 0, 2, 3, 4, 0, 4):
+        assert client.ask([b"EVAL", b"return %d" % number, b"0"]) == b":%d\r\n" % number
+        assert len(client.process.node.scripts._sha1s) <= 3
+    exists = "SCRIPT EXISTS " + hashlib.sha1(b"return 4").hexdigest()
+    assert client.ask("SCRIPT FLUSH", exists) == b"+OK\r\n*1\r\n:0\r\n"
+    assert client.ask([b"EVAL", b"return 4", b"0"], exists) == b":4\r\n*1\r\n:1\r\n"

@@ -84,6 +84,8 @@ def test_a_feature_leaves_the_shortcuts_open_for_commands_that_do_not_use_it(
     for line in USUAL:
         assert not client.ask(line).startswith(b"-")
     assert (general, compared) == ([], [])
+    assert client.ask("SET k2 v NX PX 9000", "SET k v px 9000 xx", "SET k v KEEPTTL") == 3 * b"+OK\r\n"
+    assert general == []
     alone.clear()
     assert client.ask("INCR n", "INCR n") == b":2\r\n:3\r\n"
     assert alone == [], "calls on one key still run as one job"
@@ -110,13 +112,13 @@ def test_a_pause_of_writes_leaves_the_shortcuts_open_for_reads(monkeypatch: pyte
     general = count_calls(monkeypatch, Session, "_begin")
     assert client.ask("GET k", "HGET h f", "MGET k") == b"$-1\r\n$-1\r\n*1\r\n$-1\r\n"
     assert general == []
-    writers = [world.connect(0) for _ in range(3)]
-    for writer, line in zip(writers, ("SET k v", "SETEX e 10 v", "INCR n"), strict=True):
+    writers = [world.connect(0) for _ in range(4)]
+    for writer, line in zip(writers, ("SET k v", "SETEX e 10 v", "INCR n", "SET lock v NX"), strict=True):
         writer.post(line)
     world.run(0.5)
-    assert [writer.take() for writer in writers] == [b""] * 3
+    assert [writer.take() for writer in writers] == [b""] * 4
     world.run(1.0)
-    assert [writer.take() for writer in writers] == [b"+OK\r\n", b"+OK\r\n", b":1\r\n"]
+    assert [writer.take() for writer in writers] == [b"+OK\r\n", b"+OK\r\n", b":1\r\n", b"+OK\r\n"]
 
 
 @pytest.mark.slow_cases
@@ -133,6 +135,7 @@ KEYS = ("a", "b", "{a}c", "cart:1", "secret")
 LINES = (
     *("SET K 1", "SET K v EX 1000", "SET K 2 px 50", "SETEX K 2000 3", "PSETEX K 50 v", "SET K v PXAT 1", "GET K"),
     *("SET K v EXAT 2000000000", "SET K v EX 0", "SETEX K x v", "SET K v EX 9223372036854775", "SET K v NX GET"),
+    *("SET K v NX PX 50", "SET K 1 ex 1000 xx", "SET K v NX XX", "SET K 2 KEEPTTL", "SET K v IFEQ 1", "SET K v EX NX"),
     *("MGET K", "MGET K K", "MGET K K K", "MGET", "INCR K", "INCR K", "HSET K f v", "HGET K f", "HDEL K f", "DEL K"),
     *("SADD K m", "SREM K m", "RPUSH K v", "LPOP K", "ZADD K 1 m", "ZREM K m", "PEXPIRE K 50", "EXPIRETIME K"),
     *("HPEXPIRE K 50 FIELDS 1 f", "MSET K 1 K 2", "GETDEL K", "SETBIT K 1 1", "APPEND K 1", "XADD K * f v"),

@@ -59,3 +59,11 @@ def test_partitions_have_equally_many_slots() -> None:
     for ring_size in (2**bits for bits in range(4, 15)):
         counts = Counter(slot >> partition_shift(ring_size) for slot in range(SLOT_COUNT))
         assert counts == dict.fromkeys(range(ring_size), SLOT_COUNT // ring_size)
+
+
+def test_a_slot_does_not_depend_on_the_key_before() -> None:
+    """The last tag is remembered."""
+    for before, _ in REDIS:
+        for key, slot in REDIS:
+            key_slot(before)
+            assert key_slot(key) == slot, before

@@ -126,7 +126,7 @@ def expire(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the expiration time of a key."""
     key = words[1]
     conditions = check_conditions(words[3:]) if len(words) > 3 else None
-    when = moment(words[2], _UNITS[words[0].upper()], command=words[0], now_ms=db.now_ms)
+    when = moment(words[2], _UNITS.get(words[0]) or _UNITS[words[0].upper()], command=words[0], now_ms=db.now_ms)
     if conditions and not are_met(conditions, when=when, current=db.expire_at_ms(key)):
         return ZERO
     exists = db.set_expiry(key, when) if when > db.now_ms else db.delete(key)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Final
 
 from respkv.commands.shared.options import Options, Parsers, parse_options
@@ -25,7 +24,7 @@ SECONDS: Final = Unit(1000, is_relative=True)
 MILLISECONDS: Final = Unit(1, is_relative=True)
 UNIX_SECONDS: Final = Unit(1000, is_relative=False)
 UNIX_MILLISECONDS: Final = Unit(1, is_relative=False)
-UNITS: Final[Mapping[bytes, Unit]] = {
+UNITS: Final[dict[bytes, Unit]] = {
     b"EX": SECONDS,
     b"PX": MILLISECONDS,
     b"EXAT": UNIX_SECONDS,
@@ -100,9 +99,11 @@ def parse_expiring(words: list[bytes], parsers: Parsers) -> Options:
     Only one of them may be a condition, and one may concern expiry. Its time is checked later, by `moment_in`.
     """
     options = parse_options(words, parsers)
-    if len(options) > 1 and (
-        len(_EXCLUSIVE.intersection(options)) > 1 or len(SET_CONDITIONS.intersection(options)) > 1
-    ):
+    expiries_count = conditions_count = 0
+    for name in options:
+        expiries_count += name in _EXCLUSIVE
+        conditions_count += name in SET_CONDITIONS
+    if expiries_count > 1 or conditions_count > 1:
         raise SyntaxProblemError
     return options
 

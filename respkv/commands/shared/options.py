@@ -23,12 +23,13 @@ def parse_options(words: list[bytes], parsers: Parsers, *, error: ErrorOf | None
     options: Options = {}
     place = 0
     while place < len(words):
-        name = words[place].upper()
+        name = words[place] if words[place] in parsers else words[place].upper()
         parser = parsers.get(name)
         end = place + (1 if parser is None else 2)
         if name not in parsers or end > len(words):
             raise SyntaxProblemError() if error is None else error(words[place])
-        options.pop(name, None)
+        if name in options:
+            del options[name]
         options[name] = None if parser is None else parser(words[place + 1])
         place = end
     return options

@@ -7,6 +7,7 @@ writes without reading, so it runs on the node that received it.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from respkv.commands.shared.expiry import (
     COMPARISONS,
@@ -35,7 +36,7 @@ from respkv.resp.writer import EMPTY_BULK, OK, ONE, ZERO, bulk, bulks, integer
 from respkv.transport.steps import Read, Steps, Write
 from respkv.versions.records import FOREVER, STRING, is_visible
 
-_READING_OPTIONS = frozenset((*SET_CONDITIONS, b"GET", b"KEEPTTL"))
+_READING_OPTIONS: Final = frozenset((*SET_CONDITIONS, b"GET", b"KEEPTTL"))
 
 
 @read_command("GET key", flags="readonly fast", group="string", shows_values=True)
@@ -45,7 +46,10 @@ def get(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _where_set(words: list[bytes]) -> Where:
-    return Where.HERE if _READING_OPTIONS.isdisjoint(word.upper() for word in words[3:]) else Where.LEADER
+    for place in range(3, len(words)):
+        if words[place] in _READING_OPTIONS or words[place].upper() in _READING_OPTIONS:
+            return Where.LEADER
+    return Where.HERE
 
 
 def _option_names(words: list[bytes]) -> list[bytes]:
@@ -102,15 +106,14 @@ def set_led(db: Keyspace, words: list[bytes]) -> bytes:
     if len(words) == 3:
         db.set_string(words[1], words[2])
         return OK
-    name, key, value, *rest = words
-    options = parse_expiring(rest, SET_OPTIONS)
-    expire_at_ms = moment_in(options, command=name, now_ms=db.now_ms)
+    key, value, options = words[1], words[2], parse_expiring(words[3:], SET_OPTIONS)
+    expire_at_ms = moment_in(options, command=words[0], now_ms=db.now_ms)
     old = db.string_read(key) if b"GET" in options else None
     is_allowed = True
-    if b"NX" in options or b"XX" in options:
-        is_allowed = db.exists(key) == (b"XX" in options)
     for option, operand in options.items():
-        if option in COMPARISONS:
+        if option in (b"NX", b"XX"):
+            is_allowed = db.exists(key) == (option == b"XX")
+        elif option in SET_CONDITIONS:
             is_allowed = holds(option, operand, value=db.string(key))
     if is_allowed:
         store_string(db, key, value, db.expire_at_ms(key) if b"KEEPTTL" in options else expire_at_ms)

@@ -32,6 +32,7 @@ from respkv.engine.spec import Command
 from respkv.engine.table import COMMANDS, TABLE, find, unknown_command, unknown_subcommand
 from respkv.engine.users import User
 from respkv.errors import ArgumentCountError, ClientError, TransactionAbortedError
+from respkv.keyspace.keyspace import Run
 from respkv.node.clients.dispatch import ClientJob, Dispatcher
 from respkv.node.clients.failures import find_failure
 from respkv.node.clients.offered import check_cluster_support, check_known
@@ -262,14 +263,17 @@ class Session(ScheduledClient):
             return False
         self.silent = False  # The last command may have followed CLIENT REPLY SKIP.
         if command.quick is not None:
-            return self._run_now(command, words)
+            return self._run_now(command, command.quick, words)
         if command is MGET:
             has_room = self._dispatcher.coordinator.request_stats.long_bytes <= long_bytes_max
             return has_room and self._get_many(words)
         now_ms = self._dispatcher.context.turn.wall_ms
         if command is SET and len(words) == 5:
             at_ms = usual_moment(words[4], UNITS.get(words[3]) or UNITS.get(words[3].upper()), now_ms=now_ms)
-            return at_ms > 0 and self._set_expiring(command, words, value=words[2], at_ms=at_ms)
+            if at_ms > 0:
+                return self._set_expiring(command, words, value=words[2], at_ms=at_ms)
+        if command is SET and command.run is not None and not command.is_blind(words):
+            return self._run_now(command, command.run, words)
         if command is SETEX or command is PSETEX:
             at_ms = usual_moment(words[2], SECONDS if command is SETEX else MILLISECONDS, now_ms=now_ms)
             return at_ms > 0 and self._set_expiring(command, words, value=words[3], at_ms=at_ms)
@@ -327,9 +331,8 @@ class Session(ScheduledClient):
         command.statistics.calls += 1
         self.reply(self._dispatcher.command_stats.failed(command, error))
 
-    def _run_now(self, command: Command, words: list[bytes]) -> bool:
+    def _run_now(self, command: Command, run: Run, words: list[bytes]) -> bool:
         """Begin a command on one key without the checks of the general path. Returns False if it needs them."""
-        assert command.quick is not None
         sent, words, rights = words, command.with_stored_names(self.prefix, words), self._rights
         if rights is not None and not rights.allow(command, sent, [words[1]]):
             return False
@@ -354,7 +357,7 @@ class Session(ScheduledClient):
         dispatcher.note_quick(command, key)
         try:
             if (user is None or user == READS) and not self.scripts:
-                reply = dispatcher.executor.run_now(command.quick, words, key, is_write=is_write, resp=self.resp)
+                reply = dispatcher.executor.run_now(run, words, key, is_write=is_write, resp=self.resp)
                 command.statistics.calls += reply is not None
             if reply is None:
                 if command.keys.count_at and words[2] != b"1":

@@ -151,7 +151,7 @@ class Shortcuts:
         return self.admit_read(key, mode) and self._takes_write(key) and not self.leader_may_miss_end(key)
 
     def admit_quick(self, command: Command, key: bytes, mode: PortMode, *, is_restricted: bool) -> bool:
-        """Return whether a command that has `Command.quick` may take the quick way. `key` is its first key."""
+        """Return whether a command for the leader may take the quick way. `key` is its first key."""
         coordinator = self._coordinator
         # Scripts and commands with patterns may use any key, so they need the rights and the causal contexts of their
         # client.
