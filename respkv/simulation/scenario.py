@@ -162,6 +162,8 @@ class Scenario:
     """Whether clients also use hashes whose fields expire."""
     bursts: bool = False
     """Whether pipelines often repeat a command on one key."""
+    chains_transactions: bool = False
+    """Whether pipelines often consist of several transactions."""
     undeclared: bool = False
     """Whether clients send their commands inside scripts that declare no keys. SET and MSET stay plain, so that a
     leader can miss them."""
@@ -392,6 +394,7 @@ class Scenario:
             for name in (
                 "aims_crashes",
                 "bursts",
+                "chains_transactions",
                 "cuts_link",
                 "echoes",
                 "factors",

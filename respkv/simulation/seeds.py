@@ -389,6 +389,7 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "fields": (0.2, _with_fields),
     "backups": (BACKUPS_RATIO, with_backups),
     "machines": (0.1, _with_machines),
+    "transaction pipelines": (0.02, lambda scenario, _: replace(scenario, chains_transactions=True)),
 }
 """Rare features: how often each occurs, and how it changes a scenario.
 

@@ -23,6 +23,7 @@ RARE = 0.03
 SINGLE_RATIO = 0.15
 WORKER_RATIO = 0.5
 BURST_RATIO = 0.2
+CHAIN_RATIO = 0.3
 TRANSACTION_RATIO = 0.15
 TRANSFER_RATIO = 0.04
 FIRST_PORT = 7000
@@ -182,6 +183,8 @@ class Workload:
             return self._transfer_in_transaction()
         if self._scenario.bursts and rng.random() < BURST_RATIO:
             return self._burst()
+        if self._scenario.chains_transactions and rng.random() < CHAIN_RATIO:
+            return self._transactions()
         if "groups" in self._scenario.kinds and rng.random() < WORKER_RATIO:
             return self._worker()
         count = 1 if rng.random() < 0.6 else rng.randint(2, 8)
@@ -321,6 +324,16 @@ class Workload:
         adding, _, popping, _ = COLLECTIONS[family]
         pattern = rng.choice(adding + popping)
         return [self._fill(pattern, key) for _ in range(rng.randint(2, 20))]
+
+    def _transactions(self) -> list[list[bytes]]:
+        """Pipeline some transactions. Most have one command, so that they have one leader."""
+        rng = self._rng
+        packet: list[list[bytes]] = []
+        for _ in range(rng.randint(2, 5)):
+            commands = [draw() for draw in rng.choices(self._choices, self._weights, k=rng.choice((1, 1, 1, 2)))]
+            is_allowed = all(command[0] not in ALONE for command in commands)
+            packet += [[b"MULTI"], *commands, [b"EXEC"]] if is_allowed else commands
+        return packet
 
     def _group(self) -> list[bytes]:
         """Add an entry to a stream, or do what the consumers of its group do."""
