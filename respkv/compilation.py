@@ -74,7 +74,7 @@ _HOT_BY_PACKAGE: Final = {
     "commands.streams": "basic reads",
     "commands.strings": "counters basic",
     "node.clients": "script_pipelines schedule offered redirects command_stats shortcuts session transaction dispatch "
-    "admission client_writes",
+    "transaction_pipelines admission client_writes",
     "node.membership": "topology clock_watch",
     "node.peers": "late_calls rpc_server frame_handlers",
     "node.upkeep": "expiry caches eviction unloading persistence cron",

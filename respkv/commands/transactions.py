@@ -69,7 +69,7 @@ def exec_(request: Request) -> bytes | Steps:
         for entry, words in named:
             tracking.follow(client, entry.keys.of(words), reads=entry.is_tracked, writes=entry.is_write)
         tracking.end_exception(client)
-    keys = together(request, named, watched)
+    keys = together(request.context, client.prefix, named, watched)
     if not keys and _has_linearizable_key(named, watched):
         raise TransactionAbortedError(_NOT_ONE_STEP)
     if keys or watched:

@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 
 from respkv.databases import database_of, prefix_of, stored
+from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
 from respkv.engine.monitor import asking_for_calls, show_calls
 from respkv.engine.plans.quorum_read import heading
@@ -30,7 +31,7 @@ from respkv.errors import ClientError
 from respkv.leader.internal_names import APART, EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS
 from respkv.resp.numbers import digits
 from respkv.resp.replies import blobs_in
-from respkv.resp.writer import EMPTY_ARRAY, NULL_2, array, null_array
+from respkv.resp.writer import EMPTY_ARRAY, INTERNAL_ERROR, NULL_2, array, null_array
 from respkv.transport.steps import Lead, Read, Result, Steps
 from respkv.versions.records import identity, is_visible
 
@@ -60,12 +61,12 @@ def has_write(queued: Queued) -> bool:
     return any(command.is_write for command, _ in queued)
 
 
-def together(request: Request, queued: Queued, watched: Mapping[bytes, Watched]) -> list[bytes]:
+def together(context: Context, prefix: bytes, queued: Queued, watched: Mapping[bytes, Watched]) -> list[bytes]:
     """Return the keys of a transaction if it can run as one step on their leader, or nothing if it cannot.
 
     `queued` has the stored names of the keys.
     """
-    coordinator, prefix = request.context.coordinator, request.prefix
+    coordinator = context.coordinator
     if len(queued) > TOGETHER_MAX:
         return []
     keys = dict.fromkeys(watched)
@@ -94,21 +95,19 @@ def together(request: Request, queued: Queued, watched: Mapping[bytes, Watched])
 
 def execute_together(request: Request, queued: Queued, watched: Mapping[bytes, Watched], keys: list[bytes]) -> Steps:
     """Run a transaction as one step. Returns APART if its leader cannot do that."""
-    started = request.context.turn.now
-    (reply,) = yield Lead([_as_one_command(request, queued, watched, keys)], request.resp)
-    reply = show_calls(request.context, reply)
-    if reply.startswith(b"-") or reply == APART:
-        return bytes(reply)
-    if reply == NULL_2:
-        return null_array(request.resp)
-    replies = blobs_in(reply)
-    reply = b""  # It can be very long.
-    _count_calls(request, queued, replies, started=started)
-    return array(replies)
+    context, client = request.context, request.connection
+    started = context.turn.now
+    (reply,) = yield Lead([as_one_command(context, client, queued, watched=watched, keys=keys)], request.resp)
+    reply = show_calls(context, reply)
+    if reply == APART:
+        return APART
+    return (
+        null_array(request.resp) if reply == NULL_2 else reply_to_exec(context, client, queued, reply, started=started)
+    )
 
 
-def _as_one_command(
-    request: Request, queued: Queued, watched: Mapping[bytes, Watched], keys: list[bytes]
+def as_one_command(
+    context: Context, client: Client, queued: Queued, *, watched: Mapping[bytes, Watched], keys: list[bytes]
 ) -> list[bytes]:
     """Return the internal command that the leader runs."""
     if not has_write(queued):
@@ -119,27 +118,34 @@ def _as_one_command(
         name = EXECUTE
     versions = [(key, *version) for key, version in watched.items()] if watched else []
     payload = _encode((versions, [words for _, words in queued]))
-    caller = [] if name == EXECUTE_BLINDLY else for_caller(request.client, is_write=name == EXECUTE)
-    sent = [*caller, name, digits(len(keys)), *keys, payload]
+    sent = [name, digits(len(keys)), *keys, payload]
+    if client.is_restricted and name != EXECUTE_BLINDLY:
+        sent = for_caller(client, is_write=name == EXECUTE) + sent
     if any(command.group == "scripting" or command.further_keys is not None for command, _ in queued):
-        sent = with_no_touch(request.context, request.client, sent)
-    if request.context.monitors and any(command.group == "scripting" for command, _ in queued):
-        sent = asking_for_calls(request.context, sent)
+        sent = with_no_touch(context, client, sent)
+    if context.monitors and any(command.group == "scripting" for command, _ in queued):
+        sent = asking_for_calls(context, sent)
     return sent
 
 
-def _count_calls(request: Request, queued: Queued, replies: list[bytes], *, started: float) -> None:
-    context = request.context
+def reply_to_exec(context: Context, client: Client, queued: Queued, reply: bytes, *, started: float) -> bytes:
+    """Turn the leader's reply into that for the client, and count the commands that have run."""
+    if reply.startswith(b"-"):
+        return reply
+    replies = blobs_in(reply)
+    if len(replies) != len(queued):
+        return INTERNAL_ERROR
     context.statistics.commands_total += len(queued)
-    for (entry, words), reply in zip(queued, replies, strict=True):
-        note_uses(context, request.connection, entry, words)
+    for place, (entry, words) in enumerate(queued):
+        note_uses(context, client, entry, words)
         if context.heat.sketches:
             note_heat(context, entry, words)
         entry.statistics.calls += 1
-        entry.statistics.failed += reply.startswith(b"-")
+        entry.statistics.failed += replies[place].startswith(b"-")
     if context.logs_all():
         for _, words in queued:
-            note_slow_command(context, words, request.client, int((context.turn.now - started) * 1e6))
+            note_slow_command(context, words, client, int((context.turn.now - started) * 1e6))
+    return array(replies)
 
 
 def execute_apart(request: Request, queued: Queued) -> Steps:

@@ -30,6 +30,7 @@ from respkv.node.clients.redirects import as_cluster_down
 from respkv.node.clients.schedule import ClientSchedule, ScheduledClient
 from respkv.node.clients.script_pipelines import PipelinedJob, ScriptPipeline
 from respkv.node.clients.shortcuts import Shortcuts
+from respkv.node.clients.transaction_pipelines import TransactionPipeline
 from respkv.resp.writer import OK, bulks
 from respkv.transport.steps import Lead, Steps, Write
 from respkv.versions.records import ABSENT, STRING, is_collection_of, is_visible, string, value_of
@@ -252,6 +253,23 @@ class Dispatcher:
         if command.is_write and session.prefix:
             self._note_writing(job.waiting, (session.database,))
         return job
+
+    def lead_transaction(
+        self,
+        command: Command,
+        words: list[bytes],
+        session: ScheduledClient,
+        pipeline: TransactionPipeline,
+        *,
+        queued: Queued,
+        keys: list[bytes],
+    ) -> ReplySlot:
+        """Carry out an EXEC on the quick way. `queued` has the stored names of the keys."""
+        waiting = _Waiting(self, command, words, session)
+        self.forwarding.run(pipeline.add(queued, keys, waiting.end))
+        if session.prefix and command.may_write(queued):
+            self._note_writing(waiting, (session.database,))
+        return waiting.reply_slot
 
     def _keep_texts(self, session: ScheduledClient) -> None:
         """Learn the scripts of pending EVALs. The leader of an EVALSHA may ask for one before any other node has it."""

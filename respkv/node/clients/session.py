@@ -8,6 +8,7 @@ path*, which makes every check: rights, transactions, redirects and so on.
 
 Rule 1: Replies leave in the order of the commands. A command waits for earlier ones of its connection that use the same
 key, and the commands behind it wait with it. Scripts that follow each other keep their order in `script_pipelines`.
+EXEC waits for all commands, and all wait for it, except as `transaction_pipelines` allows.
 Rule 2: A plain GET or SET uses no generator, closure, dataclass or exception.
 Rule 3: An error of a command is its reply. Only bytes that are not a request close the connection, and
 with `close-on-timeout` the errors of `failures`. Earlier replies are still sent, and no further command begins.
@@ -28,7 +29,8 @@ from respkv.engine.acl import check
 from respkv.engine.client import INTERNAL_USER, Client
 from respkv.engine.context import Context, Request
 from respkv.engine.monitor import show
-from respkv.engine.spec import Command
+from respkv.engine.plans.transaction import together, with_stored_names
+from respkv.engine.spec import Command, Queued
 from respkv.engine.table import COMMANDS, TABLE, find, unknown_command, unknown_subcommand
 from respkv.engine.users import User
 from respkv.errors import ArgumentCountError, ClientError, TransactionAbortedError
@@ -39,14 +41,17 @@ from respkv.node.clients.offered import check_cluster_support, check_known
 from respkv.node.clients.redirects import check_membership, check_place, is_redirected
 from respkv.node.clients.schedule import ScheduledClient
 from respkv.node.clients.shortcuts import Rights, is_usual
+from respkv.node.clients.transaction_pipelines import TransactionPipeline
 from respkv.resp.reader import RequestReader
-from respkv.resp.writer import QUEUED
+from respkv.resp.writer import OK, QUEUED
 
 SET: Final = COMMANDS["SET"]
 GET: Final = COMMANDS["GET"]
 MGET: Final = COMMANDS["MGET"]
 SETEX: Final = COMMANDS["SETEX"]
 PSETEX: Final = COMMANDS["PSETEX"]
+MULTI: Final = COMMANDS["MULTI"]
+EXEC: Final = COMMANDS["EXEC"]
 RESUMED_AT_ONCE: Final = 64
 LONG_COMMAND_WORDS: Final = 16
 WINDOW_START: Final = 16
@@ -82,6 +87,7 @@ class Session(ScheduledClient):
         "_rights",
         "_schedule",
         "_table",
+        "_transactions",
         "_unsent_bytes",
         "_window",
         "reader",
@@ -119,6 +125,8 @@ class Session(ScheduledClient):
         """GETs of long values that wait until there is room: (key, length) by the id of their slot in `pending`."""
         self._barrier = False
         """Whether a pending command without keys makes all later ones wait."""
+        self._transactions: TransactionPipeline | None = None
+        """Set while the barrier consists of transactions that others may join."""
         self._blocked: ReplySlot | None = None
         """The slot of a pending command like BLPOP."""
         self._is_running = False
@@ -192,7 +200,8 @@ class Session(ScheduledClient):
                 break
             if self.scripts and not self._may_join_scripts(command):
                 self._send_scripts()
-            may_skip, is_set = are_open and self._is_usual and not self._barrier, command is SET
+            is_usual_now, is_set = are_open and self._is_usual, command is SET
+            may_skip = is_usual_now and not self._barrier and self.transaction is None
             if may_skip and command is not None and (len(words) == 3 if is_set else command is GET and len(words) == 2):
                 key = stored(self.prefix, words[1])
                 if (self._rights is None or self._rights.allow(command, words, [key])) and (
@@ -226,12 +235,11 @@ class Session(ScheduledClient):
             if may_skip and command is not None and self._take_shortcut(command, words, long_bytes_max=long_bytes_max):
                 quick, position = quick + 1, position + 1
                 continue
-            if not self._begin(command, words, long_bytes_max=long_bytes_max):
-                break
-            self.update_fast_path()
+            if not (is_usual_now and command is not None and self._take_shortcut_in_transaction(command, words)):
+                if not self._begin(command, words, long_bytes_max=long_bytes_max):
+                    break
+                self.update_fast_path()
             out, position = self.out, position + 1
-            if out and pending and self._is_batch and command is not None and command.runs_queued:
-                schedule.hold_replies(self)  # Those to MULTI and to the queued commands (rule 4).
         if sets or gets or quick or self.scripts:
             self._end_run(command, sets, gets, quick)
         return position
@@ -278,6 +286,53 @@ class Session(ScheduledClient):
             at_ms = usual_moment(words[2], SECONDS if command is SETEX else MILLISECONDS, now_ms=now_ms)
             return at_ms > 0 and self._set_expiring(command, words, value=words[3], at_ms=at_ms)
         return False
+
+    def _take_shortcut_in_transaction(self, command: Command, words: list[bytes]) -> bool:
+        """Run MULTI or EXEC, or queue a command. Returns False if it needs the general path, or is none of these."""
+        queued, dispatcher = self.transaction, self._dispatcher
+        if (queued is None and command is not MULTI) or (self._barrier and self._transactions is None):
+            return False
+        if self._schedule.is_full or not dispatcher.shortcuts.admit_in_transaction(self, command, words):
+            return False
+        self.silent = False  # The last command may have followed CLIENT REPLY SKIP.
+        if queued is None:
+            self.begin_transaction()
+            command.statistics.calls += 1
+            dispatcher.context.statistics.commands_total += 1
+            self.reply(OK)
+        elif not command.immediate:
+            self._queue(command, words)
+        elif not (command is EXEC and self._execute(words, queued)):
+            return False
+        self.last_command = command.shown_name
+        return True
+
+    def _execute(self, words: list[bytes], queued: Queued) -> bool:
+        """Send a transaction to its leader, beside those that are under way. Returns False if it may not go now."""
+        dispatcher, pipeline = self._dispatcher, self._transactions
+        if self.pending and (pipeline is None or not pipeline.is_open()):
+            return False
+        context = dispatcher.context
+        named = with_stored_names(context, self.prefix, queued)
+        keys = together(context, self.prefix, named, self.watched)
+        if not dispatcher.shortcuts.admit_transaction(self, named, keys):
+            return False
+        self.end_transaction()
+        context.statistics.commands_total += 1
+        pipeline = pipeline or TransactionPipeline(context, self)
+        reply_slot = dispatcher.lead_transaction(EXEC, words, self, pipeline, queued=named, keys=keys)
+        if reply_slot[0] is not None:
+            self._add_reply(reply_slot[0])
+        else:
+            self.pending.append(reply_slot)
+            self._barrier, self._transactions = True, pipeline
+        self._hold_queued_replies()
+        return True
+
+    def _hold_queued_replies(self) -> None:
+        """Let the replies to MULTI and to the queued commands wait for that to EXEC (rule 4)."""
+        if self.out and self.pending and self._is_batch:
+            self._schedule.hold_replies(self)
 
     def _set_expiring(self, command: Command, words: list[bytes], *, value: bytes, at_ms: int) -> bool:
         dispatcher, named = self._dispatcher, command.with_stored_names(self.prefix, words)
@@ -519,6 +574,8 @@ class Session(ScheduledClient):
         if len(words) > LONG_COMMAND_WORDS:
             schedule.count_words(len(words))
         self._run_general(command, named, keys)
+        if command.runs_queued:
+            self._hold_queued_replies()
         if context.monitors and "skip_monitor" not in command.flags:
             show(context, self.subject, command, words)
         return True
@@ -689,14 +746,15 @@ class Session(ScheduledClient):
                 pending.clear()
                 self._postponed.clear()
             out.append(reply)
-        if pending and self._is_batch and not (self._barrier or self.backlog or self._postponed):
+        may_take_long = self._barrier and self._transactions is None
+        if pending and self._is_batch and not (may_take_long or self.backlog or self._postponed):
             self._schedule.touch_later(self)
         else:
             self._schedule.touch(self)
         if not pending:
             self._joined_count = 0
             if self._barrier:
-                self._barrier, self._blocked = False, None
+                self._barrier, self._blocked, self._transactions = False, None, None
             if self.busy:
                 self.busy.clear()
         if self.backlog:

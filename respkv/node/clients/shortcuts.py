@@ -1,7 +1,8 @@
 """Decides which commands may skip the general path. Pure.
 
 There are two shortcuts. On the *plain* way, the client's node reads or writes strings with a quorum: GET, MGET, and SET
-without a condition. On the *quick* way, a command on one key goes straight to its leader, or runs at once.
+without a condition. On the *quick* way, a command on one key goes straight to its leader, or runs at once. So
+does a transaction whose commands name all their keys, if those have one leader (see `transaction_pipelines`).
 
 Rule 1: A shortcut gives the replies, events and statistics of the general path. If in doubt, the command takes the
 general path.
@@ -16,11 +17,11 @@ from typing import Final
 
 from respkv import formats
 from respkv.coordinator.route_table import RouteTable
-from respkv.databases import begins_with_any, database_of, is_linearizable, shown
+from respkv.databases import begins_with_any, database_of, is_linearizable, shown, stored
 from respkv.engine.client import Client
 from respkv.engine.context import Context
 from respkv.engine.modes import PortMode
-from respkv.engine.spec import Command
+from respkv.engine.spec import Command, Queued
 from respkv.engine.users import User
 from respkv.ids import NodeId
 from respkv.keyspace.heat import Heat
@@ -36,12 +37,22 @@ def is_usual(client: Client) -> bool:
     return (
         client.authenticated
         and client.mode.has_data
-        and client.transaction is None
         and client.chosen_quorums is None
         and client.tracking is None
         and client.reply_mode == "on"
         and not (client.readonly or client.no_touch or client.closing or client.is_only_subscriber)
         and not is_linearizable(client.prefix)
+    )
+
+
+def _uses_only_its_keys(command: Command) -> bool:
+    """Return whether a command runs on the keys that it names, and has no effect that other keys or clients see."""
+    return (
+        command.run is not None
+        and bool(command.keys)
+        and command.group not in {"scripting", "pubsub"}
+        and command.further_keys is None
+        and not (command.subcommands or command.has_patterns or command.lists_keys)
     )
 
 
@@ -161,6 +172,34 @@ class Shortcuts:
         return self._is_ordinary(key, mode) and (
             not (command.is_write or command.may_replicate) or self._takes_write(key)
         )
+
+    def admit_in_transaction(self, client: Client, command: Command, words: list[bytes]) -> bool:
+        """Return whether MULTI, EXEC or a command between them is sure to pass the checks of the general path."""
+        context = self._context
+        if not (command.accepts(len(words)) and (command.immediate or _uses_only_its_keys(command))):
+            return False
+        # The first two may have changed in this turn.
+        if context.monitors or context.pause.holds(command, client.transaction) or not context.cluster.is_founded:
+            return False
+        if client.is_restricted:
+            database = client.database if client.transaction is None else client.queued_database
+            if client.user.denial(command, words, database) is not None:
+                return False
+        mode = client.mode
+        return not mode.redirects or all(
+            self._is_ordinary(stored(client.prefix, key), mode) for key in command.keys.of(words)
+        )
+
+    def admit_transaction(self, client: Client, queued: Queued, keys: list[bytes]) -> bool:
+        """Return whether EXEC may take the quick way. `keys` are those that `plans.transaction.together` returns."""
+        if not keys or client.watched or client.transaction_failed:
+            return False
+        may_write = False
+        for command, _ in queued:
+            if not _uses_only_its_keys(command):
+                return False
+            may_write = may_write or command.is_write or command.may_replicate
+        return not may_write or all(self._takes_write(key) for key in keys)
 
     def _is_ordinary(self, key: bytes, mode: PortMode) -> bool:
         """Return False if a key needs a redirect or keeps siblings. Only the general path handles these cases."""
