@@ -23,6 +23,9 @@ from respkv.transport import frames
 SEALS_PER_TURN_MAX: Final = 64
 LOOK_S: Final = 0.002
 """How often a node that never waits looks at its timers."""
+ASK_ALL_S: Final = 0.02
+"""How often such a node asks all machines whether a request or a frame has made them due. Their code has left the
+processor's cache by then, so asking costs as much as a turn. A time that a machine has named is not delayed by this."""
 SLACK_S: Final = 0.2
 """How long a patient machine waits for a turn that has another cause, such as gossip. Waking the process takes longer
 than what the machine does."""
@@ -97,6 +100,16 @@ class Node(Wiring):
             self.pressure,
         )
         """The other background work. It gets a turn as soon as it is due."""
+        self.awaited: tuple[Ticking, ...] = (
+            self.caches,
+            self.regions.arrivals,
+            self.scripts.texts,
+            self.linearizable.leaderships,
+            self.indexing,
+        )
+        """The machines that a command can make due, and on which commands depend. Each look at the timers asks them."""
+        self._ask_all_at = 0.0
+        """From when on a look at the timers asks all machines, even if none is known to be due."""
         self._machines_due = 0.0
         """When the first machine was due when they were last asked. Arrivals may have made one due since."""
         self._look_at = 0.0
@@ -114,7 +127,7 @@ class Node(Wiring):
         self.schedule.begin_turn()
         self.dispatcher.begin_turn()
         for arrival in arrivals:
-            kind = arrival[0]
+            kind: int = arrival[0]
             if kind == turns.CLIENT_DATA:
                 self.admission.receive(out, arrival[1], arrival[2])
             elif kind == turns.PEER_FRAME:
@@ -125,6 +138,7 @@ class Node(Wiring):
                     turn.events.append(("warning", f"closing the link from {arrival[1][:8]}: {error}"))
                     out.peer_closes.append(arrival[1])
             else:
+                self._ask_all_at = 0.0
                 self._other_arrival(kind, arrival)
         if now >= self._look_at or self.schedule.is_starting:
             self._timers(now, is_idle=not arrivals)
@@ -254,14 +268,11 @@ class Node(Wiring):
                 self.handover.take_over()
             self.schedule.begin_delayed(has_started=has_started, now=now)
             self.rpc_server.begin_delayed(has_started=has_started, now=now)
-        first = math.inf
-        for machine in self.machines:
-            due = machine.next_due()
-            if due <= now:
-                machine.tick()
-                due = machine.next_due()
-            first = min(first, due)
-        self._machines_due = first
+        if is_idle or now >= min(self._ask_all_at, self._machines_due):
+            self._ask_all_at = now + ASK_ALL_S
+            self._machines_due = _tick_due(self.machines, now)
+        else:
+            self._machines_due = min(self._machines_due, _tick_due(self.awaited, now))
 
     def _depart(self) -> turns.Departures:
         turn, out, schedule = self._turn, self._out, self.schedule
@@ -326,6 +337,7 @@ class Node(Wiring):
 
         This asks all parts of the node, so call it only before waiting.
         """
+        self._ask_all_at = 0.0
         if self.schedule.needs_turn():
             return self._turn.now
         punctual_due = _first_due(self.punctual, self.anti_entropy.follow_at)
@@ -336,6 +348,18 @@ class Node(Wiring):
         if patient_due > self._turn.now:
             patient_due += SLACK_S
         return min(due, patient_due, self.framing.held_until)
+
+
+def _tick_due(machines: tuple[Ticking, ...], now: float) -> float:
+    """Run the machines that are due. Return when the first one is due next."""
+    first = math.inf
+    for machine in machines:
+        due = machine.next_due()
+        if due <= now:
+            machine.tick()
+            due = machine.next_due()
+        first = min(first, due)
+    return first
 
 
 def _first_due(parts: tuple[Timed, ...], first: float) -> float:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import math
+
 import pytest
 
 from respkv.node import turns
+from respkv.node.node import ASK_ALL_S, LOOK_S
 from tests.support.harness import World, packed
 
 
@@ -119,3 +122,69 @@ def test_a_node_does_not_pause_between_the_steps_of_background_work() -> None:
             assert node.pause_until() <= now
             steps_count += 1
     assert steps_count
+
+
+class Alarm:
+    """A machine that notes when it runs, and how often it is asked."""
+
+    def __init__(self) -> None:
+        self.due = math.inf
+        self.asked_count = 0
+
+    def next_due(self) -> float:
+        self.asked_count += 1
+        return self.due
+
+    def tick(self) -> None:
+        self.due = math.inf
+
+
+class BusyNode:
+    """A node that never waits, with one more machine."""
+
+    STEP_S = 0.0005
+
+    def __init__(self, *, is_awaited: bool) -> None:
+        self.alarm, self._world = Alarm(), World(1)
+        self._ping = (turns.CLIENT_DATA, self._world.connect().client_id, packed("PING"))
+        self.node, self.now = self._world.processes[0].node, self._world.now
+        self.node.machines += (self.alarm,)
+        self.node.awaited += (self.alarm,) * is_awaited
+
+    def turn(self, *arrivals: turns.Arrival) -> None:
+        self.now += self.STEP_S
+        self.node.turn(self.now, self._world.wall_ms, [self._ping, *arrivals])
+
+    def lateness_s(self, *, after_s: float) -> float:
+        """Set the alarm, and return by how much it runs too late."""
+        due = self.alarm.due = self.now + after_s
+        while self.alarm.due == due and self.now < due + 1:
+            self.turn()
+        return self.now - due
+
+
+@pytest.mark.parametrize(
+    ("is_awaited", "after_s", "late_s_max"),
+    [(False, 0.0, ASK_ALL_S + LOOK_S), (True, 0.0, LOOK_S), (False, 1.5 * ASK_ALL_S, LOOK_S)],
+)
+def test_machines_run_in_time_while_the_node_never_waits(
+    *, is_awaited: bool, after_s: float, late_s_max: float
+) -> None:
+    busy = BusyNode(is_awaited=is_awaited)
+    for trial in range(10):
+        for _ in range(1 + 3 * trial):
+            busy.turn()
+        assert 0 <= busy.lateness_s(after_s=after_s) < late_s_max + 2 * busy.STEP_S
+
+
+def test_a_busy_node_seldom_asks_all_machines_unless_something_else_than_requests_arrives() -> None:
+    busy = BusyNode(is_awaited=False)
+    for _ in range(round(10 * ASK_ALL_S / busy.STEP_S)):
+        busy.turn()
+    assert 9 <= busy.alarm.asked_count <= 20
+    for _ in range(5):
+        busy.alarm.due = busy.now
+        busy.turn((turns.THREAD_ENDED, lambda: None))
+        for _ in range(round(LOOK_S / busy.STEP_S) + 1):
+            busy.turn()
+        assert busy.alarm.due == math.inf
