@@ -1,7 +1,7 @@
 """Client-side caching (CLIENT TRACKING): tells clients when keys change that they have read. Pure.
 
 Every replica reports the keys that it changes to the nodes with tracking clients, and these tell their clients.
-While there are such clients, it listens to the feed of its store, which has every change.
+While there are such clients, it takes the keys from the feed of its store, which has every change.
 
 Rule 1: A replica reports a change over the same link as its answers to reads. So the report arrives after any answer
 with the old value, and no cached value stays outdated.
@@ -21,11 +21,11 @@ from typing import Any, Final, NamedTuple, Protocol
 import msgspec
 
 from respkv.config.settings import Settings
-from respkv.databases import begins_with_any, is_linearizable, shown
+from respkv.databases import HIDDEN, NUMBER_AT, begins_with_any, is_linearizable, is_together, shown
 from respkv.ids import NodeId
 from respkv.pubsub.subscriptions import TRACKING, Subscriptions
 from respkv.resp.writer import bulk, bulks, integer, null
-from respkv.storage.changes import Change
+from respkv.storage.changes import ChangedKeys
 from respkv.storage.store import Store
 from respkv.transport import codec, frames
 from respkv.transport.turn import Turn
@@ -87,7 +87,7 @@ class Tracking:
         """The ids of the clients that have read each key since it was last invalidated. Some may be gone."""
         self.items_count = 0
         """How many ids there are for all keys."""
-        self._changed: list[bytes] = []
+        self._changed = ChangedKeys()
         """The stored names of the keys that this turn has to report."""
         self._behind: set[NodeId] = set()
         """Nodes that have missed a report."""
@@ -141,32 +141,27 @@ class Tracking:
     def listen(self) -> None:
         """Begin or cease to listen to the store, because the first tracking client has come or the last has gone."""
         if self._subscriptions.is_tracked:
-            self._store.feed.add(self)
+            self._store.feed.collect_keys(self._changed)
         else:
-            self._store.feed.remove(self)
-            self._changed = []
+            self._store.feed.collect_keys(None)
+            self._changed = ChangedKeys()
             self.forget_all()
-
-    def on_flush(self, flush_stamps: dict[range, bytes]) -> None:
-        self.forget_all()
-
-    def on_changes(self, changes: list[Change]) -> None:
-        """Note the keys to report. Clients see neither hidden records, nor that a tombstone or a copy is dropped."""
-        layout, changed = self._store.layout, self._changed
-        for partition, key, record in changes:
-            if record and not layout.is_hidden(partition):
-                changed.append(key)
 
     def expired(self, key: bytes) -> None:
         """Report a key that has expired although its record has to stay as it is."""
         if self._subscriptions.is_tracked:
-            self._changed.append(key)
+            self._changed.note_certain(key)
 
     def send_collected(self) -> None:
         """Report what this turn has changed on this node."""
-        if not self._subscriptions.is_tracked or not (self._changed or self._behind):
+        if not self._subscriptions.is_tracked:
             return
-        changed, self._changed = self._changed, []
+        if self._changed.has_flushed:
+            self._changed.has_flushed = False
+            self.forget_all()
+        changed = _without_hidden(self._changed.take(self._store.held)) if self._changed.has_notes() else []
+        if not (changed or self._behind):
+            return
         self._invalidate_stored(changed)
         near: list[NodeId] = []
         far: list[NodeId] = []
@@ -186,6 +181,9 @@ class Tracking:
             elif node in self._behind:
                 self._behind.discard(node)
                 self._turn.post(node, frames.CHANGED, 0, _encode([]))
+            elif changed and node in self._turn.messages:
+                # The frame may wait for the answer to the last one. Hurrying it would make all batches smaller.
+                self._turn.add(node, frames.pack_message(frames.CHANGED, 0, report))
             elif changed:
                 self._turn.post(node, frames.CHANGED, 0, report)
 
@@ -211,12 +209,13 @@ class Tracking:
     def _invalidate_stored(self, keys: list[bytes]) -> None:
         """Every write of the cluster comes here, and usually no client of this node follows its key."""
         readers, prefixes = self.readers, self._broadcast_prefixes()
-        if not (readers or prefixes):
+        has_readers, has_prefixes = len(readers) > 0, len(prefixes) > 0
+        if not (has_readers or has_prefixes):
             return
         followed: dict[bytes, None] = {}
         for key in keys:
             name = shown(key)
-            if (readers and name in readers) or (prefixes and begins_with_any(name, prefixes)):
+            if (has_readers and name in readers) or (has_prefixes and begins_with_any(name, prefixes)):
                 followed[name] = None
         if followed and self._subscriptions.checks_users:
             self._invalidate_checked([key for key in keys if shown(key) in followed])
@@ -292,3 +291,15 @@ class Tracking:
             (target.push_behind if target is client else target.push)(message)
         elif mode.redirect and target.topics:
             target.push(b"*3\r\n" + bulk(b"message") + bulk(CHANNEL) + (null(2) if keys is None else bulks(keys)))
+
+
+def _without_hidden(keys: list[bytes]) -> list[bytes]:
+    """Leave out the records about databases, which no client can name."""
+    for key in keys:
+        if _is_hidden(key):
+            return [each for each in keys if not _is_hidden(each)]
+    return keys
+
+
+def _is_hidden(key: bytes) -> bool:
+    return is_together(key) and key[NUMBER_AT] >= HIDDEN

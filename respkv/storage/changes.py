@@ -18,9 +18,14 @@ Rule 6: A listener does not write to the store.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol
+from typing import Final, Protocol
 
-from respkv.versions.records import identity, is_collection, is_plain
+from respkv.versions.records import identity, is_collection, is_plain, stamp_of
+
+LISTED_BYTES_MAX: Final = 1 << 20
+"""How much memory the list of `ChangedKeys` may hold in replaced records. A long script can write without end."""
+ENTRY_BYTES: Final = 100
+_LIKE_NO_RECORD: Final = b"-"
 
 Change = tuple[int, bytes, bytes]
 """(partition, key, record). The record is what `Store.held` returns: only the identity of an open collection, and
@@ -37,14 +42,74 @@ class Listener(Protocol):
         """These records have changed. All listeners get the same list."""
 
 
+class ChangedKeys:
+    """The keys that have changed, for a follower that needs no records. That costs far less than a `Listener`.
+
+    Nearly every write makes a record newer. While all do, no key can have its old record again, so a list is enough.
+    Unlike listeners, the follower may get a key several times, and keys that a flush has removed. It does not get keys
+    that the store has dropped.
+    """
+
+    __slots__ = ("_doubtful", "_keys", "_listed_bytes", "_replaced", "has_flushed")
+
+    def __init__(self) -> None:
+        self.has_flushed = False
+        """Whether a flush stamp has risen. The follower resets this."""
+        self._keys: list[bytes] = []
+        self._replaced: list[bytes] = []
+        """The record that each of `_keys` had before."""
+        self._listed_bytes = 0
+        self._doubtful: dict[bytes, tuple[int, bytes]] = {}
+        """The partition and the first replaced record of each key that was written after the list had ended."""
+
+    def note(self, partition: int, key: bytes, *, old: bytes, new: bytes) -> None:
+        is_newer = new > old if is_plain(new) else stamp_of(new) > stamp_of(old)
+        if is_newer and self._listed_bytes < LISTED_BYTES_MAX and not self._doubtful:
+            self._keys.append(key)
+            self._replaced.append(old)
+            self._listed_bytes += len(key) + len(old) + ENTRY_BYTES
+        elif key not in self._doubtful:
+            self._doubtful[key] = (partition, old)
+
+    def note_certain(self, key: bytes) -> None:
+        """Note a change that cannot be undone."""
+        self._keys.append(key)
+        self._replaced.append(_LIKE_NO_RECORD)
+
+    def has_notes(self) -> bool:
+        return len(self._keys) > 0 or len(self._doubtful) > 0
+
+    def take(self, held: Callable[[int, bytes], bytes]) -> list[bytes]:
+        """Return and forget the keys. No command may be running. `held` returns the present record of a key."""
+        keys = self._corrected(held) if self._doubtful else self._keys
+        self._keys, self._replaced, self._listed_bytes = [], [], 0
+        return keys
+
+    def _corrected(self, held: Callable[[int, bytes], bytes]) -> list[bytes]:
+        doubtful, self._doubtful = self._doubtful, {}
+        keys: list[bytes] = []
+        before: dict[bytes, bytes] = {}
+        for index, key in enumerate(self._keys):
+            if key not in doubtful or self._replaced[index] == _LIKE_NO_RECORD:
+                keys.append(key)
+            elif key not in before:
+                before[key] = self._replaced[index]
+        for key, (partition, old) in doubtful.items():
+            present = held(partition, key)
+            if present and not _is_same(before.get(key, old), present):
+                keys.append(key)
+        return keys
+
+
 class Feed:
     """The listeners of a store, and what they have not been told yet."""
 
-    __slots__ = ("_before", "_flush_stamps", "_listeners", "_noted", "_unsure", "is_on")
+    __slots__ = ("_before", "_flush_stamps", "_listeners", "_noted", "_unsure", "changed_keys", "is_on")
 
     def __init__(self) -> None:
         self.is_on = False
-        """Whether there is a listener. Otherwise the store notes nothing."""
+        """Whether there is a listener, or `changed_keys`. Otherwise the store notes nothing."""
+        self.changed_keys: ChangedKeys | None = None
         self._listeners: list[Listener] = []
         self._noted: list[Change] = []
         self._before: dict[bytes, bytes] = {}
@@ -62,11 +127,20 @@ class Feed:
     def remove(self, listener: Listener) -> None:
         self._listeners = [other for other in self._listeners if other is not listener]
         if not self._listeners:
-            self.is_on, self._flush_stamps = False, {}
+            self.is_on, self._flush_stamps = self.changed_keys is not None, {}
             self._noted, self._before, self._unsure = [], {}, set()
+
+    def collect_keys(self, changed_keys: ChangedKeys | None) -> None:
+        """Note the keys of all later changes there, or nowhere."""
+        self.changed_keys = changed_keys
+        self.is_on = changed_keys is not None or len(self._listeners) > 0
 
     def note(self, partition: int, key: bytes, *, old: bytes, new: bytes) -> None:
         """Note a write of a key. Collections may be opened or packed before it is published."""
+        if self.changed_keys is not None:
+            self.changed_keys.note(partition, key, old=old, new=new)
+        if not self._listeners:
+            return
         self._before.setdefault(key, old)
         is_first = len(self._before) > len(self._noted)
         if is_first:
@@ -79,7 +153,10 @@ class Feed:
         return bool(self._noted or self._flush_stamps)
 
     def note_flush(self, flush_stamps: dict[range, bytes]) -> None:
-        self._flush_stamps.update(flush_stamps)
+        if self.changed_keys is not None and flush_stamps:
+            self.changed_keys.has_flushed = True
+        if self._listeners:
+            self._flush_stamps.update(flush_stamps)
 
     def publish(self, held: Callable[[int, bytes], bytes]) -> None:
         """Tell the listeners what was noted. `held` returns the present record of a key."""
@@ -92,7 +169,7 @@ class Feed:
             changes = self._corrected(held) if self._unsure else self._noted
             self._noted, self._before = [], {}
             if changes:
-                self.tell(changes)
+                self._tell_listeners(changes)
         assert not self._noted, "rule 6: a listener does not write to the store"
 
     def _corrected(self, held: Callable[[int, bytes], bytes]) -> list[Change]:
@@ -108,6 +185,13 @@ class Feed:
 
     def tell(self, changes: list[Change]) -> None:
         """Publish changes at once. This is for records that go straight to the tables."""
+        if self.changed_keys is not None:
+            for _, key, record in changes:
+                if record:
+                    self.changed_keys.note_certain(key)
+        self._tell_listeners(changes)
+
+    def _tell_listeners(self, changes: list[Change]) -> None:
         for listener in self._listeners:
             listener.on_changes(changes)
 

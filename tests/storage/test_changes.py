@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
 from respkv.datatypes.collection import open_record
-from respkv.storage import store_flushing, store_loading
-from respkv.storage.changes import Change
+from respkv.storage import changes, store_flushing, store_loading
+from respkv.storage.changes import Change, ChangedKeys
 from respkv.storage.store import Store
 from respkv.versions import records
 from respkv.versions.records import ABSENT, pack_stamp
@@ -103,3 +105,42 @@ def test_a_listener_must_not_write() -> None:
     write(store, b"k", 1)
     with pytest.raises(AssertionError, match="rule 6"):
         heard()
+
+
+@pytest.mark.parametrize("listed_bytes_max", [0, 300, changes.LISTED_BYTES_MAX])
+def test_changed_keys_are_those_of_which_a_listener_hears(
+    monkeypatch: pytest.MonkeyPatch, listed_bytes_max: int
+) -> None:
+    """Records become newer, get an earlier state again as after a rollback, and are dropped."""
+    monkeypatch.setattr(changes, "LISTED_BYTES_MAX", listed_bytes_max)
+    rng, store, changed = random.Random(0), Store(ring_size=16), ChangedKeys()
+    heard = Heard(store)
+    store.feed.collect_keys(changed)
+    keys = [b"a", b"b", b"c"]
+    for turn in range(1, 300):
+        before = {key: store.get(key) for key in keys}
+        for step in range(rng.randrange(6)):
+            key, choice = rng.choice(keys), rng.randrange(5)
+            if choice > 1:
+                write(store, key, 10 * turn + step)
+            elif choice and before[key]:
+                store.replace(store.partition(key), key, before[key])
+            else:
+                store.forget(store.partition(key), key)
+        expected = {key for key in keys if store.get(key) not in {ABSENT, before[key]}}
+        assert set(changed.take(store.held)) == expected
+        assert {(key, store.get(key)) for key in expected} <= set(heard())
+        assert not changed.has_notes()
+
+
+def test_keys_are_collected_whether_or_not_there_is_a_listener() -> None:
+    store, changed = Store(ring_size=16), ChangedKeys()
+    store.feed.collect_keys(changed)
+    store.feed.remove(Heard(store))
+    write(store, b"written", 20)
+    store.feed.tell([(0, b"row", records.string(b"value", stamp=20, actor=ACTOR)), (0, b"dropped", ABSENT)])
+    store_flushing.raise_flush_stamps(store, {0: pack_stamp(10)}, highest=pack_stamp(22))
+    assert (changed.take(store.held), changed.has_flushed) == ([b"written", b"row"], True)
+    assert not store.feed.has_notes()
+    store.feed.collect_keys(None)
+    assert not store.feed.is_on
