@@ -3,13 +3,15 @@
 Rule 1: an acknowledgement is sent only once the records are in the log, at the level of `appendfsync`.
 Rule 2: there is one answer for each frame and kind, not one for each record.
 Rule 3: a node refuses keys that it does not hold, unless the request names the primary whose fallback it is.
+
+`write` and `read` use `partial`, because a compiled function with a lambda allocates a closure in every call.
 """
 
 from __future__ import annotations
 
 import math
-from collections import defaultdict
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import chain
 from typing import Final
 
@@ -87,7 +89,7 @@ class Replica:
         self._turn = turn
         self._hints = hints
         self._load_queue = load_queue
-        self._acks: defaultdict[NodeId, list[int]] = defaultdict(list)
+        self._acks: dict[NodeId, list[int]] = {}
         self._ack_delay_s = 0.0
         self.acks_due = math.inf
         """When the acknowledgements leave that `delay_acks` has kept back."""
@@ -144,18 +146,15 @@ class Replica:
         if self._load_queue.are_clear(keys, partitions):
             self._merge(peer, sequence, pairs, body, partitions=partitions)
         elif self._load_queue.has_room_for(keys):
-            self._load_queue.when_loaded(
-                keys, lambda: self._merge(peer, sequence, pairs, body, partitions=partitions), len(body)
-            )
+            merge = partial(self._merge, peer, sequence, pairs, body, partitions=partitions)
+            self._load_queue.when_loaded(keys, merge, len(body))
         else:
             self.refuse(peer, sequence, QUEUE_FULL)
 
     def _merge(self, peer: NodeId, sequence: int, pairs: list[bytes], body: bytes, *, partitions: list[int]) -> None:
-        holds = self.holds
-        for partition in partitions:
-            if not holds[partition]:
-                self.refuse(peer, sequence, NOT_HELD)
-                return
+        if not self._holds_all(partitions):
+            self.refuse(peer, sequence, NOT_HELD)
+            return
         if self._is_lagging(pairs):
             self.refuse(peer, sequence, LAGGING)
             return
@@ -168,7 +167,17 @@ class Replica:
             return
         newer = self._store.merge_many(partitions, pairs)
         self._turn.log.append((LOG_WRITES, body))
-        self._acknowledge(peer, sequence, pairs, newer)
+        if newer or self._turn.sync_each_turn:
+            self._acknowledge(peer, sequence, pairs, newer)
+        else:
+            self.acknowledge(peer, sequence)
+
+    def _holds_all(self, partitions: list[int]) -> bool:
+        holds = self.holds
+        for partition in partitions:  # noqa: SIM110 - a generator is slow when compiled
+            if not holds[partition]:
+                return False
+        return True
 
     def _is_lagging(self, pairs: list[bytes]) -> bool:
         """Return whether some delta is for a copy that lacks so much that it has to be repaired first.
@@ -213,13 +222,13 @@ class Replica:
             body = _encode(list(chain.from_iterable(sorted(stamps.items()))))
             turn.when_logged(lambda: turn.post(peer, frames.WRITE_ACK_NEWER, sequence, body))
         elif turn.sync_each_turn:
-            turn.when_logged(lambda: self._acks[peer].append(sequence))
+            turn.when_logged(lambda: self.acknowledge(peer, sequence))
         else:
-            self._acks[peer].append(sequence)
+            self.acknowledge(peer, sequence)
 
     def acknowledge(self, peer: NodeId, sequence: int) -> None:
         """Acknowledge what is in the log."""
-        self._acks[peer].append(sequence)
+        self._acks.setdefault(peer, []).append(sequence)
 
     def delay_acks(self, delay_s: float) -> None:
         """Let acknowledgements wait for up to this time, which slows down the writers that need them."""
@@ -373,7 +382,7 @@ class Replica:
     def _merge_repair(self, peer: NodeId, sequence: int, pairs: list[bytes], body: bytes) -> None:
         self.take_repaired(pairs, body)
         if sequence:
-            self._turn.when_logged(lambda: self._acks[peer].append(sequence))
+            self._turn.when_logged(lambda: self.acknowledge(peer, sequence))
 
     # --- Reads.
 
@@ -394,16 +403,15 @@ class Replica:
         partitions = self._partitions(keys)
         if self.rebuilding:
             self.refuse(peer, sequence, "rebuilding: keys that are missing here may exist")
-        elif not as_fallback and not all(self.holds[partition] for partition in partitions):
+        elif not as_fallback and not self._holds_all(partitions):
             self.refuse(peer, sequence, NOT_HELD)
         elif self._load_queue.are_clear(keys, partitions):
             self._answer(peer, sequence, partitions, keys, identities=identities)
         elif not self._load_queue.has_room_for(keys):
             self.refuse(peer, sequence, QUEUE_FULL)
         elif self._may_load(peer, sequence, partitions, keys):
-            self._load_queue.when_loaded(
-                keys, lambda: self._answer(peer, sequence, partitions, keys, identities=identities)
-            )
+            answer = partial(self._answer, peer, sequence, partitions, keys, identities=identities)
+            self._load_queue.when_loaded(keys, answer)
 
     def _may_load(self, peer: NodeId, sequence: int, partitions: list[int], keys: list[bytes]) -> bool:
         """Return whether the records on disk are expected to fit into one answer. If not, the peer asks in parts."""

@@ -109,7 +109,7 @@ class ClientChannel(Channel):
         """Send replies, and keep what the socket does not accept."""
         data = replies[0] if len(replies) == 1 else b"".join(replies)
         self._sockets.node.statistics.net_output_bytes += len(data)
-        if self._out:
+        if len(self._out) > 0:
             self._out += data
             self._check_limits()
             self._clients.note_unread(len(data))
@@ -318,6 +318,8 @@ class Clients:
                 client.pause()
                 self.paused.add(client)
         self.read.clear()
+        if not self.paused:
+            return
         for client in list(self.paused):
             session = sessions.get(client.client_id)
             if session is None or (len(session.backlog) <= backlog_max // 2 and client.unpause()):

@@ -103,7 +103,7 @@ class PeerChannel(Channel):
             if not count:
                 self._peers.close_incoming(self, "closed")
                 return
-            data = bytes(_INBOX_VIEW[:count])
+            data = _INBOX_VIEW[:count].tobytes()
             sockets.node.statistics.peer_input_bytes += len(data)
             try:
                 for frame in reader.feed(data):

@@ -37,6 +37,9 @@ TASKS_WAIT_S: Final = 0.02
 """A busy node lets other tasks run after this time. Results from the disk and from threads never wait.
 
 One round of trio takes as long as several requests, because its code has left the processor's cache by then."""
+# Compiled code finds a constant without a dictionary.
+_monotonic: Final = time.monotonic
+_time_ns: Final = time.time_ns
 
 
 class Reactor:
@@ -67,11 +70,12 @@ class Reactor:
 
     async def run(self) -> None:
         """Serve until the node stops and `exit_code` is set."""
-        sockets, poll, monotonic = self.sockets, self.sockets.epoll.poll, time.monotonic
-        self._turn(monotonic())
+        sockets, poll = self.sockets, self.sockets.epoll.poll
+        collect_at = self._collector.due
+        self._turn(_monotonic())
         while self.exit_code is None:
             events = poll(0, EVENTS_PER_TURN_MAX)
-            now = monotonic()
+            now = _monotonic()
             ready_since, self._polled_at = self._polled_at, now
             is_quiet = self.disk.is_quiet and not self._threads_count
             # Other tasks must run even if the node wants one turn after the other, as long commands do.
@@ -87,20 +91,21 @@ class Reactor:
                 # the first milliseconds are spent in `poll`, if no other task has work.
                 if is_quiet and (pause_s := sockets.node.pause_until() - now) > 0:
                     events = poll(min(pause_s, POLL_S), EVENTS_PER_TURN_MAX)
-                    now = ready_since = self._polled_at = monotonic()
+                    now = ready_since = self._polled_at = _monotonic()
                 if not events and (wake_at := sockets.node.wake_at()) > now:
-                    with trio.move_on_after(max(wake_at - monotonic(), 0.0)):
+                    with trio.move_on_after(max(wake_at - _monotonic(), 0.0)):
                         await trio.lowlevel.wait_readable(sockets.epoll.fileno())
                     events = poll(0, EVENTS_PER_TURN_MAX)
-                    ready_since = self._shared_at = self._polled_at = monotonic()
+                    ready_since = self._shared_at = self._polled_at = _monotonic()
             sockets.serve(events)
             self._turn(ready_since)
-            if ready_since >= self._collector.due:
+            if ready_since >= collect_at:
                 self._collector.tick(ready_since)
+                collect_at = self._collector.due
 
     def after_read(self) -> None:
         """Send a sign of life if the turn has taken long. A disk that does not answer at all keeps the node silent."""
-        now = time.monotonic()
+        now = _monotonic()
         if now >= self._busy_due:
             self._busy_due = now + BUSY_INTERVAL_S
             for link in list(self.peers.links.values()):
@@ -109,9 +114,9 @@ class Reactor:
     def _turn(self, ready_since: float) -> None:
         arrivals = self.sockets.take()
         node = self.sockets.node
-        started = time.monotonic()
+        started = _monotonic()
         self._busy_due = started + BUSY_INTERVAL_S
-        departures = node.turn(started, time.time_ns() // 1_000_000, arrivals, late_s=started - ready_since)
+        departures = node.turn(started, _time_ns() // 1_000_000, arrivals, late_s=started - ready_since)
         self.disk.obey(departures)
         links = self.peers.links
         if departures.frames:
@@ -125,7 +130,7 @@ class Reactor:
                 client = clients.get(client_id)
                 if client is not None:
                     client.send(replies)
-            node.cron.busy_s += time.monotonic() - started
+            node.cron.busy_s += _monotonic() - started
         if departures.control:
             for peer, frame in departures.control:
                 link = links.get(peer)

@@ -155,8 +155,12 @@ class Sockets:
         Frames come first: a client that reads through this node, right after the reply to its write through another
         one, then finds it.
         """
-        arrivals = self.frames + self.arrivals
-        self.frames, self.arrivals = [], []
+        if not self.frames:
+            arrivals, self.arrivals = self.arrivals, []
+            return arrivals
+        arrivals, self.frames = self.frames, []
+        arrivals += self.arrivals
+        self.arrivals.clear()
         return arrivals
 
     def post(self, arrival: turns.Arrival) -> None:

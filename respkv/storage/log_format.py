@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from librt.strings import BytesWriter, write_u16_be, write_u32_be, write_u64_be
 from xxhash import xxh3_64_intdigest
 
 from respkv.errors import DamageError
@@ -154,5 +155,11 @@ def record_checksum(body: bytes | memoryview, *, kind: int, seed: int, offset: i
 
 
 def pack_record_header(body: bytes, *, kind: int, seed: int, offset: int) -> bytes:
-    checksum = record_checksum(body, kind=kind, seed=seed, offset=offset)
-    return _RECORD.pack(RECORD_MAGIC, kind, 0, len(body), checksum)
+    """Compiled, a `BytesWriter` is faster than `_RECORD.pack`."""
+    writer = BytesWriter()
+    write_u16_be(writer, RECORD_MAGIC)
+    writer.append(kind)
+    writer.append(0)
+    write_u32_be(writer, len(body))
+    write_u64_be(writer, record_checksum(body, kind=kind, seed=seed, offset=offset))
+    return writer.getvalue()

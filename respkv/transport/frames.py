@@ -48,6 +48,8 @@ NOT_STORED: Final = 0  # Instead of a stamp in WRITE_ACK_NEWER: the record may b
 
 HEADER_BYTES: Final = 20
 MESSAGE_HEADER_BYTES: Final = 9
+INLINE_BYTES_MAX: Final = 240
+"""A `BytesWriter` takes a body of this length and its header without allocating a buffer."""
 BUSY: Final = bytes(HEADER_BYTES)
 """The frame that a node sends from within a long turn of reads, to show that it is alive. It tells nothing else,
 because the log of that turn is not written yet. Only large collections of format 8 are read in that way."""
@@ -68,7 +70,10 @@ def pack_message(kind: int, sequence: int, body: bytes) -> bytes:
     writer.append(kind)
     write_u32_be(writer, len(body))
     write_u32_be(writer, sequence)
-    return writer.getvalue() + body
+    if len(body) > INLINE_BYTES_MAX:
+        return writer.getvalue() + body
+    writer.write(body)
+    return writer.getvalue()
 
 
 def joined(packed: list[bytes]) -> Iterator[bytes]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
@@ -45,7 +45,7 @@ class Turn:
         self.wall_ms = 0
         self.number = 0
         self.log: list[tuple[int, bytes]] = []
-        self.messages: defaultdict[NodeId, list[bytes]] = defaultdict(list)
+        self.messages: dict[NodeId, list[bytes]] = {}
         """The packed messages of this turn's frame to each peer."""
         self.backlog: dict[NodeId, int] = {}
         """Unsent bytes of links that have many. The links report them."""
@@ -78,11 +78,11 @@ class Turn:
     def post(self, peer: NodeId, kind: int, sequence: int, body: bytes) -> None:
         """Add a message to this turn's frame to a peer. The frame does not wait for the answer to the last one."""
         self.urgent.add(peer)
-        self.messages[peer].append(pack_message(kind, sequence, body))
+        self.add(peer, pack_message(kind, sequence, body))
 
     def add(self, peer: NodeId, message: bytes) -> None:
         """Add a packed message to the next frame to a peer."""
-        self.messages[peer].append(message)
+        self.messages.setdefault(peer, []).append(message)
 
     def drop(self, peer: NodeId) -> None:
         """Forget what was to be sent to a peer, because the link is closed."""

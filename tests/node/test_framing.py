@@ -34,7 +34,7 @@ class Sender:
     def reads(self) -> bytes:
         """Add a read to the next frame, and return its message."""
         message = frames.pack_message(frames.READ, 1, b"key")
-        self.turn.messages[PEER].append(message)
+        self.turn.add(PEER, message)
         return message
 
 

@@ -225,7 +225,7 @@ def test_queue_of_a_broken_link_is_emptied() -> None:
     turn = node.context.turn
     for each in (peer, other):
         node.framing.unanswered[each] = world.now
-        turn.messages[each].append(frames.pack_message(frames.WRITE_ACK, 0, msgspec.msgpack.encode([])))
+        turn.add(each, frames.pack_message(frames.WRITE_ACK, 0, msgspec.msgpack.encode([])))
     assert turn.make_room(peer, turn.long_bytes_max)
     world.arrive(0, (turns.PEER_CLOSED, peer, "reset"))
     assert other in turn.messages

@@ -207,12 +207,16 @@ class Framing:
                 continue
             if peer not in turn.urgent:
                 unanswered[peer] = turn.now
-            if bytes_in(messages) <= MESSAGE_BYTES_MAX:
+            if len(messages) == 1 and len(messages[0]) <= MESSAGE_BYTES_MAX:
+                out.frames.append((peer, header + messages[0]))
+            elif bytes_in(messages) <= MESSAGE_BYTES_MAX:
                 out.frames.append((peer, b"".join([header, *messages])))
             else:
                 out.frames += [(peer, header + part) for part in self._parts(peer, messages)]
         turn.framed(held=held + unlinked if unlinked else held)
-        self.held_until = min(unanswered[peer] for peer in held) + FRAME_HELD_S if held else math.inf
+        self.held_until = math.inf
+        for peer in held:
+            self.held_until = min(self.held_until, unanswered[peer] + FRAME_HELD_S)
 
     def _parts(self, peer: NodeId, messages: list[bytes]) -> Iterator[bytes]:
         """Divide messages into frames.
