@@ -160,6 +160,8 @@ class Scenario:
     groups: bool = False
     fields: bool = False
     """Whether clients also use hashes whose fields expire."""
+    consumers_wait: bool = False
+    """Whether the consumers of groups use BLOCK."""
     bursts: bool = False
     """Whether pipelines often repeat a command on one key."""
     chains_transactions: bool = False
@@ -395,6 +397,7 @@ class Scenario:
                 "aims_crashes",
                 "bursts",
                 "chains_transactions",
+                "consumers_wait",
                 "cuts_link",
                 "echoes",
                 "factors",

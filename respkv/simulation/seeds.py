@@ -390,6 +390,7 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "backups": (BACKUPS_RATIO, with_backups),
     "machines": (0.1, _with_machines),
     "transaction pipelines": (0.02, lambda scenario, _: replace(scenario, chains_transactions=True)),
+    "waiting consumers": (0.01, lambda scenario, _: replace(scenario, groups=True, consumers_wait=True)),
 }
 """Rare features: how often each occurs, and how it changes a scenario.
 

@@ -22,6 +22,7 @@ BIG_PADDING = 20_000
 RARE = 0.03
 SINGLE_RATIO = 0.15
 WORKER_RATIO = 0.5
+WAITING_RATIO = 0.7
 BURST_RATIO = 0.2
 CHAIN_RATIO = 0.3
 TRANSACTION_RATIO = 0.15
@@ -136,7 +137,7 @@ class Workload:
         if scenario.keeps_siblings:
             choices |= {self._siblings: 8, partial(self._one_of, PLAIN_ON_SIBLINGS, "u"): 4}
         if scenario.groups:
-            choices[self._group] = 8
+            choices[self._group] = 80 if scenario.consumers_wait else 8
         if scenario.fields:
             choices[self._field] = 16
         if scenario.flushes:
@@ -342,6 +343,20 @@ class Workload:
         match rng.randint(0, 9):
             case 0:
                 return [b"XGROUP", b"CREATE", key, b"g", b"0", b"MKSTREAM"]
+            case 1 | 2 | 3 | 4 | 5 if self._scenario.consumers_wait and rng.random() < WAITING_RATIO:
+                return [
+                    b"XREADGROUP",
+                    b"GROUP",
+                    b"g",
+                    consumer,
+                    b"COUNT",
+                    b"1",
+                    b"BLOCK",
+                    b"200",
+                    b"STREAMS",
+                    key,
+                    b">",
+                ]
             case 1 | 2 | 3:
                 return [b"XREADGROUP", b"GROUP", b"g", consumer, b"COUNT", b"3", b"STREAMS", key, b">"]
             case 4:
