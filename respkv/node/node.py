@@ -100,14 +100,14 @@ class Node(Wiring):
             self.pressure,
         )
         """The other background work. It gets a turn as soon as it is due."""
-        self.awaited: tuple[Ticking, ...] = (
-            self.caches,
+        self.awaited: tuple[Ticking, ...] = (self.caches, self.scripts.texts)
+        """The machines that a command can make due, and on which commands depend. Each look at the timers asks them."""
+        self._awaited_in_use: tuple[Ticking, ...] = (
             self.regions.arrivals,
-            self.scripts.texts,
             self.linearizable.leaderships,
             self.indexing,
         )
-        """The machines that a command can make due, and on which commands depend. Each look at the timers asks them."""
+        """Likewise, but only in a cluster that has regions, linearizable databases or indexes."""
         self._ask_all_at = 0.0
         """From when on a look at the timers asks all machines, even if none is known to be due."""
         self._machines_due = 0.0
@@ -268,11 +268,17 @@ class Node(Wiring):
                 self.handover.take_over()
             self.schedule.begin_delayed(has_started=has_started, now=now)
             self.rpc_server.begin_delayed(has_started=has_started, now=now)
+        self._tick_machines(now, is_idle=is_idle)
+
+    def _tick_machines(self, now: float, *, is_idle: bool) -> None:
         if is_idle or now >= min(self._ask_all_at, self._machines_due):
             self._ask_all_at = now + ASK_ALL_S
             self._machines_due = _tick_due(self.machines, now)
-        else:
-            self._machines_due = min(self._machines_due, _tick_due(self.awaited, now))
+            return
+        first, table = _tick_due(self.awaited, now), self.coordinator.table
+        if table.has_regions or table.ring.linearizable or self.indexing.parts is not None:
+            first = min(first, _tick_due(self._awaited_in_use, now))
+        self._machines_due = min(self._machines_due, first)
 
     def _depart(self) -> turns.Departures:
         turn, out, schedule = self._turn, self._out, self.schedule

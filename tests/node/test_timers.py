@@ -151,6 +151,10 @@ class BusyNode:
         self.node.machines += (self.alarm,)
         self.node.awaited += (self.alarm,) * is_awaited
 
+    def ask(self, line: str) -> None:
+        assert self._world.connect().ask(line) == b"+OK\r\n"
+        self.now = self._world.now
+
     def turn(self, *arrivals: turns.Arrival) -> None:
         self.now += self.STEP_S
         self.node.turn(self.now, self._world.wall_ms, [self._ping, *arrivals])
@@ -188,3 +192,13 @@ def test_a_busy_node_seldom_asks_all_machines_unless_something_else_than_request
         for _ in range(round(LOOK_S / busy.STEP_S) + 1):
             busy.turn()
         assert busy.alarm.due == math.inf
+
+
+def test_a_busy_node_with_an_index_asks_its_machine_at_each_look(monkeypatch: pytest.MonkeyPatch) -> None:
+    busy = BusyNode(is_awaited=False)
+    busy.ask("FT.CREATE idx SCHEMA title TEXT")
+    busy.node.machines = busy.node.machines[:-1]
+    monkeypatch.setattr(busy.node.indexing, "next_due", busy.alarm.next_due)
+    monkeypatch.setattr(busy.node.indexing, "tick", busy.alarm.tick)
+    for _ in range(10):
+        assert busy.lateness_s(after_s=0.0) < LOOK_S + 2 * busy.STEP_S

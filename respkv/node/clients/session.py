@@ -805,7 +805,7 @@ def resolve(command: Command | None, words: list[bytes], client: Client, context
         raise ClientError(f"Can't execute '{command.shown_name}': only {allowed} are allowed in this context")
     if command.group == "cluster":
         check_cluster_support(client.mode, command)
-    if not context.cluster.is_founded:
+    if not context.cluster.ring.epoch:  # `is_founded`, without calling interpreted code for each command.
         check_membership(context, client, command)
     if is_redirected(client):
         check_place(context, client, command, words)
