@@ -344,19 +344,8 @@ class Workload:
             case 0:
                 return [b"XGROUP", b"CREATE", key, b"g", b"0", b"MKSTREAM"]
             case 1 | 2 | 3 | 4 | 5 if self._scenario.consumers_wait and rng.random() < WAITING_RATIO:
-                return [
-                    b"XREADGROUP",
-                    b"GROUP",
-                    b"g",
-                    consumer,
-                    b"COUNT",
-                    b"1",
-                    b"BLOCK",
-                    b"200",
-                    b"STREAMS",
-                    key,
-                    b">",
-                ]
+                options = [b"COUNT", b"1", b"BLOCK", b"200"]
+                return [b"XREADGROUP", b"GROUP", b"g", consumer, *options, b"STREAMS", key, b">"]
             case 1 | 2 | 3:
                 return [b"XREADGROUP", b"GROUP", b"g", consumer, b"COUNT", b"3", b"STREAMS", key, b">"]
             case 4:
