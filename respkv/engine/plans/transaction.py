@@ -69,7 +69,7 @@ def together(context: Context, prefix: bytes, queued: Queued, watched: Mapping[b
     coordinator = context.coordinator
     if len(queued) > TOGETHER_MAX:
         return []
-    keys = dict.fromkeys(watched)
+    keys: dict[bytes, None] = dict.fromkeys(watched) if watched else {}
     for entry, words in queued:
         found = entry.keys.of(words)
         if entry.group == "pubsub":

@@ -176,10 +176,13 @@ class Shortcuts:
     def admit_in_transaction(self, client: Client, command: Command, words: list[bytes]) -> bool:
         """Return whether MULTI, EXEC or a command between them is sure to pass the checks of the general path."""
         context = self._context
-        if not (command.accepts(len(words)) and (command.immediate or _uses_only_its_keys(command))):
+        if not command.accepts(len(words)):
             return False
-        # The first two may have changed in this turn.
-        if context.monitors or context.pause.holds(command, client.transaction) or not context.cluster.is_founded:
+        if command.immediate:
+            # A monitor or a pause may have begun in this turn. Neither concerns a command that is only queued.
+            if context.monitors or context.pause.holds(command, client.transaction):
+                return False
+        elif not (_uses_only_its_keys(command) and context.cluster.is_founded):
             return False
         if client.is_restricted:
             database = client.database if client.transaction is None else client.queued_database
