@@ -153,6 +153,7 @@ class BusyNode:
 
     def ask(self, line: str) -> None:
         assert self._world.connect().ask(line) == b"+OK\r\n"
+        self._world.run(1.5)
         self.now = self._world.now
 
     def turn(self, *arrivals: turns.Arrival) -> None:
@@ -194,9 +195,11 @@ def test_a_busy_node_seldom_asks_all_machines_unless_something_else_than_request
         assert busy.alarm.due == math.inf
 
 
+@pytest.mark.slow
 def test_a_busy_node_with_an_index_asks_its_machine_at_each_look(monkeypatch: pytest.MonkeyPatch) -> None:
     busy = BusyNode(is_awaited=False)
     busy.ask("FT.CREATE idx SCHEMA title TEXT")
+    assert busy.node.indexing.parts is not None
     busy.node.machines = busy.node.machines[:-1]
     monkeypatch.setattr(busy.node.indexing, "next_due", busy.alarm.next_due)
     monkeypatch.setattr(busy.node.indexing, "tick", busy.alarm.tick)
