@@ -62,9 +62,9 @@ _HOT_BY_PACKAGE: Final = {
     "indexing": "documents slices local_index indexes coverage server queries",
     "linearizable": "leadership majority_read",
     "leader": "host reservations script_cache jobs summaries batching executor notifications takeovers internal_names "
-    "wait_list blocked waking",
+    "wait_list offers blocked waking",
     "engine": "spec modes client context forwarding catching_up table uses effects monitor pause",
-    "engine.plans": "script_thread script transaction",
+    "engine.plans": "cross_partition probes blocking script_thread script transaction",
     "commands": "hashes hash_fields lists sets internal transactions",
     "commands.documents": "drafts basic",
     "commands.keys": "basic",

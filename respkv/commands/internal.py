@@ -56,6 +56,7 @@ from respkv.leader.internal_names import (
     EXECUTE_BLINDLY,
     EXECUTE_READS,
     FETCH,
+    FREED,
     INSIDE,
     ISOLATE,
     LAST,
@@ -505,7 +506,9 @@ def inside(db: Keyspace, words: list[bytes]) -> bytes:
 @internal(RELEASE)
 def release(db: Keyspace, words: list[bytes]) -> bytes:
     """Run a command on a reserved key, and end the reservation or the wait with this token (see `leader.blocked`)."""
-    return _run(db, words[3:]) if len(words) > 3 else OK
+    if len(words) > 3:
+        return _run(db, words[3:])
+    return FREED if reservations_in(db).is_owner(words[1], words[2]) else OK
 
 
 def _keys_of_wait(words: list[bytes]) -> list[bytes]:

@@ -92,6 +92,7 @@ class Client(ReplyQueue):
         "unblock",
         "user",
         "waits",
+        "was_idle",
         "watched",
     )
 
@@ -99,6 +100,8 @@ class Client(ReplyQueue):
     blocked_until: float
     waits: list[Wait]
     """While `unblock` is set: the command, its deadline, and what it asks of the leaders."""
+    was_idle: bool
+    """Whether its last pop with several leaders found all keys empty."""
 
     def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:  # noqa: PLR0915 - one for each field
         super().__init__(NULL_2)
@@ -143,6 +146,7 @@ class Client(ReplyQueue):
         """How it is told of changes to keys that it has read, or None."""
         self.unblock: Callable[[bytes], None] | None = None
         """While a command like BLPOP waits: ends it with this reply. An empty one means that the client is gone."""
+        self.was_idle = False
         self.closing = self.is_dismissed = False
         """Whether the connection is closed after the replies that are pending, and whether that is because the node
         stops."""

@@ -7,6 +7,7 @@
 `renewals`        begins new totals before a flush, and when other leaders are lost.
 `blocked`         has the commands that wait until their key holds something, or is released.
 `reservations`    has the keys that only some commands may use.
+`offers`          lets clients that wait at several leaders share the reservation of a list.
 `host`            is how the handlers of commands reach these and the scripts.
 `waits`           are commands that wait for a key, as they travel between nodes.
 `wait_list`       keeps them at the leader, by age and by deadline.

@@ -13,7 +13,7 @@ of the client then repeats it, unless the client is gone. So no wait is forgotte
 Rule 4: A reservation ends after a timeout, because the node that made it may have died, or may send the release to a
 new leader.
 Rule 5: Several commands like LMOVE can move elements of one key at the same time. Each reserves its own. They join only
-as long as no other command waits for the key.
+as long as no other command waits for the key. `offers` has the rules for pops that wait at several leaders.
 Rule 6: A script that takes long reserves all of a linearizable database. Otherwise a pipeline's command on a free key
 would overtake the one before it.
 Rule 7: The node of a long script's client learns the token from the leader's reply, and claims the reservation with
@@ -52,12 +52,13 @@ from respkv.leader.internal_names import (
     WAIT,
 )
 from respkv.leader.jobs import Job
+from respkv.leader.offers import Offers
 from respkv.leader.reservations import Reservations
 from respkv.leader.wait_list import Waiter, WaitList
 from respkv.leader.waits import Wait, decode_wait
-from respkv.resp.writer import NULL_2
+from respkv.resp.writer import NULL_2, integer
 from respkv.transport.turn import Turn
-from respkv.versions.records import STREAM
+from respkv.versions.records import LIST, STREAM
 
 WAIT_MAX_S: Final = 10.0
 """After this time a leader ends a wait, and the node of the client repeats it."""
@@ -105,6 +106,7 @@ class BlockedCommands:
         self._execute = execute
         self._resume = resume
         self._waits = WaitList()
+        self._offers = Offers(turn=turn, keyspace=keyspace, reservations=reservations)
         self._look_at = math.inf
         """When to look for the keys of those that need them."""
         self._collecting: dict[bytes, float] = {}
@@ -177,8 +179,20 @@ class BlockedCommands:
         if job.words[0] == WAIT and self._is_queued(job):
             return True
         reserved, held_keys = self._reservations.reserved, self._held_keys
-        if job.words[0] in {INSIDE, RELEASE, BARRIER} or not (reserved or held_keys):
+        if job.words[0] == RELEASE:
+            return len(job.words) > 3 and self._offers.holds(job)
+        if job.words[0] in {INSIDE, BARRIER} or not (reserved or held_keys):
             return False
+        if len(job.keys) == 1 and job.keys[0] not in held_keys and self._offers.are_shared(job.keys[0]):
+            if self._offers.is_push_behind(job.words):
+                return False
+            if job.words[0] == WAIT:
+                wait, key = decode_wait(job.words[1]), job.keys[0]
+                if self._is_behind_offers(wait, key):
+                    self._after_nothing(job, wait)
+                    return True
+                if not self._waits.has(key) and self._offers.can_add(key, wait.token):
+                    return False
         keys, busy = job.keys, self._reservations.busy
         if self._keyspace.rules.is_decided:
             keys = [key for each in (reserved, held_keys, busy) for key in _first_behind(prefix_of(keys[0]), each)]
@@ -192,6 +206,11 @@ class BlockedCommands:
         held_keys.update(job.keys)
         self._held_due = min(self._held_due, job.write_by)
         return True
+
+    def _is_behind_offers(self, wait: Wait, key: bytes) -> bool:
+        """Return whether a new wait finds nothing, because all elements are offered (`offers`, rules 4 and 5)."""
+        is_certain = wait.milliseconds > 0 or len(self._waits.on(key)) > 0
+        return is_certain and wait.kind == LIST and self._offers.spare_count(key) == 0
 
     def _is_queued(self, job: Job) -> bool:
         """Let a wait begin without looking at its keys if older ones may still arrive (rule 1).
@@ -215,6 +234,8 @@ class BlockedCommands:
         if not self._collecting.keys().isdisjoint(wait.commands):
             self._begin(job, wait)
             return True
+        if not any(self._is_kept(key) for key in wait.commands):
+            return False
         firsts = [self._waits.on(key) for key in wait.commands if self._keyspace.kind(key)]
         if firsts and all(others and others[0].is_away and others[0].wait.since < wait.since for others in firsts):
             self._begin(job, wait)
@@ -234,6 +255,12 @@ class BlockedCommands:
         moving = self._reservations.moving(key)
         return words[:1] == [MOVE] and key not in self._held_keys and None not in moving
 
+    def _may_share(self, waiting: Waiter, key: bytes) -> bool:
+        """Return whether a wait can be served although its key is reserved."""
+        if self._offers.are_shared(key):
+            return self._offers.can_add(key, waiting.wait.token)
+        return self._may_join(waiting.job)
+
     def after(self, job: Job) -> list[Job]:
         """Let a command begin to wait if it has found nothing.
 
@@ -241,11 +268,7 @@ class BlockedCommands:
         """
         self._follow_claims(job)
         if job.words[0] == WAIT and job.reply in NOTHING:
-            wait = decode_wait(job.words[1])
-            if wait.milliseconds or wait.is_renewed:
-                self._begin(job, wait)
-            else:
-                job.reply = AGAIN
+            self._after_nothing(job, decode_wait(job.words[1]))
             return []
         if not job.is_write or job.words[0].upper() in self._taking:
             return []
@@ -253,9 +276,12 @@ class BlockedCommands:
         changed = job.keys
         if job.words[0] == RELEASE:
             token = job.words[2]
-            changed = changed + self._release(lambda owner, _: owner == token)
+            changed = changed + [key for key in self._release_token(token) if key not in changed]
             if (released := self._waits.get(token)) is not None:
                 served += self._end(released, AGAIN)
+            served += self._run_early_takes(job.keys[0])
+        elif job.reply.startswith(b":") and self._offers.is_push_behind(job.words):
+            job.reply = integer(max(self._offers.spare_count(job.keys[0]), len(job.words) - 2))
         if job.words[0] == ISOLATE and job.words[-1] in {BUSY, BUSY_FUNCTION}:
             # Those that wait already get the error, too.
             self._is_released = True
@@ -266,16 +292,38 @@ class BlockedCommands:
                 self._serve_readers(key, served)
         return served
 
+    def _after_nothing(self, job: Job, wait: Wait) -> None:
+        """Let a command begin to wait, or end it if it only wanted to look."""
+        if wait.milliseconds or wait.is_renewed:
+            self._begin(job, wait)
+        else:
+            job.reply = AGAIN
+
+    def _run_early_takes(self, key: bytes) -> list[Job]:
+        """Run and return the takes whose turn has come (`offers`, rule 3)."""
+        takes: list[Job] = []
+        while (take := self._offers.next_take(key)) is not None:
+            if take.is_wanted() and self._turn.now < take.write_by:
+                self._execute(take)
+            else:
+                take.reply = NULL_2
+            self._release_token(take.words[2])
+            takes.append(take)
+        return takes
+
     def _serve_pops(self, key: bytes, served: list[Job]) -> list[bytes]:
         """Add the pops and moves that a key ends to `served`. Returns the awaited keys that they may have changed."""
         changed: list[bytes] = []
         for waiting in list(self._waits.on(key)):
-            kind, is_reserved = self._keyspace.kind(key), key in self._reservations.reserved
-            if not kind or kind == STREAM or (is_reserved and not self._may_join(waiting.job)) or waiting.is_away:
+            is_reserved = key in self._reservations.reserved
+            if waiting.is_away or (is_reserved and not self._may_share(waiting, key)):
+                break
+            kind = self._keyspace.kind(key)
+            if not kind or kind == STREAM:
                 break
             if kind == waiting.wait.kind and self._serve(waiting, key):
                 served.append(waiting.job)
-                changed += [other for other in waiting.job.keys if self._waits.has(other)]
+                changed += [other for other in waiting.job.keys if other != key and self._waits.has(other)]
             elif is_reserved:
                 # All elements are being moved.
                 break
@@ -337,9 +385,16 @@ class BlockedCommands:
             until=self._turn.now,
         )
 
+    def _release_token(self, token: bytes) -> list[bytes]:
+        """End the reservations with one token. Returns the keys that nobody has reserved any more."""
+        return self._note_released([token], self._reservations.release_token(token))
+
     def _release(self, is_over: Callable[[bytes, float], bool]) -> list[bytes]:
         """End some reservations, given their tokens and ends. Returns the keys that nobody has reserved any more."""
         tokens, freed = self._reservations.release(is_over)
+        return self._note_released(tokens, freed)
+
+    def _note_released(self, tokens: list[bytes], freed: list[bytes]) -> list[bytes]:
         for token in tokens:
             self._unclaimed.pop(token, None)
             self._script_nodes.pop(token, None)
@@ -366,7 +421,7 @@ class BlockedCommands:
             self._run_again([waiting])
             return False
         words, reserved = job.words, self._reservations.reserved
-        if wait.kind != STREAM and not reserved.keys().isdisjoint(wait.commands):
+        if wait.kind != STREAM and len(wait.commands) > 1 and not reserved.keys().isdisjoint(wait.commands):
             usable = {other: inner for other, inner in wait.commands.items() if other == key or other not in reserved}
             job.words = msgspec.structs.replace(wait, commands=usable).words()
         self._execute(job)
@@ -397,13 +452,14 @@ class BlockedCommands:
                 sorted([job for job in held if job.words[0] == WAIT], key=lambda job: decode_wait(job.words[1]).since)
             )
             self._resume([next(waits) if job.words[0] == WAIT else job for job in held])
-        self._reservations.follow(has_waits=bool(self._waits or self._held or self._collecting))
+        has_waits = bool(self._waits or self._held or self._collecting) or self._offers.has_early_takes()
+        self._reservations.follow(has_waits=has_waits)
 
     # --- time
 
     def next_due(self) -> float:
         """Return when `expire` has to be called again."""
-        ends = [self._reservations.next_end(), *map(self._claim_by, self._unclaimed.values())]
+        ends = [self._reservations.next_end(), self._offers.next_due(), *map(self._claim_by, self._unclaimed.values())]
         return min([self._look_at, self._held_due, *ends, *self._collecting.values(), self._waits.next_due()])
 
     def _claim_by(self, job: Job) -> float:
@@ -426,6 +482,8 @@ class BlockedCommands:
             self._held_due = max(min([job.write_by for job in self._held], default=math.inf), now + LOOK_S)
         freed.update(self._release(lambda token, until: until <= now or token in lost))
         self._run_again_on(freed)
+        if self._offers.has_early_takes():
+            self._resume(self._offers.expire())
         for waiting in self._waits.overdue(now):
             self._time_out(waiting)
         if self._look_at <= now:

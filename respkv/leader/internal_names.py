@@ -24,6 +24,8 @@ PATCH: Final = b"@patch"
 AGAIN: Final = b"+AGAIN\r\n"
 ELSEWHERE: Final = b"+ELSEWHERE\r\n"
 """The replies that end a wait without a result."""
+FREED: Final = b"+FREED\r\n"
+"""The reply to a bare RELEASE that has ended a reservation of its key. Releases before 0.7.0 always reply OK."""
 NOTHING: Final = (NULL_2, NULL_ARRAY_2, NULL_3)
 """The replies of commands that have found nothing."""
 RESERVE: Final = b"@reserve"

@@ -19,7 +19,8 @@ class Reservations:
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
         self.reserved: dict[bytes, dict[bytes, tuple[float, bytes | None]]] = {}
-        """For each key and token: when the reservation ends, and the element being moved (None for the whole key)."""
+        """For each key and token: when the reservation ends, and the element being moved (None for the whole key).
+        The oldest token is first."""
         self.busy: dict[bytes, bool] = {}
         """Keys of a slow script, on which commands get -BUSY. The value is True if the script is a function."""
         self.isolated: set[bytes] = set()
@@ -64,6 +65,15 @@ class Reservations:
         assert all(key in self.reserved for key in keys)
         self.busy.update(dict.fromkeys(keys, is_function))
 
+    def is_owner(self, key: bytes, token: bytes) -> bool:
+        owners = self.reserved.get(key)
+        return owners is not None and token in owners
+
+    def extend(self, key: bytes, token: bytes, *, until: float) -> None:
+        """Let a reservation last at least until this time."""
+        end, element = self.reserved[key][token]
+        self.reserved[key][token] = max(end, until), element
+
     def moving(self, key: bytes) -> set[bytes | None]:
         """Return the names of the elements that are moved out of a key, and None if the whole key is reserved."""
         return {name for _, name in self.reserved.get(key, {}).values()}
@@ -86,11 +96,21 @@ class Reservations:
                 del owners[token]
                 tokens.append(token)
             if not owners:
-                del self.reserved[key]
-                self.busy.pop(key, None)
-                self.isolated.discard(key)
+                self._free(key)
                 freed.append(key)
         return tokens, freed
+
+    def release_token(self, token: bytes) -> list[bytes]:
+        """End the reservations with one token. Returns the freed keys."""
+        freed = [key for key, owners in self.reserved.items() if owners.pop(token, None) is not None and not owners]
+        for key in freed:
+            self._free(key)
+        return freed
+
+    def _free(self, key: bytes) -> None:
+        del self.reserved[key]
+        self.busy.pop(key, None)
+        self.isolated.discard(key)
 
     def next_end(self) -> float:
         return min([until for owners in self.reserved.values() for until, _ in owners.values()], default=math.inf)

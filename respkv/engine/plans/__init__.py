@@ -3,6 +3,7 @@
 `quorum_read`      runs it on the records that a read quorum returns.
 `cross_partition`  runs it on copies of keys of several partitions, and writes back what it has changed.
 `blocking`         repeats it until a key holds something.
+`probes`           finds in one round which of its keys are empty.
 `script`           runs the commands of a Lua script; `script_thread` runs a long script in a thread.
 `script_copies`    has the keys of such a script, and finds what it has changed.
 `transaction`      runs the commands of an EXEC.

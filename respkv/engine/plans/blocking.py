@@ -4,14 +4,13 @@ The node of the client asks the leader of the keys to run the command as soon as
 the wait has ended without a result, for example because another node leads now (see `leader.blocked`).
 
 If the keys have several leaders, each of them only reserves a key. This node takes from the first that is ready, and
-releases the others.
+releases the others (see `leader.offers`).
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Generator
-from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -22,12 +21,13 @@ from respkv.databases import is_linearizable, prefix_of, stored
 from respkv.engine.context import Request
 from respkv.engine.effects import may_write
 from respkv.engine.plans.cross_partition import finish_move, new_token, release, reserving
-from respkv.engine.plans.scratch import check_words
+from respkv.engine.plans.probes import probe_for
 from respkv.engine.spec import Command
 from respkv.engine.table import find_with_subcommand
 from respkv.errors import ClientError, NoQuorumError, SyntaxProblemError
 from respkv.leader.blocked import WAIT_MAX_S
-from respkv.leader.internal_names import AGAIN, ELSEWHERE, MOVE, NOTHING, RELEASE
+from respkv.leader.internal_names import AGAIN, ELSEWHERE, FREED, MOVE, NOTHING, RELEASE
+from respkv.leader.offers import FROM_LEFT, FROM_RIGHT
 from respkv.leader.waits import Wait
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least, parse_double
 from respkv.resp.replies import blobs_in
@@ -109,16 +109,28 @@ class Blocked:
         return Wait(commands, kind, token, self._since, 0, needs_keys)
 
     def look(self, commands: Commands, kind: int) -> Steps:
-        """Try the keys one after the other, behind all older waits.
+        """Try the keys in their order, behind all older waits.
 
-        Returns the first reply that is not null, or nothing.
+        Returns the first reply that is not null, or nothing. A client that found nothing last time will probably find
+        nothing again. So it probes all keys in one round, and skips the empty ones.
         """
+        client = self._request.connection
+        probed: dict[bytes, bytes] = {}
+        if client.was_idle:
+            probe = probe_for(self._request, list(commands), kind=kind, since=self._since)
+            self._mark_blocked([])
+            yield probe.decided()
+            client.unblock, probed = None, probe.replies
+        client.was_idle = False
         for key, words in commands.items():
+            if probed.get(key) == AGAIN:
+                continue
             _, reply = yield from self.find(
                 [self.new_wait({key: words}, kind, new_token(self._request))], until=-math.inf
             )
             if reply not in NOTHING:
                 return reply
+        client.was_idle = True
         return b""
 
     def find(self, waits: list[Wait], *, until: float = math.inf) -> Generator[Step, Any, tuple[Wait, bytes]]:
@@ -128,11 +140,9 @@ class Blocked:
         """
         request = self._request
         context, client = request.context, request.connection
-        self._waits = waits
-        client.unblock, client.blocked_words = self._end, self._shown_words
-        client.waits, client.blocked_until = waits, self._deadline
+        self._mark_blocked(waits)
         reply, late_count, is_renewed, may_have_taken = b"", 0, False, False
-        is_exact = is_linearizable(next(iter(waits[0].commands)))
+        is_exact = is_linearizable(_first_key(waits[0]))
         try:
             while True:
                 left_s = max(min(self._deadline, until) - context.turn.now, 0.0)
@@ -146,18 +156,18 @@ class Blocked:
                     return waits[0], NoQuorumError("no leader has confirmed that there is nothing to take").reply()
                 answer: Result[tuple[Wait, bytes]] = Result()
                 milliseconds, is_renewed = math.ceil(min(left_s, WAIT_MAX_S) * 1000), left_s > WAIT_MAX_S + ROUNDING_S
-                for wait in waits:
+                sent = [_SentWait(request, wait, answer) for wait in waits]
+                for each in sent:
                     asked = msgspec.structs.replace(
-                        wait, milliseconds=milliseconds, is_renewed=is_renewed, has_lost_leader=reply in LOST
+                        each.wait, milliseconds=milliseconds, is_renewed=is_renewed, has_lost_leader=reply in LOST
                     )
-                    receive = partial(self._receive, answer, wait)
-                    context.operations.lead(asked.words(), request.quorum, receive, request.resp, client=client)
+                    context.operations.lead(asked.words(), request.quorum, each.receive, request.resp, client=client)
                 yield answer
                 first, reply = answer.value
-                for wait in waits:
+                for each in sent:
                     # A reply that was lost may have been a reservation.
-                    if wait is not first or (reply == TIMED_OUT and len(waits) > 1):
-                        self._release(wait)
+                    if each.wait is not first or (reply == TIMED_OUT and len(waits) > 1):
+                        each.release()
                 # A silent leader may have taken an element. Taking another one would run the command twice.
                 is_unknown = is_exact and reply == TIMED_OUT and (first.kind != STREAM or first.needs_keys)
                 if is_unknown or (reply != AGAIN and reply not in LOST):
@@ -166,6 +176,12 @@ class Blocked:
         finally:
             client.unblock = None
 
+    def _mark_blocked(self, waits: list[Wait]) -> None:
+        client = self._request.connection
+        self._waits = waits
+        client.unblock, client.blocked_words = self._end, self._shown_words
+        client.waits, client.blocked_until = waits, self._deadline
+
     def _admits_loss(self, wait: Wait) -> bool:
         """Return whether a later refusal has to say that the silent leader of a wait may have taken an element.
 
@@ -173,21 +189,52 @@ class Blocked:
         """
         return not self._request.mode.redirects and any(map(may_write, wait.commands.values()))
 
-    def _receive(self, answer: Result[tuple[Wait, bytes]], wait: Wait, reply: bytes) -> None:
-        if not answer.is_set:
-            answer.set((wait, reply))
-        elif not reply.startswith((b"+", b"-")):
-            # Another leader was first. If the wait was delayed here, it may have reserved the key after the release.
-            self._release(wait)
-
-    def _release(self, wait: Wait) -> None:
-        release(self._request, next(iter(wait.commands)), wait.token)
-
     def _end(self, reply: bytes) -> None:
         """End the wait with a reply. Only the leaders can do that, because they may have found something already."""
         self._reply = reply
         for wait in self._waits:
-            self._release(wait)
+            release(self._request, _first_key(wait), wait.token)
+
+
+class _SentWait:
+    """A wait that was sent to one of several leaders. The first reply of any of them is the `answer`.
+
+    The release may overtake a wait that is delayed at the leader, which can then still reserve the key. So a wait that
+    finds something too late is released again, unless the first release has ended that reservation.
+    """
+
+    def __init__(self, request: Request, wait: Wait, answer: Result[tuple[Wait, bytes]]) -> None:
+        self.wait = wait
+        self._request = request
+        self._answer = answer
+        self._has_found_late = False
+        self._is_release_spent = False
+        """Whether the release has been answered, and has ended no reservation."""
+
+    def receive(self, reply: bytes) -> None:
+        if not self._answer.is_set:
+            self._answer.set((self.wait, reply))
+        elif not reply.startswith((b"+", b"-")):
+            self._has_found_late = True
+            if self._is_release_spent:
+                self._release_again()
+
+    def release(self) -> None:
+        words = [RELEASE, _first_key(self.wait), self.wait.token]
+        self._request.context.operations.lead(words, None, self._on_released, 2)
+
+    def _on_released(self, reply: bytes) -> None:
+        self._is_release_spent = reply != FREED
+        if reply.startswith(b"-") or (self._is_release_spent and self._has_found_late):
+            self._release_again()
+
+    def _release_again(self) -> None:
+        release(self._request, _first_key(self.wait), self.wait.token)
+
+
+def _first_key(wait: Wait) -> bytes:
+    keys: list[bytes] = list(wait.commands)
+    return keys[0]
 
 
 def block_on_move(request: Request, *, look: list[bytes], give: Callable[[bytes], list[bytes]]) -> Steps:
@@ -211,13 +258,17 @@ def pop_across(request: Request, command: Command) -> Steps:
 
     BLPOP and the like wait until there is one.
     """
-    check_words(request, command)
-    words, keys, count_at = request.words, command.keys.of(request.words), command.keys.count_at
+    words, count_at = request.words, command.keys.count_at
     kind = LIST if command.group == "list" else SORTED_SET
+    if count_at:
+        first, last = (b"LEFT", b"RIGHT") if kind == LIST else (b"MIN", b"MAX")
+        keys, is_last, count = parse_pop(words, first, last)
+    else:
+        keys, is_last, count = words[1:-1], words[0].upper() in {b"BRPOP", b"BZPOPMAX"}, 1
+    seconds = parse_timeout(words[1] if count_at else words[-1]) if command.blocks else 0.0
     place = count_at + 1 if count_at else 1
     before, after = ([*words[:count_at], b"1"], words[place + len(keys) :]) if count_at else (words[:1], words[-1:])
     commands = {key: [*before, key, *after] for key in keys}
-    shares = shared_out(request, commands)
     if not (command.blocks and request.may_wait):
         reply = b""
         for single in commands.values():
@@ -225,16 +276,17 @@ def pop_across(request: Request, command: Command) -> Steps:
             if reply not in NOTHING:
                 break
         return bytes(reply)
-    blocked = Blocked(request, parse_timeout(words[1] if count_at else words[-1]))
+    blocked, shares = Blocked(request, seconds), shared_out(request, commands)
     if len(shares) > 1:
-        reply = (yield from blocked.look(commands, kind)) or (
-            yield from take_first(request, blocked, shares, kind=kind)
-        )
+        reply = yield from blocked.look(commands, kind)
+        if not reply:
+            end = b"" if kind != LIST or count > 1 else FROM_RIGHT if is_last else FROM_LEFT
+            reply = yield from take_first(request, blocked, shares, kind=kind, end=end)
     else:
         _, reply = yield from blocked.find([blocked.new_wait(commands, kind, new_token(request))])
     # In a linearizable database others may have seen that the element was taken, so it stays taken.
     if blocked.is_gone and reply not in NOTHING and not reply.startswith(b"-") and not is_linearizable(keys[0]):
-        yield Lead([_giving_back(reply, commands[keys[0]], place=place, kind=kind)])
+        yield Lead([_giving_back(reply, prefix_of(keys[0]), kind=kind, is_last=is_last)])
         return null_array(request.resp)
     return reply
 
@@ -252,16 +304,18 @@ def take_first(
     shares: list[Commands],
     *,
     kind: int,
+    end: bytes = b"",
     looking: Commands | None = None,
     until: float = math.inf,
 ) -> Steps:
     """Wait until one of several leaders has something, and run the command for this key.
 
     `looking` has a command for each key that tells whether there is something. Without it, the key has to exist.
+    `end` is given for a command that takes one element of a list, so that others can get offers at the same time.
     """
     waits: list[Wait] = []
     for share in shares:
-        token = new_token(request)
+        token = new_token(request) + (end if len(share) == 1 else b"")
         reserve = {key: [*reserving(request, key, token), *(looking[key] if looking else [])] for key in share}
         waits.append(blocked.new_wait(reserve, kind, token, needs_keys=looking is not None))
     while True:
@@ -269,23 +323,30 @@ def take_first(
         if reply in NOTHING or reply.startswith(b"-"):
             return reply
         if blocked.is_gone:
-            release(request, next(iter(wait.commands)), wait.token)
+            release(request, _first_key(wait), wait.token)
             return null_array(request.resp)
         (key,) = blobs_in(reply)
-        (reply,) = yield Lead([[RELEASE, key, wait.token, *shares[waits.index(wait)][key]]], request.resp)
+        take = Lead([[RELEASE, key, wait.token, *shares[waits.index(wait)][key]]], request.resp)
+        (reply,) = yield take
+        while reply == AGAIN and not blocked.is_over:
+            (reply,) = yield take
+        if reply == AGAIN or reply.startswith(b"-"):
+            # The leader may not have ended the reservation.
+            release(request, key, wait.token)
+        if reply == AGAIN:
+            return null_array(request.resp)
         if reply not in NOTHING:
-            return bytes(reply)
+            return reply
 
 
-def _giving_back(reply: bytes, words: list[bytes], *, place: int, kind: int) -> list[bytes]:
+def _giving_back(reply: bytes, prefix: bytes, *, kind: int, is_last: bool) -> list[bytes]:
     """Return the command that puts back what was taken for a client that is gone."""
     name, *taken = blobs_in(reply)
-    key = stored(prefix_of(words[place]), name)
+    key = stored(prefix, name)
     if kind == SORTED_SET:
         return [
             b"ZADD",
             key,
             *[word for name, score in zip(taken[::2], taken[1::2], strict=True) for word in (score, name)],
         ]
-    is_left = words[0].upper() == b"BLPOP" or words[place + 1].upper() == b"LEFT"
-    return [b"LPUSH" if is_left else b"RPUSH", key, *reversed(taken)]
+    return [b"RPUSH" if is_last else b"LPUSH", key, *reversed(taken)]

@@ -14,6 +14,7 @@ Rule 3: A command that has reserved a key does not wait for other reservations. 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from respkv.coordinator.refusals import in_part, may_have_effect
@@ -216,18 +217,23 @@ def reserving(request: Request, key: bytes, token: bytes, *, name: bytes = RESER
 
 def release(request: Request, key: bytes, token: bytes) -> None:
     """End a reservation or a wait, without waiting for the reply."""
-    request.context.operations.start(_release(request, key, token), on_done=lambda _: None)
+    request.context.operations.lead([RELEASE, key, token], None, partial(_on_released, request, key, token), 2)
 
 
-def _release(request: Request, key: bytes, token: bytes) -> Steps:
-    """Repeat it until the leader has answered, or has ended it because of its timeout."""
+def _on_released(request: Request, key: bytes, token: bytes, reply: bytes) -> None:
+    if reply.startswith(b"-"):
+        request.context.operations.start(_release_again(request, key, token))
+
+
+def _release_again(request: Request, key: bytes, token: bytes) -> Steps:
+    """Repeat a release until the leader has answered, or the reservation has timed out."""
     turn, timeout_s = request.context.turn, request.context.coordinator.request_timeout_s
     deadline = turn.now + RESERVED_TIMEOUTS * timeout_s
     while turn.now < deadline:
+        yield Pause(turn.now + timeout_s / 10)
         (reply,) = yield Lead([[RELEASE, key, token]])
         if not reply.startswith(b"-"):
             break
-        yield Pause(turn.now + timeout_s / 10)
     return b""
 
 

@@ -1,0 +1,132 @@
+"""Offer the elements of a list to several waiting clients at once. Pure.
+
+A client whose keys have several leaders may take from only one of them. So a leader does not pop for it. It reserves
+the key, which is an *offer*, and the client's node answers with a pop (the *take*) or with a release. With one offer at
+a time, a list would deliver one element for each round trip.
+
+Rule 1: Clients that take one element from the same end share the reservation of a list. Their tokens name that end.
+Releases before 0.7.0 neither write nor read it, and so make one offer at a time.
+Rule 2: A list has no more offers than elements.
+Rule 3: Takes run in the order of the offers, so the oldest client gets the first element. An earlier offer can stay
+open for longer than a request may take. So a take ends with AGAIN after a moment, keeps its offer, and is repeated.
+Rule 4: A push at the other end runs during the reservation, and its reply counts offered elements as taken. New waits
+begin during it, too. Any other command is held, and so is each command behind a held one.
+Rule 5: An offer may be declined. So a client that only looks gets "empty" only if older ones wait for what is declined.
+Otherwise it might take from a later key although this one keeps an element.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from respkv.datatypes.kinds.lists import LIST_KIND
+from respkv.keyspace.keyspace import Keyspace
+from respkv.leader.internal_names import AGAIN
+from respkv.leader.jobs import Job
+from respkv.leader.reservations import Reservations
+from respkv.transport.turn import Turn
+from respkv.versions.records import LIST, is_visible, kind_of
+
+FROM_LEFT: Final = b"/from-left"
+FROM_RIGHT: Final = b"/from-right"
+"""The endings of tokens that can share a reservation (rule 1). They are long, because scripts have random tokens."""
+OFFERS_MAX: Final = 64
+"""The most offers of one list. A command that is held waits for all of them."""
+REPEAT_S: Final = 0.4
+"""How long a take waits before its node has to repeat it."""
+
+
+class Offers:
+    """The rules for shared reservations, and the takes that have arrived before their turn."""
+
+    def __init__(self, *, turn: Turn, keyspace: Keyspace, reservations: Reservations) -> None:
+        self._turn = turn
+        self._keyspace = keyspace
+        self._reservations = reservations
+        self._early: dict[bytes, tuple[Job, float]] = {}
+        """By token: a take, and until when it waits for earlier offers."""
+
+    def has_early_takes(self) -> bool:
+        return len(self._early) > 0
+
+    def are_shared(self, key: bytes) -> bool:
+        """Return whether the reservations of a key are offers that others can join."""
+        return bool(self._end(key))
+
+    def can_add(self, key: bytes, token: bytes) -> bool:
+        """Return whether a key with shared offers can be offered to the wait with this token, too."""
+        return token.endswith(self._end(key)) and self._count(key) < min(self._length(key), OFFERS_MAX)
+
+    def spare_count(self, key: bytes) -> int:
+        """Return how many elements of a key with shared offers are not offered. A SET can make it negative."""
+        return self._length(key) - self._count(key)
+
+    def is_push_behind(self, words: list[bytes]) -> bool:
+        """Return whether a command pushes at the other end of a list than the one whose elements are offered."""
+        end = self._end(words[1]) if len(words) > 2 else b""
+        return bool(end) and words[0].upper() == (b"RPUSH" if end == FROM_LEFT else b"LPUSH")
+
+    def _first(self, key: bytes) -> bytes:
+        """Return the token of the oldest reservation of a key, or nothing."""
+        owners = self._reservations.reserved.get(key)
+        if owners is not None:
+            for token in owners:
+                return token
+        return b""
+
+    def _end(self, key: bytes) -> bytes:
+        """Return the end whose elements are offered, or nothing if the key has no shared reservation."""
+        token = self._first(key)
+        return FROM_RIGHT if token.endswith(FROM_RIGHT) else FROM_LEFT if token.endswith(FROM_LEFT) else b""
+
+    def _count(self, key: bytes) -> int:
+        return len(self._reservations.reserved[key])
+
+    def _length(self, key: bytes) -> int:
+        keyspace = self._keyspace
+        partition, record = keyspace.locate(key)
+        if not is_visible(record, keyspace.now_ms) or kind_of(record) != LIST:
+            return 0
+        return len(LIST_KIND.for_reading(keyspace.store.open(partition, key), keyspace.now_ms).cells)
+
+    # --- the order of takes (rule 3)
+
+    def holds(self, take: Job) -> bool:
+        """Keep a take here if an earlier offer of its key is open. Returns whether there is one."""
+        token = take.words[2]
+        if token in self._early or not self._is_early(take):
+            return False
+        now = self._turn.now
+        self._early[token] = take, now + min(REPEAT_S, (take.write_by - now) / 2)
+        # This offer must outlast the earlier ones, which may have been made at the same moment.
+        self._reservations.extend(take.words[1], token, until=take.write_by)
+        return True
+
+    def _is_early(self, take: Job) -> bool:
+        key, token = take.words[1], take.words[2]
+        return self.are_shared(key) and token != self._first(key) and self._reservations.is_owner(key, token)
+
+    def next_take(self, key: bytes) -> Job | None:
+        """Remove and return the take for the oldest offer of a key, if it has arrived."""
+        token = self._first(key)
+        return self._early.pop(token)[0] if token in self._early else None
+
+    def next_due(self) -> float:
+        due = math.inf
+        for _, until in self._early.values():
+            due = min(due, until)
+        return due
+
+    def expire(self) -> list[Job]:
+        """End the takes that have waited for long. Remove and return those whose earlier offers have timed out."""
+        ready: list[Job] = []
+        for token, (take, until) in list(self._early.items()):
+            if not self._is_early(take):
+                del self._early[token]
+                ready.append(take)
+            elif until <= self._turn.now:
+                del self._early[token]
+                take.reply = AGAIN
+                take.finish()
+        return ready

@@ -1,0 +1,253 @@
+"""Blocking pops whose keys have several leaders: shared offers, ordered takes, and probes."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from string import ascii_lowercase
+
+import pytest
+
+from respkv.leader.executor import Executor
+from respkv.leader.jobs import Job
+from respkv.leader.offers import OFFERS_MAX
+from respkv.node import turns
+from tests.support.harness import Connection, World, packed, split_replies
+
+
+class Queues:
+    """The keys `high`, `middle` and `low`, which the nodes 0, 1 and 2 lead."""
+
+    def __init__(self, nodes_count: int = 3, *, seed: int = 0, delay_s: tuple[float, float] = (0.0002, 0.002)) -> None:
+        world = self.world = World(nodes_count, seed=seed, delay_s=delay_s)
+        self.high, self.middle, self.low = self.keys = [
+            next(key for key in ascii_lowercase if world.leader_of(key.encode()) == index) for index in range(3)
+        ]
+        self.command = f"BRPOP {' '.join(self.keys)} 0"
+        self.producer = world.connect(0)
+
+    def workers(self, *nodes: int, command: str = "") -> list[Connection]:
+        """Return clients that wait, the oldest first."""
+        clients = [self.world.connect(node) for node in nodes]
+        for client in clients:
+            client.post(command or self.command)
+            self.world.run(0.03)
+        return clients
+
+    def idle_worker(self, node: int) -> Connection:
+        """Return a client whose last pop has found nothing."""
+        client = self.world.connect(node)
+        assert client.ask(f"BRPOP {' '.join(self.keys)} 0.01") == b"*-1\r\n"
+        return client
+
+    def offers_count(self) -> int:
+        """Return the number of open offers of `high`."""
+        return len(self.world.nodes[0].executor.reservations.reserved.get(self.high.encode(), ()))
+
+    def assert_at_rest(self) -> None:
+        self.world.run(0.1)
+        for node in self.world.nodes:
+            assert not node.executor.reservations.reserved
+            assert not node.statistics.internal_errors_total
+
+
+def elements(clients: list[Connection]) -> list[int]:
+    return [int(client.replies(1).split()[-1]) for client in clients]
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize("delay_s", [0.1, 0.7])
+def test_the_oldest_client_gets_the_first_element_although_its_take_arrives_last(delay_s: float) -> None:
+    queues = Queues()
+    workers = queues.workers(1, 2, 0)
+    queues.producer.post(f"LPUSH {queues.high} 0 1 2 3", f"LLEN {queues.high}")
+    assert queues.world.run_until(lambda: queues.offers_count() == 3)
+    queues.world.slow_s[1, 0] = delay_s
+    assert elements(workers) == [0, 1, 2]
+    assert queues.producer.replies(2) == b":4\r\n:1\r\n"
+    queues.assert_at_rest()
+
+
+def test_pushes_at_the_other_end_run_during_offers_and_do_not_count_them() -> None:
+    queues = Queues()
+    workers = queues.workers(1, 1, 1)
+    queues.world.slow_s[1, 0] = 0.2
+    began = queues.world.now
+    assert queues.producer.ask(*[f"LPUSH {queues.high} {number}" for number in range(5)]) == b":1\r\n" * 4 + b":2\r\n"
+    assert queues.world.now - began < 0.1
+    assert elements(workers) == [0, 1, 2]
+
+
+@pytest.mark.parametrize("push", ["RPUSH %s 1", "LINSERT %s AFTER 0 1"])
+def test_no_command_changes_the_offered_end(push: str) -> None:
+    queues = Queues()
+    workers = queues.workers(1, 2)
+    queues.producer.ask(f"RPUSH {queues.high} 0", push % queues.high, f"RPUSH {queues.high} 2")
+    assert elements(workers) == [0, 1 if push.startswith("RPUSH") else 2]
+
+
+@pytest.mark.parametrize("other", ["BRPOP %s 0", "BLPOP {0}x %s 0", "BLMPOP 0 2 {0}x %s RIGHT COUNT 2"])
+def test_no_offer_overtakes_an_older_client_that_cannot_share(other: str) -> None:
+    queues = Queues()
+    workers = [*queues.workers(1), *queues.workers(2, command=other % queues.high), *queues.workers(0)]
+    queues.producer.ask(f"LPUSH {queues.high} 0 1")
+    assert elements(workers[:2]) == [0, 1]
+    queues.assert_at_rest()
+    assert workers[2].take() == b""
+
+
+def test_the_element_of_a_client_that_has_gone_is_not_skipped() -> None:
+    queues = Queues()
+    gone, *workers = queues.workers(1, 2, 0)
+    queues.world.slow_s[0, 1] = queues.world.slow_s[1, 0] = 0.05
+    queues.producer.ask(f"LPUSH {queues.high} 0 1")
+    assert queues.offers_count() == 2
+    queues.world.arrive(1, (turns.CLIENT_ENDED, gone.client_id))
+    assert elements(workers) == [0, 1]
+    assert gone.take() == b"*-1\r\n"
+    queues.assert_at_rest()
+
+
+@pytest.mark.slow
+def test_later_takes_keep_their_order_and_their_timeouts_behind_the_offer_of_a_silent_node() -> None:
+    queues = Queues()
+    _, *workers = queues.workers(1, 2, 0)
+    (hasty,) = queues.workers(2, command=f"BRPOP {queues.high} {queues.low} 1")
+    queues.producer.post(f"LPUSH {queues.high} 0 1 2 3")
+    assert queues.world.run_until(lambda: queues.offers_count() == 4)
+    queues.world.processes[1].is_alive = False
+    queues.world.run(1.5)
+    assert hasty.take() == b"*-1\r\n"
+    assert elements(workers) == [0, 1]
+    assert queues.producer.take() == b":4\r\n"
+    assert queues.producer.ask(f"LRANGE {queues.high} 0 -1") == packed("3 2")
+
+
+@pytest.mark.slow
+def test_no_element_is_lost_if_the_leader_dies_while_takes_wait() -> None:
+    queues = Queues(4)
+    workers = queues.workers(1, 2, 3)
+    queues.world.slow_s[0, 1] = 0.2
+    assert queues.producer.ask(f"LPUSH {queues.high} 0 1 2") == b":3\r\n"
+    queues.world.run(0.02)
+    queues.world.crash(0)
+    queues.world.run(3)
+    found = [reply.split()[-1] for client in workers if (reply := client.take()).startswith(b"*2")]
+    assert sorted(found + queues.world.connect(1)("LRANGE", queues.high, 0, -1)) == [b"0", b"1", b"2"]
+
+
+@pytest.mark.slow
+def test_a_list_has_a_limited_number_of_offers() -> None:
+    queues, count = Queues(), OFFERS_MAX + 3
+    workers = queues.workers(*[1] * count)
+    queues.world.slow_s[1, 0] = 0.05
+    queues.producer.ask(f"LPUSH {queues.high} {' '.join(map(str, range(count)))}")
+    assert queues.offers_count() == OFFERS_MAX
+    assert elements(workers) == list(range(count))
+
+
+def test_an_idle_client_keeps_the_priority_of_its_keys() -> None:
+    queues = Queues()
+    client = queues.idle_worker(2)
+    queues.producer.ask(*[f"LPUSH {key} {number}" for number, key in enumerate(queues.keys)])
+    queues.world.slow_s[0, 2] = 0.1
+    client.post(*[queues.command] * 3)
+    assert split_replies(client.replies(3)) == [packed(f"{key} {number}") for number, key in enumerate(queues.keys)]
+
+
+def test_a_client_does_not_pass_a_key_whose_offer_may_be_declined() -> None:
+    queues = Queues()
+    client = queues.idle_worker(2)
+    (gone,) = queues.workers(1, command=f"BRPOP {queues.high} {queues.middle} 0")
+    queues.world.slow_s[0, 1] = 0.2
+    queues.producer.ask(f"LPUSH {queues.high} 0", f"LPUSH {queues.low} 1")
+    client.post(queues.command)
+    queues.world.run(0.05)
+    queues.world.arrive(1, (turns.CLIENT_ENDED, gone.client_id))
+    assert elements([client]) == [0]
+
+
+def test_a_probe_does_not_wait_for_the_leaders_of_later_keys() -> None:
+    queues = Queues()
+    client = queues.idle_worker(1)
+    queues.producer.ask(f"LPUSH {queues.high} 0", f"SET {queues.middle} text")
+    queues.world.processes[2].is_alive = False
+    client.post(queues.command)
+    queues.world.run(0.5)
+    assert client.take() == packed(f"{queues.high} 0")
+
+
+@pytest.mark.parametrize("is_gone", [False, True])
+def test_a_client_that_stops_waiting_during_its_probe_takes_nothing(*, is_gone: bool) -> None:
+    queues = Queues()
+    client, admin = queues.idle_worker(1), queues.world.connect(1)
+    queues.producer.ask(f"LPUSH {queues.high} 0")
+    client.post(queues.command)
+    if is_gone:
+        queues.world.arrive(1, (turns.CLIENT_ENDED, client.client_id))
+    else:
+        assert admin.ask(f"CLIENT UNBLOCK {client.client_id}") == b":1\r\n"
+    assert client.replies(1) == b"*-1\r\n"
+    assert queues.producer.ask(f"LLEN {queues.high}") == b":1\r\n"
+
+
+def test_a_client_does_not_join_the_probe_of_an_earlier_turn() -> None:
+    """That probe has found the first key empty before the push."""
+    queues = Queues(4)
+    early, late = queues.idle_worker(3), queues.idle_worker(3)
+    queues.world.slow_s.update({(0, 3): 0.2, (1, 3): 0.1, (2, 3): 0.1})
+    early.post(queues.command)
+    queues.world.run(0.02)
+    queues.producer.post(f"LPUSH {queues.high} 0", f"LPUSH {queues.low} 1")
+    assert queues.producer.replies(2) == b":1\r\n" * 2
+    queues.world.arrive(3, (turns.CLIENT_ENDED, early.client_id))
+    late.post(queues.command)
+    assert elements([late]) == [0]
+
+
+def work(queues: Queues, *, jobs_count: int, workers_count: int, producers_count: int) -> list[int]:
+    """Let producers and workers each send a command after every reply. Returns the jobs that were delivered."""
+    world, rng = queues.world, random.Random(0)
+    workers = [world.connect(number % 3) for number in range(workers_count)]
+    producers = [world.connect(number % 3) for number in range(producers_count)]
+    for client in workers:
+        client.post(queues.command)
+    world.run(0.05)
+    for client in producers:
+        client.post("PING")
+    jobs, done, deadline = list(range(jobs_count)), [], world.now + 5
+    while len(done) < jobs_count and world.now < deadline:
+        for client in workers:
+            if reply := client.take():
+                done.append(int(reply.split()[-1]))
+                client.begin(*queues.command.split())
+        for client in producers:
+            if jobs and client.take():
+                client.begin("LPUSH", rng.choice(queues.keys), jobs.pop())
+        world.run(0.0005)
+    return done
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("seed", "workers_count"), [(0, 2), (1, 9), (2, 30)])
+def test_busy_workers_get_each_job_once(seed: int, workers_count: int) -> None:
+    queues = Queues(seed=seed)
+    assert sorted(work(queues, jobs_count=120, workers_count=workers_count, producers_count=6)) == list(range(120))
+    queues.assert_at_rest()
+
+
+@pytest.mark.slow
+def test_a_job_costs_the_leaders_few_commands(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With one offer at a time it took more than 50, because each release made all held commands run again."""
+    runs: Counter[bytes] = Counter()
+    run_job = Executor._run_job
+
+    def counting(executor: Executor, job: Job, served: list[Job]) -> bool:
+        runs[job.words[0]] += 1
+        return run_job(executor, job, served)
+
+    monkeypatch.setattr(Executor, "_run_job", counting)
+    queues = Queues(delay_s=(0.0005, 0.0005))
+    assert len(work(queues, jobs_count=200, workers_count=50, producers_count=10)) == 200
+    assert runs[b"LPUSH"] < 1.2 * 200
+    assert runs.total() < 12 * 200
