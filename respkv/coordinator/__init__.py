@@ -12,6 +12,7 @@
 `read_repairs`   send the newest record to replicas whose answers were stale.
 `restamping`     judges records that lost to a newer version on a replica, and have to be sent again.
 `comparisons`    reads answers that only have what this node lacks.
+`confirmations`  let replicas confirm the version of a long value instead of sending it.
 `routes`         say which nodes a request goes to, given what this node believes about the others.
 `route_table`    has the route and the leaders of each partition of the ring.
 `replica`        is the other side: it carries out what other coordinators ask, and takes records of other replicas.

@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from respkv.config.quorums import Quorums
+from respkv.coordinator.confirmations import Confirmation
 from respkv.coordinator.routes import Route
 from respkv.coordinator.tallies import ReadTally, WriteTally
 from respkv.errors import ClientError
@@ -266,6 +267,7 @@ class ReadBatch(ReadTally):
         "best",
         "body",
         "compares",
+        "confirmation",
         "conns",
         "count",
         "differs",
@@ -286,6 +288,8 @@ class ReadBatch(ReadTally):
         self.local = local
         self.compares = False
         """Whether the replicas are asked only for what this node lacks, for commands that it leads."""
+        self.confirmation: Confirmation | None = None
+        """For other reads: how replicas are asked so that they need not send long values."""
         self.body = b""
         """The request, while answers may still be needed."""
         self.sequence = 0

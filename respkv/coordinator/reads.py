@@ -17,6 +17,7 @@ from respkv.coordinator.batches import (
     fail_reader,
 )
 from respkv.coordinator.comparisons import Inequality, completed
+from respkv.coordinator.confirmations import Confirmation, OwnCopies, Versions, has_long_record, told_records
 from respkv.coordinator.deadlines import RequestTimeouts
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.replica import check_records, decode_keys
@@ -28,7 +29,7 @@ from respkv.datatypes.collection import merge
 from respkv.datatypes.packed import value_in
 from respkv.errors import ClientError, NoQuorumError, OverloadedError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
-from respkv.resp.writer import bulk
+from respkv.resp.writer import bulk, bulk_from
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
 from respkv.transport import codec, frames
@@ -113,7 +114,7 @@ class Reads:
                     self._tell_long(record)
                 if record and record[FORM_AT] == VALUE:
                     self._request_stats.statistics.keys.hits_total += 1
-                    return bulk(record[HEADER_BYTES:])
+                    return bulk_from(record, HEADER_BYTES)
                 if (
                     record
                     and record[FORM_AT] == COLLECTION
@@ -342,6 +343,11 @@ class Reads:
             if len(parts) > 1:
                 self._divide(batch, parts)
                 return
+        if not batch.compares:
+            if batch.local and has_long_record(batch.best):
+                batch.confirmation = OwnCopies(batch.keys, batch.best)
+            elif not batch.local and batch.need > 1:
+                batch.confirmation = Versions(batch.keys)
         if 0 < batch.need < spread and not batch.quorum.pr:
             peers, first = route.read_peers, self._first_to_ask(route)
             for step in range(batch.need):
@@ -366,12 +372,19 @@ class Reads:
         return first
 
     def _ask(self, batch: ReadBatch, peer: NodeId, body: bytes) -> None:
+        """Ask a node for its records. `body` is `batch.request()`."""
+        compares, confirmation = batch.compares, batch.confirmation
+        if confirmation is not None and _only_confirms(batch, confirmation):
+            confirmation.asked.add(peer)
+            compares, body = True, confirmation.request
+        elif confirmation is not None:
+            confirmation.asked.discard(peer)
         batch.asked.add(peer)
         if len(body) > LONG_BYTES and not self._turn.fits(peer, body):
             batch.queue_was_full = True
             return
         batch.waiting.add(peer)
-        if batch.compares:
+        if compares:
             kind = frames.COMPARE if peer in batch.route.primary_set else frames.FALLBACK_COMPARE
         else:
             kind = frames.READ if peer in batch.route.primary_set else frames.FALLBACK_READ
@@ -379,6 +392,10 @@ class Reads:
 
     def _ask_missing(self, batch: ReadBatch, body: bytes = b"") -> None:
         """Ask as many further nodes as the quorum needs in addition to the answers that are on their way."""
+        if batch.confirmation is not None:
+            for early in _take_early(batch):
+                # The replica that was to send the records has failed.
+                self._ask(batch, early, batch.request())
         while chosen := batch.next_to_ask(self._candidates(batch)):
             body = body or batch.request()
             for peer in chosen:
@@ -405,13 +422,37 @@ class Reads:
         """A replica answers with a record for each key, ABSENT where it has none. Raises PeerProtocolError."""
         records, batch = decode_keys(body), self._in_flight.get(sequence)
         if batch is None or peer not in batch.waiting:
-            check_records([record for record in records if record != frames.SAME], wall_ms=self._turn.wall_ms)
+            check_records(told_records(records), wall_ms=self._turn.wall_ms)
             return
         if len(records) != len(batch.keys):
             msg = "answers another number of records than was asked"
             raise PeerProtocolError(msg)
         if batch.compares:
             records = completed(batch, peer, records, store=self._store, unequal=self.unequal)
+        self._confirm(batch, peer, records)
+
+    def _confirm(self, batch: ReadBatch, peer: NodeId, answer: list[bytes]) -> None:
+        """Count an answer that may lack values. If they are needed, wait for another replica's, or ask for them."""
+        confirmation = batch.confirmation
+        if confirmation is None or peer not in confirmation.asked:
+            self._count(batch, peer, answer)
+            return
+        records = confirmation.restored(answer, batch.best, is_late=not batch.open)
+        if records is not None:
+            self._count(batch, peer, records)
+            return
+        assert isinstance(confirmation, Versions)
+        check_records(told_records(answer), wall_ms=self._turn.wall_ms)
+        batch.waiting.discard(peer)
+        if batch.waiting and not batch.answers:
+            confirmation.early[peer] = answer
+        else:
+            self._ask(batch, peer, batch.request())
+            if peer not in batch.waiting:
+                self._lose(batch, peer)
+
+    def _count(self, batch: ReadBatch, peer: NodeId, records: list[bytes]) -> None:
+        """Merge the records of a node, and count them for the quorum. Raises PeerProtocolError."""
         best = batch.best
         differs = best != records
         if differs:
@@ -428,6 +469,10 @@ class Reads:
             batch.answers.append((peer, records))
             if batch.answer(peer):
                 self._finish(batch)
+            elif batch.confirmation is not None and (early := _take_early(batch)):
+                batch.waiting.update(early)
+                for other, answer in early.items():
+                    self._confirm(batch, other, answer)
             elif not batch.waiting:
                 self._ask_missing(batch)
                 if not batch.waiting:
@@ -471,7 +516,7 @@ class Reads:
                 continue
             if record and record[FORM_AT] == VALUE:
                 hits_count += conn is not NOBODY
-                reply_slot[0] = bulk(record[HEADER_BYTES:])
+                reply_slot[0] = bulk_from(record, HEADER_BYTES)
             elif conn is not NOBODY:
                 # For a counter, this asks its leader. Done for nobody, that request would begin another repair, and so
                 # on.
@@ -505,6 +550,7 @@ class Reads:
         if batch.best:
             batch.count, batch.stamp = len(batch.keys), newest_stamp_of(batch.best[-1])
         batch.keys, batch.best, batch.answers = [], [], []
+        batch.confirmation = None
 
     # --- Nodes that do not answer.
 
@@ -621,3 +667,20 @@ class Reads:
         self._request_stats.end(len(batch.keys))
         self._request_stats.long_bytes -= batch.long_bytes
         batch.long_bytes = 0
+
+
+def _only_confirms(batch: ReadBatch, confirmation: Confirmation) -> bool:
+    """Return whether the next node that is asked need not send long values.
+
+    Without its own copies, this node needs them from the first node, and from each that replaces a slow or failed one.
+    """
+    return isinstance(confirmation, OwnCopies) or 0 < len(batch.waiting) == len(batch.asked) < batch.need
+
+
+def _take_early(batch: ReadBatch) -> dict[NodeId, list[bytes]]:
+    """Return and forget the answers with versions that wait for the records of another node."""
+    confirmation = batch.confirmation
+    if not isinstance(confirmation, Versions):
+        return {}
+    early, confirmation.early = confirmation.early, {}
+    return early

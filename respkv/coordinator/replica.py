@@ -18,6 +18,7 @@ from typing import Final
 import msgspec
 
 from respkv.coordinator.comparisons import travels_in_pieces
+from respkv.coordinator.confirmations import shortened
 from respkv.coordinator.old_copies import may_be_reaped
 from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.coordinator.route_table import RouteTable
@@ -429,6 +430,8 @@ class Replica:
             for index, key in enumerate(keys):
                 if identity(records[index]) == identities[index]:
                     records[index] = frames.SAME
+                elif identities[index] == frames.VERSION:
+                    records[index] = shortened(records[index])
                 elif not travels_in_pieces(self._store, key):
                     records[index] = self._store.get_whole(key)
         size = bytes_in(records)

@@ -11,9 +11,21 @@ from respkv.coordinator.batches import NOBODY, ReplyQueue, ReplySlot, WriteBatch
 from respkv.errors import WrongTypeError
 from respkv.ids import NodeId
 from respkv.metrics import KeyStatistics, LatencyHistogram
-from respkv.resp.writer import NULL_2, bulk
+from respkv.resp.writer import NULL_2, bulk_from
 from respkv.transport.turn import Turn
-from respkv.versions.records import STRING, is_collection, is_collection_of, is_visible, value_of
+from respkv.versions.records import (
+    EXPIRING_HEADER_BYTES,
+    FORM_AT,
+    HEADER_BYTES,
+    STRING,
+    VALUE,
+    is_collection,
+    is_collection_of,
+    is_plain,
+    is_visible,
+    value_of,
+    visible_part,
+)
 
 NEVER_SLOW: Final = 1 << 62
 ENDED_SHOWN_MAX: Final = 8
@@ -118,10 +130,10 @@ class RequestStats:
                 self.statistics.keys.hits_total += 1
                 self.on_refused_get(error)
             return error
-        value = value_of(record, self._turn.wall_ms)
-        if value is not None:
+        shown = record if is_plain(record) else visible_part(record, self._turn.wall_ms)
+        if is_visible(shown, self._turn.wall_ms):
             self.statistics.keys.hits_total += conn is not NOBODY
-            return bulk(value)
+            return bulk_from(shown, HEADER_BYTES if shown[FORM_AT] == VALUE else EXPIRING_HEADER_BYTES)
         self.statistics.keys.misses_total += conn is not NOBODY
         return conn.nil
 

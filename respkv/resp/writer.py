@@ -52,6 +52,14 @@ def bulk(value: bytes | None, resp: int = 2) -> bytes:
     return b"$%d\r\n%b\r\n" % (size, value)
 
 
+def bulk_from(data: bytes, start: int) -> bytes:
+    """Encode `data[start:]`. A long value is copied only once."""
+    size = len(data) - start
+    if size < 1024:
+        return b"%b%b\r\n" % (_BULK_HEADERS[size], data[start:])
+    return b"".join((b"$%d\r\n" % size, memoryview(data)[start:], b"\r\n"))
+
+
 def null(resp: int) -> bytes:
     """Encode null in place of a string or a number."""
     return NULL_3 if resp == 3 else NULL_2

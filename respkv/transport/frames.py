@@ -44,6 +44,7 @@ RELAY_HINTED: Final = 22  # as RELAY, but also accepted if older than forgotten 
 FALLBACK_REPAIR: Final = 23  # as FALLBACK_WRITE, but also accepted if so old. Only for nodes that read format 7
 
 SAME: Final = b"="  # Instead of a record, in the answer to COMPARE.
+VERSION: Final = b"?"  # Instead of an identity in COMPARE. In its answer: before the identity of a long value.
 NOT_STORED: Final = 0  # Instead of a stamp in WRITE_ACK_NEWER: the record may be older than a forgotten tombstone.
 
 HEADER_BYTES: Final = 20

@@ -499,6 +499,8 @@ class Lab(Bench):
             return f"{head} {' '.join(map(str, numbers))}"
         parts = msgspec.msgpack.decode(body, type=list[bytes])
         if kind in {frames.COMPARE, frames.FALLBACK_COMPARE}:
+            if set(parts[1::2]) == {frames.VERSION}:
+                head = head.replace("compare", "versions")
             parts = parts[::2]
         if kind in {frames.READ, frames.FALLBACK_READ, frames.COMPARE, frames.FALLBACK_COMPARE}:
             return f"{head} {' '.join(map(key_name, parts))}"

@@ -137,6 +137,8 @@ class Machine(Bench):
                     replica.write_as_fallback(peer, sequence, body)
                 case frames.READ | frames.FALLBACK_READ:
                     replica.read(peer, sequence, body, as_fallback=kind == frames.FALLBACK_READ)
+                case frames.COMPARE | frames.FALLBACK_COMPARE:
+                    replica.read(peer, sequence, body, as_fallback=kind == frames.FALLBACK_COMPARE, compares=True)
                 case frames.REPAIR:
                     replica.repair(peer, sequence, body)
                 case frames.WRITE_ACK:

@@ -51,9 +51,9 @@ def test_a_long_write_does_not_delay_the_fallbacks_of_a_short_one() -> None:
 def test_a_second_replica_is_asked_later_for_a_long_value() -> None:
     lab = LongLab()
     lab.happened(f"hold k {'x' * SIZE}@5")
-    assert lab.happened("c1 get k") == ["-> b #1 read k"]
+    assert lab.happened("c1 get k") == ["-> b #1 compare k"]
     assert lab.happened("wait 100") == []
-    assert lab.happened("wait 250") == ["-> c #1 read k"]
+    assert lab.happened("wait 250") == ["-> c #1 compare k"]
 
 
 def test_hint_delivery_is_told_of_long_writes_that_may_still_arrive() -> None:
@@ -74,7 +74,7 @@ def test_an_async_repair_of_a_long_value_is_not_sent_into_a_long_queue() -> None
     lab.happened("read-repair async")
     lab.happened(f"hold k {'x' * SIZE}@5")
     lab.turn.backlog[node_id("b")] = SIZE
-    assert lab.happened("c1 get k") == ["-> b #1 read k"]
+    assert lab.happened("c1 get k") == ["-> b #1 compare k"]
     assert not [line for line in lab.happened("b records 1 v@4") if "repair" in line]
     del lab.turn.backlog[node_id("b")]
     lab.happened("c1 get k")

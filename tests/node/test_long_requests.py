@@ -38,6 +38,13 @@ def hold(world: World, count: int) -> None:
         )
 
 
+def outdate_first(world: World, count: int) -> None:
+    """Give the other nodes newer versions than the first one has, so that they have to send their values."""
+    newer = string(VALUE, stamp=2, actor=b"a" * 8)
+    for node in world.nodes[1:]:
+        node.store.merge_pairs([word for number in range(count) for word in (b"{t}%d" % number, newer)])
+
+
 def mget(count: int) -> list[bytes]:
     return [b"MGET", *(b"{t}%d" % number for number in range(count))]
 
@@ -46,6 +53,7 @@ def mget(count: int) -> list[bytes]:
 def test_long_answers_are_sent_in_parts() -> None:
     world = Links(3, proto_max_bulk_len="1mb")
     hold(world, 80)
+    outdate_first(world, 80)
     assert len(world.connect().ask(mget(80))) == 5 + 80 * (MB + 12)
     assert world.nodes[0].coordinator.statistics.reads_total == 80
     assert world.longest <= MESSAGE_BYTES_MAX + 2 * MB
@@ -66,6 +74,7 @@ def test_long_reads_are_sent_in_parts(*, is_replica: bool) -> None:
 def test_mget_that_exceeds_a_queue_is_refused_and_others_of_its_turn_are_answered(*, keys_are_long: bool) -> None:
     world = Links(3, proto_max_bulk_len="1mb", peer_queue_limit="48mb", request_timeout="300")
     hold(world, 0 if keys_are_long else 80)
+    outdate_first(world, 0 if keys_are_long else 80)
     greedy, modest = world.connect(), world.connect()
     modest.ask("SET {t}small v")
     for peer in (1, 2):
