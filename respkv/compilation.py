@@ -33,7 +33,7 @@ _HOT_BY_PACKAGE: Final = {
     "config": "quorums",
     "placement": "slots layout",
     "versions": "clock policy records",
-    "resp": "numbers budget replies pipeline writer reader",
+    "resp": "glob numbers budget replies pipeline writer reader",
     "transport": "codec bounds frames packets steps rpc_methods turn",
     "datatypes.types": "deadlines lists sorted_sets entry_ids streams unions ranking receipt_part fields filters "
     "consumer_groups",
@@ -50,8 +50,8 @@ _HOT_BY_PACKAGE: Final = {
     "query_groups query_dialect_1 query_parser requests selection ranking replies",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
     "regions": "entrance",
-    "coordinator": "routes route_table tallies batches request_stats rpc comparisons deadlines fallbacks replica "
-    "reads writes operations read_repairs coordinator relay",
+    "coordinator": "routes route_table tallies batches request_stats rpc comparisons confirmations deadlines "
+    "fallbacks replica reads writes operations read_repairs coordinator relay",
     "consensus": "ballots proposer acceptor rounds",
     "background": "rows",
     "repair": "checkpoints rebuild handoff calm tombstones reaper",
@@ -67,7 +67,7 @@ _HOT_BY_PACKAGE: Final = {
     "engine.plans": "cross_partition probes blocking script_thread script transaction",
     "commands": "hashes hash_fields lists sets internal transactions",
     "commands.documents": "drafts basic",
-    "commands.keys": "basic",
+    "commands.keys": "partition_walk pages basic",
     "commands.scripting": "scripts pipelines",
     "commands.shared": "gathering elements expiry options",
     "commands.sorted_sets": "basic ranges",
@@ -76,7 +76,7 @@ _HOT_BY_PACKAGE: Final = {
     "node.clients": "script_pipelines schedule offered redirects command_stats shortcuts session transaction dispatch "
     "transaction_pipelines admission client_writes",
     "node.membership": "topology clock_watch",
-    "node.peers": "late_calls rpc_server frame_handlers",
+    "node.peers": "sifting late_calls rpc_server frame_handlers",
     "node.upkeep": "expiry caches eviction unloading persistence cron",
     "node": "turns wiring node",
     "simulation": "schedule network process",

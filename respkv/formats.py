@@ -182,6 +182,9 @@ NEWER_INDEXES: Final = Feature(
     until="A new index with `HNSW` is exact, and stays so after the switch",
 )
 FAILOVERS: Final = Feature(8, "`SENTINEL FAILOVER`", "none is needed once all nodes are upgraded")
+KEY_DIGESTS: Final = Feature(
+    8, "`SCAN` and `KEYS` with names from only one replica", "none is needed once the replicas are upgraded"
+)
 DATABASE_RULES: Final = Feature(
     8,
     "a user with `db=` or `resetdbs`",

@@ -96,6 +96,15 @@ def matches_all_behind(pattern: bytes, prefix: bytes) -> bool:
     return len(segments) > 1 and not len(segments[-1]) and matches(pattern, prefix)
 
 
+def longest_literal(pattern: bytes) -> bytes:
+    """Return bytes that each matching text contains. Looking for them is faster than `matches`."""
+    longest = b""
+    for segment in _segments(pattern):
+        if isinstance(segment, bytes) and len(segment) > len(longest):
+            longest = segment
+    return longest
+
+
 def _fits(segment: Segment, text: bytes, position: int) -> bool:
     """Return whether the segment matches at this place. The text must be long enough."""
     return text.startswith(segment, position) if isinstance(segment, bytes) else segment.fits(text, position)

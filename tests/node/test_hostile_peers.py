@@ -301,6 +301,7 @@ CALLS = {
     "negative hash": ("scan", [[[0, -1]], 10, None, -1]),
     "partitions out of range": ("count", [-1, 5000]),
     "too many partitions": ("count", [0] * 5000),
+    "sift from a negative hash": ("sift", [[1, []], [[0, -1]], 10, None, 0, [0]]),
     "list from a negative hash": ("list", [[1, []], [[0, -1]], 10, None]),
     "key counts of a fallback out of range": ("census", [[1, [5000]], [5000], True]),
     "position out of range": ("rows", [-5000, 0]),

@@ -324,6 +324,7 @@ def _call_directly(world: World) -> None:
         "count": encode([partition]),
         "random": encode([partition]),
         "scan": encode([[[partition, 0]], 10, b"*", 0]),
+        "list": encode([[node.cluster.ring.epoch, []], [[partition, 0]], 10, b"*"]),
         "keep": encode([key, record]),
         "tree-leaves": encode([partition]),
         "tree-keys": encode([[partition, 0]]),

@@ -3,11 +3,12 @@
 Rule 1: a replica lists deleted and expired keys as well, because another one may still have their values.
 Rule 2: values are not sent. The identities of two copies nearly always show which one is newer. If they do not, the key
 is disputed, and has to be read like any other.
+Rule 3: nearly always the replicas agree. So at first only one of them sends names, and all send digests ("sift").
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Annotated, Final
 
 import msgspec
@@ -17,7 +18,7 @@ from respkv.datatypes.elements.causal_context import context_of
 from respkv.errors import PeerProtocolError
 from respkv.storage.hash_trees import HASH_MAX
 from respkv.transport.rpc_methods import Codec, RpcMethod, packed
-from respkv.versions.records import is_collection, is_plain, is_well_formed, newest_stamp_of
+from respkv.versions.records import is_collection, is_plain, newest_stamp_of
 
 PIECE_ROWS_MAX = 500
 """The most rows that a node looks at in one round."""
@@ -58,6 +59,18 @@ class ListRequest(msgspec.Struct, array_like=True):
     pattern: bytes | None
 
 
+class SiftRequest(msgspec.Struct, array_like=True):
+    """The RPC "sift", which returns a `Sifted` for each partition as far as the limit allows."""
+
+    role: Role
+    positions: list[tuple[int, int]]
+    limit: int
+    pattern: bytes | None
+    kind: int
+    named: list[int]
+    """The partitions of which the caller wants the names from this node."""
+
+
 class CountRequest(msgspec.Struct, array_like=True):
     """The RPC that lists or counts the keys of partitions."""
 
@@ -96,6 +109,13 @@ class Listing(KeysAnswer, array_like=True):
     """The type that clients see of each key, or 0 if they see none."""
 
 
+class Sifted(KeysAnswer, array_like=True):
+    """A piece with the existing keys of the wanted type, or without keys if another node names them."""
+
+    digest: int
+    """Of the keys and identities that a `Listing` of this piece would have."""
+
+
 def _encode_sum(count: int) -> bytes:
     return b"%d" % count
 
@@ -106,33 +126,13 @@ def _decode_sum(answer: bytes) -> int:
     return int(answer)
 
 
+SIFT: Final = RpcMethod("sift", argument=packed(SiftRequest), answer=packed(list[Sifted]))
 LIST: Final = RpcMethod("list", argument=packed(ListRequest), answer=packed(list[Listing]))
 COUNT: Final = RpcMethod("census", argument=packed(CountRequest), answer=packed(PartitionCount))
 # Nodes of release 0.1.0 know only these:
 SCAN: Final = RpcMethod("scan", argument=packed(ScanRequest), answer=packed(list[KeysAnswer]))
 SUM: Final = RpcMethod("count", argument=packed(list[int]), answer=Codec(encode=_encode_sum, decode=_decode_sum))
 RANDOM: Final = RpcMethod("random", argument=packed(list[int]), answer=packed(list[bytes]))
-
-
-def check_listings(positions: Mapping[int, int], listings: Sequence[Listing]) -> None:
-    """Raise PeerProtocolError for an impossible answer to LIST."""
-    check_pieces(positions, listings)
-    for each in listings:
-        if not len(each.keys) == len(each.identities) == len(each.kinds) or not all(
-            map(is_well_formed, each.identities)
-        ):
-            raise PeerProtocolError("lists malformed records")
-
-
-def check_pieces(positions: Mapping[int, int], pieces: Sequence[KeysAnswer]) -> None:
-    """Refuse pieces that were not asked for, or that do not go forward: the walk would not end."""
-    if len({piece.partition for piece in pieces}) < len(pieces):
-        raise PeerProtocolError("returns two pieces of the same partition")
-    for piece in pieces:
-        first_hash = positions.get(piece.partition)
-        goes_on = piece.next_hash is None or (first_hash is not None and first_hash < piece.next_hash <= HASH_MAX)
-        if first_hash is None or piece.looked_at < 0 or not goes_on:
-            raise PeerProtocolError("returns a piece that was not asked for")
 
 
 def merged(listings: Sequence[Listing], *, kind: int) -> tuple[KeysAnswer, list[bytes]]:

@@ -1,7 +1,7 @@
 """Asks the nodes of the cluster for keys, partition by partition.
 
 Rule 1: each partition is asked of as many nodes as a GET of one of its keys would need, and their answers are merged
-(see `listings`).
+(see `listings`). Answers with equal digests need no merge.
 Rule 2: a round asks for no more rows than a node can look through in a few milliseconds, and ends the turn.
 Rule 3: a position (a partition and a hash in it) means the same on every node, so the next round may ask other nodes.
 """
@@ -12,25 +12,36 @@ from collections import defaultdict
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import islice
-from typing import Any
+from typing import Any, Final
 
+from respkv import formats
 from respkv.cluster.published import FORMAT, SURVEY
 from respkv.commands.keys import listings
-from respkv.commands.keys.listings import PIECE_ROWS_MAX, KeysAnswer, ListRequest, Role, ScanRequest
+from respkv.commands.keys.listings import (
+    PIECE_ROWS_MAX,
+    KeysAnswer,
+    Listing,
+    ListRequest,
+    Role,
+    ScanRequest,
+    SiftRequest,
+)
 from respkv.commands.shared.ports import slot_masters
 from respkv.coordinator.routes import Route
 from respkv.coordinator.rpc import is_error
 from respkv.datatypes.kinds.table import KINDS
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import lead_or_raise
-from respkv.errors import ClientError, NoQuorumError, QuorumTimeoutError
+from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
+from respkv.storage.hash_trees import HASH_MAX
 from respkv.transport.steps import Pause, Rpc, Step
+from respkv.versions.records import is_well_formed
 
-WINDOW_MAX = 256
+WINDOW_MAX: Final = 256
 """The most partitions to ask for in one round."""
-FAILURES_MAX = 3
-RETRY_S = 0.1
+FAILURES_MAX: Final = 3
+RETRY_S: Final = 0.1
 
 Readers = tuple[NodeId, ...]
 """The nodes that are asked for a partition."""
@@ -65,7 +76,17 @@ def shares_of(groups: Groups) -> dict[NodeId, list[int]]:
 class Walk:
     """The state of one command that goes through partitions."""
 
-    __slots__ = ("_avoided", "_failures", "_kind", "_pattern", "_quorum", "context")
+    __slots__ = (
+        "_asks_fallback",
+        "_avoided",
+        "_failures",
+        "_kind",
+        "_partner",
+        "_pattern",
+        "_prompt",
+        "_quorum",
+        "context",
+    )
 
     def __init__(self, request: Request, *, pattern: bytes | None = None, kind: int = 0) -> None:
         """Look for all keys, or for those that match a pattern, or that have a type."""
@@ -75,6 +96,12 @@ class Walk:
         self._kind = kind
         self._avoided: set[NodeId] = set()
         self._failures = 0
+        self._prompt: frozenset[NodeId] = frozenset()
+        """The nodes that were no suspects when the readers were last chosen."""
+        self._asks_fallback = False
+        """Whether any of those readers is a fallback."""
+        self._partner: NodeId | None = None
+        """The first other node that was chosen. It is preferred to equal ones, so that a round needs fewer RPCs."""
 
     # --- Which nodes are asked.
 
@@ -92,30 +119,31 @@ class Walk:
             raise NoQuorumError(f"no replica of {unavailable} partitions is up; the answer would be incomplete")
         for numbers in by_route.values():
             context.coordinator.reads.check_partition(numbers[0], self._quorum)
-        behind = context.live.behind()
+        behind, self._prompt = context.live.behind(), context.membership.prompt()
         chosen = {route: self._choose(route, behind=behind) for route in by_route}
-        is_mixed = any(
-            context.membership.application_value(node, FORMAT) is None for node in set().union(*chosen.values())
-        )
+        nodes = {node for readers in chosen.values() for node in readers}
+        is_mixed = any(context.membership.application_value(node, FORMAT) is None for node in nodes)
         groups: Groups = {}
+        self._asks_fallback = False
         for route, readers in chosen.items():
-            groups.setdefault(tuple(node for node in readers if node in route.primary_set or not is_mixed), []).extend(
-                by_route[route]
-            )
+            self._asks_fallback = self._asks_fallback or not route.primary_set.issuperset(readers)
+            asked = tuple([node for node in readers if node in route.primary_set]) if is_mixed else readers
+            groups.setdefault(asked, []).extend(by_route[route])
         return groups, is_mixed
 
     def _choose(self, route: Route, *, behind: frozenset[NodeId]) -> Readers:
         """Return R nodes. At least one is a primary, because a fallback does not know what it lacks."""
         context, quorum = self.context, route.quorum_for(self._quorum)
-        prompt = context.membership.prompt()
+        partner = self._partner if self._partner in route.read_peers[: route.spread_count] else None
         able = [context.me, *route.read_peers] if route.local_read else list(route.read_peers)
         able.sort(
             key=lambda node: (
                 node in self._avoided,
                 node not in route.primary_set,
-                node not in prompt,
+                node not in self._prompt,
                 node in behind,
                 bool(context.membership.application_value(node, SURVEY)),
+                node not in (context.me, partner),
             )
         )
         chosen = [node for node in able if node in route.primary_set][: max(quorum.pr, 1)]
@@ -127,6 +155,9 @@ class Walk:
                 for node in able
                 if node not in route.primary_set and node not in chosen and node not in self._avoided
             ]
+        for node in chosen:
+            if self._partner is None and node != context.me:
+                self._partner = node
         return tuple(chosen)
 
     def role_of(self, node: NodeId, partitions: Iterable[int]) -> Role:
@@ -144,29 +175,66 @@ class Walk:
         """
         rows = max(1, min(limit, PIECE_ROWS_MAX))
         groups, is_mixed = self.groups(positions)
-        readers = {partition: nodes for nodes, partitions in groups.items() for partition in partitions}
+        pieces: list[KeysAnswer] = []
+        unsettled = groups
+        # After a failure, list at once. Otherwise each "sift" that succeeds would reset the count of failures.
+        if not is_mixed and not self._failures and self._may_sift(groups):
+            answers = yield from self.ask(self._sift_step(groups, positions, rows))
+            pieces, unsettled = _agreed(groups, answers, next(iter(positions), -1))
+        if unsettled:
+            listed = yield from self._list(unsettled, positions, rows, is_mixed=is_mixed)
+            pieces += listed
+        pieces.sort(key=_partition_of)
+        if _are_all(groups, self.context.me):
+            # Otherwise, waiting for another node has ended the turn.
+            yield Pause(self.context.turn.now)
+        return pieces
+
+    def _may_sift(self, groups: Groups) -> bool:
+        """Return whether all readers know "sift", and are likely to agree. A fallback has only some of the keys."""
+        nodes = {node for readers in groups for node in readers}
+        upgrades = self.context.upgrades
+        return not self._asks_fallback and all(upgrades.is_read_by(node, feature=formats.KEY_DIGESTS) for node in nodes)
+
+    def _sift_step(self, groups: Groups, positions: Mapping[int, int], rows: int) -> Rpc:
+        """Ask the first reader of each partition for names, and all for digests."""
+        role = Role(self.context.coordinator.table.ring.epoch, [])
+        requests: dict[NodeId, SiftRequest] = {}
+        for node, share in shares_of(groups).items():
+            named = [number for readers, numbers in groups.items() if readers[0] == node for number in numbers]
+            requests[node] = SiftRequest(role, _places(positions, share), rows, self._pattern, self._kind, named)
+        return listings.SIFT.to_each(requests, check=partial(_check_pieces, positions))
+
+    def _list_step(self, groups: Groups, positions: Mapping[int, int], rows: int, *, is_mixed: bool) -> Rpc:
         shares = shares_of(groups)
-        # All nodes go through the partitions in the same order, so the first one always makes progress.
-        places = {node: [place for place in positions.items() if node in readers[place[0]]] for node in shares}
         if is_mixed:
-            scans = {node: ScanRequest(places[node], rows, self._pattern, self._kind) for node in shares}
-            step = listings.SCAN.to_each(scans, check=partial(listings.check_pieces, positions))
-        else:
-            lists = {
-                node: ListRequest(self.role_of(node, share), places[node], rows, self._pattern)
+            scans = {
+                node: ScanRequest(_places(positions, share), rows, self._pattern, self._kind)
                 for node, share in shares.items()
             }
-            step = listings.LIST.to_each(lists, check=partial(listings.check_listings, positions))
-        answers = yield from self.ask(step)
-        found = {(node, piece.partition): piece for node, answer in answers.items() for piece in answer}
-        results = []
-        for partition in sorted({partition for _, partition in found}):
-            parts = [found[node, partition] for node in readers[partition] if (node, partition) in found]
-            if len(parts) == len(readers[partition]):
-                results.append(listings.merged_names(parts) if is_mixed else listings.merged(parts, kind=self._kind))
+            return listings.SCAN.to_each(scans, check=partial(_check_pieces, positions))
+        lists = {
+            node: ListRequest(self.role_of(node, share), _places(positions, share), rows, self._pattern)
+            for node, share in shares.items()
+        }
+        return listings.LIST.to_each(lists, check=partial(_check_listings, positions))
+
+    def _list(
+        self, groups: Groups, positions: Mapping[int, int], rows: int, *, is_mixed: bool
+    ) -> Generator[Step, Any, list[KeysAnswer]]:
+        """Ask all readers for their keys, and merge the answers."""
+        answers = yield from self.ask(self._list_step(groups, positions, rows, is_mixed=is_mixed))
+        results = self._merged(groups, answers, is_mixed=is_mixed)
         yield from self._resolve(results)
-        yield Pause(self.context.turn.now)
         return [piece for piece, _ in results]
+
+    def _merged(
+        self, groups: Groups, answers: dict[NodeId, Any], *, is_mixed: bool
+    ) -> list[tuple[KeysAnswer, list[bytes]]]:
+        return [
+            listings.merged_names(parts) if is_mixed else listings.merged(parts, kind=self._kind)
+            for _, parts in _answered(groups, answers)
+        ]
 
     def next_pieces(
         self, pending: dict[int, int], *, limit: int = PIECE_ROWS_MAX
@@ -183,7 +251,9 @@ class Walk:
     def _resolve(self, results: list[tuple[KeysAnswer, list[bytes]]]) -> Generator[Step, Any, None]:
         """Add the disputed keys to their pieces if their leaders find them. Raises the error of a leader."""
         disputed = [(piece, key) for piece, keys in results for key in keys]
-        replies = (yield from lead_or_raise([[b"TYPE", key] for _, key in disputed])) if disputed else []
+        if not disputed:
+            return
+        replies = yield from lead_or_raise([[b"TYPE", key] for _, key in disputed])
         for (piece, key), reply in zip(disputed, replies, strict=True):
             kind = KINDS.named(reply[1:-2])
             if kind and self._kind in {0, kind}:
@@ -213,3 +283,72 @@ class Walk:
                 # soon.
                 yield Pause(self.context.turn.now + RETRY_S)
         return good
+
+
+def _are_all(groups: Groups, node: NodeId) -> bool:
+    """Return whether this is the only reader."""
+    return all(readers == (node,) for readers in groups)
+
+
+def _partition_of(piece: KeysAnswer) -> int:
+    return piece.partition
+
+
+def _places(positions: Mapping[int, int], share: list[int]) -> list[tuple[int, int]]:
+    """Return the positions of some partitions. All nodes keep their order, so the first one always makes progress."""
+    wanted = set(share)
+    return [(partition, first_hash) for partition, first_hash in positions.items() if partition in wanted]
+
+
+def _answered(groups: Groups, answers: dict[NodeId, Any]) -> list[tuple[Readers, list[Any]]]:
+    """Return the readers and their pieces for each partition that all of its readers have reached."""
+    pieces: dict[NodeId, dict[int, Any]] = {}
+    for node, answer in answers.items():
+        pieces[node] = {piece.partition: piece for piece in answer}
+    found: list[tuple[Readers, list[Any]]] = []
+    for readers, partitions in groups.items():
+        theirs = [pieces[node] for node in readers if node in pieces]
+        for partition in partitions:
+            parts = [each[partition] for each in theirs if partition in each]
+            if len(parts) == len(readers):
+                found.append((readers, parts))
+    return found
+
+
+def _agreed(groups: Groups, answers: dict[NodeId, Any], first_partition: int) -> tuple[list[KeysAnswer], Groups]:
+    """Return the pieces on which the answers to "sift" agree, and the partitions that have to be listed."""
+    agreed: list[KeysAnswer] = []
+    unsettled: Groups = {}
+    for readers, parts in _answered(groups, answers):
+        named = parts[0]
+        ends_alike = is_alike = True
+        for index in range(1, len(parts)):
+            ends_alike = ends_alike and parts[index].next_hash == named.next_hash
+            is_alike = is_alike and parts[index].digest == named.digest
+        if ends_alike and is_alike:
+            agreed.append(named)
+        elif ends_alike or named.partition == first_partition:
+            unsettled.setdefault(readers, []).append(named.partition)
+        # Otherwise the readers may only have spent different parts of the limit on earlier partitions. This one is
+        # left for a later round.
+    return agreed, unsettled
+
+
+def _check_listings(positions: Mapping[int, int], answer: Sequence[Listing]) -> None:
+    """Raise PeerProtocolError for an impossible answer to LIST."""
+    _check_pieces(positions, answer)
+    for each in answer:
+        if not len(each.keys) == len(each.identities) == len(each.kinds) or not all(
+            map(is_well_formed, each.identities)
+        ):
+            raise PeerProtocolError("lists malformed records")
+
+
+def _check_pieces(positions: Mapping[int, int], pieces: Sequence[KeysAnswer]) -> None:
+    """Refuse pieces that were not asked for, or that do not go forward: the walk would not end."""
+    if len({piece.partition for piece in pieces}) < len(pieces):
+        raise PeerProtocolError("returns two pieces of the same partition")
+    for piece in pieces:
+        first_hash, next_hash = positions.get(piece.partition), piece.next_hash
+        if first_hash is None or piece.looked_at < 0 or not (next_hash is None or first_hash < next_hash <= HASH_MAX):
+            raise PeerProtocolError("returns a piece that was not asked for")

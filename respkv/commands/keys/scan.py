@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 from functools import partial
-from itertools import islice
 from typing import Any
 
 from respkv import formats
 from respkv.commands.keys import on_leader
 from respkv.commands.keys.key_counts import ask_counts, count_keys
 from respkv.commands.keys.listings import PIECE_ROWS_MAX, RANDOM_ROWS
-from respkv.commands.keys.partition_walk import WINDOW_MAX, Walk, partitions_in_scope, spread_in_scope
+from respkv.commands.keys.pages import Page
+from respkv.commands.keys.partition_walk import Walk, partitions_in_scope, spread_in_scope
 from respkv.commands.shared.options import parse_mode
-from respkv.commands.shared.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan
+from respkv.commands.shared.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan, scan_reply
 from respkv.coordinator.refusals import in_part, may_have_effect
 from respkv.databases import DATABASES, database_of, is_linearizable, linearizable_prefix, shown
 from respkv.datatypes.elements.names import CURSOR_BITS
@@ -24,13 +24,9 @@ from respkv.errors import ClientError, OverloadedError, error_from
 from respkv.leader.internal_names import BARRIER
 from respkv.leader.renewals import end_totals
 from respkv.resp.numbers import parse_cursor
-from respkv.resp.writer import OK, array, bulk, integer
+from respkv.resp.writer import OK, bulk, integer
 from respkv.transport.steps import Step, Steps, Write
 
-WINDOW_MIN = 32
-SCAN_KEYS_MAX = 100_000
-SCAN_BYTES_MAX = 4 << 20
-"""A reply of SCAN ends beyond these limits, whatever COUNT says."""
 FLUSHED_PER_WRITE = 500
 
 
@@ -53,10 +49,9 @@ def keys(request: Request) -> Steps:
     count = size = 0
     parts: list[bytes] = []
     while pending:
-        for piece in (yield from walk.next_pieces(pending)):
-            count += len(piece.keys)
-            parts.append(b"".join([bulk(shown(key)) for key in piece.keys]))
-            size += len(parts[-1])
+        found = [key for piece in (yield from walk.next_pieces(pending)) for key in piece.keys]
+        parts.append(b"".join(map(bulk, map(shown, found))))
+        count, size = count + len(found), size + len(parts[-1])
         if 0 < size_max < size:
             raise OverloadedError("the reply would be longer than client-output-buffer-limit allows; use SCAN")
     return b"*%d\r\n" % count + b"".join(parts)
@@ -84,37 +79,13 @@ def scan(request: Request) -> Steps:
     base = context.store.layout.partitions_behind(request.prefix).start
     first, prefix = base + (cursor >> hash_bits), cursor & (1 << hash_bits) - 1
     walk = Walk(request, pattern=pattern, kind=kind)
-    left = {number: 0 for number in partitions_in_scope(request) if number >= first}
-    if first in left:
-        left[first] = prefix << 64 - hash_bits
-    parts: list[bytes] = []
-    count = looked_at = found_bytes = 0
-    window = WINDOW_MIN
-    while left and looked_at < min(wanted_count, SCAN_KEYS_MAX) and found_bytes < SCAN_BYTES_MAX:
-        asked = dict(islice(left.items(), window))
-        window = min(2 * window, WINDOW_MAX)
-        pieces = {piece.partition: piece for piece in (yield from walk.round(asked, limit=wanted_count - looked_at))}
-        # The cursor can only stand at one place. So take the pieces in order, up to the first partition that is not
-        # complete.
-        for number in asked:
-            piece = pieces.get(number)
-            if piece is None:
-                break
-            parts.append(b"".join([bulk(shown(key)) for key in piece.keys]))
-            count += len(piece.keys)
-            found_bytes += len(parts[-1])
-            looked_at += piece.looked_at
-            if piece.next_hash is not None:
-                left[number] = piece.next_hash
-                break
-            del left[number]
-            if looked_at >= wanted_count:
-                break
+    page = Page(walk, partitions_in_scope(request), partition=first, first_hash=prefix << 64 - hash_bits)
+    yield from page.read(wanted_count)
     cursor = 0
-    if left:
-        number, first_hash = next(iter(left.items()))
+    if position := page.position():
+        number, first_hash = position
         cursor = number - base << hash_bits | first_hash >> 64 - hash_bits
-    return array([bulk(b"%d" % cursor), b"*%d\r\n" % count + b"".join(parts)])
+    return scan_reply(cursor, page.names)
 
 
 @command(

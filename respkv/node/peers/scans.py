@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Generator, Sequence
+from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -22,6 +23,7 @@ from respkv.commands.keys.listings import (
     RANDOM,
     RANDOM_ROWS,
     SCAN,
+    SIFT,
     SUM,
     CountRequest,
     KeysAnswer,
@@ -30,10 +32,12 @@ from respkv.commands.keys.listings import (
     PartitionCount,
     Role,
     ScanRequest,
+    SiftRequest,
 )
 from respkv.databases import shown
 from respkv.datatypes.types.unions import view_of
 from respkv.errors import ClientError, PeerProtocolError
+from respkv.node.peers.sifting import Sieve
 from respkv.resp.glob import matches
 from respkv.storage.hash_trees import HASH_MAX
 from respkv.transport.rpc_methods import RpcHandler
@@ -49,8 +53,12 @@ AWAITED_ROWS_MAX = 20_000
 """A count waits for the survey if only so many rows are unread. Otherwise another replica is quicker."""
 
 
-def _check_search(wanted: ListRequest | ScanRequest) -> None:
-    if not all(0 <= first_hash <= HASH_MAX for _, first_hash in wanted.positions):
+def _are_below(numbers: Sequence[int], end: int) -> bool:
+    return not numbers or (min(numbers) >= 0 and max(numbers) < end)
+
+
+def _check_search(wanted: ListRequest | ScanRequest | SiftRequest) -> None:
+    if not _are_below(list(map(itemgetter(1), wanted.positions)), HASH_MAX + 1):
         raise PeerProtocolError("a hash of more than 64 bits")
     if wanted.pattern is not None:
         # Raise the error for an invalid pattern here, and not later, when rows arrive from the tables.
@@ -58,7 +66,7 @@ def _check_search(wanted: ListRequest | ScanRequest) -> None:
 
 
 class Scans:
-    """Serves the RPCs "census", "list" and "key", and for earlier releases "count", "scan" and "random"."""
+    """Serves the RPCs "census", "sift", "list" and "key", and for earlier releases "count", "scan" and "random"."""
 
     def __init__(self, local: LocalNode, *, rng: random.Random) -> None:
         self._local = local
@@ -67,6 +75,7 @@ class Scans:
     def rpc_handlers(self) -> list[RpcHandler]:
         return [
             COUNT.served_by(self._key_counts),
+            SIFT.served_by(self._sift),
             LIST.served_by(self._list),
             KEY_STATE.served_by(self._key),
             SUM.served_by(self._count),
@@ -96,6 +105,20 @@ class Scans:
             trees.roots[number] if is_current and number not in trees.spoilt else None for number in wanted.partitions
         ]
         return COUNT.encode_answer(PartitionCount([size(number) for number in wanted.partitions], roots))
+
+    def _sift(self, request: RpcRequest, wanted: SiftRequest) -> None:
+        """Return the names and digests of some partitions, for `commands.keys.partition_walk`."""
+        _check_search(wanted)
+        partitions = list(map(itemgetter(0), wanted.positions))
+        self._check_role(wanted.role, partitions)
+        self._local.operations.start(self._find_sifted(wanted, partitions), on_done=request.answer)
+
+    def _find_sifted(self, wanted: SiftRequest, partitions: list[int]) -> Steps:
+        local = self._local
+        pieces = yield from Sieve(wanted, store=local.store, reader=local.rows, turn=local.turn).pieces()
+        # The ring may have changed while the tables were read.
+        self._check_role(wanted.role, partitions[: len(pieces)])
+        return SIFT.encode_answer(pieces)
 
     def _list(self, request: RpcRequest, wanted: ListRequest) -> None:
         """Return the keys of some partitions with their identities, for `commands.keys.partition_walk`."""
@@ -204,7 +227,9 @@ class Scans:
         holds = self._local.replica.holds
         if self._local.replica.rebuilding:
             raise ClientError("this node is being rebuilt")
-        if len(partitions) > len(holds) or not all(
-            0 <= each < len(holds) and (holds[each] or each in stands_in) for each in partitions
+        if (
+            len(partitions) > len(holds)
+            or not _are_below(partitions, len(holds))
+            or not all(map(holds.__getitem__, set(partitions) - stands_in))
         ):
             raise ClientError("this node does not hold all of these partitions")

@@ -1,0 +1,81 @@
+"""Reads one page of SCAN: the keys from a position on, in the order of partitions and hashes."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Generator, Sequence
+from typing import Any, Final
+
+from respkv.commands.keys.listings import PIECE_ROWS_MAX, KeysAnswer
+from respkv.commands.keys.partition_walk import WINDOW_MAX, Walk
+from respkv.databases import shown
+from respkv.storage.hash_trees import HASH_MAX
+from respkv.transport.steps import Step
+
+WINDOW_MIN: Final = 32
+"""So many partitions are asked for if nothing is known of their sizes, or once the estimate has been too high."""
+SCAN_KEYS_MAX: Final = 100_000
+SCAN_BYTES_MAX: Final = 4 << 20
+"""A page ends beyond these limits, whatever COUNT says."""
+
+
+class Page:
+    """The names that were found so far, and the position behind them."""
+
+    def __init__(self, walk: Walk, partitions: Sequence[int], *, partition: int, first_hash: int) -> None:
+        """Begin at a position, or else at the next of the sorted `partitions`."""
+        self._walk = walk
+        self._partitions = partitions
+        self._index = bisect_left(partitions, partition)
+        self._first_hash = first_hash if self._index < len(partitions) and partitions[self._index] == partition else 0
+        self._looked_at = 0
+        self._found_bytes = 0
+        self.names: list[bytes] = []
+
+    def position(self) -> tuple[int, int] | None:
+        """Return the partition and the hash at which the next page begins, or None at the end."""
+        return (self._partitions[self._index], self._first_hash) if self._index < len(self._partitions) else None
+
+    def read(self, count: int) -> Generator[Step, Any, None]:
+        """Look at about `count` rows."""
+        wanted, window_min = min(count, SCAN_KEYS_MAX), 1
+        while self._index < len(self._partitions) and self._looked_at < wanted and self._found_bytes < SCAN_BYTES_MAX:
+            rows = min(wanted - self._looked_at, PIECE_ROWS_MAX)
+            pieces = yield from self._walk.round(self._window(rows, window_min), limit=rows)
+            self._take(pieces, wanted)
+            window_min = max(2 * window_min, WINDOW_MIN) if window_min < WINDOW_MAX else WINDOW_MAX
+
+    def _window(self, rows: int, window_min: int) -> dict[int, int]:
+        """Return the next positions that should have so many rows, judging by the partitions that this node holds."""
+        context = self._walk.context
+        store, holds = context.store, context.coordinator.table.holds
+        positions: dict[int, int] = {}
+        held_count = held_rows = 0
+        for index in range(self._index, min(self._index + WINDOW_MAX, len(self._partitions))):
+            partition = self._partitions[index]
+            first_hash = positions[partition] = self._first_hash if index == self._index else 0
+            if holds[partition]:
+                size = store.size(partition)
+                held_count += 1
+                # Count only half of the expected rest of a partition. One more partition costs less than another round.
+                held_rows += size * (HASH_MAX - first_hash) // HASH_MAX // 2 if first_hash else size
+            is_enough = held_rows * len(positions) >= rows * held_count if held_count else len(positions) >= WINDOW_MIN
+            if is_enough and len(positions) >= window_min:
+                break
+        return positions
+
+    def _take(self, pieces: list[KeysAnswer], wanted: int) -> None:
+        """The cursor can only stand at one place. So take the pieces up to the first partition that is not complete."""
+        for piece in pieces:
+            if piece.partition != self._partitions[self._index]:
+                return
+            for key in piece.keys:
+                self.names.append(shown(key))
+                self._found_bytes += len(key)
+            self._looked_at += piece.looked_at
+            if piece.next_hash is not None:
+                self._first_hash = piece.next_hash
+                return
+            self._index, self._first_hash = self._index + 1, 0
+            if self._looked_at >= wanted:
+                return

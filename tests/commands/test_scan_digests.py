@@ -1,0 +1,99 @@
+"""SCAN and KEYS get names from one replica and digests from the others, and list keys only where these differ."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from respkv import formats
+from respkv.cluster.upgrades import Upgrades
+from respkv.transport import frames
+from respkv.versions import records
+from tests.support.harness import Connection
+from tests.support.wiretap import TappedWorld
+
+pytestmark = pytest.mark.slow
+NAMES = [b"page:%d" % number for number in range(600)]
+
+
+def filled(count: int) -> tuple[TappedWorld, Connection]:
+    world = TappedWorld(count, anti_entropy_interval="0")
+    client = world.connect()
+    client.ask(*[[b"SET", name, b"v"] for name in NAMES])
+    world.run(0.02)
+    world.messages.clear()
+    return world, client
+
+
+def pages(client: Connection, *options: str | int) -> list[Any]:
+    found = [client("SCAN", 0, *options)]
+    while found[-1][0] != b"0":
+        found.append(client("SCAN", found[-1][0], *options))
+    return found
+
+
+def names(found: list[Any]) -> list[bytes]:
+    return sorted(name for _, page in found for name in page)
+
+
+def requests(world: TappedWorld, name: bytes) -> list[Any]:
+    """Return the arguments of the RPCs with this name."""
+    sent = map(msgspec.msgpack.decode, world.bodies(frames.REQUEST))
+    return [msgspec.msgpack.decode(argument) for its_name, argument in sent if its_name == name]
+
+
+def test_a_page_takes_one_rpc_for_few_partitions_and_no_name_is_sent() -> None:
+    world, client = filled(3)
+    found = pages(client, "COUNT", 50)
+    assert names(found) == sorted(NAMES)
+    assert len(requests(world, b"sift")) == len(found) == 12
+    assert sum(len(request[1]) for request in requests(world, b"sift")) <= 64 + 2 * len(found)
+    assert sorted(client("KEYS", "*")) == sorted(NAMES)
+    assert not any(b"page:" in body for body in world.bodies(frames.RESULT))
+
+
+@pytest.mark.parametrize("count", [3, 5])
+@pytest.mark.parametrize("is_on_disk", [False, True])
+def test_pages_have_the_same_keys_in_the_same_order_as_with_an_earlier_release(
+    count: int, monkeypatch: pytest.MonkeyPatch, *, is_on_disk: bool
+) -> None:
+    world, client = filled(count)
+    client.ask("DEL page:1", "PEXPIRE page:10 1", "SADD page:1set a")
+    world.run(0.02)
+    for process in world.processes if is_on_disk else ():
+        process.flush_to_tables()
+    choices = [("COUNT", 37), ("MATCH", "*e:1*", "COUNT", 200), ("MATCH", "[p]age:?", "COUNT", 999), ("TYPE", "set")]
+
+    def walks() -> list[list[bytes]]:
+        return [[name for _, page in pages(client, *options) for name in page] for options in choices]
+
+    sifted = walks()
+    assert (list(map(len, sifted)), requests(world, b"list")) == ([599, 110, 9, 1], [])
+    world.messages.clear()
+    monkeypatch.setattr(Upgrades, "is_read_by", lambda _self, _node, *, feature: feature != formats.KEY_DIGESTS)
+    assert walks() == sifted
+    assert requests(world, b"sift") == []
+
+
+def test_only_a_partition_with_a_matching_key_that_differs_is_listed() -> None:
+    world, client = filled(3)
+    deleted = records.tombstone(stamp=records.stamp_of(world.nodes[0].store.get(b"page:7")) + 1, actor=bytes(8))
+    for node in world.nodes[1:]:
+        node.store.merge_pairs([b"page:7", deleted])
+    assert len(client("KEYS", "page:1?")) == 10
+    assert requests(world, b"list") == []
+    assert names(pages(client, "MATCH", "page:7", "COUNT", 1000)) == []
+    assert [request[1] for request in requests(world, b"list")] == [[[world.nodes[0].store.partition(b"page:7"), 0]]]
+
+
+def test_a_silent_replica_is_replaced_and_one_that_never_lists_ends_the_command() -> None:
+    world, client = filled(3)
+    client("SCAN", 0)
+    (silent,) = {receiver for _, receiver, kind, body in world.messages if kind == frames.REQUEST and b"sift" in body}
+    world.change = lambda sender, _, kind, body: None if (sender, kind) == (silent, frames.RESULT) else body
+    assert sorted(client("KEYS", "*")) == sorted(NAMES)
+    world.change = lambda _from, _to, _kind, body: body.replace(b"\xc4\x04list", b"\xc4\x04lost")
+    world.nodes[0].store.forget(world.nodes[0].store.partition(b"page:7"), b"page:7")
+    assert str(client("KEYS", "*")).startswith("TIMEOUT")
