@@ -12,7 +12,6 @@ from respkv.coordinator import confirmations, replica
 from respkv.coordinator.confirmations import CONFIRMED_BYTES_MIN, OwnCopies, Versions
 from respkv.errors import PeerProtocolError
 from respkv.simulation.scenario import Scenario
-from respkv.simulation.seeds import draw
 from respkv.simulation.verdict import play
 from respkv.transport import frames
 from respkv.versions import records
@@ -186,6 +185,13 @@ def test_the_promises_hold_in_a_simulation_in_which_all_values_count_as_long(mon
     count(OwnCopies)
     count(Versions)
     monkeypatch.setattr(confirmations, "CONFIRMED_BYTES_MIN", records.HEADER_BYTES + 1)
-    scenario = Scenario(seed=1, nodes=5, faults=draw(1).faults, load_s=3.0, fault_pause_s=0.5)
+    scenario = Scenario(
+        seed=1,
+        nodes=5,
+        faults=("cut", "kill", "slow-link"),
+        load_s=3.0,
+        fault_pause_s=0.5,
+        directives={"anti-entropy-interval": "2"},
+    )
     assert play(scenario).violations == []
     assert taken.keys() == {"OwnCopies", "Versions", "wait"}
