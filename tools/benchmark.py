@@ -2,7 +2,7 @@
 
     python tools/benchmark.py                 one node (N=1) and three (N=3, R=W=2): SET and GET, -P 1 and -P 16
     python tools/benchmark.py --types         INCR, MSET, commands on lists, sets, hashes and sorted sets, and a script
-    python tools/benchmark.py --loads         caches, queues, YCSB, Celery, BullMQ: processor time, latency, memory
+    python tools/benchmark.py --loads         caches, queues, scans, YCSB, Celery: processor time, latency, memory
     python tools/benchmark.py --idle          what idling and a request cost with 1, 3, 9 and 32 nodes
     python tools/benchmark.py --large         a million elements in one key: cost of one more, memory, stalls, a restart
     python tools/benchmark.py --bitmaps       one SETBIT on 1 KB and on 4 MB, and one PFADD

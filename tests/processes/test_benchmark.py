@@ -8,18 +8,21 @@ import pytest
 
 from tests.support.client_programs import PATIENT
 from tools.benchmarks import documents
-from tools.benchmarks.loads import cliffs, mixes
+from tools.benchmarks.loads import beside_valkey, cliffs, mixes, patterns
 from tools.benchmarks.loads.bench import Bench, SharedServers
-from tools.benchmarks.loads.table import CLIFFS, ROWS, chosen_tables
+from tools.benchmarks.loads.dialogues import Round, connected
+from tools.benchmarks.loads.table import CAPACITY, CLIFFS, ROWS, chosen_tables
 from tools.benchmarks.replay import Replayer, ReplayError, encode
 from tools.benchmarks.rows import Figure, Table, print_tables
 from tools.benchmarks.servers import valkey_servers
+from tools.cluster.harness import ROOT
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.stock("valkey-9", "gcc")]
 
 MARKS = {"bullmq": pytest.mark.stock("node", "bullmq")}
-LEFT_OUT = {"nodes-9", "nodes-32", *CLIFFS} - {"cliff-acl"}
-"""They differ from another row only in their size or their feature."""
+SIMILAR = {"nodes-9", "nodes-32", "group-2", "group-100", "get-1m", "quorums-0", *CLIFFS, *CAPACITY}
+"""They differ from another row only in their size, their load or their feature."""
+LEFT_OUT = (SIMILAR | {"mean"}) - {"cliff-acl", "capacity-cache"}
 TINY = {"rounds": 1, "scale": 0.01, "directives": PATIENT}
 
 
@@ -46,6 +49,32 @@ def play(tmp_path_factory):
 def test_row_fills_the_columns_of_its_table(tables, name, tmp_path):
     table = tables[name]
     assert {1 + len(figure.measured) for figure in table.rows[name](tmp_path)} == {len(table.heads)}
+
+
+@pytest.mark.skipif(not (ROOT / ".venv").exists(), reason="a baseline runs in the .venv of its checkout")
+def test_a_baseline_adds_its_columns(tmp_path):
+    with chosen_tables(["locks"], **TINY, baseline=ROOT) as (table,):
+        (figure,) = table.rows["locks"](tmp_path)
+    assert table.heads[-1] == "respkv / baseline"
+    assert 1 + len(figure.measured) == len(table.heads)
+
+
+def test_the_mean_is_geometric_and_pairs_the_rounds(tmp_path):
+    bench = Bench(**TINY, replayer=None, shared=SharedServers(tmp_path), folder=tmp_path)
+    bench.shared.measured[mixes.CACHE.title] = [[10, 20, 10], [1, 2, 1], [10, 20, 10]]
+    bench.shared.measured[mixes.MGET.title] = [[40, 80, 40], [4, 8, 4], [160, 320, 640]]
+    (figure,) = beside_valkey.mean(bench, loads=[mixes.CACHE, mixes.MGET])
+    assert figure.measured == ("20.0", "2.0", "0.10 (0.10-0.10)", "80.0", "0.50 (0.25-0.50)")
+
+
+def test_a_dialogue_fails_at_errors_and_at_work_that_was_not_done(tmp_path):
+    with valkey_servers(tmp_path, count=1) as (server,):
+        wrong = Round(1, [(operation for operation in [[("INCR",)]])])
+        with connected(wrong, [server.port]) as play, pytest.raises(ReplayError, match="an error reply"):
+            play()
+        walk = patterns.LOADS["scan"].begin(1, 10)
+        with connected(walk, [server.port]) as play, pytest.raises(AssertionError, match="0 keys instead of 10"):
+            play()
 
 
 def test_features_of_cliffs_take_effect_and_outlast_a_load(tmp_path):

@@ -7,6 +7,7 @@ import json
 import statistics
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -78,13 +79,8 @@ def _unindexed(bench: Bench, baseline: Path | None) -> Figures:
     if baseline is None:
         yield Figure("without an index", "not measured without --baseline")
         return
-    # Compiled code belongs to an environment, so the baseline runs in its own.
-    entry = ["env", "-C", str(baseline), ".venv/bin/python", "-m", "respkv", "server"]
-    with bench.respkv(entry=PROGRAM) as ours, bench.respkv(entry=entry) as earlier:
+    with bench.respkv(entry=PROGRAM) as ours, replace(bench, baseline=baseline).baseline_beside(ours) as earlier:
         systems = [ours, earlier]
-        own_code, baseline_code = (each.nodes[0].info("respkv")["respkv_code"] for each in systems)
-        if own_code != baseline_code:
-            raise RuntimeError(f"this release runs {own_code} code, and the baseline {baseline_code} code")
         yield _memory("without keys", systems)
         for mix in cliffs.COMMANDS:
             own_us, earlier_us = map(processor_us, bench.costs(mix, systems, depth=DEPTH))

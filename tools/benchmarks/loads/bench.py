@@ -14,10 +14,12 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
+from tools.benchmarks.loads.dialogues import Dialogue, connected
 from tools.benchmarks.loads.mixes import DIGESTS, Mix
 from tools.benchmarks.replay import CLIENTS, Operation, Replayer, Run, encode
 from tools.benchmarks.servers import processor_s, valkey_servers
 from tools.cluster.harness import NodeProcess, running_cluster
+from tools.cluster.wire import errors_in
 
 COPIES = 3
 DEPTH = 16
@@ -42,11 +44,24 @@ class System:
     """Few, so that their buffers do not count as the memory of keys."""
     greeting: Operation = ()
     """What each client sends first."""
+    adapt: Callable[[Operation], Operation] = list
+    """Changes each measured operation of a `Mix` for this system."""
     filled: set[object] = field(default_factory=set)
-    """The functions `Mix.create` whose keys it has."""
+    """The functions `Mix.create` whose keys it has, and "scripts" once it has those."""
+
+    def by_process_s(self) -> list[float]:
+        return [processor_s(node.pid) for node in self.nodes]
 
     def processor_s(self) -> float:
-        return sum(processor_s(node.pid) for node in self.nodes)
+        return sum(self.by_process_s())
+
+    def cost_of(self, play: Callable[[], int]) -> Cost:
+        """Call a function that returns its number of operations, and return what one of them costs."""
+        before_s, began = self.by_process_s(), time.monotonic()
+        count = play()
+        self.wait_quiet()
+        used_us = [1e6 * (now_s - then_s) / count for now_s, then_s in zip(self.by_process_s(), before_s, strict=True)]
+        return Cost(sum(used_us), 1e6 * (time.monotonic() - began) / count, used_us)
 
     def play(self, replayer: Replayer, operations: bytes, *, clients: int = 0, depth: int = 1, rate: int = 0) -> Run:
         return replayer.play(
@@ -68,6 +83,7 @@ class Cost(NamedTuple):
     processor_us: float
     """Of all servers together."""
     elapsed_us: float
+    by_process_us: list[float]
 
 
 class Ratio(NamedTuple):
@@ -93,8 +109,12 @@ class Bench:
     rounds: int
     scale: float
     """Multiplies keys, operations and durations."""
+    length: float = 1
+    """Multiplies only the operations of a round."""
     directives: Sequence[str]
     """For all nodes of respkv."""
+    baseline: Path | None = None
+    """Another checkout of respkv to compare with."""
     replayer: Replayer
     shared: SharedServers
     folder: Path
@@ -114,6 +134,17 @@ class Bench:
             yield System(cluster.nodes, [node.port for node in cluster.nodes])
 
     @contextlib.contextmanager
+    def baseline_beside(self, ours: System) -> Iterator[System]:
+        """Run a fresh cluster of the baseline. Both must be compiled, or neither."""
+        # Compiled code belongs to an environment, so the baseline runs in its own.
+        entry = ["env", "-C", str(self.baseline), ".venv/bin/python", "-m", "respkv", "server"]
+        with self.respkv(entry=entry) as earlier:
+            own_code, baseline_code = (each.nodes[0].info("respkv")["respkv_code"] for each in (ours, earlier))
+            if own_code != baseline_code:
+                raise RuntimeError(f"this release runs {own_code} code, and the baseline {baseline_code} code")
+            yield earlier
+
+    @contextlib.contextmanager
     def valkey(self, *, count: int = COPIES) -> Iterator[System]:
         """Run a fresh primary and its replicas. Clients use the primary."""
         with valkey_servers(Path(tempfile.mkdtemp(dir=self.folder)), count=count) as nodes:
@@ -129,11 +160,11 @@ class Bench:
 
     def fill(self, system: System, mix: Mix) -> None:
         """Give a system the scripts, and the keys of a load, unless it has them."""
-        if not system.filled:
+        if "scripts" not in system.filled:
             self.write(system, [[("SCRIPT", "LOAD", script) for script in DIGESTS]])
         if mix.create and mix.create not in system.filled:
             self.write(system, map(mix.create, range(self._keys(mix))))
-        system.filled.add(mix.create)
+        system.filled.update(("scripts", mix.create))
 
     def in_turn(self, measurements: Sequence[Callable[[], Result]]) -> list[list[Result]]:
         """Return the results of each measurement in all rounds. Every other round has the reverse order."""
@@ -145,26 +176,53 @@ class Bench:
             order.reverse()
         return results
 
+    def _round_len(self, count: int) -> int:
+        return max(1, round(count * self.scale * self.length))
+
+    def _operations(self, mix: Mix, count: int) -> list[list[Operation]]:
+        """Return the operations of each round. They are the same in each call."""
+        endless = mix.endless(self._keys(mix))
+        return [list(itertools.islice(endless, self._round_len(count))) for _ in range(self.rounds)]
+
     def _rounds(self, mix: Mix, systems: Sequence[System], count: int) -> list[Iterator[bytes]]:
         """Fill the systems, and return the operations of each round for each of them. All get the same."""
         for system in systems:
             self.fill(system, mix)
-        endless = mix.endless(self._keys(mix))
-        rounds = [encode(itertools.islice(endless, self.scaled(count))) for _ in range(self.rounds)]
-        return [iter(rounds) for _ in systems]
+        rounds, adapters = self._operations(mix, count), {system.adapt for system in systems}
+        encoded = {adapt: [encode(map(adapt, each)) for each in rounds] for adapt in adapters}
+        return [iter(encoded[system.adapt]) for system in systems]
 
     def cost_of_next(self, system: System, rounds: Iterator[bytes], *, depth: int = 1) -> Cost:
         """Play the next round at full speed, and return what an operation costs."""
-        before_s, began = system.processor_s(), time.monotonic()
-        run = system.play(self.replayer, next(rounds), depth=depth)
-        system.wait_quiet()
-        used_s, elapsed_s = system.processor_s() - before_s, time.monotonic() - began
-        return Cost(1e6 * used_s / run.operations, 1e6 * elapsed_s / run.operations)
+        return system.cost_of(lambda: system.play(self.replayer, next(rounds), depth=depth).operations)
 
-    def costs(self, mix: Mix, systems: Sequence[System], *, depth: int = 1) -> list[list[Cost]]:
-        """Return what an operation costs each system in each round."""
+    def costs(self, mix: Mix, systems: Sequence[System], *, depth: int = 0) -> list[list[Cost]]:
+        """Return what an operation costs each system in each round. `depth` replaces that of the load."""
         pairs = zip(systems, self._rounds(mix, systems, mix.operations), strict=True)
-        return self.in_turn([partial(self.cost_of_next, *each, depth=depth) for each in pairs])
+        found = self.in_turn([partial(self.cost_of_next, *each, depth=depth or mix.depth) for each in pairs])
+        if mix.check:
+            sent = list(itertools.chain(*self._operations(mix, mix.operations)))
+            for system in systems:
+                with system.nodes[0].connect() as wire:
+                    mix.check(wire, sent)
+        return found
+
+    def dialogue_costs(self, load: Dialogue, systems: Sequence[System]) -> list[list[Cost]]:
+        """Like `costs`. Opening and closing the connections does not count."""
+        keys = self.scaled(load.keys)
+
+        def measure(system: System) -> Cost:
+            with connected(load.begin(self._round_len(load.operations), keys), system.ports) as play:
+                system.wait_quiet()
+                return system.cost_of(play)
+
+        for system in systems:
+            if load.create and load.create not in system.filled:
+                with system.nodes[0].connect() as wire:
+                    errors = errors_in(wire.ask_all([each for number in range(keys) for each in load.create(number)]))
+                assert not errors, errors[0]
+                system.filled.add(load.create)
+        return self.in_turn([partial(measure, system) for system in systems])
 
     def latencies_s(self, mix: Mix, systems: Sequence[System], *, rate: int, round_s: int) -> list[list[float]]:
         """Return the latencies of each system in all rounds together, at a fixed rate."""
@@ -187,20 +245,27 @@ def processor_us(costs: Iterable[Cost]) -> list[float]:
 
 
 class SharedServers:
-    """Three nodes and Valkey with two replicas, for the rows of `costs`. That saves starts."""
+    """Three nodes, Valkey with two replicas and the baseline, for the rows of one table. That saves starts."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._stack = contextlib.ExitStack()
         self._systems: list[System] = []
+        self.measured: dict[str, list[list[float]]] = {}
+        """By the title of a load, the microseconds of each system in each round."""
 
     @contextlib.contextmanager
     def borrow(self, bench: Bench) -> Iterator[list[System]]:
-        """Return respkv and Valkey. A row that fails gets their logs, and the next row gets new servers."""
+        """Return respkv, Valkey and the baseline, if there is one.
+
+        A row that fails gets their logs, and the next row gets new servers.
+        """
         try:
             if not self._systems:
                 own = replace(bench, folder=self._folder)
                 self._systems = [self._stack.enter_context(each) for each in (own.respkv(), own.valkey())]
+                if bench.baseline:
+                    self._systems.append(self._stack.enter_context(own.baseline_beside(self._systems[0])))
             yield self._systems
         except BaseException:
             for node in (node for system in self._systems for node in system.nodes):

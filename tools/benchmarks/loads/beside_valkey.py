@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
+import statistics
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from tools.benchmarks.loads import mixes
-from tools.benchmarks.loads.bench import Bench, System, median_us, processor_us, ratio
+from tools.benchmarks.loads.bench import Bench, SharedServers, System, median_us, processor_us, ratio
+from tools.benchmarks.loads.dialogues import Dialogue
 from tools.benchmarks.replay import Operation
 from tools.benchmarks.rows import Figure, Figures, percentile
 
 COST_HEADS = ("load", "respkv, μs", "Valkey, μs", "Valkey / respkv")
+BASELINE_HEADS = ("baseline, μs", "respkv / baseline")
 LATENCY_HEADS = ("latency in ms", "a second", "respkv p50", "p99", "p99.9", "Valkey p50", "p99", "p99.9")
 MEMORY_HEADS = ("bytes of memory for", "respkv", "Valkey")
 MAXMEMORY_BYTES = 2 << 20
@@ -25,22 +30,46 @@ SHAPES = (("a string of 16 + 64 bytes", mixes.set_string, 230), ("a counter", mi
 """With the most bytes that a key should take."""
 
 
-def _compare(bench: Bench, mix: mixes.Mix, systems: Sequence[System], goal: float) -> Figure:
-    ours, theirs = map(processor_us, bench.costs(mix, systems))
-    found = ratio(theirs, ours)
-    return Figure(mix.title, (median_us(ours), median_us(theirs), str(found)), f"at least {goal}", found.median >= goal)
+def _cells(costs_us: Sequence[Sequence[float]]) -> tuple[str, ...]:
+    """Return the cells for the costs of respkv, Valkey and perhaps the baseline in each round."""
+    ours, theirs, *baseline = costs_us
+    compared = [cell for earlier in baseline for cell in (median_us(earlier), str(ratio(ours, earlier)))]
+    return (median_us(ours), median_us(theirs), str(ratio(theirs, ours)), *compared)
 
 
-def processor_time(bench: Bench, *, mix: mixes.Mix, goal: float) -> Figures:
-    """Valkey's time for an operation over that of respkv."""
-    with bench.shared.borrow(bench) as systems:
-        yield _compare(bench, mix, systems, goal)
+def _figure(title: str, costs_us: Sequence[Sequence[float]], goal: float | None) -> Figure:
+    if goal is None:
+        return Figure(title, _cells(costs_us))
+    return Figure(title, _cells(costs_us), f"at least {goal}", ratio(costs_us[1], costs_us[0]).median >= goal)
+
+
+def _measure(bench: Bench, load: mixes.Mix | Dialogue) -> list[list[float]]:
+    """Return the costs of a load on the shared servers. It is played once in a run."""
+    if load.title not in bench.shared.measured:
+        with bench.shared.borrow(bench) as systems:
+            costs = bench.dialogue_costs(load, systems) if isinstance(load, Dialogue) else bench.costs(load, systems)
+        bench.shared.measured[load.title] = list(map(processor_us, costs))
+    return bench.shared.measured[load.title]
+
+
+def processor_time(bench: Bench, *, load: mixes.Mix | Dialogue, goal: float | None = None) -> Figures:
+    """Valkey's time for an operation over that of respkv, and that of respkv over the baseline's."""
+    yield _figure(load.title, _measure(bench, load), goal)
+
+
+def mean(bench: Bench, *, loads: Sequence[mixes.Mix]) -> Figures:
+    """The geometric mean of some loads, for each system and round."""
+    by_system = zip(*[_measure(bench, load) for load in loads], strict=True)
+    means_us = [list(map(statistics.geometric_mean, zip(*by_load, strict=True))) for by_load in by_system]
+    yield _figure(f"the geometric mean of {len(loads)} loads", means_us, None)
 
 
 def above_maxmemory(bench: Bench, *, goal: float) -> Figures:
     """Like `processor_time`, but respkv reads from its tables. Valkey has no limit, because it would lose keys."""
-    with bench.respkv("--maxmemory", str(MAXMEMORY_BYTES)) as ours, bench.valkey() as theirs:
-        yield _compare(bench, mixes.LARGE_CACHE, [ours, theirs], goal)
+    limited = replace(bench, directives=[*bench.directives, "--maxmemory", str(MAXMEMORY_BYTES)])
+    with contextlib.closing(SharedServers(bench.folder)) as own, own.borrow(limited) as systems:
+        costs_us = list(map(processor_us, bench.costs(mixes.LARGE_CACHE, systems)))
+    yield _figure(mixes.LARGE_CACHE.title, costs_us, goal)
 
 
 def latency(bench: Bench) -> Figures:

@@ -124,7 +124,7 @@ FEATURES = {
     # Two equal clusters show how much the others can differ by chance.
     "none": Feature("no feature", _nothing, bound=None),
     "notifications": Feature("notifications", _notifications, "--notify-keyspace-events Ex", bound=1.1),
-    "tracking": Feature("tracking clients", _tracking),
+    "tracking": Feature("tracking clients", _tracking, bound=1.1),
     "unloaded": Feature("an unloaded key", _unloaded_key),
     "eviction": Feature("an evicting database", _eviction, "--db1-maxmemory 1mb --db1-maxmemory-policy allkeys-lru"),
     "linearizable": Feature("a linearizable database", _linearizable, "--db2-consistency linearizable"),

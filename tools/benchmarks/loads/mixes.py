@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from random import Random
 
 from tools.benchmarks.replay import CLIENTS, Command, Operation
+from tools.cluster.wire import Wire
 
 ZIPF_EXPONENT = 0.99
 """As in YCSB."""
@@ -79,6 +80,10 @@ class Mix:
     is_skewed: bool = False
     operations: int
     """In one round, which should take about a second, or half of that with pipelines."""
+    depth: int = 1
+    """How many operations a client sends together."""
+    check: Callable[[Wire, Sequence[Operation]], None] | None = None
+    """Asserts that the operations of all rounds have had their effect."""
 
     def endless(self, keys: int) -> Iterator[Operation]:
         draws = Draws(keys, is_skewed=self.is_skewed)
@@ -110,12 +115,12 @@ def increment(number: int) -> Operation:
     return [("INCR", f"count:{number:010}")]
 
 
-def _set_page(number: int) -> Operation:
+def set_page(number: int) -> Operation:
     return [("SET", f"page:{number}", _text(200), "EX", TTL_S)]
 
 
 def _use_cache(draws: Draws) -> Operation:
-    return [("GET", f"page:{draws.key()}")] if draws.happens(80) else _set_page(draws.key())
+    return [("GET", f"page:{draws.key()}")] if draws.happens(80) else set_page(draws.key())
 
 
 def _create_user(number: int) -> Operation:
@@ -220,12 +225,12 @@ BOARD = Mix(
     operations=20_000,
 )
 CACHE = Mix(
-    title="a cache with TTLs", keys=6000, create=_set_page, operate=_use_cache, is_skewed=True, operations=30_000
+    title="a cache with TTLs", keys=6000, create=set_page, operate=_use_cache, is_skewed=True, operations=30_000
 )
 LARGE_CACHE = Mix(
     title="a cache above maxmemory",
     keys=20_000,
-    create=_set_page,
+    create=set_page,
     operate=_use_cache,
     is_skewed=True,
     operations=15_000,
