@@ -24,7 +24,7 @@ from respkv.datatypes.types.lists import List
 from respkv.datatypes.types.streams import Stream
 from respkv.resp.replies import blobs_in
 from respkv.simulation.copies import newest_record, value_seen
-from respkv.simulation.history import END, EXPIRING, NEVER, History, Outcome, Request, family_of
+from respkv.simulation.history import END, EXPIRING, NEVER, WAITING, History, Outcome, Request, family_of
 from respkv.simulation.promises import SAME_MOMENT_S, is_done_before, is_exact, is_excused, is_fresh, may_be_lost
 from respkv.simulation.world import World
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, is_visible
@@ -81,7 +81,7 @@ class Story:
     removals: list[Removal] = field(default_factory=list)
     reads: list[tuple[Request, list[bytes]]] = field(default_factory=list)
 
-    def note(self, request: Request, *, slack_s: float) -> None:
+    def note(self, request: Request, *, slack_s: float, is_healthy: bool = False) -> None:
         command, key, *words = request.words
         is_done, reply = request.outcome is Outcome.DONE, request.reply
         if command in {b"HSETEX", b"HPEXPIRE", b"HGETEX"} and request.outcome is not Outcome.REFUSED:
@@ -97,6 +97,8 @@ class Story:
             if isinstance(reply, list):
                 names = [fields[0] for _, fields in reply] if command == b"XRANGE" else reply
                 self.reads.append((request, names))
+        elif command in WAITING:
+            self._note_wait(request, slack_s=slack_s, is_healthy=is_healthy)
         elif request.outcome is Outcome.REFUSED or (is_done and reply in (0, None, [], [None])):
             pass
         elif command in REMOVING:
@@ -109,6 +111,14 @@ class Story:
             self.removals.append(Removal(request, until=request.replied + slack_s))
         elif command in EXPIRING and len(words) == 1:
             self.removals.append(Removal(request, until=request.replied + int(words[0]) * EXPIRING[command] + slack_s))
+
+    def _note_wait(self, request: Request, *, slack_s: float, is_healthy: bool) -> None:
+        """Note a blocking pop. After a lost reply it asks again, so during faults it may have removed any element."""
+        is_done = request.outcome is Outcome.DONE
+        if is_done and isinstance(request.reply, list):
+            self.removals.append(Removal(request, request.reply[1], is_certain=True))
+        if not (is_done and is_healthy):
+            self.removals.append(Removal(request, until=request.replied + slack_s))
 
     def _note_string(self, request: Request, names: list[bytes]) -> None:
         self.reads.append((request, names))
@@ -167,11 +177,11 @@ class Story:
         )
 
 
-def stories(history: History, *, slack_s: float) -> dict[bytes, Story]:
+def stories(history: History, *, slack_s: float, is_healthy: bool = False) -> dict[bytes, Story]:
     found: defaultdict[bytes, Story] = defaultdict(Story)
     for request in history.requests + history.cut_reads:
         if len(request.words) > 1 and request.words[1][:1] in FAMILIES.keys() | STRING_FAMILIES:
-            found[request.stored(request.words[1])].note(request, slack_s=slack_s)
+            found[request.stored(request.words[1])].note(request, slack_s=slack_s, is_healthy=is_healthy)
     return found
 
 
@@ -191,7 +201,8 @@ def final_names(world: World, key: bytes) -> list[bytes]:
 
 def check_elements(world: World) -> Iterator[str]:
     # Clocks decide between a SET and what was added at the same time.
-    for key, story in sorted(stories(world.history, slack_s=world.skew_s() + 1.0).items()):
+    found = stories(world.history, slack_s=world.skew_s() + 1.0, is_healthy=world.scenario.is_healthy)
+    for key, story in sorted(found.items()):
         family = family_of(key)
         end = (END, final_names(world, key) if family in FAMILIES else story.names_in(family, value_seen(world, key)))
         yield from _check_end(world, key, story, set(end[1]))

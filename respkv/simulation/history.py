@@ -41,6 +41,7 @@ from respkv.databases import SPREAD, database_of, prefix_of, shown, stored
 
 NEVER = math.inf
 ADDING = frozenset((b"INCR", b"INCRBY", b"APPEND"))
+WAITING = frozenset((b"BLPOP", b"BRPOP"))
 WHOLE = b"rneou"
 """Families whose writes replace the whole value."""
 EXPIRING = {b"PEXPIRE": 0.001, b"EXPIRE": 1.0, b"PERSIST": 0.0}

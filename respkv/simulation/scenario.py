@@ -162,6 +162,8 @@ class Scenario:
     """Whether clients also use hashes whose fields expire."""
     consumers_wait: bool = False
     """Whether the consumers of groups use BLOCK."""
+    workers_wait: bool = False
+    """Whether lists are queues, for which clients wait at several leaders."""
     bursts: bool = False
     """Whether pipelines often repeat a command on one key."""
     chains_transactions: bool = False
@@ -410,6 +412,7 @@ class Scenario:
                 "paging",
                 "reaps",
                 "rules",
+                "workers_wait",
             )
             if getattr(self, name)
         ]

@@ -391,6 +391,7 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "machines": (0.1, _with_machines),
     "transaction pipelines": (0.02, lambda scenario, _: replace(scenario, chains_transactions=True)),
     "waiting consumers": (0.01, lambda scenario, _: replace(scenario, groups=True, consumers_wait=True)),
+    "work queues": (0.01, lambda scenario, _: replace(scenario, workers_wait=True)),
 }
 """Rare features: how often each occurs, and how it changes a scenario.
 

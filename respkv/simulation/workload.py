@@ -71,6 +71,8 @@ COLLECTIONS: dict[str, tuple[list[bytes], ...]] = {
     "l": ([b"RPUSH %k %e", b"LPUSH %k %e %e"], [b"LREM %k 0 %o"], [b"LPOP %k", b"RPOP %k"], [b"LRANGE %k 0 -1"]),
 }
 """For each family: how to add, remove, pop and read elements."""
+QUEUE = (b"LPUSH %k %e", b"LPUSH %k %e %e", *[b"BRPOP %k empty 0.2"] * 4, b"BLPOP %k empty 0.05")
+"""Commands on a list that is mostly empty. The key `empty` gives the pops a second leader."""
 COLLECTION_KINDS = {"sets": "t", "hashes": "h", "zsets": "z", "streams": "x", "lists": "l"}
 TRANSFERS = (
     b"return redis.call('INCRBY', ARGV[1], -ARGV[3]) + redis.call('INCRBY', ARGV[2], ARGV[3])",
@@ -138,6 +140,8 @@ class Workload:
             choices |= {self._siblings: 8, partial(self._one_of, PLAIN_ON_SIBLINGS, "u"): 4}
         if scenario.groups:
             choices[self._group] = 80 if scenario.consumers_wait else 8
+        if scenario.workers_wait:
+            choices[self._queue] = 200
         if scenario.fields:
             choices[self._field] = 16
         if scenario.flushes:
@@ -307,6 +311,9 @@ class Workload:
         adding, removing, popping, reading = COLLECTIONS[family]
         (chosen,) = rng.choices((adding, removing, popping or removing, reading, ENDING), (10, 3, 3, 4, 1))
         return self._fill(rng.choice(chosen), key)
+
+    def _queue(self) -> list[bytes]:
+        return self._fill(self._rng.choice(QUEUE), b"lq")
 
     def _field(self) -> list[bytes]:
         return self._one_of(ENDING if self._rng.random() < RARE else FIELDS, "f")

@@ -10,8 +10,10 @@ import pytest
 
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
-from respkv.leader.offers import OFFERS_MAX
+from respkv.leader.offers import OFFERS_MAX, Offers
 from respkv.node import turns
+from respkv.simulation.seeds import draw
+from respkv.simulation.verdict import play
 from tests.support.harness import Connection, World, packed, split_replies
 
 
@@ -251,3 +253,20 @@ def test_a_job_costs_the_leaders_few_commands(monkeypatch: pytest.MonkeyPatch) -
     assert len(work(queues, jobs_count=200, workers_count=50, producers_count=10)) == 200
     assert runs[b"LPUSH"] < 1.2 * 200
     assert runs.total() < 12 * 200
+
+
+@pytest.mark.slow
+def test_the_simulator_draws_takes_that_arrive_early(monkeypatch: pytest.MonkeyPatch) -> None:
+    held: list[bool] = []
+    holds = Offers.holds
+
+    def noting(offers: Offers, take: Job) -> bool:
+        held.append(holds(offers, take))
+        return held[-1]
+
+    monkeypatch.setattr(Offers, "holds", noting)
+    for seed in (2, 7, 6):
+        assert play(draw(seed, forced=["work queues"])).violations == []
+        if any(held):
+            return
+    pytest.fail("no take had to wait for an earlier offer")
