@@ -50,36 +50,7 @@ class Node(Wiring):
 
     def __init__(self, start: StartState) -> None:
         super().__init__(start)
-        self.machines: tuple[Ticking, ...] = (
-            self.topology.survey,
-            self.flush,
-            self.table_survey,
-            self.rows,
-            self.cron,
-            self.rebuild,
-            self.joining,
-            self.moving,
-            self.cleanup,
-            self.ring_changes,
-            self.upgrades,
-            self.regions.joining,
-            self.lowest_quorums,
-            self.positions,
-            self.dead_keys,
-            self.downtime,
-            self.anti_entropy,
-            self.regions.comparisons,
-            self.collection_sync_server,
-            self.reaper,
-            self.shortening,
-            self.caches,
-            self.regions.arrivals,
-            self.scripts.texts,
-            self.recorder,
-            self.shares,
-            self.linearizable.leaderships,
-            self.indexing,
-        )
+        self.machines: tuple[Ticking, ...] = self._list_machines()
         """The background work, in the order in which it runs."""
         self.patient: tuple[Ticking, ...] = (
             self.cron,
@@ -114,6 +85,38 @@ class Node(Wiring):
         """When the first machine was due when they were last asked. Arrivals may have made one due since."""
         self._look_at = 0.0
         """When to look at the timers next. Before that, turns only handle what arrives."""
+
+    def _list_machines(self) -> tuple[Ticking, ...]:
+        return (
+            self.topology.survey,
+            self.flush,
+            self.table_survey,
+            self.rows,
+            self.cron,
+            self.rebuild,
+            self.joining,
+            self.moving,
+            self.cleanup,
+            self.ring_changes,
+            self.upgrades,
+            self.regions.joining,
+            self.lowest_quorums,
+            self.positions,
+            self.dead_keys,
+            self.downtime,
+            self.anti_entropy,
+            self.regions.comparisons,
+            self.collection_sync_server,
+            self.reaper,
+            self.shortening,
+            self.caches,
+            self.regions.arrivals,
+            self.scripts.texts,
+            self.recorder,
+            self.shares,
+            self.linearizable.leaderships,
+            self.indexing,
+        )
 
     def turn(
         self, now: float, wall_ms: int, arrivals: Sequence[turns.Arrival], *, late_s: float = 0.0
