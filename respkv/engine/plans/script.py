@@ -475,8 +475,10 @@ def for_caller(client: Client | None, *, is_write: bool) -> list[bytes]:
 
 def with_rights(client: Client | None, command: Command, words: list[bytes]) -> tuple[Command, list[bytes]]:
     """Return what to run for a command, and its words. A script also needs to know the rights of its caller."""
-    caller = for_caller(client, is_write=command.is_write) if command.group == "scripting" else []
-    return (INTERNAL[caller[0]], caller + words) if caller else (command, words)
+    if client is None or not client.is_restricted or command.group != "scripting":
+        return command, words
+    caller = for_caller(client, is_write=command.is_write)
+    return INTERNAL[caller[0]], caller + words
 
 
 def run_without_leader(request: Request, command: Command) -> Steps:
