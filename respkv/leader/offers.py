@@ -88,7 +88,8 @@ class Offers:
         partition, record = keyspace.locate(key)
         if not is_visible(record, keyspace.now_ms) or kind_of(record) != LIST:
             return 0
-        return len(LIST_KIND.for_reading(keyspace.store.open(partition, key), keyspace.now_ms).cells)
+        elements = LIST_KIND.for_reading(keyspace.store.open(partition, key), keyspace.now_ms)
+        return 0 if elements is None else len(elements.cells)
 
     # --- the order of takes (rule 3)
 

@@ -336,7 +336,7 @@ def take_first(
         if reply == AGAIN:
             return null_array(request.resp)
         if reply not in NOTHING:
-            return reply
+            return bytes(reply)
 
 
 def _giving_back(reply: bytes, prefix: bytes, *, kind: int, is_last: bool) -> list[bytes]:

@@ -151,8 +151,8 @@ def _write_back(scratch: Scratch, records: dict[bytes, bytes]) -> Generator[Step
     """
     changes, now_ms = scratch.take_changes(), scratch.db.now_ms
     written = {key: record for key, record in changes.items() if record is not None}
-    existed = {key: is_visible(records.get(key, b""), now_ms) for key in written}
-    replies = yield from lead_or_raise([[INSIDE, key, PUT, key, written[key], b"%d" % existed[key]] for key in written])
+    existed = {key: b"1" if is_visible(records.get(key, b""), now_ms) else b"0" for key in written}
+    replies = yield from lead_or_raise([[INSIDE, key, PUT, key, written[key], existed[key]] for key in written])
     if ZERO in replies:
         return list(written)[replies.index(ZERO)]
     yield from lead_or_raise([[INSIDE, key, REMOVE, key, records[key]] for key in changes if key not in written])
@@ -212,7 +212,7 @@ def new_token(request: Request) -> bytes:
 
 def reserving(request: Request, key: bytes, token: bytes, *, name: bytes = RESERVE) -> list[bytes]:
     """Return the words that reserve a key, or an element of it (MOVE), if the command behind them finds something."""
-    return [name, key, token, b"%d" % (RESERVED_TIMEOUTS * 1000 * request.context.coordinator.request_timeout_s)]
+    return [name, key, token, b"%d" % int(RESERVED_TIMEOUTS * 1000 * request.context.coordinator.request_timeout_s)]
 
 
 def release(request: Request, key: bytes, token: bytes) -> None:
