@@ -2,6 +2,7 @@
 
 Imports go down only. Packages on one line do not import each other.
 
+`building`               the program that `respkv compile` runs: mypyc, a training run, the C compiler
 `cli` | `simulation`     the command line | a whole cluster under virtual time, with faults
 `server`                 the process: sockets, disk, signals
 `copying`                backups, restores and imports, for the command line and for SAVE

@@ -97,35 +97,8 @@ SWITCH: Final = "RESPKV_COMPILED"
 LINES_SHOWN = 5
 TOOLS_FILE = "built-with.txt"
 """In the compiled folder: the version of mypyc, and the settings of the C compiler."""
-GCC_FLAGS = ["-flto=auto", "-fno-plt"]
-"""Inline small functions of other files, and call those of Python directly. Other compilers would need a special
-linker."""
-_SETUP = """
-import os
-from concurrent.futures import ThreadPoolExecutor
-
-from mypyc.build import mypycify
-from setuptools import setup
-from setuptools.command.build_ext import build_ext
-
-
-class OnAllCores(build_ext):
-    def build_extensions(self):
-        compile_files = self.compiler.compile
-        with ThreadPoolExecutor(min(len(os.sched_getaffinity(0)), 4)) as pool:
-
-            def compile_each(files, **options):
-                return sum(pool.map(lambda file: compile_files([file], **options), files), [])
-
-            self.compiler.compile = compile_each
-            super().build_extensions()
-
-
-modules = mypycify({files!r}, opt_level="2", debug_level="0", multi_file=True, group_name="respkv_hot")
-modules[0].extra_compile_args = modules[0].extra_compile_args + {flags!r}
-modules[0].extra_link_args = {flags!r}
-setup(name="respkv_hot", ext_modules=modules, cmdclass=dict(build_ext=OnAllCores))
-"""
+WARNING_FILE = "warning.txt"
+"""In the folder of a build: what `respkv.building` wants the user to know although it succeeded."""
 
 
 class CompileError(Exception):
@@ -143,7 +116,7 @@ def _compiled_root() -> Path:
 def compiled_folder(package: Path = PACKAGE) -> Path:
     """Return where some sources are compiled to: a folder of the environment whose Python runs.
 
-    This file is one of the sources, so the list of hot files and the flags count too.
+    This file and `respkv.building` are among the sources, so the list of hot files and the flags count too.
     """
     digest = hashlib.sha256(sysconfig.get_config_var("EXT_SUFFIX").encode())
     for name, text in _sources(package):
@@ -215,8 +188,11 @@ def describe() -> str:
     return "compiled" if isinstance(sys.modules[HOT[-1]].__loader__, ExtensionFileLoader) else "interpreted"
 
 
-def compile_sources() -> None:
-    """Compile the present sources. Delete what was compiled from others. Raises CompileError."""
+def compile_sources() -> str:
+    """Compile the present sources, and delete what was compiled from others. Return a warning, or an empty string.
+
+    Raises CompileError.
+    """
     root = _compiled_root()
     try:
         root.mkdir(exist_ok=True)
@@ -226,6 +202,8 @@ def compile_sources() -> None:
             # The name comes from the copy, because the sources may be edited at any moment.
             target = compiled_folder(copy)
             _build(Path(scratch), output=output)
+            warning_path = Path(scratch, WARNING_FILE)
+            warning = warning_path.read_text() if warning_path.exists() else ""
             (output / TOOLS_FILE).write_text(_tools())
             with contextlib.suppress(FileNotFoundError):
                 target.rename(Path(scratch, "replaced"))
@@ -235,14 +213,13 @@ def compile_sources() -> None:
                 shutil.rmtree(other, ignore_errors=True)
     except OSError as error:
         raise CompileError(f"{error.filename or root}: {error.strerror}") from error
+    return warning
 
 
 def _build(scratch: Path, *, output: Path) -> None:
     """Let mypyc and the C compiler work on the copy of the package in `scratch`."""
     files = [str(source_path(name).relative_to(PACKAGE.parent)) for name in HOT]
-    flags = GCC_FLAGS if "gcc" in os.environ.get("CC", sysconfig.get_config_var("CC")) else []
-    (scratch / "setup.py").write_text(_SETUP.format(files=files, flags=flags))
-    command = [sys.executable, "setup.py", "--quiet", "build_ext", "--parallel", "2", "--build-lib", str(output)]
+    command = [sys.executable, "-m", "respkv.building", str(output), *files]
     done = subprocess.run(command, cwd=scratch, capture_output=True, text=True, errors="replace", check=False)
     if done.returncode != 0:
         lines = (done.stdout + done.stderr).strip().splitlines()

@@ -34,9 +34,11 @@ def run_compile() -> int:
     complain("compiling the files that every request passes through; this takes a few minutes")
     started = time.monotonic()
     try:
-        compile_sources()
+        warning = compile_sources()
     except CompileError as error:
         raise _not_compiled(str(error)) from None
+    if warning:
+        complain(warning)
     complain(
         f"compiled in {time.monotonic() - started:.0f} s; "
         f"nodes use it from their next start on ({SWITCH}=no turns it off)"

@@ -1,0 +1,182 @@
+"""Profile typical commands and some seeds on a simulated cluster, to learn which functions are worth optimizing.
+
+The profile counts calls and not time, so it does not depend on how busy the machine is. It only affects speed: a
+function that the training misses is still compiled.
+"""
+
+from __future__ import annotations
+
+import cProfile
+import gc
+import json
+import re
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from types import CodeType
+
+import hiredis
+
+from respkv.building.units import Heat
+from respkv.compilation import PACKAGE
+from respkv.simulation.clients import Reader
+from respkv.simulation.features import Feature
+from respkv.simulation.mixed_scenario import draw_without_stock
+from respkv.simulation.paging_scenario import with_paging
+from respkv.simulation.scenario import Scenario
+from respkv.simulation.verdict import play
+from respkv.simulation.world import World
+
+_WORD = re.compile(r"'[^']*';?|\S+")
+_SCRIPT = """'redis.call("HSET", KEYS[1], ARGV[1], 1) return redis.call("HGETALL", KEYS[1])'"""
+_DOCUMENT = """'{"name":"n#","count":1,"tags":["a","b"],"place":{"x":1.5}}'"""
+_VECTOR = "abcdefgh"
+PREPARATION = (
+    "XGROUP CREATE x g 0 MKSTREAM; "
+    "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"
+)
+LOADS = (
+    "SET s# value; GET s#; GET absent#; SET t# value EX 100; MGET s# t#; MSET s# a t# b; PING",
+    f"SET k# {'v' * 40_000}; GET k#; EXISTS k#; EXPIRE k# 100; PTTL k#; DEL k#",
+    "INCR c#; PEXPIRE c# 9000; SET l# a NX PX 900; GETDEL l#; SETBIT b# 9 1; BITCOUNT b#; PFADD p a#",
+    "HSET h# a 1 b 2 c 3; HSET h# b 4; HGET h# a; HGETALL h#; HINCRBY h# a 1; HSET h f# 1; HGET h f#",
+    "SADD e# a b c; SMEMBERS e#; SISMEMBER e# a; SCARD e#; SREM e# a; SADD e a# b# c#; SPOP e",
+    "LPUSH q a# b# c#; RPUSH q d#; LRANGE q 0 9; LINDEX q 1; LPOP q; RPOP q; LTRIM q 0 999",
+    "ZADD z # a# 1# b#; ZINCRBY z 2 a#; ZSCORE z a#; ZREVRANK z a#; ZCARD z; ZPOPMIN z",
+    "ZREVRANGE z 0 9 WITHSCORES; ZRANGE z 0 5 BYSCORE LIMIT 0 5",
+    "XREADGROUP GROUP g c# COUNT 1 BLOCK 900 STREAMS x > | XADD x MAXLEN ~ 999 1-#1 f v; XACK x g 1-#1; XLEN x",
+    "XADD y * f v; XREVRANGE y + - COUNT 9",
+    "BRPOP q1 q2 q3 1 | BLPOP q4 1 | LPUSH q3 job#; RPUSH q4 job#",
+    "MULTI; INCR {m#}a; HSET {m#}b f 1; EXPIRE {m#}a 90; EXEC; MULTI; INCR m#; GET n#; EXEC",
+    f"EVAL {_SCRIPT} 1 r# a; EVAL {_SCRIPT} 1 r# b",
+    "BF.ADD f a#; BF.EXISTS f b#",
+    "SCAN 0 MATCH s* COUNT 30",
+    "PUBLISH channel message#",
+    f"JSON.SET j# $ {_DOCUMENT}; JSON.GET j#; JSON.NUMINCRBY j# $.count 1; JSON.GET j# $.tags[0]",
+    "; ".join(f"HSET d:{tag}# t 'some words w#' g {tag} n # v {_VECTOR}" for tag in "abc"),
+    "FT.SEARCH i '@g:{a} @n:[0 50]' SORTBY n RETURN 1 t; FT.SEARCH i 'words w#'",
+    f"FT.SEARCH i '*=>[KNN 3 @v $v]' PARAMS 2 v {_VECTOR} NOCONTENT DIALECT 2",
+    "FT.AGGREGATE i * GROUPBY 1 @g REDUCE AVG 1 @n",
+    "SELECT 1; SET s# value EX 100; GET s#; HSET h# a 1; HGETALL h#; MULTI; INCR a#; INCR b#; EXEC",
+)
+"""The commands of one round of each load. `|` separates clients, and `#` stands for the number of the round."""
+ROUNDS = 18
+SEEDS = (
+    (Feature.SPREAD, Feature.REGIONS),
+    (Feature.SPREAD, Feature.LINEARIZABLE, Feature.BACKUPS),
+    (Feature.SPREAD, Feature.TOGETHER, Feature.LARGE_COLLECTIONS, Feature.MAXMEMORY),
+    (Feature.SPREAD, Feature.EVICTION, Feature.NOTIFICATIONS, Feature.FIELD_EXPIRY),
+)
+"""The features of each seed. Seeds reach what commands alone do not: repair, disks and faults."""
+STOCK = 300
+"""So many keys are written before a node joins, and so many elements to each large collection."""
+PATIENCE_S = 60.0
+
+
+class TrainingError(Exception):
+    """The simulated cluster did not do what the training asked for."""
+
+
+class Cluster:
+    """Three simulated nodes without faults, and a fourth that can join."""
+
+    def __init__(self) -> None:
+        self._world = World(Scenario(seed=1, nodes=4, newcomers=1), keep_trace=False)
+        self._world.start()
+        self._rest()
+        self.run(PREPARATION, rounds=1)
+        self._rest()
+
+    def _wait(self, find_obstacle: Callable[[], str], step_s: float) -> None:
+        if obstacle := self._world.wait(find_obstacle, PATIENCE_S, step_s=step_s):
+            raise TrainingError(obstacle)
+
+    def _rest(self) -> None:
+        self._world.schedule.run_until(self._world.schedule.now + 2.5)
+        self._wait(self._world.unrest, 0.25)
+
+    def run(self, load: str, rounds: int = ROUNDS) -> None:
+        """Run a load. Rounds alternate between pipelines and single commands, and take turns among the nodes."""
+        scripts = load.split(" | ")
+        nodes = [[Reader(self._world, process) for _ in scripts] for process in self._world.processes[:3]]
+        for number in range(rounds):
+            pipelines = [_commands(script.replace("#", str(number))) for script in scripts]
+            sent = list(zip(nodes[number % 3], pipelines, strict=True))
+            if number % 2 or len(sent) > 1:
+                self._exchange(sent)
+            else:
+                for command in pipelines[0]:
+                    self._exchange([(sent[0][0], [command])])
+
+    def _exchange(self, sent: list[tuple[Reader, list[list[bytes]]]]) -> None:
+        for reader, commands in sent:
+            reader.send(commands)
+            self._world.schedule.run_until(self._world.schedule.now + 0.005)
+        self._wait(lambda: "".join(f"no reply: {reader.waiting[0]}" for reader, _ in sent if reader.waiting), 0.002)
+        for reader, commands in sent:
+            for command, reply in zip(commands, reader.replies[-len(commands) :], strict=True):
+                if isinstance(reply, hiredis.ReplyError):
+                    raise TrainingError(f"{command[0].decode()}: {reply}")
+
+    def fill(self) -> None:
+        """Write many keys, and make the collections of the loads large."""
+        for command in ("MSET", "HSET h", "SADD e", "RPUSH q", "ZADD z"):
+            pairs = " ".join(f"#{number} s#-{number}" for number in range(STOCK // 3))
+            self.run(f"{command} {pairs}", rounds=3)
+
+    def grow(self) -> None:
+        """Let the fourth node join, so that partitions move."""
+        self._world.processes[3].start()
+        self._rest()
+
+
+def _commands(script: str) -> list[list[bytes]]:
+    commands: list[list[bytes]] = [[]]
+    for word in _WORD.findall(script):
+        commands[-1].append(word.removesuffix(";").strip("'").encode())
+        if word.endswith(";"):
+            commands.append([])
+    return commands
+
+
+def _phases() -> Iterator[Callable[[], object]]:
+    cluster = Cluster()
+    yield cluster.fill
+    for load in LOADS:
+        yield partial(cluster.run, load)
+    yield cluster.grow
+    for seed, features in enumerate(SEEDS, start=3):
+        scenario = draw_without_stock(seed, forced=features, without=set(Feature).difference(features))
+        yield partial(play, with_paging(scenario))
+
+
+def profile(phase: Callable[[], object]) -> list[Heat]:
+    """Return the share that each function of the package has in the work of a phase: its calls, and those it makes."""
+    with cProfile.Profile() as profiler:
+        phase()
+    work: Counter[tuple[str, str, int, int]] = Counter()
+    for entry in profiler.getstats():
+        if isinstance(entry.code, CodeType) and Path(entry.code.co_filename).is_relative_to(PACKAGE):
+            work[_place(entry.code)] += entry.callcount + sum(call.callcount for call in entry.calls or ())
+    total = work.total()
+    return [Heat(*place, share=count / total) for place, count in work.items()]
+
+
+def _place(code: CodeType) -> tuple[str, str, int, int]:
+    # mypyc makes a comprehension part of the function around it.
+    names = [name for name in code.co_qualname.split(".") if name == "<lambda>" or not name.startswith("<")]
+    last_line = max(line or 0 for _, _, line in code.co_lines())
+    path = Path(code.co_filename).relative_to(PACKAGE.parent).as_posix()
+    return path, names[-1] if names else "", code.co_firstlineno, last_line
+
+
+def main(output: Path) -> None:
+    gc.freeze()
+    gc.set_threshold(50_000, 20, 100)
+    output.write_text(json.dumps([heat for phase in _phases() for heat in profile(phase)]))
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))
