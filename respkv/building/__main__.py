@@ -96,7 +96,7 @@ def regroup(library: Extension) -> None:
     library.extra_compile_args = library.extra_compile_args + FLAGS
 
 
-def join_shims(shims: list[Extension]) -> dict[Extension, list[str]]:
+def join_shims(shims: list[Extension]) -> list[tuple[Extension, list[str]]]:
     """Return one shim for each package, with the other modules that it can load. That saves most runs of the compiler.
 
     Python calls the function that is named after the last part of a module's name, which is unique in a package.
@@ -104,13 +104,13 @@ def join_shims(shims: list[Extension]) -> dict[Extension, list[str]]:
     packages = defaultdict(list)
     for shim in shims:
         packages[shim.name.rpartition(".")[0]].append(shim)
-    joined = {}
+    joined = []
     for first, *others in packages.values():
         texts = [Path(shim.sources[0]).read_text() for shim in (first, *others)]
         lines = [line for text in texts for line in text.splitlines() if "PyInit___init__" not in line]
         _write(Path(first.sources[0]), "\n".join(lines))
         first.extra_compile_args = [*first.extra_compile_args, "-O0"]
-        joined[first] = [shim.name for shim in others]
+        joined.append((first, [shim.name for shim in others]))
     return joined
 
 
@@ -123,12 +123,13 @@ def build(library: Extension, shims: list[Extension], output: Path) -> None:
     regroup(library)
     joined = join_shims(shims)
     arguments = ["--quiet", "build_ext", "--parallel", "2", "--build-lib", str(output)]
-    setup(name=GROUP, ext_modules=[library, *joined], cmdclass={"build_ext": BuildUnits}, script_args=arguments)
+    extensions = [library, *(shim for shim, _ in joined)]
+    setup(name=GROUP, ext_modules=extensions, cmdclass={"build_ext": BuildUnits}, script_args=arguments)
 
     def path_of(module: str) -> Path:
-        return output / (module.replace(".", "/") + sysconfig.get_config_var("EXT_SUFFIX"))
+        return Path(output, module.replace(".", "/") + sysconfig.get_config_var("EXT_SUFFIX"))
 
-    for shim, others in joined.items():
+    for shim, others in joined:
         for name in others:
             shutil.copy(path_of(shim.name), path_of(name))
 

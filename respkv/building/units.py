@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 GLUE_PENALTY = 8
-_FUNCTION = re.compile(r"^(?:static )?(\w[\w *]*[ *\n](\w+)\([^\n;]*\))\s\{\n(?:(?!\}\n).*\n)*+\}\n", re.MULTILINE)
+_FUNCTION = re.compile(r"^(?:static )?(\w[\w *]*[ *\n](\w+)\([^\n;]*\))\s\{\n(?:.*\n)*?\}\n", re.MULTILINE)
 _DECLARATION = re.compile(r"^(?:static )?(\w[\w *]*[ *\n](\w+)(?:\([^\n;]*\)|\[\d*\])?)(?=;| =|\s\{)", re.MULTILINE)
 _TRACEBACK = re.compile(r'\("([\w/]+\.py)", "([\w<>]+)", (?:"\w+", "\w+", )?(\d+),')
 """The place in the Python source that a C function reports with an exception."""
