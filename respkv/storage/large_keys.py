@@ -15,7 +15,7 @@ Rule 4: What was passed over is remembered as a bound, so that a reply can say w
 from __future__ import annotations
 
 from itertools import filterfalse
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -59,7 +59,8 @@ NOTES_AT_ONCE: Final = 5000
 NOTES_PER_SECOND: Final = 50
 NOTES_PER_DOUBLING: Final = 8
 
-_decode_parts: Final = msgspec.msgpack.Decoder(tuple[dict[int, msgspec.Raw], msgspec.Raw]).decode
+_decode_parts: Final[Any] = msgspec.msgpack.Decoder(tuple[dict[int, msgspec.Raw], msgspec.Raw]).decode
+"""Untyped, because the stubs of msgspec declare `Raw` a subclass of bytes. Compiled code would check that and fail."""
 
 
 class Size:
