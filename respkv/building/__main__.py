@@ -22,13 +22,15 @@ from respkv.building import units
 from respkv.compilation import SWITCH, WARNING_FILE
 
 GROUP = "respkv_hot"
-HOT_SIZE_MAX = 13_000_000
+HOT_SIZE_MAX = 12_000_000
 """So many characters of C are optimized. This also bounds the memory of the C compiler."""
 UNIT_SIZE_MAX = 4_000_000
 COMPILERS_MAX = 4
 TRAINING_S_MAX = 1800
 FLAGS = ["-fvisibility=hidden", "-fno-plt", "-Wno-all", "-Wno-error", "-Werror=implicit-function-declaration"]
 """Call the functions of other units and of Python directly, and spend no time on warnings about generated code."""
+GCC_FLAGS = ["-ftrack-macro-expansion=0", "--param=ggc-min-heapsize=400000"]
+"""Keep no details for messages about macros, and collect the compiler's garbage only above 400 MB."""
 COLD_PREFIX = "cold_"
 PRELUDE = f"""
 #include <Python.h>
@@ -93,7 +95,8 @@ def regroup(library: Extension) -> None:
     texts = {"_hot": runtime + PRELUDE + "".join(hot)}
     texts |= {f"{prefix}{at}": PRELUDE + text for at, text in enumerate(units.join(rest, size_max=UNIT_SIZE_MAX))}
     library.sources = [_write(generated[0].with_name(f"{name}.c"), text) for name, text in texts.items()]
-    library.extra_compile_args = library.extra_compile_args + FLAGS
+    is_gcc = "gcc" in os.environ.get("CC", sysconfig.get_config_var("CC"))
+    library.extra_compile_args = library.extra_compile_args + FLAGS + (GCC_FLAGS if is_gcc else [])
 
 
 def join_shims(shims: list[Extension]) -> list[tuple[Extension, list[str]]]:

@@ -85,7 +85,10 @@ def choose_hot(sources: Sequence[str], heats: Iterable[Heat], *, size_max: int) 
 
 
 def _shares(functions: Sequence[_Function], heats: Iterable[Heat]) -> defaultdict[str, float]:
-    """Return for each stem the largest share that its Python function has in any phase."""
+    """Return for each stem the Euclidean norm of the shares that its Python function has in the phases.
+
+    That favors the path that all requests take, without drowning what only one phase needs.
+    """
     by_name = defaultdict(list)
     for heat in heats:
         by_name[heat.path, heat.name].append(heat)
@@ -95,7 +98,7 @@ def _shares(functions: Sequence[_Function], heats: Iterable[Heat]) -> defaultdic
         if function.place is not None and function.place[1] != "<module>":
             path, name, line = function.place
             found = [heat.share for heat in by_name[path, name] if heat.first_line <= line <= heat.last_line]
-            shares[function.stem] = max(shares[function.stem], *found, 0.0 if path in trained else 1.0)
+            shares[function.stem] = max(shares[function.stem], math.hypot(*found) if path in trained else 1.0)
     return shares
 
 
