@@ -45,6 +45,7 @@ LOADS = (
     "SADD e# a b c; SMEMBERS e#; SISMEMBER e# a; SCARD e#; SREM e# a; SADD e a# b# c#; SPOP e",
     "LPUSH q a# b# c#; RPUSH q d#; LRANGE q 0 9; LINDEX q 1; LPOP q; RPOP q; LTRIM q 0 999",
     "ZADD z # a# 1# b#; ZINCRBY z 2 a#; ZSCORE z a#; ZREVRANK z a#; ZCARD z; ZPOPMIN z",
+    "HGETALL h; SMEMBERS e; LRANGE q 0 99; ZRANGE z 0 99",
     "ZREVRANGE z 0 9 WITHSCORES; ZRANGE z 0 5 BYSCORE LIMIT 0 5",
     "XREADGROUP GROUP g c# COUNT 1 BLOCK 900 STREAMS x > | XADD x MAXLEN ~ 999 1-#1 f v; XACK x g 1-#1; XLEN x",
     "XADD y * f v; XREVRANGE y + - COUNT 9",
