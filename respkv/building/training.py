@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import cProfile
 import gc
+import hashlib
 import json
 import re
 import sys
@@ -31,6 +32,7 @@ from respkv.simulation.world import World
 
 _WORD = re.compile(r"'[^']*';?|\S+")
 _SCRIPT = """'redis.call("HSET", KEYS[1], ARGV[1], 1) return redis.call("HGETALL", KEYS[1])'"""
+_SHA1 = hashlib.sha1(_SCRIPT.strip("'").encode(), usedforsecurity=False).hexdigest()
 _DOCUMENT = """'{"name":"n#","count":1,"tags":["a","b"],"place":{"x":1.5}}'"""
 _VECTOR = "abcdefgh"
 PREPARATION = (
@@ -51,9 +53,11 @@ LOADS = (
     "XADD y * f v; XREVRANGE y + - COUNT 9",
     "BRPOP q1 q2 q3 1 | BLPOP q4 1 | LPUSH q3 job#; RPUSH q4 job#",
     "MULTI; INCR {m#}a; HSET {m#}b f 1; EXPIRE {m#}a 90; EXEC; MULTI; INCR m#; GET n#; EXEC",
-    f"EVAL {_SCRIPT} 1 r# a; EVAL {_SCRIPT} 1 r# b",
+    f"EVAL {_SCRIPT} 1 r# a; EVALSHA {_SHA1} 1 r# b",
+    "; ".join(f"MULTI; INCR w{number}; EXPIRE w{number} 60; EXEC" for number in range(4)),
+    "SET u# value EX 100; GET u#; EXPIRE u# 100; GET u#; EXPIRE u# 100",
     "BF.ADD f a#; BF.EXISTS f b#",
-    "SCAN 0 MATCH s* COUNT 30",
+    "SCAN 0 MATCH s* COUNT 30; SCAN 0 COUNT 100",
     "PUBLISH channel message#",
     f"JSON.SET j# $ {_DOCUMENT}; JSON.GET j#; JSON.NUMINCRBY j# $.count 1; JSON.GET j# $.tags[0]",
     "; ".join(f"HSET d:{tag}# t 'some words w#' g {tag} n # v {_VECTOR}" for tag in "abc"),
