@@ -190,6 +190,28 @@ def test_transactions_keep_their_order_behind_a_long_script() -> None:
     assert [reply for reply in decoded(replies) if isinstance(reply, list)] == [[2, 1], [2]]
 
 
+@pytest.mark.parametrize(("database", "tag"), [(1, ""), (0, "{t}")])
+@pytest.mark.parametrize("write", ["SET {} 1", "INCR {}"])
+@pytest.mark.parametrize("node", range(3))
+def test_no_transaction_overtakes_one_that_waits_for_a_long_script(
+    database: int, tag: str, write: str, node: int
+) -> None:
+    world = with_slow_scripts(3)
+    world.thread_s = 0.5
+    first, reserved, last = (tag + name for name in "abc")
+    scripter, client, reader = (world.connect(index) for index in (0, node, 1))
+    for each in (scripter, client, reader):
+        each("SELECT", database)
+    script = b"for _ = 1, 200 do redis.call('PING') end return redis.call('INCR', KEYS[1])"
+    scripter.post([b"EVAL", script, b"1", reserved.encode()])
+    world.run(0.1)
+    client.post(*each_alone(*[write.format(key) for key in (first, reserved, last)]))
+    world.run(0.1)
+    assert reader("MGET", first, reserved, last) == [b"1", None, None]
+    assert not any(outcome.startswith(b"-") for outcome in outcomes(client.replies(9)))
+    assert reader("GET", last) == b"1"
+
+
 def test_a_full_database_refuses_only_the_transactions_that_add() -> None:
     world = cluster(db1_maxmemory="1mb", db1_maxmemory_policy="noeviction")
     client = connect(world, 1)

@@ -8,6 +8,8 @@ Rule 1: Such a run is a barrier as a whole. A PUBLISH or a plain GET behind it s
 Rule 2: Only transactions that begin in one turn and with the same routes overlap. A later one could take another way to
 its leader, and overtake them.
 Rule 3: Nothing is sent again. Each transaction gets its own reply, also if the leader changes or times out.
+Rule 4: Transactions on one home take effect in their order. But a leader holds a command whose key is reserved, and
+runs later ones unless they share a key with it. So each transaction also names a key of the first one on its home.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from respkv.engine.table import INTERNAL
 class TransactionPipeline:
     """The transactions of one connection that are under way together."""
 
-    __slots__ = ("_begun_count", "_last_noted", "_table", "_turn_number", "client", "context", "started")
+    __slots__ = ("_begun_count", "_first_keys", "_last_noted", "_table", "_turn_number", "client", "context", "started")
 
     def __init__(self, context: Context, client: Client) -> None:
         self.context, self.client = context, client
@@ -34,6 +36,8 @@ class TransactionPipeline:
         self._begun_count = 0
         self._last_noted = 0
         """The number of the transaction that is the client's last write so far."""
+        self._first_keys: dict[int, bytes] = {}
+        """For each home, the key that all transactions on it name (rule 4)."""
 
     def is_open(self) -> bool:
         """Return whether a further transaction may begin now (rule 2)."""
@@ -42,6 +46,9 @@ class TransactionPipeline:
     def add(self, queued: Queued, keys: list[bytes], on_reply: Callable[[bytes], None]) -> CommandJob:
         """Return the job of the next transaction. `queued` has the stored names of the keys."""
         self._begun_count += 1
+        first_key = self._first_keys.setdefault(self.context.coordinator.store.layout.home_of(keys[0]), keys[0])
+        if first_key not in keys:
+            keys = [*keys, first_key]
         return _TransactionJob(self, number=self._begun_count, queued=queued, keys=keys, on_reply=on_reply)
 
     def note_write(self, number: int, job: CommandJob) -> None:
