@@ -429,7 +429,8 @@ def check_patience(world: World) -> Iterator[str]:
     for request in world.history.requests:
         if request.is_queued or request.replied == NEVER:
             continue
-        if request.words[0] in WAITING and not world.scenario.is_healthy:
+        may_wait = request.words[0] in WAITING or (request.words[0] == b"XREADGROUP" and b"BLOCK" in request.words)
+        if may_wait and not world.scenario.is_healthy:
             continue  # Only a leader ends a wait, and a new one first collects the waits of all nodes.
         process = world.processes[request.node]
         # Commands of one transaction that use the same key wait for each other.

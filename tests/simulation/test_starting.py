@@ -127,3 +127,16 @@ def test_a_node_that_has_never_met_enough_others_delays_commands_long_after_its_
     assert list(check_patience(scene.world)) == []
     scene.world.history.requests[0].is_node_starting = False
     assert len(list(check_patience(scene.world))) == 1
+
+
+@pytest.mark.slow
+def test_the_check_of_reply_times_lets_consumers_wait_for_a_new_leader() -> None:
+    scene = Scene(nodes=1)
+    reader = scene.send(0, "XREADGROUP GROUP g c BLOCK 200 STREAMS g0 >", "XREADGROUP GROUP g c STREAMS g0 >")
+    scene.wait_until(lambda: not reader.waiting, step_s=0.05)
+    world = scene.world
+    world.history.requests[:] = [replace(each, replied=each.replied + 9.0) for each in reader.history.requests]
+    assert len(list(check_patience(world))) == 2
+    world.scenario = replace(world.scenario, faults=("slow-link",))
+    (violation,) = check_patience(world)
+    assert "BLOCK" not in violation
