@@ -372,6 +372,9 @@ class Cluster:
     """The ports that close a connection instead of replying -TIMEOUT or -NOQUORUM: any of `port` (with tls-port and
     unixsocket), `standalone-port` and `shard-port`. Libraries such as Celery and rq recover from a lost connection, but
     end after these errors. Clients may then repeat a command that has taken effect. Set it on all nodes."""
+    transactions_in_any_order = YesNo("no")
+    """Let pipelined transactions on different hash tags of database 0 run at the same time, which halves their cost.
+    They then take effect in any order, like other pipelined commands on different keys."""
     sentinel_names = Words("mymaster", maximum=64, check=sentinel_name_problem)
     """The names of masters that clients of Redis Sentinel may ask for, besides db0 to db15. They stand for the same
     node as db0, and select no database. Set it on all nodes."""

@@ -370,6 +370,11 @@ def _with_machines(scenario: Scenario, rng: random.Random) -> Scenario:
     return replace(scenario, machines=tuple(rng.choice(names) for _ in range(scenario.nodes - (rng.random() < 0.15))))
 
 
+def _with_transaction_pipelines(scenario: Scenario, rng: random.Random) -> Scenario:
+    directives = {"transactions-in-any-order": rng.choice(("yes", "yes", "no"))}
+    return replace(scenario, chains_transactions=True).configured(directives)
+
+
 RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "operators": (0.03, _with_operator),
     "flapping": (0.03, _with_flapping),
@@ -389,7 +394,7 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "fields": (0.2, _with_fields),
     "backups": (BACKUPS_RATIO, with_backups),
     "machines": (0.1, _with_machines),
-    "transaction pipelines": (0.02, lambda scenario, _: replace(scenario, chains_transactions=True)),
+    "transaction pipelines": (0.02, _with_transaction_pipelines),
     "waiting consumers": (0.01, lambda scenario, _: replace(scenario, groups=True, consumers_wait=True)),
     "work queues": (0.01, lambda scenario, _: replace(scenario, workers_wait=True)),
 }

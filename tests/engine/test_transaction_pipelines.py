@@ -36,7 +36,7 @@ def outcomes(replies: bytes) -> list[bytes]:
 
 
 def cluster(count: int = 3, **directives: Any) -> World:
-    return World(count, delay_s=(HOP_S, HOP_S), **directives)
+    return World(count, delay_s=(HOP_S, HOP_S), **({"transactions_in_any_order": "yes"} | directives))
 
 
 def key_led_by(world: World, index: int) -> str:
@@ -62,6 +62,32 @@ def test_sixteen_transactions_take_the_rounds_of_one_and_get_one_packet(greeting
     assert world.run_until(lambda: bool(client.output))
     assert decoded(client.take()) == [b"OK", b"QUEUED", b"QUEUED", [3, 1]] * 16
     assert world.now - began < 7 * HOP_S
+
+
+@pytest.mark.parametrize(("database", "tag", "together_count"), [(0, "", 1), (0, "{t}", 4), (1, "", 4)])
+def test_by_default_only_transactions_overlap_that_keep_their_order(database, tag, together_count) -> None:
+    world = World(3, delay_s=(HOP_S, HOP_S))
+    client = connect(world, database)
+    pipeline = each_alone(*[f"INCR {tag}k{number}" for number in range(4)])
+    client.ask(*pipeline)
+    client.post(*pipeline)
+    assert under_way(client) == together_count
+    world.run(0.1)
+    assert outcomes(client.take()) == [b":2"] * 4
+
+
+def test_by_default_a_job_is_not_queued_before_the_transaction_with_its_data() -> None:
+    world = World(3, delay_s=(HOP_S, HOP_S))
+    data, queue = key_led_by(world, 1), key_led_by(world, 0)
+    client = world.connect(0)
+    client.post(*each_alone(f"SET {data} 1", f"LPUSH {queue} job"))
+    store = world.nodes[0].store
+
+    def has(key: str) -> bool:
+        return bool(store.held(store.layout.partition(key.encode()), key.encode()))
+
+    assert world.run_until(lambda: has(queue))
+    assert has(data)
 
 
 @pytest.mark.parametrize(
@@ -259,6 +285,7 @@ SETUPS: list[tuple[int, dict[str, Any], str]] = [
 
 def play(seed: int, nodes: int, directives: dict[str, Any], greeting: str) -> list[object]:
     """Send random pipelines of transactions. Return the replies, the counts, and the events of each key."""
+    directives = directives | {"transactions_in_any_order": "yes" if seed % 3 else "no"}
     rng, world = random.Random(seed), World(nodes, delay_s=(0.0002, 0.0002), notify_keyspace_events="KA", **directives)
     listener, client = world.connect(0), world.connect(0)
     listener.ask("PSUBSCRIBE __keyspace*")

@@ -315,6 +315,8 @@ class Session(ScheduledClient):
         context = dispatcher.context
         named = with_stored_names(context, self.prefix, queued)
         keys = together(context, self.prefix, named, self.watched)
+        if pipeline is not None and keys and not pipeline.takes(keys):
+            return False
         if not dispatcher.shortcuts.admit_transaction(self, named, keys):
             return False
         self.end_transaction()

@@ -10,6 +10,8 @@ its leader, and overtake them.
 Rule 3: Nothing is sent again. Each transaction gets its own reply, also if the leader changes or times out.
 Rule 4: Transactions on one home take effect in their order. But a leader holds a command whose key is reserved, and
 runs later ones unless they share a key with it. So each transaction also names a key of the first one on its home.
+Rule 5: Transactions on different homes cannot keep their order if they overlap. They do so only with
+`transactions-in-any-order`.
 """
 
 from __future__ import annotations
@@ -42,6 +44,12 @@ class TransactionPipeline:
     def is_open(self) -> bool:
         """Return whether a further transaction may begin now (rule 2)."""
         return self._turn_number == self.context.turn.number and self._table is self.context.coordinator.table
+
+    def takes(self, keys: list[bytes]) -> bool:
+        """Return whether a transaction on these keys may overlap those that have begun (rule 5)."""
+        context = self.context
+        home = context.coordinator.store.layout.home_of(keys[0])
+        return home in self._first_keys or context.settings.transactions_in_any_order
 
     def add(self, queued: Queued, keys: list[bytes], on_reply: Callable[[bytes], None]) -> CommandJob:
         """Return the job of the next transaction. `queued` has the stored names of the keys."""
