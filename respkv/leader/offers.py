@@ -11,8 +11,8 @@ Rule 3: Takes run in the order of the offers, so the oldest client gets the firs
 open for longer than a request may take. So a take ends with AGAIN after a moment, keeps its offer, and is repeated.
 Rule 4: A push at the other end runs during the reservation, and its reply counts offered elements as taken. New waits
 begin during it, too. Any other command is held, and so is each command behind a held one.
-Rule 5: An offer may be declined. So a client that only looks gets "empty" only if older ones wait for what is declined.
-Otherwise it might take from a later key although this one keeps an element.
+Rule 5: An offer may be declined. So a probe (see `engine.plans.probes`) counts a list whose elements are all offered as
+empty only if older clients wait there. Otherwise its client might pop from a later key while this list has an element.
 """
 
 from __future__ import annotations
