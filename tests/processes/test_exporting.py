@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +16,10 @@ from respkv.copying.follow.cluster_source import LiveCluster
 from respkv.datatypes.types.entry_ids import pack_id
 from respkv.datatypes.types.streams import LATE_PREFIX
 from respkv.placement.slots import key_slot
+from tests.support import copy_servers
 from tests.support.certificates import Authority
 from tests.support.command_line import respkv
-from tests.support.copy_servers import Server, emptied, groups_of, id_of, redis_cluster, repeated
+from tests.support.copy_servers import Server, groups_of, id_of, repeated
 from tests.support.following import NO_FAULTS, following
 from tests.support.sample_data import EXPIRY_MS, LIBRARY, fill
 from tests.support.stock import stock_server
@@ -26,34 +27,13 @@ from tools.cluster.harness import HOST, Cluster, free_ports, running_cluster, wa
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.stock("redis-server")]
 
+ours, program, theirs, shards = copy_servers.ours, copy_servers.program, copy_servers.theirs, copy_servers.shards
 Export = Callable[..., tuple[int, str]]
 FOLLOW = "export --follow"
 READER = (
     "+@read +@connection +info +config|get +function|list +respkv|status +ft._list +ft.info +ft.aliaslist "
     "+subscribe &__redis__:invalidate"
 )
-
-
-@pytest.fixture
-def ours(cluster: Cluster) -> Iterator[Server]:
-    yield from emptied(cluster)
-
-
-@pytest.fixture
-def program() -> str:
-    return "redis-server"
-
-
-@pytest.fixture
-def theirs(program: str, tmp_path: Path) -> Iterator[Server]:
-    (port,) = free_ports(1)
-    with stock_server(tmp_path, "--port", str(port), program=program):
-        yield Server(port)
-
-
-@pytest.fixture
-def shards(program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Server]]:
-    yield from redis_cluster(program, tmp_path_factory)
 
 
 @pytest.fixture

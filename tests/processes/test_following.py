@@ -8,7 +8,6 @@ from __future__ import annotations
 import signal
 import socket
 import subprocess
-from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -16,9 +15,10 @@ import pytest
 import redis
 
 from respkv.placement.slots import key_slot
+from tests.support import copy_servers
 from tests.support.certificates import Authority
 from tests.support.command_line import respkv
-from tests.support.copy_servers import Server, emptied, groups_of, id_of, redis_cluster, repeated
+from tests.support.copy_servers import Server, groups_of, id_of, repeated
 from tests.support.following import Way, following
 from tests.support.full_source import assert_unharmed, change_large_keys, fill_with_large_keys, leave_room
 from tests.support.sample_data import LIBRARY, fill
@@ -27,25 +27,9 @@ from tools.cluster.harness import HOST, Cluster, free_ports, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.stock("redis-server")]
 
+ours, program, theirs, shards = copy_servers.ours, copy_servers.program, copy_servers.theirs, copy_servers.shards
 PROGRAMS = [pytest.param(name, marks=pytest.mark.stock(name)) for name in ("redis-server", "redis-8", "valkey-9")]
 SMALL_PIECES = "redis_source.BATCH_BYTES_MAX = 5000"
-
-
-@pytest.fixture
-def ours(cluster: Cluster) -> Iterator[Server]:
-    yield from emptied(cluster)
-
-
-@pytest.fixture
-def program() -> str:
-    return "redis-server"
-
-
-@pytest.fixture
-def theirs(program: str, tmp_path: Path) -> Iterator[Server]:
-    (port,) = free_ports(1)
-    with stock_server(tmp_path, "--port", str(port), "--enable-debug-command", "yes", program=program):
-        yield Server(port)
 
 
 @pytest.fixture(params=["import", "export"])
@@ -380,11 +364,6 @@ def test_respkv_is_not_followed(cluster: Cluster, theirs: Server, capsys: pytest
 
 
 # --- Redis Cluster
-
-
-@pytest.fixture
-def shards(program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Server]]:
-    yield from redis_cluster(program, tmp_path_factory)
 
 
 @pytest.mark.parametrize("program", PROGRAMS[::2])

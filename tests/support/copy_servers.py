@@ -1,4 +1,4 @@
-"""The servers on both sides of an import or an export."""
+"""The servers on both sides of an import or an export, and their fixtures."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import count
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -40,7 +41,8 @@ class Server:
         ]
 
 
-def emptied(cluster: Cluster) -> Iterator[Server]:
+@pytest.fixture
+def ours(cluster: Cluster) -> Iterator[Server]:
     """Yield a node of a cluster without keys and functions, which is patient with large keys."""
     server = Server(cluster[0].port)
 
@@ -53,7 +55,21 @@ def emptied(cluster: Cluster) -> Iterator[Server]:
     prepare(1000)
 
 
-def redis_cluster(program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Server]]:
+@pytest.fixture
+def program() -> str:
+    """The server of `theirs` and `shards`, unless a test has this parameter."""
+    return "redis-server"
+
+
+@pytest.fixture
+def theirs(program: str, tmp_path: Path) -> Iterator[Server]:
+    (port,) = free_ports(1)
+    with stock_server(tmp_path, "--port", str(port), "--enable-debug-command", "yes", program=program):
+        yield Server(port)
+
+
+@pytest.fixture
+def shards(program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Server]]:
     """Yield two masters, and a replica of the first."""
     ports = free_ports(6)
     with ExitStack() as stack:
