@@ -18,7 +18,7 @@ HEADING: Final = (
     "# Generated. What the chart accepts under `config`. Columns: name, usual name, minimum, maximum, pattern, advice."
 )
 ONE_ARGUMENT: Final = "one argument"
-"""The chart counts the arguments of the directives that have this advice."""
+"""The chart counts the arguments of the directives whose advice begins with this."""
 _INTEGER: Final = "0|-?[1-9][0-9]{0,18}"
 _MEMORY: Final = "[0-9]{1,19}[kmg]?b?"
 _NAME: Final = "[-_.a-z0-9]"
@@ -43,11 +43,20 @@ _BUFFER_LIMIT: Final = f"(normal|replica|slave|pubsub) {_MEMORY} {_MEMORY} [0-9]
 _COMMAND: Final = "|".join(
     [*sorted(name for name in KNOWN_COMMANDS if name.replace("_", "").replace("-", "").isalnum()), r"[^ ]+\.[^ ]+"]
 )
+_DATABASE: Final = r"\+?0*1?[0-9]{1,9}|\+?0*2[01][0-9]{8}|-0+"
 _ACL_RULE: Final = (
     "on|off|nopass|(all|no)commands|all(keys|channels|dbs)|reset(pass|keys|channels|dbs)?|clearselectors"
-    "|(skip-)?sanitize-payload|([<>~&]|%[rw]{1,2}~|db=)[^ ]*|[#!][0-9a-f]{64}"
+    "|(skip-)?sanitize-payload|([<>~&]|%[rw]{1,2}~)[^ ]*|[#!][0-9a-f]{64}"
+    f"|db=({_DATABASE})(,({_DATABASE}))*"
     rf"|[-+]@({'|'.join(sorted({'all', *CATEGORIES, *FURTHER_CATEGORIES}))})|[-+]({_COMMAND})(\|[^ ]+)?"
 )
+_CIPHER_WORD: Final = (
+    r"(COMPLEMENTOF)?(ALL|DEFAULT)|HIGH|MEDIUM|LOW|FIPS|SUITEB\w+|PROFILE=\w+|(SSL|TLS)v[0-9.]+|TLS_\w+_WITH_\w+"
+    r"|[aek]?(NULL|RSA|DSS|[AE]?(EC)?DHE?|ECDSA|(RSA|DHE|ECDHE)?PSK|SRP|GOST\w*)|128|256|GCM|CCM8?|CBC3?|CHACHA20"
+    "|(AES|ARIA|CAMELLIA)(128|256)?(GCM|CCM8?)?|POLY1305|SHA(1|256|384)?|MD5|3?DES|EDE|RC[24]|SEED|IDEA"
+)
+CIPHERS: Final = f"(?-i:(.*[:,; ])?({_CIPHER_WORD})([-+]({_CIPHER_WORD}))*([:,; @!].*)?)"
+"""OpenSSL skips the items that it does not know, so one item that adds ciphers is enough."""
 _BY_NAME: Final = {
     "availability-zone": Form(f"{_NAME}*", "letters, digits and -_."),
     "client-output-buffer-limit": Form(f"{_BUFFER_LIMIT}( {_BUFFER_LIMIT})*", "CLASS HARD SOFT SECONDS"),
@@ -69,6 +78,7 @@ _BY_NAME: Final = {
     "sentinel-names": Form(_several("[!-~]{1,128}"), "names of ASCII characters"),
     "shutdown-on-sigint": _SHUTDOWN_FLAGS,
     "shutdown-on-sigterm": _SHUTDOWN_FLAGS,
+    "tls-ciphers": Form(f"|{CIPHERS}", "one argument that selects ciphers of TLS 1.2, such as ECDHE+AESGCM"),
     "tls-protocols": Form(
         r"|(tlsv1(\.[123])? )*tlsv1\.[23]( tlsv1(\.[123])?)*", "TLSv1.2, TLSv1.3, or both with a blank between them"
     ),

@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import base64
 import re
+import ssl
 
 import pytest
 
 from respkv import __version__
-from respkv.config.conf_file import configure
+from respkv.config.conf_file import configure, settings_in
 from respkv.config.directive import InvalidArgumentError
 from respkv.config.directives import ACCEPTED
+from respkv.config.includes import last_arguments
 from respkv.config.memory import resident_bytes_max
 from tools.chart import ALL_OFF, ALL_ON, ALTERNATIVES, CHART, MANIFEST, ChartError, manifest, notes, objects_in, render
-from tools.chart_directives import form_of
+from tools.chart_directives import CIPHERS, form_of
 from tools.generate_conf import NAMES, names
 
 needs_helm = pytest.mark.stock("helm")
 SECRET = {"clusterSecret": "0123456789abcdef", "password": "one"}
+TLS = {"enabled": True, "existingSecret": "certificate"}
 
 
 def only(objects, kind):
@@ -121,13 +124,15 @@ def test_directives_survive_the_types_of_yaml():
 def test_less_usual_values_are_accepted():
     users = [
         f"app reset on #{'0a' * 32} %R~a:* &* db=1,2 +@read -KEYS +config|get +json.get (~b:* +set) ( +get )",
-        'App on ">two words" allcommands',
+        'App on ">two words" allcommands "(+get ~a)" DB=+1,007,99',
     ]
     config = {"user": users, "tls-auth-clients-user": False, "syslog-ident": '"two words"'}
+    config |= {"unixsocketperm": 770, "tls-ciphers": "unknown:kEECDH+AESGCM:!aNULL"}
     image = {"repository": "mirror:5000/respkv", "tag": "10.6.0"}
-    objects = objects_in(render({"config": config, "image": image, "global": {"storageClass": "-"}}))
+    objects = objects_in(render({"config": config, "image": image, "tls": TLS, "global": {"storageClass": "-"}}))
     settings = settings_of(objects)
     assert (settings.show("tls-auth-clients-user"), settings.syslog_ident) == ("off", "two words")
+    assert settings.unixsocketperm == 0o770
     assert only(objects, "StatefulSet")["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"] == ""
 
 
@@ -146,13 +151,54 @@ def test_the_chart_accepts_the_default_of_every_directive_that_it_does_not_set_i
 
 def test_the_patterns_of_the_chart_accept_what_a_node_accepts():
     texts = ["", "0", "1", "-1", "16", "007", "1000", "64MB", "1k", "5%", "yes", "All", "KEA", "a lww", "1 2", "99.9"]
-    for directive in set(ACCEPTED.values()) - {ACCEPTED["rename-command"]}:
+    # A node checks its ciphers only when it makes the contexts for TLS.
+    for directive in set(ACCEPTED.values()) - {ACCEPTED["rename-command"], ACCEPTED["tls-ciphers"]}:
         for text in texts:
             try:
                 directive.parse([text], current=None)
             except InvalidArgumentError:
                 continue
             assert re.fullmatch(form_of(directive).pattern, text, re.IGNORECASE), (directive.name, text)
+
+
+def test_the_chart_knows_all_ciphers_of_openssl():
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.set_ciphers("ALL:COMPLEMENTOFALL:@SECLEVEL=0")
+    names = [each["name"] for each in context.get_ciphers() if each["protocol"] != "TLSv1.3"]
+    assert names
+    assert [name for name in [*names, "DEFAULT@SECLEVEL=2", "!MD5, HIGH"] if not re.fullmatch(CIPHERS, name)] == []
+
+
+def files_in(pod, volumes, *, at_start):
+    """Return a reader of the files in a pod. `volumes` has those of each volume now, and `at_start` at its start."""
+    texts = {}
+    for mount in pod["containers"][0]["volumeMounts"]:
+        if "subPath" in mount:
+            texts[mount["mountPath"]] = at_start[mount["name"]][mount["subPath"]]
+        else:
+            texts |= {f"{mount['mountPath']}/{key}": text for key, text in volumes.get(mount["name"], {}).items()}
+    return lambda path: [(path, texts[path])]
+
+
+@pytest.mark.slow_cases
+@needs_helm
+@pytest.mark.parametrize("path", ["/etc/respkv/more.conf", "/vault/more.conf"])
+def test_the_probe_finds_the_password_that_an_included_file_had_at_the_start(path):
+    extra = {"extraVolumes": [{"name": "vault"}], "extraVolumeMounts": [{"name": "vault", "mountPath": "/vault/"}]}
+    objects = objects_in(render({"config": {"include": [f'"{path}"']}, **extra}))
+    nodes, metrics = (only(objects, kind)["spec"]["template"]["spec"] for kind in ("StatefulSet", "Deployment"))
+
+    def volumes(password):
+        secret = {"secret.conf": "cluster-secret 0123456789abcdef", "more.conf": f"requirepass {password}"}
+        shared = only(objects, "ConfigMap")["data"]
+        return dict.fromkeys(("conf-at-start", "secret", "vault"), secret) | {"conf": secret | shared}
+
+    conf = nodes["containers"][0]["readinessProbe"]["exec"]["command"][-1]
+    read = files_in(nodes, volumes("new"), at_start=volumes("old"))
+    assert last_arguments(conf, read=read).get("requirepass") == ["old"]
+    words = metrics["containers"][0]["args"]
+    settings = settings_in(words[words.index("--conf") + 1], read=files_in(metrics, volumes("new"), at_start={}))
+    assert settings.requirepass == ("new" if path.startswith("/etc") else ""), "extraVolumes are only for the nodes"
 
 
 @pytest.mark.slow
@@ -254,6 +300,15 @@ def test_pods_are_replaced_only_if_their_files_change(change, replaced):
         ({"config": {"syslog-ident": "two words"}}, "takes one argument"),
         ({"config": {"tls-protocols": "TLSv1.2,TLSv1.3"}}, "config.tls-protocols cannot be"),
         ({"config": {"aclfile": "users.acl"}}, "give the whole path"),
+        ({"config": {"user": "app on db=1,two"}}, "config.user cannot be"),
+        ({"config": {"user": "app on (db= +get)"}}, "config.user cannot be"),
+        ({"config": {"user": "app on db=-1"}}, "config.user cannot be"),
+        ({"config": {"user": 'app on ">two words" db=1,'}}, "config.user cannot be"),
+        ({"config": {"tls-ciphers": "TLS_AES_256_GCM_SHA384"}}, "selects ciphers of TLS 1.2"),
+        ({"config": {"tls-ciphers": "!aNULL:-MD5:strong"}}, "selects ciphers of TLS 1.2"),
+        ({"config": {"tls-ciphersuites": "TLS_AES_256_GCM_SHA384"}, "tls": TLS}, "OPENSSL_CONF"),
+        ({"config": {"unixsocketperm": 0o770}}, 'config.unixsocketperm needs quotes, as in "770"'),
+        ({"config": {"include": "/etc/respkv/more.conf"}, "secret": SECRET}, "has no key more.conf"),
         ({"enabled": False}, "only works in a parent chart"),
         ({"fullnameOverride": "no"}, "does not read the name no as text"),
         ({"storage": {"size": "256Mi"}}, "raise storage.size to 384Mi"),

@@ -107,3 +107,35 @@ cluster-secret-previous {{ include "respkv.quoted" . }}
 {{- end }}
 requirepass {{ include "respkv.quoted" .Values.secret.password }}
 {{ end }}
+
+{{/* Given the root and the path of a file: its volume as `name`, and its `subPath` there. Empty if it has no such place. */}}
+{{- define "respkv.placeOf" -}}
+{{- $path := last . }}
+{{- $place := dict }}
+{{- $longest := 0 }}
+{{- range prepend (first .).Values.extraVolumeMounts (dict "name" "conf" "mountPath" "/etc/respkv") }}
+{{- $folder := print (trimSuffix "/" .mountPath) "/" }}
+{{- if and (hasPrefix $folder (print $path "/")) (gt (len $folder) $longest) }}
+{{- $longest = len $folder }}
+{{- $place = or .subPath .subPathExpr (not (hasPrefix $folder $path)) | empty | ternary (dict "name" .name "subPath" (trimPrefix $folder $path)) dict }}
+{{- end }}
+{{- end }}
+{{- toYaml $place -}}
+{{- end }}
+
+{{/*
+The files of config.include, any of which may have the requirepass that an existing Secret lacks. Each has its `path`,
+and if possible a `mount` that keeps the content with which the node has started.
+*/}}
+{{- define "respkv.includes" -}}
+{{- $given := .Values.secret.password | empty | ternary .Values.config.include nil }}
+{{- range $number, $line := kindIs "slice" $given | ternary $given (list $given) | compact }}
+{{- $path := trimAll `"' ` $line }}
+{{- $place := include "respkv.placeOf" (list $ $path) | fromYaml }}
+- path: {{ quote $path }}
+  isInSecret: {{ eq (get $place "name") "conf" }}
+  {{- if and $place (not (regexMatch `[*?[]` $path)) }}
+  mount: {{ merge $place (dict "mountPath" (printf "/etc/respkv-at-start/include-%d.conf" $number) "readOnly" true) | toJson }}
+  {{- end }}
+{{- end }}
+{{- end }}

@@ -21,13 +21,15 @@
 {{- end }}
 {{- $text := regexReplaceAll `["']` (regexReplaceAll `\s+` (trim $line) " ") "" }}
 {{- $words := regexFindAll `([^\s"']|"(\\.|[^"\\])*"|'(\\'|[^'])*')+` $line -1 }}
-{{- if and (eq (last $row) "one argument") (gt (len $words) 1) }}
+{{- if and (hasPrefix "one argument" (last $row)) (gt (len $words) 1) }}
 {{- fail (printf "config.%s takes one argument: put quotes around it, within those of YAML" $directive) }}
 {{- end }}
-{{- /* Without its quotes, a password with blanks would look like several rules. */}}
-{{- if or (ne $directive "user") (eq (len $words) (len (splitList " " $text))) }}
-{{- include "respkv.checkArguments" (list $row $text) }}
+{{- if eq $directive "user" }}{{ $text = include "respkv.rules" $words }}{{ end }}
+{{- /* YAML reads 0770 as 504. No permissions in octal become more than 511. */}}
+{{- if and (eq $directive "unixsocketperm") (not (kindIs "string" .)) (gt (int .) 0) (le (int .) 511) }}
+{{- fail (printf "config.unixsocketperm needs quotes, as in \"%o\": YAML has read it as the number %d" (int .) (int .)) }}
 {{- end }}
+{{- include "respkv.checkArguments" (list $row $text) }}
 {{- if has $directive (list "user" "rename-command") }}
 {{- $name := splitList " " (eq $directive "user" | ternary $text (lower $text)) | first }}
 {{- if hasKey $named (print $directive " " $name) }}{{ fail (printf "config.%s has %s twice" $directive $name) }}{{ end }}
@@ -40,6 +42,30 @@
 {{- end }}
 {{- include "respkv.checkQuorums" $given }}
 {{- include "respkv.checkCombinations" $given }}
+{{- include "respkv.checkCipherSuites" (list $ $given) }}
+{{- end }}
+
+{{/* The words of a user without their quotes. A blank in a password becomes _, or it would begin another rule. */}}
+{{- define "respkv.rules" -}}
+{{- $rules := list }}
+{{- range . }}
+{{- $rule := regexReplaceAll `["']` . "" }}
+{{- $rules = append $rules (regexReplaceAll `\s+` $rule (hasPrefix "(" $rule | ternary " " "_")) }}
+{{- end }}
+{{- join " " $rules -}}
+{{- end }}
+
+{{- define "respkv.checkCipherSuites" -}}
+{{- $values := (first .).Values }}
+{{- $suites := get (last .) "tls-ciphersuites" }}
+{{- $hasTls13 := get (last .) "tls-protocols" | default "tlsv1.3" | contains "tlsv1.3" }}
+{{- if and $values.tls.enabled $suites $hasTls13 (not (contains `"OPENSSL_CONF"` (toJson $values.extraEnv))) }}
+{{- range list "TLS_AES_128_GCM_SHA256" "TLS_AES_256_GCM_SHA384" "TLS_CHACHA20_POLY1305_SHA256" }}
+{{- if not (contains (lower .) $suites) }}
+{{- fail (printf "config.tls-ciphersuites lacks %s. To turn that off, extraEnv needs OPENSSL_CONF: see docs/security.md" .) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{- define "respkv.checkOwner" -}}
@@ -91,6 +117,10 @@
 {{- range $folders }}{{ $isMounted = or $isMounted (hasPrefix (print . "/") (print $path "/")) }}{{ end }}
 {{- if not $isMounted }}
 {{- fail (printf "config.%s must be in %s, or in one of extraVolumeMounts: give the whole path" $directive (join " or " $folders)) }}
+{{- end }}
+{{- $place := include "respkv.placeOf" (list (first .) $path) | fromYaml }}
+{{- if and (first .).Values.secret.password (eq (get $place "name") "conf") (not (regexMatch `[*?[]` $path)) }}
+{{- fail (printf "config.%s: the Secret of the chart has no key %s. Use secret.existingSecret or extraVolumes" $directive $place.subPath) }}
 {{- end }}
 {{- end }}
 {{- end }}

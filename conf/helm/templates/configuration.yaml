@@ -8,6 +8,21 @@ data:
   # The same for all nodes. Pods beyond the first three join by themselves.
   respkv.conf: |
     {{- include "respkv.conf" . | nindent 4 }}
+  {{- with include "respkv.includes" . | fromYamlArray }}
+  # Where the probes and `respkv metrics` look for the password, in the same order as a node.
+  probe.conf: |
+    {{- range . }}
+    include {{ include "respkv.quoted" ((.mount).mountPath | default .path) }}
+    {{- end }}
+    include /etc/respkv-at-start/secret.conf
+  metrics.conf: |
+    {{- range . }}
+    {{- if .isInSecret }}
+    include {{ include "respkv.quoted" .path }}
+    {{- end }}
+    {{- end }}
+    include /etc/respkv/secret.conf
+  {{- end }}
 {{- if .Values.secret.password }}
 ---
 apiVersion: v1

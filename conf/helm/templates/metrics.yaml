@@ -1,3 +1,4 @@
+{{- $includes := include "respkv.includes" . | fromYamlArray }}
 {{- if .Values.metrics.enabled }}
 {{- $name := printf "%s-metrics" (include "respkv.name" .) }}
 {{- $monitor := .Values.metrics.serviceMonitor }}
@@ -25,7 +26,7 @@ spec:
       containers:
         - name: metrics
           {{- include "respkv.container" . | nindent 10 }}
-          args: [metrics, --host, {{ include "respkv.name" . }}{{ if not $user }}, --conf, /etc/respkv/secret.conf{{ end }}, --bind, {{ include "respkv.hasEarlierImage" . | empty | ternary "*" "0.0.0.0" | quote }}]
+          args: [metrics, --host, {{ include "respkv.name" . }}{{ if not $user }}, --conf, /etc/respkv{{ if $includes }}-metrics/metrics{{ else }}/secret{{ end }}.conf{{ end }}, --bind, {{ include "respkv.hasEarlierImage" . | empty | ternary "*" "0.0.0.0" | quote }}]
           env:
             {{- include "respkv.commandEnv" . | nindent 12 }}
             {{- if $user }}
@@ -44,6 +45,9 @@ spec:
             - { name: tmp, mountPath: /tmp }
             {{- if not $user }}
             - { name: secret, mountPath: /etc/respkv, readOnly: true }
+            {{- if $includes }}
+            - { name: conf, mountPath: /etc/respkv-metrics, readOnly: true }
+            {{- end }}
             {{- end }}
             {{- if $onlyTls }}
             {{- include "respkv.tlsMount" . | nindent 12 }}
@@ -52,6 +56,9 @@ spec:
         - { name: tmp, emptyDir: {} }
         {{- if not $user }}
         - { name: secret, secret: { secretName: {{ include "respkv.secretName" . | quote }}, defaultMode: 0440 } }
+        {{- if $includes }}
+        - { name: conf, configMap: { name: {{ include "respkv.name" . }}, defaultMode: 0440 } }
+        {{- end }}
         {{- end }}
         {{- if $onlyTls }}
         {{- include "respkv.tlsVolume" . | nindent 8 }}

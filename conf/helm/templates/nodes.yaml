@@ -1,6 +1,7 @@
 {{- $name := include "respkv.name" . }}
 {{- $hasZones := ne .Values.spread.zones "none" }}
 {{- $wait := include "respkv.waitSeconds" . | int }}
+{{- $includes := include "respkv.includes" . | fromYamlArray }}
 {{- $archive := .Values.archive -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -105,7 +106,7 @@ spec:
             - { name: nodes, containerPort: 16379 }
           # There is no liveness probe: a node that reads its data, is being rebuilt or is cut off must not restart.
           readinessProbe:
-            exec: { command: [respkv, ready, --conf, /etc/respkv-at-start/secret.conf] }
+            exec: { command: [respkv, ready, --conf, /etc/respkv-at-start/{{ if $includes }}probe{{ else }}secret{{ end }}.conf] }
             {{- toYaml .Values.readinessProbe | nindent 12 }}
           # A node stops within a second, but Services take longer to stop sending it new clients.
           lifecycle: { preStop: { exec: { command: [sleep, "5"] } } }
@@ -123,6 +124,14 @@ spec:
             # With subPath, the probe reads the password with which the node has started. Otherwise a new one would
             # reach the probes of all pods at once, and none would be ready.
             - { name: conf-at-start, mountPath: /etc/respkv-at-start/secret.conf, subPath: secret.conf, readOnly: true }
+            {{- if $includes }}
+            - { name: conf, mountPath: /etc/respkv-at-start/probe.conf, subPath: probe.conf, readOnly: true }
+            {{- end }}
+            {{- range $includes }}
+            {{- with .mount }}
+            - {{ toJson . }}
+            {{- end }}
+            {{- end }}
             {{- if .Values.tls.enabled }}
             {{- include "respkv.tlsMount" . | nindent 12 }}
             {{- end }}
