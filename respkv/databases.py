@@ -5,6 +5,10 @@ the same leader. Only database 0 can be spread, and its keys are stored as clien
 is together is stored behind a prefix: `PREFIX_START`, and the number of the database. That byte also
 tells the keys of a linearizable database, and its two hidden records (see `consensus.ballots`).
 
+A *group* is what one leader orders, and one majority decides: a linearizable database that is together, or a *shard* of
+the spread database while that is linearizable. A database has its own number as a group, and shard I has DATABASES + I.
+The keys of all shards have the prefix `SHARDED`, and stay in the partitions of their slots.
+
 Rule 1: Sessions and scripts add the prefix once, after the check of rights. All code behind them sees stored names, and
 calls `shown` for each one that it gives to a client.
 Rule 2: A key of the spread database that begins with `PREFIX_START` is escaped, so that it reaches no other database.
@@ -15,6 +19,9 @@ from __future__ import annotations
 from typing import Final
 
 DATABASES: Final = 16
+SHARDS_DEFAULT: Final = 16
+SHARDS_MAX: Final = 64
+GROUPS: Final = DATABASES + SHARDS_MAX
 PREFIX_START: Final = b"\xf7\x9c\x1e\xd4\x83\xb6\x0b\xe9"
 """Random bytes. No text in UTF-8 has the first one, so comparing it is nearly always enough."""
 _FIRST_BYTE: Final = 0xF7
@@ -22,12 +29,15 @@ NUMBER_AT: Final = 8
 PREFIX_BYTES: Final = 9
 _LINEARIZABLE: Final = 0x10
 HIDDEN: Final = 0x20
-_KINDS_END: Final = 0x30
-"""The first two are added to the number."""
+"""These two are added to the number of a database, or of a group."""
+_TOGETHER_END: Final = HIDDEN + DATABASES
+_SHARDED: Final = HIDDEN + GROUPS
 ESCAPED: Final = 0xFF
 """Stands in the place of the number in an escaped key."""
 SPREAD: Final = b""
 """The prefix of the spread database."""
+SHARDED: Final = PREFIX_START + bytes((_SHARDED,))
+"""The prefix of the spread database while it is linearizable."""
 _ESCAPE: Final = PREFIX_START + bytes((ESCAPED,))
 
 
@@ -36,14 +46,24 @@ def prefix_for(database: int, *, is_spread: bool) -> bytes:
     return SPREAD if is_spread and not database else PREFIX_START + bytes((database,))
 
 
-def linearizable_prefix(database: int) -> bytes:
-    """Return the prefix of a database while it is linearizable."""
-    return PREFIX_START + bytes((_LINEARIZABLE + database,))
+def linearizable_prefix(group: int) -> bytes:
+    """Return the prefix of the keys of a group."""
+    return PREFIX_START + bytes((_LINEARIZABLE + group,)) if group < DATABASES else SHARDED
 
 
-def hidden_key(database: int, name: bytes) -> bytes:
-    """Return the stored name of a record about a database, which no client can name."""
-    return PREFIX_START + bytes((HIDDEN + database,)) + name
+def hidden_key(group: int, name: bytes) -> bytes:
+    """Return the stored name of a record about a group, which no client can name."""
+    return PREFIX_START + bytes((HIDDEN + group,)) + name
+
+
+def key_of_group(group: int) -> bytes:
+    """Return a stored name that leads a command to the leader of a group."""
+    return linearizable_prefix(group) if group < DATABASES else hidden_key(group, b"")
+
+
+def name_of_group(group: int) -> str:
+    """Return what the log calls a group."""
+    return f"the linearizable database {group}" if group < DATABASES else f"shard {group - DATABASES} of database 0"
 
 
 def has_prefix(key: bytes) -> bool:
@@ -72,17 +92,27 @@ def begins_with_any(name: bytes, prefixes: list[bytes]) -> bool:
 
 def is_together(key: bytes) -> bool:
     """Return whether a stored key belongs to a database that is together."""
-    return has_prefix(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] < _KINDS_END
+    return has_prefix(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] < _TOGETHER_END
 
 
 def is_linearizable(key: bytes) -> bool:
     """Return whether a stored key, or a prefix, belongs to a linearizable database."""
-    return is_together(key) and key[NUMBER_AT] >= _LINEARIZABLE
+    return has_prefix(key) and len(key) >= PREFIX_BYTES and _LINEARIZABLE <= key[NUMBER_AT] <= _SHARDED
+
+
+def is_sharded(key: bytes) -> bool:
+    """Return whether a stored key, or a prefix, belongs to the spread database while it is linearizable."""
+    return has_prefix(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] == _SHARDED
+
+
+def is_hidden(key: bytes) -> bool:
+    """Return whether a stored name is that of a record about a group."""
+    return has_prefix(key) and len(key) >= PREFIX_BYTES and HIDDEN <= key[NUMBER_AT] < _SHARDED
 
 
 def prefix_of(key: bytes) -> bytes:
     """Return the prefix of the database of a stored key. A prefix is also the stored name of the empty key."""
-    return key[:PREFIX_BYTES] if is_together(key) else SPREAD
+    return key[:PREFIX_BYTES] if is_together(key) else SHARDED if is_linearizable(key) else SPREAD
 
 
 def database_of(key: bytes) -> int:

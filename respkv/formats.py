@@ -196,6 +196,11 @@ RUNS: Final = Feature(
     "a short reply to `CLUSTER SLOTS`",
     "nothing. Only a cluster that is founded in it has one, because no data moves for it",
 )
+SHARDS: Final = Feature(
+    8,
+    "a linearizable database 0 in shards",
+    "`CONFIG SET db0-consistency linearizable` or `db0-shards` while database 0 is spread. It waits for the switch",
+)
 FEATURES: Final = tuple(each for each in list(globals().values()) if isinstance(each, Feature))
 """All of the above. The table in docs/upgrading.md is generated from it."""
 

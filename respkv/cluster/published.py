@@ -6,11 +6,12 @@ earlier releases refuse gossip with more. Nearly all are taken: let a new figure
 
 from __future__ import annotations
 
+import string
 from collections.abc import Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
-from respkv.databases import DATABASES
+from respkv.databases import DATABASES, GROUPS
 from respkv.ids import NodeId
 
 if TYPE_CHECKING:
@@ -47,8 +48,8 @@ STOPPING = "it is stopping"
 WANTS_STOP = "wants_stop"
 """1 once it waits for its turn to stop (see `node.stop_order`). Otherwise missing."""
 ABSTAINS = "abstains"
-"""A bit for each linearizable database that it leads only if no other replica can. Release 0.5.0 neither publishes nor
-reads this."""
+"""A bit for each group that it leads only if no other replica can. With shards the bits may not fit in an
+integer, and are hexadecimal text. Release 0.5.0 neither publishes nor reads this."""
 RING_EPOCH = "ring_epoch"
 """The epoch of the ring that it uses."""
 RING_HASH = "ring_hash"
@@ -233,15 +234,18 @@ def decode_size(text: object) -> tuple[int, int]:
     return keys, size
 
 
-def encode_databases(databases: Iterable[int]) -> int:
-    return sum(1 << number for number in databases)
+def encode_groups(groups: Iterable[int]) -> int | str:
+    bits = sum(1 << number for number in groups)
+    return f"{bits:x}" if bits >> DATABASES else bits
 
 
-def decode_databases(bits: object) -> frozenset[int]:
-    """Return the numbers of some databases, or none if nothing valid was published."""
+def decode_groups(bits: object) -> frozenset[int]:
+    """Return the numbers of some groups, or none if nothing valid was published."""
+    if isinstance(bits, str) and bits and set(bits) <= set(string.hexdigits):
+        bits = int(bits, 16)
     if not bits or not isinstance(bits, int):
         return frozenset()
-    return frozenset(number for number in range(DATABASES) if bits >> number & 1)
+    return frozenset(number for number in range(GROUPS) if bits >> number & 1)
 
 
 def encode_away(nodes: Iterable[NodeId]) -> str:

@@ -30,10 +30,11 @@ from respkv.cluster.saved_file import SavedFile
 from respkv.config import earlier_policies, origins, shared_config
 from respkv.config.changes import Staged
 from respkv.config.checks import replicas_problem
-from respkv.config.database_directives import AVAILABLE, LINEARIZABLE, Databases
+from respkv.config.database_directives import AVAILABLE, LINEARIZABLE, SHARDS, Databases
 from respkv.config.origins import USER, Origin, Traced
 from respkv.config.settings import Settings
 from respkv.config.shared_config import SharedConfig
+from respkv.databases import SHARDS_DEFAULT
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.placement.decoding import decode_ring
@@ -178,7 +179,7 @@ class ClusterState:
         return next((node for node in self.live_peers() if node in self.ring.voters), None) == self.me
 
     def show_consistency(self) -> None:
-        """Let the directives `dbN-consistency` say what the ring says, with a warning if they were set otherwise."""
+        """Let `dbN-consistency` and `db0-shards` say what the ring says, with a warning if they were set otherwise."""
         if not self.is_founded:
             return
         for directive in Databases.consistency.each:
@@ -189,6 +190,12 @@ class ClusterState:
                 if wanted and not self._has_shown_consistency:
                     said = f"{directive.name} is {text}, not {wanted} as the file says. Only CONFIG SET changes it"
                     self.turn.events.append(("warning", said))
+        wanted_count, count = self.settings.db0_shards, self.ring.db0_shards
+        if wanted_count != count:
+            self.settings.update({SHARDS: str(count)})
+            if wanted_count != SHARDS_DEFAULT and not self._has_shown_consistency:
+                said = f"{SHARDS} is {count}, not {wanted_count} as the file says. Only CONFIG SET changes it"
+                self.turn.events.append(("warning", said))
         self._has_shown_consistency = True
 
     def _check_replicas(self) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from respkv.databases import is_linearizable
+from respkv.databases import is_linearizable, is_sharded
 from respkv.engine.context import Request
 from respkv.engine.declare import command
 from respkv.engine.monitor import show
@@ -20,7 +20,7 @@ from respkv.engine.plans.transaction import (
     watched_in,
     with_stored_names,
 )
-from respkv.engine.spec import EITHER, Queued
+from respkv.engine.spec import EITHER, Command, Queued
 from respkv.errors import ClientError, TransactionAbortedError
 from respkv.leader.internal_names import APART, VERSIONS
 from respkv.resp.replies import blobs_in
@@ -28,6 +28,11 @@ from respkv.resp.writer import EMPTY_ARRAY, OK
 from respkv.transport.steps import Read, Steps
 
 _FLAGS = "noscript loading stale fast allow_busy"
+_NOT_ONE_SLOT = (
+    ": a transaction in a linearizable database 0 runs as one step on the leader of one slot. So it has to name a key, "
+    "all its keys need the same {hash tag}, and it cannot use other databases, listings, FLUSHDB, indexes, or commands "
+    "about the node or the connection"
+)
 _NOT_ONE_STEP = (
     ": a transaction in a linearizable database runs as one step on its leader, "
     "so it cannot use other databases, FLUSHDB, indexes, or commands about the node or the connection"
@@ -70,6 +75,8 @@ def exec_(request: Request) -> bytes | Steps:
             tracking.follow(client, entry.keys.of(words), reads=entry.is_tracked, writes=entry.is_write)
         tracking.end_exception(client)
     keys = together(request.context, client.prefix, named, watched)
+    if not keys and is_sharded(client.prefix) and (watched or any(_may_use_keys(*line) for line in named)):
+        raise TransactionAbortedError(_NOT_ONE_SLOT)
     if not keys and _has_linearizable_key(named, watched):
         raise TransactionAbortedError(_NOT_ONE_STEP)
     if keys or watched:
@@ -80,6 +87,11 @@ def exec_(request: Request) -> bytes | Steps:
                 show(request.context, client, entry, words)
         return _or_apart(execute_together(request, named, watched, keys), request, queued, watched)
     return _apart(request, queued, watched) if queued or watched else EMPTY_ARRAY
+
+
+def _may_use_keys(command: Command, words: list[bytes]) -> bool:
+    is_script = command.group == "scripting" and command.run is not None
+    return is_script or (command.group != "pubsub" and bool(command.keys.of(words)))
 
 
 def _has_linearizable_key(named: Queued, watched: Mapping[bytes, Watched]) -> bool:

@@ -35,8 +35,8 @@ def combination_problems(settings: Settings, *, members: int | None = None) -> I
                 write_name="write-quorum" if own.w == quorums.w else f"db{database}-write-quorum",
             )
     yield from (problem + few for problem in dict.fromkeys(problems))
-    if 0 in settings.linearizable() and settings.cluster_enabled == "yes":
-        yield "db0-consistency cannot be linearizable while database 0 is spread: use another, or cluster-enabled no"
+    if members is None and settings.db0_shards > settings.ring_size:
+        yield f"db0-shards {settings.db0_shards} is above ring-size {settings.ring_size}"
     if settings.peer_queue_limit < settings.proto_max_bulk_len:
         yield (
             f"peer-queue-limit {settings.peer_queue_limit} is below proto-max-bulk-len {settings.proto_max_bulk_len}: "

@@ -11,6 +11,8 @@ from respkv.config.directive import Choice, DatabaseDirective, Memory, PerDataba
 from respkv.config.eviction import EVICTION_POLICIES
 
 AVAILABLE, LINEARIZABLE = "available", "linearizable"
+SHARDS = "db0-shards"
+"""The ring keeps this directive, as it does `dbN-consistency`."""
 
 
 class Databases:
@@ -23,7 +25,7 @@ class Databases:
     consistency = PerDatabase(Choice("", choices=(AVAILABLE, LINEARIZABLE)), is_shared=False)
     """With `linearizable`, a majority of the replicas decides each command, and the minority refuses them. Unset is
     `available`. It can only change while the database is empty and all members are up. In a file, it only counts when
-    the cluster is founded."""
+    the cluster is founded. A spread database 0 is divided into db0-shards."""
     read_quorum = PerDatabase(Quorum(""))
     """R for the keys of this database, instead of read-quorum."""
     write_quorum = PerDatabase(Quorum(""))

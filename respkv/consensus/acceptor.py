@@ -1,4 +1,4 @@
-"""What a replica of a linearizable database answers to those who want to lead it. Pure.
+"""What a replica of a group (see `databases`) answers to those who want to lead it. Pure.
 
 Rule 1: It refuses ballots below its promise.
 Rule 2: It grants a promise or a proposal once that is on its disk, whatever `appendfsync` says.
@@ -20,7 +20,7 @@ from respkv.consensus.ballots import Kind, Write, ballot_of, new_promise, promis
 from respkv.consensus.messages import BALLOT, Answer, Question, Verdict
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica, check_pairs
-from respkv.databases import DATABASES, linearizable_prefix
+from respkv.databases import GROUPS, linearizable_prefix
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.storage.log_format import LOG_WRITES
@@ -32,14 +32,14 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 Reply = Callable[[Answer], None]
 
 
-def check_hidden(database: int, *, promise: bytes, proposal: bytes, wall_ms: int) -> Write:
+def check_hidden(group: int, *, promise: bytes, proposal: bytes, wall_ms: int) -> Write:
     """Return the decided write of a proposal. Raises PeerProtocolError if a record is malformed. Both may be absent."""
     for record, form in ((promise, VALUE), (proposal, VALUE_EXPIRING)):
         if record:
             check_pairs([b"", record], wall_ms=wall_ms)
             if record[FORM_AT] != form:
                 raise PeerProtocolError("a promise or a proposal of another form")
-    prefix, writes = linearizable_prefix(database), writes_in(proposal)
+    prefix, writes = linearizable_prefix(group), writes_in(proposal)
     for write in writes:
         check_pairs(write, wall_ms=wall_ms)
         if not all(key.startswith(prefix) for key in write[::2]):
@@ -52,7 +52,7 @@ def _reply(request: RpcRequest, answer: Answer) -> None:
 
 
 class Acceptor:
-    """This node as a replica of the linearizable databases."""
+    """This node as a replica of groups."""
 
     def __init__(self, coordinator: Coordinator, replica: Replica, cluster: ClusterState) -> None:
         self._coordinator = coordinator
@@ -60,21 +60,21 @@ class Acceptor:
         self._cluster = cluster
         self._store = coordinator.store
         self._turn = coordinator.turn
-        self._keys = [[promise_key(database), proposal_key(database)] for database in range(DATABASES)]
+        self._keys = [[promise_key(group), proposal_key(group)] for group in range(GROUPS)]
 
-    def hidden_keys(self, database: int) -> list[bytes]:
+    def hidden_keys(self, group: int) -> list[bytes]:
         """Return the keys that have to be in memory for the next three methods."""
-        return self._keys[database]
+        return self._keys[group]
 
-    def promise(self, database: int) -> bytes:
-        return self._store.held(self._store.layout.first(database), self._keys[database][0])
+    def promise(self, group: int) -> bytes:
+        return self._store.held(self._store.layout.first(group), self._keys[group][0])
 
-    def proposal(self, database: int) -> bytes:
-        return self._store.held(self._store.layout.first(database), self._keys[database][1])
+    def proposal(self, group: int) -> bytes:
+        return self._store.held(self._store.layout.first(group), self._keys[group][1])
 
-    def ballot(self, database: int) -> bytes:
+    def ballot(self, group: int) -> bytes:
         """Return the highest ballot that this node has heard of. A repair may bring a proposal before its promise."""
-        return max(ballot_of(self.promise(database)), ballot_of(self.proposal(database)))
+        return max(ballot_of(self.promise(group)), ballot_of(self.proposal(group)))
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [BALLOT.served_by(self._serve)]
@@ -84,9 +84,9 @@ class Acceptor:
         if not record and question.kind != Kind.SHOW:
             raise PeerProtocolError("asks without a ballot")
         promise, proposal = (b"", record) if is_proposal else (record, b"")
-        decided = check_hidden(question.database, promise=promise, proposal=proposal, wall_ms=self._turn.wall_ms)
+        decided = check_hidden(question.group, promise=promise, proposal=proposal, wall_ms=self._turn.wall_ms)
         answer = partial(self._answer, request, question, decided)
-        self._coordinator.load_queue.when_loaded([*self._keys[question.database], *decided[::2]], answer, len(record))
+        self._coordinator.load_queue.when_loaded([*self._keys[question.group], *decided[::2]], answer, len(record))
 
     def _answer(self, request: RpcRequest, question: Question, decided: Write) -> None:
         if refusal := self.refusal(request.source, question):
@@ -97,19 +97,19 @@ class Acceptor:
 
     def refusal(self, source: NodeId, question: Question) -> Answer | None:
         """Return the answer to a question that is not granted."""
-        database, kind, replica, table = question.database, question.kind, self._replica, self._coordinator.table
+        group, kind, replica, table = question.group, question.kind, self._replica, self._coordinator.table
         if not question.epoch == table.ring.epoch == self._cluster.ring.epoch:
             return Answer(Verdict.OTHER_RING)
-        home = self._store.layout.first(database)
+        home = self._store.layout.first(group)
         is_able = table.routes[home].is_linearizable and table.holds[home] and not replica.rebuilding
         if not is_able or source in replica.distrusted or self._lacks_room(question):
             return Answer(Verdict.UNABLE)
         if kind == Kind.SHOW:
             return None
-        ballot, promised = ballot_of(question.record), self.ballot(database)
+        ballot, promised = ballot_of(question.record), self.ballot(group)
         if kind in {Kind.CANVASS, Kind.PROMISE} and ballot != promised and table.first_live[home] != source:
             return Answer(Verdict.OTHER_LEADER)
-        return Answer(Verdict.OUTBID, self.promise(database)) if ballot < promised else None
+        return Answer(Verdict.OUTBID, self.promise(group)) if ballot < promised else None
 
     def _lacks_room(self, question: Question) -> bool:
         """Return whether the disk is too full for a proposal. Deletions make room, and so they are taken.
@@ -120,13 +120,13 @@ class Acceptor:
             return False
         if not self._replica.takes_deletions:
             return True
-        is_first = ballot_of(question.record) > ballot_of(self.proposal(question.database))
+        is_first = ballot_of(question.record) > ballot_of(self.proposal(question.group))
         return not is_first and any(map(holds_value, writes_in(question.record).proposed[1::2]))
 
     def grant(self, source: NodeId, question: Question, reply: Reply, *, decided: Write) -> None:
         """Carry out a question that was not refused in this turn. The store has the write that a proposal carries."""
-        database, kind, record = question.database, question.kind, question.record
-        assert kind == Kind.SHOW or ballot_of(record) >= self.ballot(database), "rule 1: a low ballot is refused"
+        group, kind, record = question.group, question.kind, question.record
+        assert kind == Kind.SHOW or ballot_of(record) >= self.ballot(group), "rule 1: a low ballot is refused"
         assert question.epoch == self._cluster.ring.epoch, "rule 3: only nodes with the same ring are answered"
         assert not self._replica.rebuilding, "rule 3: a replica that lacks data grants nothing"
         if kind in {Kind.CANVASS, Kind.CONFIRM}:
@@ -134,15 +134,15 @@ class Acceptor:
             return
         if kind == Kind.SHOW:
             # From now on this node must refuse older rings, also after a loss of power.
-            shown = Answer(Verdict.GRANTED, self.promise(database), self.proposal(database))
+            shown = Answer(Verdict.GRANTED, self.promise(group), self.proposal(group))
             self._cluster.when_ring_saved(partial(reply, shown))
             return
-        keys = self._keys[database]
+        keys = self._keys[group]
         news = [keys[1], record] if kind == Kind.PROPOSE else []
-        if ballot_of(record) > ballot_of(self.promise(database)):
+        if ballot_of(record) > ballot_of(self.promise(group)):
             news += (keys[0], new_promise(ballot_of(record), source))
         self._store.merge_pairs(news)
         if news:
             self._turn.log.append((LOG_WRITES, _encode(decided + news)))
-        granted = Answer(Verdict.GRANTED, proposal=self.proposal(database) if kind == Kind.PROMISE else b"")
+        granted = Answer(Verdict.GRANTED, proposal=self.proposal(group) if kind == Kind.PROMISE else b"")
         self._turn.when_durable(partial(reply, granted))

@@ -1,4 +1,4 @@
-"""The two hidden records of a linearizable database, and the requests about them. Pure.
+"""The two hidden records of a group (see `databases`), and the requests about them. Pure.
 
 They are stored, compared and copied like keys, and of two the greater one wins.
 
@@ -57,12 +57,12 @@ class Proposal(NamedTuple):
     proposed: Write
 
 
-def promise_key(database: int) -> bytes:
-    return hidden_key(database, b"promise")
+def promise_key(group: int) -> bytes:
+    return hidden_key(group, b"promise")
 
 
-def proposal_key(database: int) -> bytes:
-    return hidden_key(database, b"proposal")
+def proposal_key(group: int) -> bytes:
+    return hidden_key(group, b"proposal")
 
 
 def ballot_of(record: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""Which replica can serve a linearizable database. Pure. Safety does not depend on the answer."""
+"""Which replica can serve a group. Pure. Safety does not depend on the answer."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
 
 
-def leader_with_majority(database: int, table: RouteTable, membership: Membership, *, me: NodeId) -> NodeId | None:
-    """Return the first replica of a linearizable database that reaches a majority, as far as gossip tells.
+def leader_with_majority(group: int, table: RouteTable, membership: Membership, *, me: NodeId) -> NodeId | None:
+    """Return the first replica of a group that reaches a majority, as far as gossip tells.
 
     This node may reach a leader that is cut off from the other replicas, while they follow the next one.
     """
-    home = table.ring.layout.first(database)
+    home = table.ring.layout.first(group)
     if not table.routes[home].has_quorum():
         return None
     replicas = table.primaries(home)

@@ -1,4 +1,4 @@
-"""What leaders and replicas of a linearizable database send each other. Pure."""
+"""What leaders and replicas of a group send each other. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Annotated, Final
 import msgspec
 
 from respkv.consensus.ballots import Kind
-from respkv.databases import DATABASES
+from respkv.databases import GROUPS
 from respkv.transport.rpc_methods import RpcMethod, packed
 
 
@@ -25,9 +25,9 @@ class Verdict(enum.IntEnum):
 
 
 class Question(msgspec.Struct, array_like=True):
-    """A request about one database, by the ring of an epoch."""
+    """A request about one group, by the ring of an epoch."""
 
-    database: Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
+    group: Annotated[int, msgspec.Meta(ge=0, lt=GROUPS)]
     epoch: int
     kind: Kind
     record: bytes

@@ -1,13 +1,15 @@
-"""Brings a request to the replicas of a linearizable database, and waits until a majority has granted it. Pure.
+"""Brings a request to the replicas of a group, and waits until a majority has granted it. Pure.
 
 Rule 1: The leader grants its own request before it sends it. A replica that has lost its data copies from all others,
 and so gets back every promise and proposal for which the leader may still count it.
-Rule 2: While the database moves, a round needs a majority of both replica sets. With a new ring the request is sent
+Rule 2: While the group moves, a round needs a majority of both replica sets. With a new ring the request is sent
 again, and the answers are counted anew.
 Rule 3: A leader that the new ring has left out may finish its round, but needs all replicas for that (see rule 1).
 Rule 4: There are no fallbacks and no hints.
 Rule 5: If a request that was late is made again, the answers to the earlier attempts count. Otherwise a takeover would
 never end on disks whose syncs take about as long as a round may.
+Rule 6: New shards get new replicas without a move, so these know nothing of earlier ballots. A leader of the former
+shards must therefore send them nothing.
 """
 
 from __future__ import annotations
@@ -93,18 +95,20 @@ class _Attempts:
 
 
 class Rounds:
-    """The rounds of this node about one database."""
+    """The rounds of this node about one group."""
 
-    def __init__(self, database: int, operations: Operations, acceptor: Acceptor) -> None:
-        self._database = database
+    def __init__(self, group: int, operations: Operations, acceptor: Acceptor) -> None:
+        self._group = group
         self._operations = operations
         self._coordinator = operations.coordinator
         self._acceptor = acceptor
-        self._home = operations.coordinator.store.layout.first(database)
+        self._home = operations.coordinator.store.layout.first(group)
         self.highest_refusal = b""
         """The highest promise that any replica has named in a refusal, even after its round had ended."""
         self.not_late_before = 0.0
         """No round times out before this. Replicas merge a very long write in the round after its own."""
+        self.are_over = False
+        """Whether the shards have changed (rule 6)."""
         self._attempts: _Attempts | None = None
         self._late: Request | None = None
         """The last request, if it has failed only because answers were missing."""
@@ -119,7 +123,7 @@ class Rounds:
             self._attempts.awaited &= {coordinator.me}  # The request may have been lost.
         while True:
             begun: Result[_Tally | Verdict] = Result()
-            keys = self._acceptor.hidden_keys(self._database)
+            keys = self._acceptor.hidden_keys(self._group)
             coordinator.load_queue.when_loaded(keys, partial(self._begin, request, begun, was_stored=was_stored))
             yield begun
             tally = begun.value
@@ -140,11 +144,11 @@ class Rounds:
     def _begin(self, request: Request, begun: Result[_Tally | Verdict], *, was_stored: bool) -> None:
         """Send the request, unless this node has to refuse it."""
         acceptor, table, me = self._acceptor, self._coordinator.table, self._coordinator.me
-        route, question = table.routes[self._home], Question(self._database, table.ring.epoch, *request)
+        route, question = table.routes[self._home], Question(self._group, table.ring.epoch, *request)
         is_left_out = was_stored and request.kind == Kind.PROPOSE and me not in route.primary_set
         needed = route.quorum.n if is_left_out else route.quorum.pw
         refusal = None if is_left_out else acceptor.refusal(me, question)
-        if refusal is not None or len(route.counting) < needed:
+        if refusal is not None or len(route.counting) < needed or self.are_over:
             begun.set(Verdict.UNABLE if refusal is None else refusal.verdict)
             return
         assert is_left_out or route.counting <= route.primary_set, "rule 4: no fallback counts"
@@ -171,7 +175,7 @@ class Rounds:
     def _check(self, answer: Answer) -> None:
         if answer.promise or answer.proposal:
             wall_ms = self._coordinator.turn.wall_ms
-            check_hidden(self._database, promise=answer.promise, proposal=answer.proposal, wall_ms=wall_ms)
+            check_hidden(self._group, promise=answer.promise, proposal=answer.proposal, wall_ms=wall_ms)
 
     def _answered(self, attempts: _Attempts, node: NodeId, answer: Any) -> None:
         if not isinstance(answer, Answer):
@@ -183,9 +187,9 @@ class Rounds:
 
     def collect(self, sources: list[NodeId]) -> Generator[Step, Any, dict[NodeId, list[bytes]]]:
         """Ask replicas for both hidden records. Returns [key, record, ...] of those that have shown them."""
-        question = Question(self._database, self._coordinator.table.ring.epoch, Kind.SHOW, b"")
+        question = Question(self._group, self._coordinator.table.ring.epoch, Kind.SHOW, b"")
         answers = yield BALLOT.to(sources, question, check=self._check)
-        keys = self._acceptor.hidden_keys(self._database)
+        keys = self._acceptor.hidden_keys(self._group)
         return {
             node: [word for pair in zip(keys, (each.promise, each.proposal), strict=True) if pair[1] for word in pair]
             for node, each in answers.items()

@@ -26,13 +26,18 @@ def _able_to_lead(replicas: tuple[NodeId, ...], view: View) -> list[NodeId]:
     return [node for node in counting if node not in view.refusing] or counting or usable
 
 
-def ranked_partitions(ring: Ring, database: int) -> range:
-    """Return the partitions whose leader a failover moves. Of a spread database, Sentinel names only the first one."""
-    return range(1) if database == 0 and ring.is_spread else ring.layout.together(database)
+def ranked_partitions(ring: Ring, database: int) -> Sequence[int]:
+    """Return the partitions whose leader a failover moves.
+
+    Of the spread database, Sentinel names only the first partition, or the first shard.
+    """
+    if database == 0 and ring.is_spread:
+        return ring.deciding.get(ring.group_of(0), range(1))
+    return ring.layout.together(database)
 
 
 def _ranked_databases(ring: Ring, view: View) -> set[int]:
-    return {number for _, number, _ in view.ranks if ranked_partitions(ring, number).start < len(ring.placements)}
+    return {number for _, number, _ in view.ranks if ranked_partitions(ring, number)[0] < len(ring.placements)}
 
 
 def _by_rank(nodes: Sequence[NodeId], database: int, view: View) -> list[NodeId]:
@@ -51,8 +56,8 @@ def _far_leaders(ring: Ring, view: View) -> list[tuple[NodeId, ...]]:
                 replicas = placement.counting or placement.stored
                 leader = leaders[id(placement)] = tuple(_able_to_lead(replicas, view) or replicas)[:1]
             found[number] += leader
-    for database in ring.linearizable:
-        found[ring.layout.set_number(ring.layout.first(database))] = ()
+    for number in ring.linearizable_sets:
+        found[number] = ()
     nowhere: tuple[NodeId, ...] = ()
     by_partition = ring.by_partition(found, missing=nowhere)
     for database in _ranked_databases(ring, view).difference(ring.linearizable):
@@ -65,7 +70,7 @@ def _far_leaders(ring: Ring, view: View) -> list[tuple[NodeId, ...]]:
 
 def _ranked_far_leader(ring: Ring, view: View, first: NodeId, database: int) -> NodeId:
     """Return the leader of a database in the region of the node that would lead it without ranks."""
-    replicas = ring.regional(ring.region_of(first)).placements[ranked_partitions(ring, database).start].present
+    replicas = ring.regional(ring.region_of(first)).placements[ranked_partitions(ring, database)[0]].present
     return [*_by_rank(_able_to_lead(replicas, view), database, view), first][0]
 
 
@@ -160,7 +165,7 @@ class RouteTable:
             partition_route = by_object.get(key)
             if partition_route is None:
                 needed = tuple([self.quorums(first, replicas=size) for size in placement.sizes])
-                seen = strict if first and ring.layout.database(first) in ring.linearizable else view
+                seen = strict if number in ring.linearizable_sets else view
                 value: object = (placement, preference, needed, seen is strict)
                 partition_route = kept.get(value) or PartitionRoute(
                     placement, preference, view=seen, quorums=needed, shared=shared
@@ -187,19 +192,18 @@ class RouteTable:
     def _leaders(self, found: list[PartitionRoute], nowhere: PartitionRoute) -> list[NodeId]:
         ring, view = self.ring, self._view
         leaders = ring.by_partition([each.leader for each in found], missing=nowhere.leader)
-        abstained = {number for _, number in view.abstaining}.intersection(ring.linearizable)
-        for database in abstained | _ranked_databases(ring, view):
-            partitions = ranked_partitions(ring, database)
-            if willing := self.candidates(database):
-                leaders[partitions.start : partitions.stop] = [willing[0]] * len(partitions)
+        abstained = [ring.deciding[group] for group in {each for _, each in view.abstaining} if group in ring.deciding]
+        for partitions in (*abstained, *[ranked_partitions(ring, each) for each in _ranked_databases(ring, view)]):
+            if willing := self.candidates(partitions[0]):
+                for partition in partitions:
+                    leaders[partition] = willing[0]
         return leaders
 
-    def candidates(self, database: int) -> list[NodeId]:
-        """Return the replicas that are fit to lead the `ranked_partitions` of a database, the leader first."""
-        view, first = self._view, ranked_partitions(self.ring, database).start
-        able = _by_rank(_able_to_lead(self._placements[first].present, view), database, view)
-        is_linearizable = database in self.ring.linearizable
-        return [node for node in able if not (is_linearizable and (node, database) in view.abstaining)]
+    def candidates(self, partition: int) -> list[NodeId]:
+        """Return the replicas that are fit to lead a partition, the leader first."""
+        view, group = self._view, self.ring.group_of(partition)
+        able = self.by_rank(_able_to_lead(self._placements[partition].present, view), partition)
+        return [node for node in able if not (group in self.ring.deciding and (node, group) in view.abstaining)]
 
     def by_rank(self, nodes: Sequence[NodeId], partition: int) -> list[NodeId]:
         """Return some replicas of a partition in the order in which they would lead it."""
@@ -271,7 +275,7 @@ class RouteTable:
         Routes, moves, rebuilds and connections all get their quorums here.
         """
         database = self.ring.layout.database(partition)
-        is_linearizable = partition >= self.ring.size and database in self.ring.linearizable
+        is_linearizable = self.ring.is_linearizable(partition)
         count = (self.whole if is_linearizable else self.ring).replica_count if replicas is None else replicas
         if count and is_linearizable:
             majority = count // 2 + 1

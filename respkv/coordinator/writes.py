@@ -25,6 +25,7 @@ from respkv.coordinator.restamping import Restamping
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import Route
 from respkv.coordinator.tallies import NOTHING, refusal
+from respkv.databases import database_of
 from respkv.errors import ClockSkewError, ConsistencyChangedError, OverloadedError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.keyspace.actor import LocalActor
@@ -120,11 +121,11 @@ class Writes:
         """Let this node lead no writes in these databases, and again in all others."""
         self._sealed = databases
 
-    def is_sending(self, prefix: bytes) -> bool:
-        """Return whether a replica or another region has yet to acknowledge a write of a key with this prefix."""
+    def is_sending(self, database: int) -> bool:
+        """Return whether a replica or another region has yet to acknowledge a write of a key of a database."""
         sent = [items for items, _ in self._sent()] + [batch.items for batch in self._opened]
         sent += [each.items for writes in self.relay.in_flight.values() for each in writes.values()]
-        return any(key.startswith(prefix) for items in sent for key in items[::2])
+        return any(database_of(key) == database for items in sent for key in items[::2])
 
     # --- What clients ask for.
 

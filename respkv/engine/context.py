@@ -19,7 +19,7 @@ from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
-from respkv.databases import DATABASES, SPREAD, linearizable_prefix, prefix_for
+from respkv.databases import DATABASES, SHARDED, SPREAD, linearizable_prefix, prefix_for
 from respkv.engine.archiving import Archiving
 from respkv.engine.client import Client
 from respkv.engine.modes import PortMode, PortModes
@@ -174,7 +174,7 @@ class Context:
 
     def prefix_for(self, database: int) -> bytes:
         if database in self.cluster.ring.linearizable:
-            return linearizable_prefix(database)
+            return SHARDED if not database and self.cluster.is_spread else linearizable_prefix(database)
         return prefix_for(database, is_spread=self.cluster.is_spread)
 
     def parse_database(self, word: bytes, *, is_internal: bool = False) -> int:

@@ -92,7 +92,7 @@ class Forwarding:
         self._started = self._turn.now
         self._is_starting = True
         self.detours: dict[int, NodeId] = {}
-        """The leaders of linearizable databases whose first live replica does not reach a majority."""
+        """The leaders of the groups whose first live replica does not reach a majority."""
         self.divert: Callable[[Job, NodeId], bool] | None = None
         """While this node starts or stops: gets each command with its leader, and returns whether it takes it (see
         `node.membership.handover`)."""
@@ -106,7 +106,7 @@ class Forwarding:
         job.partition = self._executor.partition(job.keys[0])
         leader = coordinator.table.first_live[job.partition]
         if self.detours:
-            detour = self.detours.get(coordinator.store.layout.database(job.partition), leader)
+            detour = self.detours.get(coordinator.table.ring.group_of(job.partition), leader)
             leader = detour if detour in self.live.links else leader
         # A leader that sends a command to its deputy waits for the reply. So the deputy must neither hold it nor send
         # it back.

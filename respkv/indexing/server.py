@@ -16,7 +16,7 @@ If this node cannot do that, it refuses, and the coordinator asks another replic
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from contextlib import closing
 from functools import partial
 from typing import Any, Final
@@ -95,16 +95,18 @@ class IndexServer:
             return False
         return not local.table.ring.active <= self._met.union(peers)
 
-    def _may_lack_decided_writes(self, partition: int) -> bool:
-        """Return whether this replica has yet to be compared with a majority (rule 4).
+    def _may_lack_decided_writes(self, partitions: Iterable[int]) -> bool:
+        """Return whether this replica has yet to be compared with a majority for any partition (rule 4).
 
         Always False if anti-entropy is off, because waiting would not help.
         """
         local = self._local
-        replicas = local.table.primaries(partition)
         told = local.membership.application_value(local.me, published.UNCOMPARED)
-        compared = [node for node in replicas if node == local.me or not published.names(told, node)]
-        return 2 * len(compared) <= len(replicas) and local.cluster.settings.anti_entropy_interval > 0
+        for replicas in set(map(local.table.primaries, partitions)):
+            compared = [node for node in replicas if node == local.me or not published.names(told, node)]
+            if 2 * len(compared) <= len(replicas):
+                return local.cluster.settings.anti_entropy_interval > 0
+        return False
 
     def answer(self, name: str, question: Question) -> Steps:
         """Return the answer to one of the RPCs in `questions`."""
@@ -115,7 +117,7 @@ class IndexServer:
         is_decided = question.database in self._local.cluster.ring.linearizable
         work = _work_for(name, question, index, partitions=partitions, turn=self._turn, is_decided=is_decided)
         takes_stale = question.takes_stale or is_decided
-        if is_decided and not question.takes_stale and self._may_lack_decided_writes(min(partitions, default=0)):
+        if is_decided and not question.takes_stale and self._may_lack_decided_writes(partitions):
             raise self._refusal("may lack decided writes", BEHIND)
         if not index.is_built:
             yield from self._wait_for_build(index, is_status=name == STATUS.name, takes_stale=takes_stale)

@@ -16,7 +16,7 @@ import random
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from respkv.databases import SPREAD, prefix_of
+from respkv.databases import prefix_of
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.elements.parts import Part
 from respkv.datatypes.kinds.base import Kind, P
@@ -158,12 +158,12 @@ class Keyspace(KeyChanges):
         """Let the current command run a transaction in the database of this key."""
         self.prefix = prefix_of(key)
 
-    def begin_script(self, keys: list[bytes]) -> set[bytes]:
+    def begin_script(self, keys: list[bytes], prefix: bytes) -> set[bytes]:
         """Let the current command run a script on these keys. Returns `usable`, to which the script adds further keys.
 
-        `keys` is `asked`, or the first declared key if no replica had to be asked.
+        `keys` is `asked`, or the first declared key if no replica had to be asked. `prefix` is for a script without any.
         """
-        self.prefix = prefix_of(keys[0]) if keys else SPREAD
+        self.prefix = prefix_of(keys[0]) if keys else prefix
         if self.usable is None:
             self.usable = set(keys)
         return self.usable

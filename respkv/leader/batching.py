@@ -16,6 +16,7 @@ from respkv.keyspace.events import Event, Message
 from respkv.leader.jobs import NO_ITEMS, Job
 from respkv.leader.summaries import EqualKeys
 from respkv.placement.layout import Layout
+from respkv.placement.ring import Ring
 from respkv.versions.records import is_identity
 
 
@@ -309,6 +310,15 @@ class PartitionQueue:
         While commands wait, the queue is ready or has a batch.
         """
         return not self.is_ready and self.batch is None and (self.last is None or not self.last.open)
+
+
+def queues_of_shards(ring: Ring) -> list[PartitionQueue]:
+    """Return new queues for all partitions. Those of a shard share one, so that it has one batch at a time."""
+    queues = queues_of(ring.layout)
+    for group, partitions in ring.deciding.items():
+        for partition in partitions:
+            queues[partition] = queues[ring.layout.first(group)]
+    return queues
 
 
 def queues_of(layout: Layout) -> list[PartitionQueue]:

@@ -14,7 +14,7 @@ Rule 4: A reservation ends after a timeout, because the node that made it may ha
 new leader.
 Rule 5: Several commands like LMOVE can move elements of one key at the same time. Each reserves its own. They join only
 as long as no other command waits for the key. `offers` has the rules for pops that wait at several leaders.
-Rule 6: A script that takes long reserves all of a linearizable database. Otherwise a pipeline's command on a free key
+Rule 6: A script that takes long reserves all of its group. Otherwise a pipeline's command on a free key
 would overtake the one before it.
 Rule 7: The node of a long script's client learns the token from the leader's reply, and claims the reservation with
 it. If that reply is lost, nobody can release the keys. So an unclaimed reservation ends once the reply has failed or is
@@ -32,7 +32,7 @@ from typing import Final
 
 import msgspec
 
-from respkv.databases import is_linearizable, prefix_of
+from respkv.databases import is_linearizable
 from respkv.datatypes.kinds.streams import STREAM_KIND
 from respkv.datatypes.types.consumer_groups import Group
 from respkv.errors import BusyScriptError, ClientError, QuorumTimeoutError
@@ -71,11 +71,6 @@ CLAIM_S: Final = 1.0
 _RESERVED: Final = QuorumTimeoutError("another command or a script has reserved the key for too long; nothing was done")
 
 
-def _first_behind(prefix: bytes, keys: Iterable[bytes]) -> list[bytes]:
-    """Return the first key with this prefix, or nothing."""
-    return next(([key] for key in keys if key.startswith(prefix)), [])
-
-
 def _has_failed(job: Job) -> bool:
     """Return whether an error has replaced the reply. A broken link proves nothing: the claim may be on its way."""
     return job.reply.startswith(b"-")
@@ -93,6 +88,7 @@ class BlockedCommands:
         execute: Callable[[Job], None],
         resume: Callable[[list[Job]], None],
         taking: frozenset[bytes],
+        home_of: Callable[[bytes], int],
     ) -> None:
         """`execute` runs a command now. `resume` runs commands before those that have arrived after them.
 
@@ -100,6 +96,8 @@ class BlockedCommands:
         consumers would make all others look again.
         """
         self._taking = taking
+        self._home_of = home_of
+        """Returns the same for all keys of a group."""
         self._turn = turn
         self._keyspace = keyspace
         self._reservations = reservations
@@ -195,7 +193,7 @@ class BlockedCommands:
                     return False
         keys, busy = job.keys, self._reservations.busy
         if self._keyspace.rules.is_decided:
-            keys = [key for each in (reserved, held_keys, busy) for key in _first_behind(prefix_of(keys[0]), each)]
+            keys = [key for each in (reserved, held_keys, busy) for key in self._first_in_group(keys[0], each)]
         if not any(key in reserved or key in held_keys for key in keys) or self._may_join(job):
             return False
         if busy:
@@ -206,6 +204,14 @@ class BlockedCommands:
         held_keys.update(job.keys)
         self._held_due = min(self._held_due, job.write_by)
         return True
+
+    def _first_in_group(self, key: bytes, others: Iterable[bytes]) -> list[bytes]:
+        """Return the first of some other keys that has the same group as a key, or nothing."""
+        home = self._home_of(key)
+        for other in others:
+            if self._home_of(other) == home:
+                return [other]
+        return []
 
     def _is_behind_offers(self, wait: Wait, key: bytes) -> bool:
         """Return whether a new wait finds nothing, because all elements are offered (`offers`, rules 4 and 5)."""
@@ -248,7 +254,7 @@ class BlockedCommands:
         if words[0] == ISOLATE:
             keys, reserved = job.keys, self._reservations.reserved
             if self._keyspace.rules.is_decided:
-                keys = _first_behind(prefix_of(key), reserved) or keys  # Rule 6.
+                keys = self._first_in_group(key, reserved) or keys  # Rule 6.
             return all(reserved.get(each, {}).keys() == {words[-3]} for each in keys)
         if words[0] == WAIT:
             words = next(iter(decode_wait(words[1]).commands.values()))
@@ -549,10 +555,10 @@ class BlockedCommands:
             each.job.words = msgspec.structs.replace(each.wait, milliseconds=milliseconds).words()
         self._resume([each.job for each in sorted(waiting) if each.job.is_wanted()])
 
-    def end_all(self, *prefixes: bytes) -> None:
-        """End the waits and reservations for the keys with these prefixes. Their clients repeat the waits."""
-        self._reservations.shorten(lambda key, _: key.startswith(prefixes), until=self._turn.now)
-        self.follow_leaders(lambda key: not key.startswith(prefixes))
+    def end_all(self, is_meant: Callable[[bytes], bool]) -> None:
+        """End the waits and reservations for some keys. Their clients repeat the waits."""
+        self._reservations.shorten(lambda key, _: is_meant(key), until=self._turn.now)
+        self.follow_leaders(lambda key: not is_meant(key))
 
     def follow_leaders(self, leads: Callable[[bytes], bool]) -> None:
         """End the waits for keys that other nodes lead now.

@@ -35,7 +35,7 @@ from respkv.coordinator.replica import Replica
 from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.routes import Route
 from respkv.coordinator.tallies import NO_REPLICA
-from respkv.databases import is_linearizable, linearizable_prefix, prefix_for
+from respkv.databases import is_linearizable
 from respkv.datatypes.folding import FoldCandidates
 from respkv.errors import (
     ClientError,
@@ -56,7 +56,15 @@ from respkv.keyspace.keyspace import Keyspace, Run
 from respkv.keyspace.limits import Limits
 from respkv.keyspace.resets import Resets
 from respkv.keyspace.rules import Rules, rules_for
-from respkv.leader.batching import BatchKind, BatchRunner, CommandBatch, PartitionQueue, VersionCheck, queues_of
+from respkv.leader.batching import (
+    BatchKind,
+    BatchRunner,
+    CommandBatch,
+    PartitionQueue,
+    VersionCheck,
+    queues_of,
+    queues_of_shards,
+)
 from respkv.leader.blocked import BlockedCommands
 from respkv.leader.host import CommandHost
 from respkv.leader.internal_names import ELSEWHERE, WAIT
@@ -64,6 +72,7 @@ from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job, extra_time_s, is_deletio
 from respkv.leader.notifications import EXPIRED
 from respkv.leader.reservations import Reservations
 from respkv.leader.summaries import Summaries
+from respkv.placement.ring import Ring
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.storage.load_queue import PIECE_BYTES
 from respkv.transport.bounds import LONG_BYTES, bytes_in
@@ -139,7 +148,7 @@ class Executor(BatchRunner):
         )
         self._rules = self._rules_by_kind(has_regions=False)
         """Those of available databases, and of linearizable ones. No command runs before `use_routes` has set them."""
-        keyspace = self.keyspace = self._build_keyspace(features)
+        self.keyspace = self._build_keyspace(features)
         self._summaries = summaries
         self.publish, self.fetch, self.growing = publish, fetch, growing
         self.internal_error = internal_error
@@ -149,18 +158,12 @@ class Executor(BatchRunner):
         self._routes: list[Route] = []
         self._epoch = 0
         self._linearizable: tuple[int, ...] = ()
+        self._shards = 0
         self._has_new_routes = False
         """Whether commands that wait may have another leader now."""
         self._leaders: list[NodeId] = []
         """The leader of each partition."""
-        self.waits = BlockedCommands(
-            turn=turn,
-            keyspace=keyspace,
-            reservations=self.reservations,
-            execute=self.execute,
-            resume=self.resume,
-            taking=taking,
-        )
+        self.waits = self._build_waits(taking)
         self.fold_candidates = FoldCandidates()
         self.caught_up_total = 0
         """Keys of which a replica knew more than this node, their leader."""
@@ -189,6 +192,17 @@ class Executor(BatchRunner):
             limits=self.limits,
         )
 
+    def _build_waits(self, taking: frozenset[bytes]) -> BlockedCommands:
+        return BlockedCommands(
+            turn=self._turn,
+            keyspace=self.keyspace,
+            reservations=self.reservations,
+            execute=self.execute,
+            resume=self.resume,
+            taking=taking,
+            home_of=self._home_of,
+        )
+
     def _rules_by_kind(self, *, has_regions: bool) -> list[Rules]:
         return [
             rules_for(is_linearizable=each, has_regions=has_regions, resets=self._resets, endings=self.endings)
@@ -215,13 +229,34 @@ class Executor(BatchRunner):
         self._has_new_routes = True
         self._rules = self._rules_by_kind(has_regions=table.has_regions)
         self.keyspace.use_rules(self._rules[False])
-        for database in sorted(set(self._linearizable) ^ set(table.ring.linearizable)):
-            queue = self._queues[table.ring.layout.first(database)]
-            jobs, queue.waiting = queue.waiting, []
+        self._follow_consistency(table.ring)
+
+    def _follow_consistency(self, ring: Ring) -> None:
+        """End the commands and waits in the databases whose consistency or shards have changed."""
+        changed = set(self._linearizable) ^ set(ring.linearizable)
+        has_other_shards, layout = ring.shards != self._shards, ring.layout
+        self._linearizable, self._shards = ring.linearizable, ring.shards
+        homes = {layout.first(database) for database in changed}
+        former = self._queues
+        if has_other_shards:
+            homes.update(range(layout.ring_size))
+            homes.update(range(layout.shards_start, layout.count))
+            self._queues = queues_of_shards(ring)
+            self._queues[layout.ring_size : layout.shards_start] = former[layout.ring_size : layout.shards_start]
+        for home in sorted(homes):
+            jobs, former[home].waiting = former[home].waiting, []
             for job in jobs:
                 job.fail(ConsistencyChangedError())
-            self.waits.end_all(prefix_for(database, is_spread=False), linearizable_prefix(database))
-        self._linearizable = table.ring.linearizable
+        if homes:
+            self.waits.end_all(lambda key: self._home_of(key) in homes)
+
+    def _home_of(self, key: bytes) -> int:
+        """Return the partition that names the queue of a key. All keys of a group have the same."""
+        return self._queues[self.keyspace.partition(key)].partition
+
+    def end_waits(self, home: int) -> None:
+        """End the blocked commands and the reservations of the group with this hidden partition."""
+        self.waits.end_all(lambda key: self._home_of(key) == home)
 
     def apply_settings(self, settings: Settings) -> None:
         self._coordinator.apply_settings(settings)
@@ -384,10 +419,15 @@ class Executor(BatchRunner):
         return True
 
     def _begin(self, batch: CommandBatch, route: Route) -> None:
-        if route.is_linearizable:
+        queue = batch.queues[0]
+        if not route.is_linearizable:
+            self.load_and_ask(batch)
+        elif queue is self._queues[queue.partition]:
             self.others.decide(batch)
         else:
-            self.load_and_ask(batch)
+            # The shards have changed while the batch waited for a script.
+            batch.failed(ConsistencyChangedError())
+            self.go_on(batch)
 
     def _sort_by_kind(
         self, ready: list[PartitionQueue], later: list[tuple[PartitionQueue, list[Job]]]

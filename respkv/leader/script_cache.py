@@ -130,6 +130,8 @@ class ScriptNode:
     """Not empty while hot keys are counted."""
     home_of: Callable[[bytes], int]
     """Returns the same for all keys that are together."""
+    prefix_of_spread: Callable[[], bytes]
+    """Returns the prefix for a script that has no key yet. Only the spread database runs such scripts."""
     names: KeyNames
     receivers: Callable[[int, bytes], int]
     """Returns how many clients receive a message to a channel of this kind."""

@@ -219,7 +219,7 @@ class Summaries:
         layout, replica = self._store.layout, self._replica
         homes = [home for home, _ in digests]
         if len(set(homes)) < len(homes) or not all(
-            0 <= home < layout.count and layout.home(home) == home for home in homes
+            0 <= home < layout.shards_start and layout.home(home) == home for home in homes
         ):
             msg = "asks for the summary of something that is no home"
             raise PeerProtocolError(msg)

@@ -1,4 +1,4 @@
-"""Lets a replica abstain: it publishes that it will not lead a linearizable database, and the next one leads. Pure.
+"""Lets a replica abstain: it publishes that it will not lead a group, and the next one leads. Pure.
 
 Rule 1: Safety does not depend on abstention. The next replica takes over like any new leader, and may abstain too. If
 all replicas abstain, the first one leads.
@@ -11,7 +11,8 @@ from collections.abc import Callable
 from typing import Final
 
 from respkv.background.local_node import LocalNode
-from respkv.cluster.published import ABSTAINS, FORMAT, REFUSES, decode_databases, encode_databases
+from respkv.cluster.published import ABSTAINS, FORMAT, REFUSES, decode_groups, encode_groups
+from respkv.databases import name_of_group
 from respkv.ids import NodeId
 
 LAGGING: Final = "it lacks part of a large collection"
@@ -19,11 +20,11 @@ WRONG_CLOCK: Final = "its clock is wrong"
 
 
 class Abstention:
-    """Whether this node abstains from leading one database, and why."""
+    """Whether this node abstains from leading one group, and why."""
 
-    def __init__(self, database: int, local: LocalNode, *, announce: Callable[[], None]) -> None:
+    def __init__(self, group: int, local: LocalNode, *, announce: Callable[[], None]) -> None:
         """`announce` updates this node's routes after it has published an abstention, and tells all other nodes."""
-        self._database = database
+        self._group = group
         self._local = local
         self._value = local.membership.application_value
         self._announce = announce
@@ -31,7 +32,7 @@ class Abstention:
 
     def is_willing(self, node: NodeId) -> bool:
         """Return whether another replica would lead if this node abstained."""
-        is_unwilling = self._value(node, REFUSES) or self._database in decode_databases(self._value(node, ABSTAINS))
+        is_unwilling = self._value(node, REFUSES) or self._group in decode_groups(self._value(node, ABSTAINS))
         return not is_unwilling and self._is_understood()
 
     def _is_understood(self) -> bool:
@@ -50,14 +51,14 @@ class Abstention:
         Do not call this while a frame is handled, because routes may change.
         """
         self.reasons = self.reasons | {reason} if applies else self.reasons - {reason}
-        local, database = self._local, self._database
-        published = decode_databases(self._value(local.me, ABSTAINS))
+        local, group = self._local, self._group
+        published = decode_groups(self._value(local.me, ABSTAINS))
         abstains = bool(self.reasons) and self._is_understood()
-        if abstains != (database in published):
-            local.membership.publish(ABSTAINS, encode_databases(published ^ {database}))
+        if abstains != (group in published):
+            local.membership.publish(ABSTAINS, encode_groups(published ^ {group}))
             if abstains:
-                text = f"this node lets others lead the linearizable database {database}, because {min(self.reasons)}"
+                text = f"this node lets others lead {name_of_group(group)}, because {min(self.reasons)}"
             else:
-                text = f"this node can lead the linearizable database {database} again"
+                text = f"this node can lead {name_of_group(group)} again"
             local.turn.events.append(("notice", text))
             self._announce()

@@ -25,7 +25,7 @@ import msgspec
 from respkv.background.local_node import LocalNode
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.consensus.ballots import writes_in
-from respkv.databases import DATABASES, prefix_for
+from respkv.databases import DATABASES
 from respkv.errors import ClientError, ConsistencyChangedError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
@@ -237,7 +237,10 @@ class Closings:
     def _has_writes(self, database: int) -> bool:
         local = self._local
         if database not in local.table.ring.linearizable:
-            return local.coordinator.writes.is_sending(prefix_for(database, is_spread=False))
+            return local.coordinator.writes.is_sending(database)
         # A decided write may be in no store at all, if its leader has restarted.
+        if not database and (shards := local.table.ring.shards):
+            # A former replica's proposal counts too, because its cleanup could give it to the next shards.
+            return any(any(writes_in(local.acceptor.proposal(DATABASES + shard))) for shard in range(shards))
         is_replica = local.table.holds[local.store.layout.first(database)]
         return is_replica and any(writes_in(local.acceptor.proposal(database)))

@@ -1,4 +1,4 @@
-"""Fetches the large collections that a linearizable database's leader lacks, while another replica leads. Pure.
+"""Fetches the large collections that the leader of a group lacks, while another replica leads. Pure.
 
 No command may run on an incomplete collection, and completing one can take minutes.
 
@@ -29,10 +29,10 @@ Sources = Mapping[bytes, set[NodeId]]
 
 
 class Lagging:
-    """Fetches the collections that this node lacks in one database."""
+    """Fetches the collections that this node lacks in one group."""
 
-    def __init__(self, database: int, local: LocalNode, syncs: CollectionSyncs, abstention: Abstention) -> None:
-        self._home = local.store.layout.first(database)
+    def __init__(self, group: int, local: LocalNode, syncs: CollectionSyncs, abstention: Abstention) -> None:
+        self._home = local.store.layout.first(group)
         self._local = local
         self._turn = local.turn
         self._syncs = syncs
@@ -45,7 +45,7 @@ class Lagging:
         """Fetch some collections. Returns False if commands cannot wait any longer; the fetching then goes on.
 
         The time limit counts from the first fetch. It does not start again for later commands, because all commands of
-        the database wait behind them.
+        the group wait behind them.
         """
         was_idle = not self._wanted
         for key, peers in sources.items():

@@ -1,4 +1,4 @@
-"""Runs the batches of commands of a linearizable database on its leader, one batch at a time. Pure.
+"""Runs the batches of commands of a group (see `databases`) on its leader, one batch at a time. Pure.
 
     take over   get a ballot unless this node has one, or finish a late round (see `consensus.proposer`)
     ask         read the keys that were not used under this ballot from a majority (see also `lagging`)
@@ -12,7 +12,7 @@ effect, and are retried, here or on the next leader. They get -NOQUORUM when the
 before an undecided write.
 Rule 3: An idle leader proposes empty writes, until its last write is in the stores and no proposal names a key. Only
 then are tombstones reaped.
-Rule 4: A new leader lets the former leader finish its batch, if that node is reachable. So moving a database, or the
+Rule 4: A new leader lets the former leader finish its batch, if that node is reachable. So moving a group, or the
 return of a node, causes no error.
 Rule 5: If a node sees itself as the leader, but the replicas follow another one, it passes its commands to one of those
 replicas.
@@ -37,7 +37,7 @@ from respkv.consensus.ballots import Request, Write, ballot_of, node_of
 from respkv.consensus.leaders import leader_with_majority
 from respkv.consensus.proposer import Learning, Proposer
 from respkv.consensus.rounds import Rounds
-from respkv.databases import linearizable_prefix
+from respkv.databases import DATABASES, key_of_group, name_of_group
 from respkv.errors import ClientError, NoMajorityError, NoQuorumError, OverloadedError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.leader.batching import CommandBatch
@@ -56,7 +56,7 @@ from respkv.transport.steps import Pause, RpcRequest, Step, Steps
 from respkv.versions.records import holds_value
 
 RESIGN: Final = RpcMethod("resign", argument=packed(int), answer=RAW)
-"""The leader of a database answers OK once it has no batch under way, and has dropped its ballot."""
+"""The leader of a group answers OK once it has no batch under way, and has dropped its ballot."""
 IDLE_S: Final = 0.05
 """How long a leader is idle before it proposes an empty write, or takes over without a client's command."""
 IDLE_ROUND_TRIPS: Final = 1.5
@@ -85,8 +85,8 @@ _TOO_LONG: Final = ClientError(
 class _Upkeep(Job):
     """The empty command that an idle leader runs to take over, or for rule 3. It is never passed to another node."""
 
-    def __init__(self, database: int) -> None:
-        key = linearizable_prefix(database)
+    def __init__(self, group: int) -> None:
+        key = key_of_group(group)
         super().__init__(lambda *_: OK, [BARRIER, key], [key], is_write=False, is_blind=False, resp=2, quorum=None)
         self.hops_count, self.write_by = HOPS_MAX, math.inf
 
@@ -95,19 +95,19 @@ class _Upkeep(Job):
 
 
 class _Leadership:
-    """This node as the leader of one database."""
+    """This node as the leader of one group."""
 
-    def __init__(self, database: int, owner: Leaderships) -> None:
+    def __init__(self, group: int, owner: Leaderships) -> None:
         local = self._local = owner.local
         self._owner = owner
         self._executor = owner.executor
         self._turn = local.turn
-        self._database = database
-        self._home = local.store.layout.first(database)
+        self._group = group
+        self._home = local.store.layout.first(group)
         self.proposer = Proposer(local.me, local.coordinator.clock, lambda: local.coordinator.actor)
-        self._rounds = Rounds(database, local.operations, local.acceptor)
-        self._abstention = Abstention(database, local, announce=owner.announce)
-        self._lagging = Lagging(database, local, owner.collection_syncs, self._abstention)
+        self._rounds = Rounds(group, local.operations, local.acceptor)
+        self._abstention = Abstention(group, local, announce=owner.announce)
+        self._lagging = Lagging(group, local, owner.collection_syncs, self._abstention)
         self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
         self._open: tuple[Learning, Request | None] | None = None
         """The proposer's unfinished work, and its open request. If set between batches, a round was late (rule 7)."""
@@ -127,12 +127,16 @@ class _Leadership:
         table, me = self._local.table, self._local.me
         route = table.routes[self._home]
         is_whole = route.local_confirms and me in table.primaries(self._home)
-        return route.is_linearizable and is_whole and table.first_live[self._home] == me
+        return route.is_linearizable and is_whole and table.first_live[self._home] == me and not self._rounds.are_over
+
+    def retire(self) -> None:
+        """Never lead again, because the shards have changed. The executor has ended the waits."""
+        self._rounds.are_over = True
 
     def _give_up(self) -> None:
         """Drop the ballot, and end the blocked commands and reservations, which are valid only under that ballot."""
         if self.proposer.ballot:
-            self._executor.waits.end_all(linearizable_prefix(self._database))
+            self._executor.end_waits(self._home)
         self.proposer.give_up()
         self._open = None
 
@@ -156,7 +160,7 @@ class _Leadership:
         if self.upkeep_at() <= self._turn.now:
             self._idle_since = self._turn.now + LOOK_S
             try:
-                self._executor.submit(_Upkeep(self._database))
+                self._executor.submit(_Upkeep(self._group))
             except ClientError:
                 self._give_up()
 
@@ -165,7 +169,7 @@ class _Leadership:
 
         That replica would refuse all proposals, even if the others accept them.
         """
-        promised = max(self._local.acceptor.ballot(self._database), ballot_of(self._rounds.highest_refusal))
+        promised = max(self._local.acceptor.ballot(self._group), ballot_of(self._rounds.highest_refusal))
         return bool(self.proposer.ballot) and promised > self.proposer.ballot
 
     def resign(self, request: RpcRequest) -> None:
@@ -249,16 +253,14 @@ class _Leadership:
         if not had_ballot:
             self._follower, self._outvoted_since = "", math.inf
             self._owner.takeovers_total += 1
-            self._turn.events.append(("verbose", f"this node leads the linearizable database {self._database} now"))
+            self._turn.events.append(("verbose", f"this node leads {name_of_group(self._group)} now"))
 
     def _take_over(self) -> Generator[Step, Any, None]:
-        local, acceptor, database = self._local, self._local.acceptor, self._database
-        former = yield from local.when_loaded(
-            acceptor.hidden_keys(database), lambda: node_of(acceptor.promise(database))
-        )
+        local, acceptor, group = self._local, self._local.acceptor, self._group
+        former = yield from local.when_loaded(acceptor.hidden_keys(group), lambda: node_of(acceptor.promise(group)))
         if former != local.me and former in local.table.usable - local.table.suspects:
-            yield RESIGN.to([former], database, timeout_s=local.coordinator.request_timeout_s / 2)
-        highest = yield from local.when_loaded(acceptor.hidden_keys(database), lambda: acceptor.ballot(database))
+            yield RESIGN.to([former], group, timeout_s=local.coordinator.request_timeout_s / 2)
+        highest = yield from local.when_loaded(acceptor.hidden_keys(group), lambda: acceptor.ballot(group))
         yield from self._learn(self.proposer.take_over(highest))
 
     def _learn(self, learning: Learning, *, late: Request | None = None) -> Generator[Step, Any, None]:
@@ -410,7 +412,7 @@ class _Leadership:
         if not is_late:
             self._give_up()
         elif self.proposer.ballot:
-            self._executor.waits.end_all(linearizable_prefix(self._database))
+            self._executor.end_waits(self._home)
             # Propose no write until a majority has answered again, because a proposed write can only fail with
             # -TIMEOUT.
             self._open = self._open or (self.proposer.confirm(), None)
@@ -436,7 +438,7 @@ class _Leadership:
 
 
 class Leaderships:
-    """This node's leadership of each linearizable database."""
+    """This node's leadership of each group."""
 
     def __init__(
         self,
@@ -451,7 +453,7 @@ class Leaderships:
     ) -> None:
         """`pass_on` sends a command to another node, which forwards it to the leader in its own view.
 
-        `announce` is for `Abstention`. This object keeps `detours` up to date: it maps each database to which rule 6
+        `announce` is for `Abstention`. This object keeps `detours` up to date: it maps each group to which rule 6
         applies to the node that gets its commands.
         """
         self.local = local
@@ -462,22 +464,29 @@ class Leaderships:
         self.rng = rng
         self._detours = detours
         self._leaderships: dict[int, _Leadership] = {}
+        self._shards = 0
         self._look_at = 0.0
         local.membership.publish(ABSTAINS, 0)
         self.takeovers_total = self.proposals_total = self.failed_rounds_total = 0
 
-    def _of(self, database: int) -> _Leadership:
-        if database not in self._leaderships:
-            self._leaderships[database] = _Leadership(database, self)
-        return self._leaderships[database]
+    def _of(self, group: int) -> _Leadership:
+        if group not in self._leaderships:
+            self._leaderships[group] = _Leadership(group, self)
+        return self._leaderships[group]
 
     def begin(self, batch: CommandBatch) -> None:
-        """Run a batch of one database, and end it."""
-        self._of(self.local.store.layout.database(batch.queues[0].partition)).begin(batch)
+        """Run a batch of one group, and end it."""
+        self._of(self.local.table.ring.group_of(batch.queues[0].partition)).begin(batch)
+
+    def follow_routes(self) -> None:
+        if self._shards != self.local.table.ring.shards:
+            self._shards = self.local.table.ring.shards
+            for group in [each for each in self._leaderships if each >= DATABASES]:
+                self._leaderships.pop(group).retire()
 
     def led(self) -> list[int]:
-        """Return the databases for which this node has a ballot."""
-        return sorted(database for database, each in self._leaderships.items() if each.proposer.ballot)
+        """Return the groups for which this node has a ballot."""
+        return sorted(group for group, each in self._leaderships.items() if each.proposer.ballot)
 
     def next_due(self) -> float:
         if not self.local.table.ring.linearizable:
@@ -486,24 +495,24 @@ class Leaderships:
 
     def tick(self) -> None:
         self._look_at = self.local.turn.now + LOOK_S
-        for database in sorted({*self.local.table.ring.linearizable, *self._leaderships}):
-            self._of(database).tick()
+        for group in sorted({*self.local.table.ring.deciding, *self._leaderships}):
+            self._of(group).tick()
         self._find_detours()
 
     def _find_detours(self) -> None:
         local, table = self.local, self.local.table
         self._detours.clear()
-        for database in table.ring.linearizable:
-            routed = table.first_live[table.ring.layout.first(database)]
-            leader = leader_with_majority(database, table, local.membership, me=local.me)
+        for group in table.ring.deciding:
+            routed = table.first_live[table.ring.layout.first(group)]
+            leader = leader_with_majority(group, table, local.membership, me=local.me)
             if leader and leader not in {routed, local.me}:
-                self._detours[database] = leader
+                self._detours[group] = leader
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [RESIGN.served_by(self._serve_resign)]
 
-    def _serve_resign(self, request: RpcRequest, database: int) -> None:
-        if database in self._leaderships:
-            self._leaderships[database].resign(request)
+    def _serve_resign(self, request: RpcRequest, group: int) -> None:
+        if group in self._leaderships:
+            self._leaderships[group].resign(request)
         else:
             request.answer(OK)

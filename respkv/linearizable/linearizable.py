@@ -54,3 +54,4 @@ class Linearizable:
 
     def follow_routes(self) -> None:
         self.closings.follow_routes()
+        self.leaderships.follow_routes()

@@ -8,6 +8,8 @@ database therefore has to be empty, and stay empty:
     drain    wait until no member has a command or a write under way, and none has a key
     seal     each member checks that once more, and stays closed until the next ring
     choose   the next ring, and wait until all members use it
+
+The number of shards changes in the same way, because new shards get their replicas without a move.
 """
 
 from __future__ import annotations
@@ -18,10 +20,12 @@ from typing import Any, Final
 
 from respkv import formats
 from respkv.background.local_node import LocalNode
+from respkv.cluster.published import machines_of
 from respkv.cluster.ring_paxos import CHANGES_MAX, RingChangedError, RingPaxos
 from respkv.errors import ClientError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.linearizable.closings import CLOSE, CLOSED_S, Action, Closing, Holding
+from respkv.placement.ring import Ring
 from respkv.resp.writer import OK
 from respkv.transport.steps import Pause, Step, Steps
 
@@ -43,26 +47,36 @@ class Switching:
         self._local = local
         self._ring_paxos = ring_paxos
 
-    def change(self, wanted: Mapping[int, bool]) -> Steps:
-        """Make databases linearizable (true) or available, in one ring. Raises a ClientError that says why not."""
+    def change(self, wanted: Mapping[int, bool], *, db0_shards: int = 0) -> Steps:
+        """Make databases linearizable (true) or available, in one ring. Raises a ClientError that says why not.
+
+        `db0_shards` of 0 keeps that directive.
+        """
         for _ in range(CHANGES_MAX - 1):
             # Nodes also change the ring by themselves, for instance to name a copied directory.
             with suppress(RingChangedError):
-                return (yield from self._attempt(wanted))
+                return (yield from self._attempt(wanted, db0_shards))
             yield Pause(self._local.turn.now + AGAIN_S)
-        return (yield from self._attempt(wanted))
+        return (yield from self._attempt(wanted, db0_shards))
 
-    def _attempt(self, wanted: Mapping[int, bool]) -> Steps:
+    def _attempt(self, wanted: Mapping[int, bool], db0_shards: int) -> Steps:
         local = self._local
-        if any(wanted.values()):
+        if local.cluster.is_spread and (wanted.get(0) or db0_shards not in {0, local.cluster.ring.db0_shards}):
+            yield from local.upgrades.require(formats.SHARDS)
+        elif any(wanted.values()):
             yield from local.upgrades.require(formats.LINEARIZABLE)
         ring = local.cluster.ring
         switched = [each for each, is_linearizable in wanted.items() if (each in ring.linearizable) != is_linearizable]
-        if not switched:
+        db0_shards = db0_shards or ring.db0_shards
+        if not switched and db0_shards == ring.db0_shards:
             return OK
+        _check_shards(ring, db0_shards, is_switched=0 in switched)
+        machines = machines_of(local.membership, ring.places)
+        following = ring.with_consistency(switched, db0_shards=db0_shards, machines=machines)
+        closed = sorted({*switched, *([0] if following.shards != ring.shards else [])})
         # Ask a node that has left the ring only if it is up. It may be gone, but while it runs it serves clients.
         members = sorted(ring.active | (ring.places.keys() & local.membership.prompt()))
-        changes = [Change(local, members, database=each, epoch=ring.epoch) for each in switched]
+        changes = [Change(local, members, database=each, epoch=ring.epoch) for each in closed]
         try:
             for change in changes:
                 yield from change.ask(Action.CLOSE)
@@ -70,7 +84,7 @@ class Switching:
                 yield from change.drain()
             for change in changes:
                 yield from change.seal()
-            yield from self._ring_paxos.choose(ring.with_consistency(switched))
+            yield from self._ring_paxos.choose(following)
         except QuorumTimeoutError as error:
             # The ring was proposed and may still be chosen, so the members stay closed until they know the next ring.
             return error.reply()
@@ -78,7 +92,18 @@ class Switching:
             for change in changes:
                 yield from change.cancel()
             raise
-        return (yield from changes[0].confirm())
+        return (yield from (changes[0] if changes else Change(local, members, database=0, epoch=ring.epoch)).confirm())
+
+
+def _check_shards(ring: Ring, db0_shards: int, *, is_switched: bool) -> None:
+    """Raise a ClientError if the shards cannot change now. `is_switched` is about the consistency of database 0."""
+    is_other_count = db0_shards != ring.db0_shards
+    if is_other_count and not ring.is_spread:
+        raise _unchanged("database 0 has no shards in a cluster that was founded with cluster-enabled no")
+    if db0_shards > ring.size:
+        raise _unchanged(f"db0-shards cannot be above ring-size, which is {ring.size}")
+    if ring.is_spread and (is_switched or (is_other_count and ring.shards)) and (ring.stage or ring.is_due):
+        raise _unchanged("partitions move or are about to, so try again when `respkv status` shows no change")
 
 
 class Change:
@@ -147,8 +172,10 @@ class Change:
 
     def _refusal(self, held: Mapping[NodeId, Holding]) -> ClientError:
         if holders := [node for node, each in held.items() if each.keys_count and not each.is_counting]:
+            has_shards = not self._database and self._local.cluster.is_spread
             return ClientError(
-                f"database {self._database} has keys on {_names(holders)}, and its consistency can only change "
+                f"database {self._database} has keys on {_names(holders)}, and its consistency "
+                f"{'and its shards ' if has_shards else ''}can only change "
                 "while it is empty. Copy it to another database with `respkv import --into`, "
                 f"or delete its keys with SELECT {self._database} and FLUSHDB"
             )

@@ -6,7 +6,7 @@ Rule 2: Nodes that are marked for rebuilding, or are not members, are left out. 
 gone.
 Rule 3: All other shares are merged, including the shares of fallbacks and of other regions, because hints travel key by
 key.
-Rule 4: Both writes of the highest proposal of a linearizable database are applied. The last write that was decided is
+Rule 4: Both writes of the highest proposal of each group are applied. The last write that was decided is
 logged nowhere else.
 """
 
@@ -102,10 +102,12 @@ class ConsistentCut:
     def blocks(self, large: LargeRows) -> Iterator[tuple[int, Block]]:
         """Yield the merged rows with their partitions, in order. Raises DamageError, and what `read` raises."""
         flush_stamps = self._new_store().flush_stamps
-        copies = [self._copies_of(partition) for partition in range(self.ring.layout.count)]
-        first_blocks = self._read_ahead([copy[0] for each in copies for copy in each])
+        # A hidden partition has to come before the keys that its proposal writes.
+        start = self.ring.layout.shards_start
+        copies = {each: self._copies_of(each) for each in (*range(start, start + self.ring.shards), *range(start))}
+        first_blocks = self._read_ahead([copy[0] for each in copies.values() for copy in each])
         proposed: dict[int, dict[bytes, bytes]] = {}
-        for partition, found in enumerate(copies):
+        for partition, found in copies.items():
             runs = [self._run(next(first_blocks), copy, flush_stamps[partition], large) for copy in found]
             for block in merge_runs([*runs, run_of(proposed.pop(partition, {}))], large.merge):
                 if self.ring.layout.is_hidden(partition):
@@ -154,8 +156,9 @@ class ConsistentCut:
                 yield names, records
 
     def _proposed_in(self, partition: int, block: Block) -> dict[int, dict[bytes, bytes]]:
-        """Return the rows that a linearizable database's proposal writes, by partition, if `block` has the proposal."""
-        name = row_key(in_tables(partition), proposal_key(self.ring.layout.database(partition)))
+        """Return the rows that the proposal of a group writes, by partition, if `block` has the proposal."""
+        group = self.ring.group_of(partition)
+        name = row_key(in_tables(partition), proposal_key(group))
         proposal = dict(zip(*block, strict=True)).get(name)
         if proposal is None:
             return {}
@@ -164,8 +167,8 @@ class ConsistentCut:
         for write in writes:
             store.merge_pairs(write)
         for key in (*writes.decided[::2], *writes.proposed[::2]):
-            if store.partition(key) <= partition:
-                raise DamageError("a proposal writes a key of another database")
+            if self.ring.group_of(store.partition(key)) != group or store.partition(key) == partition:
+                raise DamageError("a proposal writes a key of another database or shard")
             if record := store.get_whole(key):
                 rows[store.partition(key)][row_key(in_tables(store.partition(key)), key)] = record
         return rows

@@ -43,7 +43,8 @@ def entries_of(cut: ConsistentCut, scratch: BinaryIO | None = None) -> Iterator[
     for partition, block in cut.blocks(large):
         database = ring.layout.database(partition)
         is_linearizable = database in ring.linearizable
-        prefix = linearizable_prefix(database) if is_linearizable else prefix_for(database, is_spread=ring.is_spread)
+        group = ring.group_of(partition) if ring.shards else database
+        prefix = linearizable_prefix(group) if is_linearizable else prefix_for(database, is_spread=ring.is_spread)
         entries = Entries(partition, database)
         left = _add_block(entries, block, prefix=prefix, now_ms=cut.wall_ms)
         if entries.count:

@@ -8,7 +8,7 @@ import msgspec
 
 from respkv import formats
 from respkv.config.founders import region_problem
-from respkv.databases import DATABASES
+from respkv.databases import DATABASES, SHARDS_DEFAULT, SHARDS_MAX
 from respkv.ids import CLUSTER_BYTES, is_node_id
 from respkv.placement.packing import PackedRing, decode_packed, unpack_rows
 from respkv.placement.ring import BOTH, DEFAULT_REGION, EPOCH_MAX, RING_SIZE_MAX, RING_SIZE_MIN, Member, Ring
@@ -32,7 +32,7 @@ def decode_ring(data: bytes) -> Ring:
     moves = tuple((row[0], row[1:]) for row in unpack_rows(packed.moves, count=packed.moves_count) if row)
     sets = unpack_rows(packed.sets, count=count)
     change = packed.stage, moves, packed.is_due
-    databases = packed.together_count, packed.linearizable
+    databases = packed.together_count, packed.linearizable, packed.db0_shards
     ring = Ring(packed.epoch, packed.cluster, _members(packed), sets, *change, packed.format, *databases)
     problem = _problem(ring)
     if problem:
@@ -77,10 +77,23 @@ def _problem(ring: Ring) -> str:
         return "ring with a partition that belongs to nobody in it"
     if any(len(set(replicas)) != len(replicas) or bool(replicas) != bool(ring.epoch) for replicas in different):
         return "ring with an impossible replica set"
-    together = range(int(ring.is_spread), DATABASES) if ring.together_count else ()
-    if list(ring.linearizable) != [database for database in together if database in ring.linearizable]:
-        return "ring with a linearizable database that is not together"
+    possible = range(DATABASES) if ring.together_count else ()
+    if list(ring.linearizable) != [database for database in possible if database in ring.linearizable]:
+        return "ring with a linearizable database that does not exist"
     moved = [partition for partition, _ in ring.moves]
     if moved != sorted(set(moved)) or max(moved, default=0) >= len(ring.sets) or not 0 <= ring.stage <= BOTH:
         return "ring with an impossible change"
-    return "" if bool(moved) == bool(ring.stage) else "ring with a change of nothing"
+    return _shards_problem(ring) if bool(moved) == bool(ring.stage) else "ring with a change of nothing"
+
+
+def _shards_problem(ring: Ring) -> str:
+    if (ring.shards or ring.db0_shards != SHARDS_DEFAULT) and not formats.SHARDS.is_in(ring.format):
+        return f"ring of format {ring.format} with shards"
+    if not 0 < ring.db0_shards <= min(SHARDS_MAX, ring.size) or ring.db0_shards.bit_count() != 1:
+        return f"ring with {ring.db0_shards} shards"
+    moves, width = dict(ring.moves), ring.shard_width
+    for partition in range(ring.size if ring.shards else 0):
+        first = partition - partition % width
+        if ring.sets[partition] != ring.sets[first] or moves.get(partition) != moves.get(first):
+            return "ring with a shard whose partitions have different replicas"
+    return ""

@@ -4,6 +4,8 @@ The partitions of the spread database come first, and each has an equal share of
 together has some of its own, in the order 1 to 15 and 0. They keep hash trees, scans and copies as small as those of
 the ring, but are placed and led as one: see `Layout.home`. The first of them has only the hidden records of a
 linearizable database, so these are never listed, counted or flushed.
+
+Last comes one such hidden partition for each shard that a ring can have. It has the replicas of its shard (see `ring`).
 """
 
 from __future__ import annotations
@@ -11,7 +13,17 @@ from __future__ import annotations
 from binascii import crc_hqx
 from typing import Final
 
-from respkv.databases import DATABASES, HIDDEN, NUMBER_AT, has_prefix, is_together, shown
+from respkv.databases import (
+    DATABASES,
+    HIDDEN,
+    NUMBER_AT,
+    SHARDS_MAX,
+    has_prefix,
+    is_hidden,
+    is_sharded,
+    is_together,
+    shown,
+)
 from respkv.placement.slots import key_slot, partition_shift
 
 WIDTH_MAX: Final = 256
@@ -23,7 +35,7 @@ WIDTH_SHARE: Final = 4
 class Layout:
     """The partitions of a cluster. They follow from the size of its ring, and never change."""
 
-    __slots__ = ("_shift", "count", "ring_size", "width")
+    __slots__ = ("_shift", "count", "ring_size", "shards_start", "width")
 
     def __init__(self, ring_size: int) -> None:
         """With a size of 1, all keys of all databases are in one partition."""
@@ -31,34 +43,45 @@ class Layout:
         self._shift = partition_shift(ring_size)
         self.width: int = min(ring_size // WIDTH_SHARE, WIDTH_MAX)
         """The number of partitions of a database that is together."""
-        self.count: int = ring_size + DATABASES * self.width
+        self.shards_start: int = ring_size + DATABASES * self.width
+        """The hidden partition of the first shard."""
+        self.count: int = self.shards_start + (min(ring_size, SHARDS_MAX) if self.width else 0)
 
     def partition(self, key: bytes) -> int:
         if not has_prefix(key):
             return key_slot(key) >> self._shift
+        if self.width and is_hidden(key):
+            return self.first(key[NUMBER_AT] - HIDDEN)
         if not is_together(key) or not self.width:
             return key_slot(shown(key)) >> self._shift
         # Hash tags would only make the partitions unequal.
-        number = key[NUMBER_AT]
-        return self.first(number) + (0 if number >= HIDDEN else 1 + crc_hqx(key, 0) % (self.width - 1))
+        return self.first(key[NUMBER_AT] % DATABASES) + 1 + crc_hqx(key, 0) % (self.width - 1)
 
     def home(self, partition: int) -> int:
-        """Return the first of the partitions that always have the same replicas and the same leader as this one.
-
-        Keys with the same home can be used together, in one command, script or transaction.
-        """
-        return partition if partition < self.ring_size else partition - (partition - self.ring_size) % self.width
+        """Return the first of the partitions that always have the same replicas and the same leader as this one."""
+        if partition < self.ring_size or partition >= self.shards_start:
+            return partition
+        return partition - (partition - self.ring_size) % self.width
 
     def is_hidden(self, partition: int) -> bool:
         """Return whether a partition is for hidden records. They always stay in memory."""
         return partition >= self.ring_size and self.home(partition) == partition
 
     def home_of(self, key: bytes) -> int:
+        """Return a number that is equal for keys that one command, script or transaction can use in one step.
+
+        That is the home of their partitions. In shards only the keys of one slot are used together, so that no program
+        depends on the size of the ring.
+        """
+        if self.width and is_sharded(key):
+            return self.count + key_slot(shown(key))
         return self.home(self.partition(key))
 
-    def first(self, database: int) -> int:
-        """Return the first partition of a database that is together."""
-        return self.ring_size + (database - 1) % DATABASES * self.width
+    def first(self, group: int) -> int:
+        """Return the first partition of a database that is together, or the hidden partition of a shard."""
+        if group >= DATABASES:
+            return self.shards_start + (group - DATABASES) % self.ring_size
+        return self.ring_size + (group - 1) % DATABASES * self.width
 
     def together(self, database: int) -> range:
         """Return the partitions of a database that is together."""
@@ -66,16 +89,18 @@ class Layout:
 
     def partitions_behind(self, prefix: bytes) -> range:
         """Return the partitions with the keys of the database with this prefix."""
-        return self.together(prefix[NUMBER_AT])[1:] if prefix else range(self.ring_size)
+        return self.together(prefix[NUMBER_AT] % DATABASES)[1:] if is_together(prefix) else range(self.ring_size)
 
     def ranges_of(self, database: int) -> list[range]:
         """Return all partitions in which a database can have keys, whether it is spread or together."""
         return [self.together(database)[1:]] if database else [range(self.ring_size), self.together(0)[1:]]
 
     def database(self, partition: int) -> int:
-        return 0 if partition < self.ring_size else ((partition - self.ring_size) // self.width + 1) % DATABASES
+        if partition < self.ring_size or partition >= self.shards_start:
+            return 0
+        return ((partition - self.ring_size) // self.width + 1) % DATABASES
 
-    # --- A ring has a replica set for each home. They are numbered without gaps.
+    # --- A ring has a replica set for each spread partition and each database that is together, numbered without gaps.
 
     def set_number(self, partition: int) -> int:
         return partition if partition < self.ring_size else self.ring_size + (partition - self.ring_size) // self.width

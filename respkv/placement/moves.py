@@ -33,7 +33,7 @@ def regional_moves(ring: Ring) -> frozenset[Move]:
     found = set()
     for partition, before, after in ring.transfers_by_database:
         present, following = ring.nodes(before), ring.nodes(after)
-        if partition and ring.layout.database(partition) in ring.linearizable:
+        if ring.is_linearizable(partition):
             found.add(Move(partition, present, following, ()))
             continue
         staying = [(name, present & members) for name, members in regions.items() if following & members]

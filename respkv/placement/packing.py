@@ -9,11 +9,12 @@ from itertools import chain
 import msgspec
 
 from respkv import formats
+from respkv.databases import SHARDS_DEFAULT
 from respkv.ids import NodeId
 
 NOBODY = 0xFFFF
 """Fills up the rows of small replica sets."""
-OPTIONAL_DEFAULTS = (formats.BASE, 0, 0, (), ())
+OPTIONAL_DEFAULTS = (formats.BASE, 0, 0, (), (), SHARDS_DEFAULT)
 """Of the last fields of `PackedRing`. They are left out, so that earlier releases read it."""
 
 
@@ -49,6 +50,7 @@ class PackedRing(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     linearizable: tuple[int, ...] = ()
     regions: tuple[str, ...] = ()
     """The region of each member, unless all are in the default one."""
+    db0_shards: int = SHARDS_DEFAULT
 
 
 _decoder = msgspec.msgpack.Decoder(PackedRing)

@@ -2,7 +2,8 @@
 
 Rule 1: a new region first gets one copy of each partition, and the others in a second change. So its data crosses the
 wide link once.
-Rule 2: databases have a plan of their own, because each may hold as much as all spread partitions.
+Rule 2: databases have a plan of their own, because each may hold as much as all spread partitions. Shards are planned
+like databases.
 Rule 3: replicas that shared a machine needlessly before a change are only moved apart when an operator says so, because
 that can copy a third of all data. Otherwise a change keeps the machines apart.
 """
@@ -69,10 +70,12 @@ def _plan_region(
     inside = {replicas: ring.within(region, replicas) for replicas in ring.different_sets}
     present = [inside[replicas] for replicas in ring.sets]
     found: tuple[ReplicaSet, ...] = ()
-    for sets in filter(None, (present[: ring.size], present[ring.size :])):
-        in_runs = not found and keeps_runs(ring.size, ring.format)
+    for sets in filter(None, (present[: ring.size : ring.shard_width], present[ring.size :])):
+        are_few = bool(found or ring.shards)
+        in_runs = not are_few and keeps_runs(ring.size, ring.format)
         plan = Plan(sets, members, replica_count=count, rng=random.Random(ring.epoch), mends=mends, in_runs=in_runs)
         yield
         yield from plan.steps()
-        found += with_even_owners(plan.result(), members) if found else plan.result()
+        planned = with_even_owners(plan.result(), members) if are_few else plan.result()
+        found += planned if found else ring.for_each_partition(planned)
     return found

@@ -14,6 +14,9 @@ After that, the next set is the only one.
 A database that is together has one replica set for all its partitions (see `layout`). These sets follow those of the
 spread partitions, and move in the same stages.
 
+While the spread database is linearizable, its partitions form equal runs: the shards. Rule: all partitions of a shard
+have the same replicas in the same order, and move together. The shard's hidden partition follows its first partition.
+
 With several regions, a replica set has the replicas of all of them, those of the oldest region first. Reads and writes
 use only the part in their own region: see `Ring.regional`.
 """
@@ -31,7 +34,7 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from respkv import formats
-from respkv.databases import DATABASES
+from respkv.databases import DATABASES, SHARDS_DEFAULT
 from respkv.errors import ConfigurationError
 from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId
 from respkv.placement.claim import Candidate, few_first_sets, first_runs, first_sets, in_turns, with_even_owners
@@ -53,6 +56,7 @@ STRIDE_SHARE = 0.382
 COPY, BOTH = 1, 2
 _STAGE_NEWS = {0: "no data moves any more", COPY: "data is copied", BOTH: "new copies are compared"}
 DEFAULT_REGION = "default"
+NO_GROUP = -1
 RECOVERY_LEAP = 1000
 """By how much a recovery raises the epoch. The lost nodes may have chosen a few rings that nobody else knows."""
 
@@ -118,6 +122,8 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     """How many databases are together: none before `formats.DATABASES`, then all but database 0, or all."""
     linearizable: tuple[int, ...] = ()
     """The databases whose writes are decided by a majority, in order."""
+    db0_shards: int = SHARDS_DEFAULT
+    """Into how many shards the spread database is divided whenever it is linearizable."""
 
     @property
     def size(self) -> int:
@@ -133,23 +139,78 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     def layout(self) -> Layout:
         return Layout(self.size)
 
+    @cached_property
+    def shards(self) -> int:
+        """The number of shards at present. 0 unless database 0 is spread and linearizable."""
+        return self.db0_shards if self.is_spread and 0 in self.linearizable else 0
+
+    @cached_property
+    def shard_width(self) -> int:
+        """How many spread partitions are placed as one."""
+        return self.size // self.shards if self.shards else 1
+
+    @cached_property
+    def deciding(self) -> Mapping[int, Sequence[int]]:
+        """The groups (see `databases`), each with its partitions. The first partition has the group's replica set."""
+        layout, width = self.layout, self.shard_width
+        found: dict[int, Sequence[int]] = {
+            each: layout.together(each) for each in self.linearizable if each or not self.shards
+        }
+        for shard in range(self.shards):
+            found[DATABASES + shard] = (*range(shard * width, (shard + 1) * width), layout.first(DATABASES + shard))
+        return found
+
+    def group_of(self, partition: int) -> int:
+        """Return the group to which a partition belongs if it is in `deciding`, or else some other number."""
+        layout = self.layout
+        if partition < layout.ring_size:
+            return DATABASES + partition // self.shard_width if self.shards else NO_GROUP
+        if partition >= layout.shards_start:
+            return DATABASES + partition - layout.shards_start
+        return layout.database(partition)
+
+    def is_linearizable(self, partition: int) -> bool:
+        return self.group_of(partition) in self.deciding
+
+    def for_each_partition(self, sets: Sequence[ReplicaSet]) -> tuple[ReplicaSet, ...]:
+        """Return the sets of the spread partitions, given one for each shard. Without shards, these are the same."""
+        return tuple(replicas for replicas in sets for _ in range(self.shard_width))
+
+    @cached_property
+    def partitions(self) -> Sequence[int]:
+        """The partitions that have a replica set, in order."""
+        with_keys, start = range(self.size + self.together_count * self.layout.width), self.layout.shards_start
+        return (*with_keys, *range(start, start + self.shards)) if self.shards else with_keys
+
+    def has_partition(self, partition: int) -> bool:
+        """Return whether a number is in `partitions`."""
+        return 0 <= partition < self.layout.count and self.placements[partition] is not NOWHERE
+
     @property
-    def partitions(self) -> range:
-        """The partitions that have a replica set."""
-        return range(self.size + self.together_count * self.layout.width)
+    def databases_together(self) -> list[int]:
+        """The databases that are together, in the order of their replica sets."""
+        return [(place + 1) % DATABASES for place in range(self.together_count)]
+
+    def partitions_of_set(self, number: int) -> Sequence[int]:
+        """Return the partitions that a replica set places. The first set of a shard also places its hidden one."""
+        if self.shards and number < self.size and not number % self.shard_width:
+            return number, self.layout.first(self.group_of(number))
+        return self.layout.partitions_of_set(number)
 
     def by_partition(self, values: list[T], *, missing: T) -> list[T]:
         """Return a value for each partition of the layout, given one for each replica set."""
         layout, found = self.layout, values[: self.size]
         for value in values[self.size :]:
             found += [value] * layout.width
+        if self.shards:
+            found += [missing] * (layout.shards_start - len(found)) + values[: self.size : self.shard_width]
         return found + [missing] * (layout.count - len(found))
 
     def gained_by(self, node: NodeId) -> list[int]:
         """Return the partitions that move to a node."""
         place = self.places.get(node)
         gained = [number for number, following in self.moves if place in following and place not in self.sets[number]]
-        return [partition for number in gained for partition in self.layout.partitions_of_set(number)]
+        return [partition for number in gained for partition in self.partitions_of_set(number)]
 
     @cached_property
     def replica_count(self) -> int:
@@ -239,7 +300,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
             return self
         known = self._regionals.get(region)
         if known is None:
-            whole = {self.layout.set_number(self.layout.first(database)) for database in self.linearizable}
+            whole = self.linearizable_sets
             inside = cache(lambda replicas: self.within(region, replicas))
             sets = tuple(each if number in whole else inside(each) for number, each in enumerate(self.sets))
             planned = [(number, each if number in whole else inside(each)) for number, each in self.moves]
@@ -247,7 +308,16 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
             known = self._regionals[region] = msgspec.structs.replace(
                 self, members=self.members_for(region), sets=sets, moves=moves, stage=self.stage if moves else 0
             )
+            if self.shards:
+                # This is the value of the cached property. The sets of shards have the replicas of all regions.
+                known.__dict__["replica_count"] = max(len(inside(each)) for each in set(self.sets[: self.size]))
         return known
+
+    @cached_property
+    def linearizable_sets(self) -> frozenset[int]:
+        """The numbers of the replica sets of all groups."""
+        firsts = [self.layout.first(group) for group in self.deciding if group < DATABASES]
+        return frozenset([*range(self.size if self.shards else 0), *map(self.layout.set_number, firsts)])
 
     @cached_property
     def _regionals(self) -> dict[str, Ring]:
@@ -304,7 +374,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         """The different placements, each with its partitions."""
         groups: defaultdict[int, list[int]] = defaultdict(list)
         for number, placement in enumerate(self.placements_of_sets):
-            groups[id(placement)] += self.layout.partitions_of_set(number)
+            groups[id(placement)] += self.partitions_of_set(number)
         return [(self.placements[partitions[0]], partitions) for partitions in groups.values()]
 
     def _place(self, replicas: ReplicaSet, added: ReplicaSet, next_size: int, dropped: ReplicaSet = ()) -> Placement:
@@ -395,7 +465,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     def _encode_with(self, *, mark: int) -> bytes:
         """Encode the fields of `PackedRing`."""
         regions = () if self.regions == (DEFAULT_REGION,) else tuple(member.region for member in self.members)
-        optional = [self.format, mark, self.together_count, self.linearizable, regions]
+        optional = [self.format, mark, self.together_count, self.linearizable, regions, self.db0_shards]
         while optional and optional[-1] == OPTIONAL_DEFAULTS[len(optional) - 1]:
             optional.pop()
         moves = [(partition, *following) for partition, following in self.moves]
@@ -422,6 +492,8 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
             found.append(_STAGE_NEWS[self.stage])
         found += [f"database {each} is linearizable" for each in self.linearizable if each not in former.linearizable]
         found += [f"database {each} is available" for each in former.linearizable if each not in self.linearizable]
+        if self.shards and self.shards != former.shards:
+            found.append(f"database 0 has {self.shards} shards")
         if self.format != former.format:
             found.append(f"the cluster uses format {self.format}")
         return ", ".join(found)
@@ -472,17 +544,21 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     def with_databases(self, places: Sequence[int], *, count: int, machines: Machines = NO_MACHINES) -> Ring:
         """Return this ring with replica sets for `count` databases, on the members at these places."""
-        parts = []
-        for region in self.regions:
-            inside = self.within(region, tuple(places))
-            members = [self.members[place] for place in inside]
-            nodes = [node._replace(weight=node.weight or 1) for node in candidates(members, machines)]
-            sets = first_sets(nodes, ring_size=count, replica_count=self.regional(region).replica_count)
-            parts.append(_renumbered(in_turns(with_even_owners(sets, nodes)), inside))
-        added = joined_sets(parts)
+        added = self._few_sets(places, count=count, machines=machines)
         # The new sets take no part in a change that is under way, so another one has to follow.
         is_due = self.is_due or bool(self.stage) or len(added[0]) < self.replica_count
         return msgspec.structs.replace(self, sets=self.sets + added, together_count=count, is_due=is_due)
+
+    def _few_sets(self, places: Sequence[int], *, count: int, machines: Machines) -> tuple[ReplicaSet, ...]:
+        """Return new replica sets for some databases or shards, on the members at these places."""
+        parts = []
+        for region in self.regions:
+            if inside := self.within(region, tuple(places)):
+                members = [self.members[place] for place in inside]
+                nodes = [node._replace(weight=node.weight or 1) for node in candidates(members, machines)]
+                sets = first_sets(nodes, ring_size=count, replica_count=self.regional(region).replica_count)
+                parts.append(_renumbered(in_turns(with_even_owners(sets, nodes)), inside))
+        return joined_sets(parts)
 
     def with_default_named(self, region: str) -> Ring:
         """Return the next ring, in which the default region has a name."""
@@ -493,9 +569,24 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
             )
         )
 
-    def with_consistency(self, switched: Iterable[int]) -> Ring:
-        """Return the next ring, in which these databases have the other consistency."""
-        return self._next(linearizable=tuple(sorted(set(self.linearizable).symmetric_difference(switched))))
+    def with_consistency(
+        self, switched: Iterable[int], *, db0_shards: int = 0, machines: Machines = NO_MACHINES
+    ) -> Ring:
+        """Return the next ring, in which these databases have the other consistency. `db0_shards` of 0 keeps that.
+
+        If the shards change, database 0 has to be empty, and no partition may move. New shards get their replicas at
+        once. Without shards, the partitions are to be divided anew, because a few long runs are uneven.
+        """
+        linearizable = tuple(sorted(set(self.linearizable).symmetric_difference(switched)))
+        following = self._next(linearizable=linearizable, db0_shards=db0_shards or self.db0_shards)
+        if following.shards == self.shards:
+            return following
+        assert not self.stage
+        if not following.shards:
+            return msgspec.structs.replace(following, is_due=True)
+        staying = [place for place, member in enumerate(self.members) if member.weight]
+        spread = following.for_each_partition(self._few_sets(staying, count=following.shards, machines=machines))
+        return msgspec.structs.replace(following, sets=spread + self.sets[self.size :])
 
     def with_disks(self, disks: Mapping[NodeId, str]) -> Ring:
         """Return this ring with the names of the directories of some nodes."""
@@ -546,7 +637,10 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
             epoch=self.epoch + RECOVERY_LEAP,
             members=self._members_keeping(left),
             # All copies of some partitions may be lost. Then these begin anew, empty.
-            sets=tuple(replicas or (left[partition % len(left)],) for partition, replicas in enumerate(sets)),
+            sets=tuple(
+                replicas or (left[(number // self.shard_width if number < self.size else number) % len(left)],)
+                for number, replicas in enumerate(sets)
+            ),
             stage=0,
             moves=(),
             is_due=True,

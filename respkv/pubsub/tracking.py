@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import msgspec
 
 from respkv.config.settings import Settings
-from respkv.databases import HIDDEN, NUMBER_AT, begins_with_any, is_linearizable, is_together, shown
+from respkv.databases import begins_with_any, is_hidden, is_linearizable, shown
 from respkv.ids import NodeId
 from respkv.pubsub.subscriptions import TRACKING, Subscriptions
 from respkv.resp.writer import bulk, bulks, integer, null
@@ -296,10 +296,6 @@ class Tracking:
 def _without_hidden(keys: list[bytes]) -> list[bytes]:
     """Leave out the records about databases, which no client can name."""
     for key in keys:
-        if _is_hidden(key):
-            return [each for each in keys if not _is_hidden(each)]
+        if is_hidden(key):
+            return [each for each in keys if not is_hidden(each)]
     return keys
-
-
-def _is_hidden(key: bytes) -> bool:
-    return is_together(key) and key[NUMBER_AT] >= HIDDEN

@@ -93,8 +93,8 @@ class Cleanup:
         store = local.store
         found = [
             number
-            for number, held in zip(local.table.ring.partitions, local.replica.holds, strict=False)
-            if not held
+            for number in local.table.ring.partitions
+            if not local.replica.holds[number]
             and self._cleared.get(number) != epoch
             and (store.records(number) or not store.residency.resident)
         ]

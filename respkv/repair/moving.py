@@ -8,7 +8,7 @@ Rule 2: a comparison counts only if both nodes knew of the stage when it began. 
 that do not.
 Rule 3: the end of a stage is published when the copies are on the disk. After a restart, the partitions that were not
 finished are copied again.
-Rule 4: the promise and the proposal of a linearizable database are fetched apart from that. A comparison leaves out
+Rule 4: the promise and the proposal of a group are fetched apart from that. A comparison leaves out
 records that keep changing.
 Rule 5: each region moves its own copies. If a region has none of a partition, or gives up its last ones, the present
 replicas give it to the other regions in the second stage (see `regions.comparisons`).
@@ -57,7 +57,7 @@ class Moving:
         self._is_done = self._is_ending = False
         self._look_at = 0.0
         self._lacking_ballots: set[int] = set()
-        """The linearizable databases whose hidden records this node has yet to fetch in this stage."""
+        """The groups whose hidden records this node has yet to fetch in this stage."""
         self._is_fetching = False
         self._moves: frozenset[Move] = frozenset()
         self._began_s = 0
@@ -111,8 +111,8 @@ class Moving:
         self._moves = regional_moves(ring) if ring.stage == BOTH else frozenset()
         self._is_done = self._is_ending = False
         self._local.membership.publish(MOVES, "")
-        moving = {ring.layout.database(ring.layout.partitions_of_set(number).start) for number in self._joined(ring)}
-        self._lacking_ballots = moving.intersection(ring.linearizable) if ring.stage == BOTH else set()
+        moving = {ring.group_of(ring.partitions_of_set(number)[0]) for number in self._joined(ring)}
+        self._lacking_ballots = moving.intersection(ring.deciding) if ring.stage == BOTH else set()
         if ring.stage == COPY:
             local, finished = self._local, self.finished.of(self._copy_name())
             wanted, total = ring.gained_by(local.me), self.finished.total_of(self._copy_name())
@@ -149,16 +149,16 @@ class Moving:
 
     def _fetch_ballots(self, ring: Ring) -> Steps:
         local = self._local
-        for database in sorted(self._lacking_ballots):
-            home = ring.layout.first(database)
+        for group in sorted(self._lacking_ballots):
+            home = ring.layout.first(group)
             present = set(ring.placements[home].present) - local.live.lost
             live = sorted(present & local.live.usable())
-            shown = (yield from Rounds(database, local.operations, local.acceptor).collect(live)) if live else {}
+            shown = (yield from Rounds(group, local.operations, local.acceptor).collect(live)) if live else {}
             pairs = [word for each in shown.values() for word in each]
             yield from local.when_loaded(pairs[::2], partial(local.replica.take_held, pairs))
             needed = min(sources_needed(local.table.quorums(home)), len(present))
             if self._epoch == ring.epoch == local.table.ring.epoch and len(shown) >= needed:
-                self._lacking_ballots.discard(database)
+                self._lacking_ballots.discard(group)
         return b""
 
     def _fetched(self, _: bytes) -> None:

@@ -388,7 +388,7 @@ class TransferServer:
         local = self._local
         ring, table = local.cluster.ring, local.table
         if (
-            not all(partition in ring.partitions for partition in (*wanted.partitions, *wanted.weighed))
+            not all(map(ring.has_partition, (*wanted.partitions, *wanted.weighed)))
             or wanted.rows_max < 0
             or not 0 <= wanted.first_hash <= HASH_MAX
         ):

@@ -36,9 +36,10 @@ from respkv.background.pace import Arrears
 from respkv.config.shared_config import marked_nodes
 from respkv.consensus.ballots import writes_in
 from respkv.coordinator.rpc import is_error
-from respkv.databases import database_of, is_linearizable
+from respkv.databases import is_linearizable
 from respkv.datatypes.folding import FoldCandidates
 from respkv.ids import ACTOR_BYTES, NodeId
+from respkv.placement.ring import NO_GROUP
 from respkv.repair import tombstones
 from respkv.repair.calm import LOOK_S, Calm
 from respkv.repair.differences import record_hash
@@ -339,11 +340,11 @@ class Reaper:
     def _led_partitions(self) -> list[int]:
         """Return the partitions whose first primary is this node, not counting members that will be rebuilt."""
         ring, members = self._local.table.whole, set(self.members())
-        leaders = [
-            next((node for node in ring.placements[number].present if node in members), None)
+        return [
+            number
             for number in ring.partitions
+            if next((node for node in ring.placements[number].present if node in members), None) == self._local.me
         ]
-        return [number for number, leader in enumerate(leaders) if leader == self._local.me]
 
     def _select(self, keys: Iterable[bytes]) -> None:
         """Add the keys that are ripe to those that were found."""
@@ -360,9 +361,14 @@ class Reaper:
             elif decided != KEEP:
                 self._found.append(Candidate(key, self._hash(key, record), decided))
 
+    def _group_of(self, key: bytes) -> int:
+        """Return the group whose ballot and proposal matter for a key, or NO_GROUP."""
+        return self._local.cluster.ring.group_of(self._local.store.partition(key)) if is_linearizable(key) else NO_GROUP
+
     def _hash(self, key: bytes, record: bytes) -> int:
         """Return what all replicas must have in common: the record, and in a linearizable database the ballot."""
-        ballot = self._local.acceptor.ballot(database_of(key)) if is_linearizable(key) else b""
+        group = self._group_of(key)
+        ballot = b"" if group == NO_GROUP else self._local.acceptor.ballot(group)
         found = record_hash(key, record)
         return found ^ xxh64_intdigest(ballot) if ballot else found
 
@@ -511,10 +517,10 @@ class Reaper:
             request.answer(b"-ERR this node has another ring, or lacks data or disk space\r\n")
             return
 
-        databases = sorted({database_of(each.key) for each in look.batch if is_linearizable(each.key)})
+        groups = sorted({self._group_of(each.key) for each in look.batch} - {NO_GROUP})
 
         def answer() -> None:
-            proposals = [writes_in(self._local.acceptor.proposal(database)) for database in databases]
+            proposals = [writes_in(self._local.acceptor.proposal(group)) for group in groups]
             named = {key for proposal in proposals for write in proposal for key in write[::2]}
             named |= self._local.coordinator.writes.entering_keys()
             is_late = self.is_relay_late()

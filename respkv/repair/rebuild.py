@@ -158,7 +158,7 @@ class Rebuild:
     def _shares_linearizable(self) -> bool:
         """Return whether this node and others are replicas of a linearizable database."""
         ring = self._local.cluster.ring
-        sets = [ring.placements[ring.layout.first(database)].stored for database in ring.linearizable]
+        sets = [ring.placements[ring.layout.first(group)].stored for group in ring.deciding]
         return any(self._local.me in replicas and len(replicas) > 1 for replicas in sets)
 
     def _all_have_this_ring(self) -> bool:

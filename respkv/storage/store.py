@@ -195,7 +195,8 @@ class Store:
 
     def keys_count(self) -> int:
         live, layout = self.key_counts.live, self.layout
-        return sum(live) - (sum(live[layout.ring_size :: layout.width]) if layout.width else 0)
+        hidden = live[layout.ring_size : layout.shards_start : layout.width] if layout.width else []
+        return sum(live[: layout.shards_start]) - sum(hidden)
 
     def may_have_keys(self) -> bool:
         """Return whether the store has keys, or rows that the survey has not read yet."""

@@ -12,7 +12,7 @@ from respkv.cluster import published
 from respkv.commands.cluster.reports import Database
 from respkv.config.database_directives import AVAILABLE, LINEARIZABLE, PER_DATABASE, Databases
 from respkv.consensus.leaders import leader_with_majority
-from respkv.databases import DATABASES
+from respkv.databases import DATABASES, is_together
 from respkv.engine.context import Context
 from respkv.ids import NodeId
 from respkv.placement.ring import ReplicaSet, Ring
@@ -38,7 +38,7 @@ def _holders_in(context: Context, region: str, number: int) -> list[NodeId]:
     """Return the nodes of a region that hold a database, or parts of it."""
     ring, prefix = context.cluster.ring, context.prefix_for(number)
     first = ring.layout.partitions_behind(prefix).start
-    holders = ring.regional(region).placements[first].present if prefix else sorted(ring.holders)
+    holders = ring.regional(region).placements[first].present if is_together(prefix) else sorted(ring.holders)
     return [node for node in holders if ring.region_of(node) == region]
 
 
@@ -48,7 +48,7 @@ def _size_of_copy(context: Context, holders: Sequence[NodeId], number: int) -> t
     live = {node: _size_on(context, node, number) for node in holders if node in table.usable}
     if not live:
         return None
-    if prefix := context.prefix_for(number):
+    if is_together(prefix := context.prefix_for(number)):
         first = table.ring.layout.partitions_behind(prefix).start
         leaders = (table.first_live[first], *table.far_leaders[first])
         return next((live[node] for node in leaders if node in live), max(live.values()))
@@ -80,7 +80,11 @@ def _describe(context: Context, number: int) -> Database | None:
     partitions = table.ring.layout.partitions_behind(prefix)
     first = partitions.start
     is_linearizable = number in table.ring.linearizable
-    holders = table.primaries(first) if is_linearizable else _holders_in(context, table.region, number)
+    holders = (
+        table.primaries(first)
+        if is_linearizable and is_together(prefix)
+        else _holders_in(context, table.region, number)
+    )
     sizes = {node: _size_on(context, node, number) for node in holders}
     families = [family for family in PER_DATABASE if family is not Databases.consistency]
     values = {family.kind: context.settings.of_database(family, number) for family in families}
@@ -91,23 +95,23 @@ def _describe(context: Context, number: int) -> Database | None:
         return None
     keys, size = _size_of_copy(context, holders, number) or (None, None)
     quorums = table.quorums(first)
-    leader = table.first_live[first] if prefix else None
+    leader = table.first_live[first] if is_together(prefix) else None
     has_quorum = all(route.has_quorum() for route in set(table.routes[first : partitions.stop]))
-    if is_linearizable:
+    if is_linearizable and is_together(prefix):
         serving = leader_with_majority(number, table, context.membership, me=context.me)
         leader, has_quorum = serving or leader, serving is not None
     return Database(
         number=number,
         consistency=LINEARIZABLE if is_linearizable else AVAILABLE,
         leader=leader,
-        replicas=list(table.whole.placements[first].present) if prefix else [],
+        replicas=list(table.whole.placements[first].present) if is_together(prefix) else [],
         keys=keys,
         bytes=size,
         r=quorums.r,
         w=quorums.w,
         has_quorum=has_quorum,
         settings=settings,
-        far_leaders=[node for node in table.far_leaders[first] if prefix and node in table.usable],
+        far_leaders=[node for node in table.far_leaders[first] if is_together(prefix) and node in table.usable],
     )
 
 
@@ -115,7 +119,7 @@ def count_with_quorum(context: Context) -> int:
     """Return how many of the databases that are together can be read and written."""
     table = context.coordinator.table
     ring = table.ring
-    return sum(table.routes[first].has_quorum() for first in ring.partitions[ring.size :: ring.layout.width])
+    return sum(table.routes[ring.layout.first(database)].has_quorum() for database in ring.databases_together)
 
 
 def stored_bytes(context: Context) -> dict[int, float]:

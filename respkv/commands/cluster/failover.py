@@ -30,7 +30,7 @@ def move_leader(context: Context, database: int) -> Steps:
         raise ClientError("a failover needs all nodes to be upgraded (see respkv status); nothing was done")
     # In an older format the databases have no replicas yet, and all names stand for the leader of database 0.
     database = database if table.ring.together_count else 0
-    partition = ranked_partitions(table.ring, database).start
+    partition = ranked_partitions(table.ring, database)[0]
     if not table.routes[partition].has_quorum():
         raise ClientError("No suitable replica to promote", code="NOGOODSLAVE")
     leader = table.first_live[partition]

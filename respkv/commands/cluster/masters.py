@@ -49,7 +49,9 @@ def master_of(context: Context, database: int, mode: PortMode) -> NodeId | None:
     """Return the node to which clients of a database are sent, or None if this node knows none that can serve it."""
     leader = _routed_leader(context, database)
     if leader and database in context.cluster.ring.linearizable:
-        leader = leader_with_majority(database, context.coordinator.table, context.membership, me=context.me)
+        table = context.coordinator.table
+        group = table.ring.group_of(_first_partition(context, database))
+        leader = leader_with_majority(group, table, context.membership, me=context.me)
     return _with_port(context, database, _in_region(context, database, leader), mode)
 
 
@@ -112,7 +114,7 @@ def _in_region(context: Context, database: int, leader: NodeId | None) -> NodeId
     table, far = context.coordinator.table, context.cluster.far_members
     if leader not in far:
         return leader
-    replicas = table.primaries(table.ring.layout.first(database))
+    replicas = table.primaries(_first_partition(context, database))
     near = [node for node in replicas if node in table.usable and node not in far]
     staying = [node for node in near if not context.membership.application_value(node, REFUSES)]
     return (staying or near or [context.me])[0]

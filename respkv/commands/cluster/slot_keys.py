@@ -10,7 +10,7 @@ from typing import Any
 from respkv.commands.keys.partition_walk import Walk, partitions_in_scope
 from respkv.commands.keys.scan import pass_barrier
 from respkv.commands.shared.options import parse_options
-from respkv.databases import shown
+from respkv.databases import is_together, shown
 from respkv.engine.context import Request
 from respkv.engine.declare import command
 from respkv.engine.table import wrong_subcommand
@@ -31,8 +31,9 @@ def _partition_of(request: Request, slot: int) -> int:
 
 def _begin(request: Request, slots: Sequence[int]) -> Generator[Step, Any, dict[int, int]]:
     """Return where a walk for these slots begins. A database that is together does not divide its keys by slots."""
-    yield from pass_barrier(request.prefix)
-    partitions = partitions_in_scope(request) if request.prefix else [_partition_of(request, slot) for slot in slots]
+    has_slots = not is_together(request.prefix)
+    partitions = [_partition_of(request, slot) for slot in slots] if has_slots else partitions_in_scope(request)
+    yield from pass_barrier(request, partitions)
     return dict.fromkeys(partitions, 0)
 
 
@@ -124,7 +125,9 @@ def cluster_slot_stats(request: Request) -> Steps:
     else:
         raise wrong_subcommand(request.words)
     scope = set(partitions_in_scope(request))
-    slots = [slot for slot in range(first, last + 1) if request.prefix or _partition_of(request, slot) in scope]
+    slots = [
+        slot for slot in range(first, last + 1) if is_together(request.prefix) or _partition_of(request, slot) in scope
+    ]
     counts = yield from _count(request, slots)
     if order is not None:
         slots = sorted(slots, key=counts.__getitem__, reverse=b"ASC" not in order)[: order.get(b"LIMIT", LIMIT_DEFAULT)]

@@ -29,6 +29,7 @@ from respkv.commands.keys.listings import (
 from respkv.commands.shared.ports import slot_masters
 from respkv.coordinator.routes import Route
 from respkv.coordinator.rpc import is_error
+from respkv.databases import is_together
 from respkv.datatypes.kinds.table import KINDS
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import lead_or_raise
@@ -51,7 +52,7 @@ Groups = dict[Readers, list[int]]
 
 def partitions_in_scope(request: Request) -> Sequence[int]:
     """Return the partitions that a command on all keys covers."""
-    if request.prefix:
+    if is_together(request.prefix):
         return request.context.store.layout.partitions_behind(request.prefix)
     return spread_in_scope(request)
 

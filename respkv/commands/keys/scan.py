@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterable, Sequence
 from functools import partial
 from typing import Any
 
@@ -15,7 +15,7 @@ from respkv.commands.keys.partition_walk import Walk, partitions_in_scope, sprea
 from respkv.commands.shared.options import parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan, scan_reply
 from respkv.coordinator.refusals import in_part, may_have_effect
-from respkv.databases import DATABASES, database_of, is_linearizable, linearizable_prefix, shown
+from respkv.databases import DATABASES, database_of, is_together, key_of_group, shown
 from respkv.datatypes.elements.names import CURSOR_BITS
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command
@@ -42,7 +42,7 @@ FLUSHED_PER_WRITE = 500
 def keys(request: Request) -> Steps:
     """Returns all key names that match a pattern."""
     context = request.context
-    yield from pass_barrier(request.prefix)
+    yield from pass_barrier(request, partitions_in_scope(request))
     walk = Walk(request, pattern=parse_pattern(request.words[1]))
     pending = dict.fromkeys(partitions_in_scope(request), 0)
     size_max = context.settings.client_output_buffer_limit.normal.hard_bytes
@@ -74,7 +74,7 @@ def scan(request: Request) -> Steps:
     context = request.context
     cursor = parse_cursor(request.words[1])
     pattern, wanted_count, kind = parse_scan(request.words[2:])
-    yield from pass_barrier(request.prefix)
+    yield from pass_barrier(request, partitions_in_scope(request))
     hash_bits = CURSOR_BITS - (context.cluster.ring.size.bit_length() - 1)
     base = context.store.layout.partitions_behind(request.prefix).start
     first, prefix = base + (cursor >> hash_bits), cursor & (1 << hash_bits) - 1
@@ -100,7 +100,7 @@ def scan(request: Request) -> Steps:
 )
 def dbsize(request: Request) -> Steps:
     """Returns the number of keys in the database."""
-    yield from pass_barrier(request.prefix)
+    yield from pass_barrier(request, partitions_in_scope(request))
     return integer((yield from count_keys(Walk(request), partitions_in_scope(request))))
 
 
@@ -115,7 +115,7 @@ def dbsize(request: Request) -> Steps:
 def randomkey(request: Request) -> Steps:
     """Returns a random key name from the database."""
     walk, rng = Walk(request), request.context.rng
-    yield from pass_barrier(request.prefix)
+    yield from pass_barrier(request, partitions_in_scope(request))
     counts = yield from ask_counts(walk, partitions_in_scope(request))
     weights = {
         number: max(counted.counts) / len(group)
@@ -198,34 +198,41 @@ def _flush_keys(request: Request, databases: Sequence[int]) -> Steps:
 def _empty_linearizable(request: Request, databases: Sequence[int]) -> Generator[Step, Any, Sequence[int]]:
     """Empty the databases that are linearizable, or become so meanwhile. Returns the others."""
     while found := [database for database in databases if database in request.context.cluster.ring.linearizable]:
-        yield from _delete_all(request, linearizable_prefix(found[0]))
+        yield from _delete_all(request, request.context.prefix_for(found[0]))
         databases = [other for other in databases if other != found[0]]
     return databases
 
 
 def _delete_all(request: Request, prefix: bytes) -> Generator[Step, Any, None]:
     """Delete the keys of a linearizable database through its leader. A flush stamp is no decided write."""
-    yield from pass_barrier(prefix)
+    layout = request.context.store.layout
+    partitions = layout.partitions_behind(prefix) if is_together(prefix) else spread_in_scope(request)
+    yield from pass_barrier(request, partitions)
     request.context.archiving.note_flush(database_of(prefix))
-    walk, pending = Walk(request), dict.fromkeys(request.context.store.layout.partitions_behind(prefix), 0)
+    walk, pending = Walk(request), dict.fromkeys(partitions, 0)
     while pending:
         pieces = yield from walk.next_pieces(pending, limit=FLUSHED_PER_WRITE)
-        if found := [key for piece in pieces for key in piece.keys if key.startswith(prefix)]:
-            yield from _delete_piece(found)
-    yield from pass_barrier(prefix)
+        deletions: dict[int, list[bytes]] = {}
+        for key in [key for piece in pieces for key in piece.keys if key.startswith(prefix)]:
+            deletions.setdefault(layout.home_of(key), [b"DEL"]).append(key)
+        if deletions:
+            yield from _delete_piece(list(deletions.values()))
+    yield from pass_barrier(request, partitions)
 
 
-def _delete_piece(keys: list[bytes]) -> Generator[Step, Any, None]:
-    """A piece that times out takes effect wholly or not at all, but the flush does not."""
+def _delete_piece(deletions: list[list[bytes]]) -> Generator[Step, Any, None]:
+    """A deletion that times out takes effect wholly or not at all, but the flush does not."""
     try:
-        yield from lead_or_raise([[b"DEL", *keys]])
+        yield from lead_or_raise(deletions)
     except ClientError as error:
         if may_have_effect(error.reply()):
             raise error_from(in_part(error.reply())) from None
         raise
 
 
-def pass_barrier(prefix: bytes) -> Generator[Step, Any, None]:
-    """Bring the last write of a linearizable database into the stores of the replicas, which list its keys."""
-    if is_linearizable(prefix):
-        yield from lead_or_raise([[BARRIER, prefix]])
+def pass_barrier(request: Request, partitions: Iterable[int]) -> Generator[Step, Any, None]:
+    """Bring the last writes of linearizable partitions into the stores of their replicas, which list the keys."""
+    ring = request.context.cluster.ring
+    groups = {ring.group_of(partition) for partition in partitions} if ring.linearizable else ()
+    if barriers := [[BARRIER, key_of_group(group)] for group in ring.deciding if group in groups]:
+        yield from lead_or_raise(barriers)

@@ -13,7 +13,7 @@ from typing import Final
 from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.gathering import check_whole
 from respkv.commands.shared.options import options_in
-from respkv.databases import is_together, prefix_of, stored
+from respkv.databases import is_sharded, is_together, prefix_of, shown, stored
 from respkv.datatypes.kinds.hashes import HASH_KIND
 from respkv.datatypes.kinds.lists import LIST_KIND
 from respkv.datatypes.kinds.sets import SET_KIND
@@ -21,12 +21,14 @@ from respkv.datatypes.kinds.sorted_sets import SORTED_SET_KIND
 from respkv.engine.context import Request
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.cross_partition import run_across
+from respkv.engine.plans.cross_slot import ONE_SLOT
 from respkv.engine.spec import READ, WRITE, Command, KeyPositions, Where
 from respkv.engine.uses import with_no_touch
-from respkv.errors import ClientError, NotReadyError, RefusalError
+from respkv.errors import ClientError, CrossSlotError, NotReadyError, RefusalError
 from respkv.keyspace.keyspace import Keyspace
 from respkv.leader.host import scripts_in, unchecked
 from respkv.leader.notifications import KeyEvents
+from respkv.placement.slots import key_slot
 from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import parse_double, parse_integer
 from respkv.resp.writer import bulks, integer
@@ -89,8 +91,20 @@ def _where(words: list[bytes]) -> Where:
     return Where.COPIES if any(b"*" in pattern for pattern in (options.by or b"", *options.patterns)) else Where.LEADER
 
 
+def _check_slots(words: list[bytes]) -> None:
+    """Raise CrossSlotError unless all keys that the patterns can name are in the slot of the sorted key."""
+    options, slot = _Options(words[2:], can_store=True), key_slot(shown(words[1]))
+    for pattern in (options.by or b"", *options.patterns):
+        fixed, star, _ = pattern.partition(b"*")
+        tag, end, _ = fixed.partition(b"{")[2].partition(b"}")
+        if star and not (tag and end and key_slot(fixed) == slot):
+            raise CrossSlotError(ONE_SLOT)
+
+
 def _across(request: Request, command: Command) -> Steps:
-    if not request.prefix:
+    if is_sharded(request.prefix):
+        _check_slots(request.words)
+    elif not request.prefix:
         return (yield from run_across(request, command))
     (reply,) = yield Lead([with_no_touch(request.context, request.client, request.words)], request.resp)
     return bytes(reply)

@@ -51,8 +51,8 @@ def named_index(request: Request, access: str = READ) -> Definition:
 def begin_query(request: Request, definition: Definition) -> Generator[Step, Any, tuple[Queries, Target]]:
     context = request.context
     queries = yield from context.indexing.wait_for_queries()
-    yield from pass_barrier(request.prefix)
     partitions = context.store.layout.partitions_behind(request.prefix)
+    yield from pass_barrier(request, partitions)
     digest = digest_of(definition.words)
     return queries, Target(database_of(request.prefix), definition, digest, partitions, context.limits.budget())
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import fields
 from typing import Any
 
@@ -10,7 +10,7 @@ from respkv.commands.legacy.fields import note_ignored
 from respkv.config import changes
 from respkv.config.changes import Staged
 from respkv.config.conf_file import rewrite
-from respkv.config.database_directives import LINEARIZABLE, OF_DATABASES, Databases
+from respkv.config.database_directives import LINEARIZABLE, OF_DATABASES, SHARDS, Databases
 from respkv.config.directives import BY_NAME, lookup
 from respkv.config.last_start import LAST_START_FILE, PASSWORD
 from respkv.config.redis_directives import WITHOUT_EFFECT, WITHOUT_MEANING
@@ -86,19 +86,14 @@ def config_set(request: Request) -> Steps:
     _check_maxclients(context, int(staged.node.get("maxclients", 0)))
     contexts = _read_certificates(context, staged)
     _check_links(context, staged)
-    linearizable = context.cluster.ring.linearizable
-    if named := [each for each in Databases.consistency.each if each.name in staged.node]:
-        wanted = {each.database: staged.node[each.name] == LINEARIZABLE for each in named}
-        try:
-            reply = yield from context.linearizable.switching.change(wanted)
-        except ClientError as error:
-            raise changes.refusal(named[0].name, str(error)) from None
-        if reply != OK:
-            return reply
+    former = context.cluster.ring
+    if (reply := (yield from _change_consistency(context, staged.node))) != OK:
+        return reply
     try:
         reply = yield from context.cluster.change(staged)
     except ClientError as error:
-        if context.cluster.ring.linearizable == linearizable:
+        ring = context.cluster.ring
+        if (ring.linearizable, ring.db0_shards) == (former.linearizable, former.db0_shards):
             raise
         return in_part(error.reply())
     if reply == OK:
@@ -114,9 +109,22 @@ def config_set(request: Request) -> Steps:
     return reply
 
 
+def _change_consistency(context: Context, given: Mapping[str, str]) -> Steps:
+    """Change the directives that the ring keeps, if any of them are given."""
+    named = [each for each in Databases.consistency.each if each.name in given]
+    if not named and SHARDS not in given:
+        return OK
+    wanted = {each.database: given[each.name] == LINEARIZABLE for each in named}
+    try:
+        return (yield from context.linearizable.switching.change(wanted, db0_shards=int(given.get(SHARDS, 0))))
+    except ClientError as error:
+        raise changes.refusal(named[0].name if named else SHARDS, str(error)) from None
+
+
 def _needs_cluster(name: bytes) -> bool:
     directive = lookup(as_text(name))
-    return directive is not None and (directive.is_shared or directive.name in {*OF_DATABASES, "min-replicas-to-write"})
+    others = {*OF_DATABASES, SHARDS, "min-replicas-to-write"}
+    return directive is not None and (directive.is_shared or directive.name in others)
 
 
 def note_without_meaning(context: Context, given: Iterable[str]) -> None:

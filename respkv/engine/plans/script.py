@@ -30,7 +30,7 @@ from typing import Final, NoReturn
 
 from respkv import formats
 from respkv.config.command_names import is_known_command, why_left_out
-from respkv.databases import SPREAD, database_of, shown, stored
+from respkv.databases import SHARDED, SPREAD, database_of, is_together, shown, stored
 from respkv.engine.acl import check_in_script, is_allowed_in_script
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
@@ -114,6 +114,7 @@ def script_node_of(context: Context) -> ScriptNode:
         monitors=context.monitors,
         sketches=context.heat.sketches,
         home_of=context.store.layout.home_of,
+        prefix_of_spread=lambda: SHARDED if context.cluster.ring.shards else SPREAD,
         names=HeldNames(context.store, is_behind=lambda: context.me in context.live.behind()),
         receivers=context.subscriptions.receivers,
         check_room=context.executor.check_room,
@@ -230,7 +231,7 @@ class ScriptRun(Caller):
                 # Other commands may wait for one of the keys.
                 raise NotReadyError
             asked = declared[:1]
-        self._known = db.begin_script(asked)
+        self._known = db.begin_script(asked, SPREAD if asked else scripts.node.prefix_of_spread())
         self._prefix = db.prefix
         self._ready = asked
         """The keys that the script may use."""
@@ -310,7 +311,7 @@ class ScriptRun(Caller):
             allowed = _ALLOWED.get(words[0]) or _allow(words)
             if not allowed.words_min <= len(words) <= allowed.words_max:
                 raise ClientError("Wrong number of args calling Redis command from script")
-            if allowed.refusal and not self._prefix:
+            if allowed.refusal and not is_together(self._prefix):
                 raise RefusalError(allowed.refusal)
             if self._scripts.caller:
                 self._scripts.node.check_caller(self._scripts.caller, allowed.command, words, database_of(self._prefix))
@@ -343,7 +344,7 @@ class ScriptRun(Caller):
         named = [words[1]] if allowed.has_one_key else allowed.command.keys.of(words)
         if allowed.command.group == "pubsub":
             # Shard channels belong to all databases, so their names must not lead to another one.
-            named = [] if self._prefix else [stored(SPREAD, channel) for channel in named]
+            named = [] if is_together(self._prefix) else [stored(self._prefix, channel) for channel in named]
         for key in named:
             if key not in known:
                 self._admit(key)

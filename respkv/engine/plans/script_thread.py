@@ -24,7 +24,7 @@ from typing import Any, Final
 import msgspec
 from xxhash import xxh64_digest
 
-from respkv.databases import is_linearizable
+from respkv.databases import is_linearizable, is_together
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import lead_or_raise, raise_error, release
 from respkv.engine.plans.script import RESERVED_S, scripts_of, with_rights
@@ -138,10 +138,10 @@ class _LongScript:
         self._command = command
         self._token = token
         self._started = request.context.turn.now
-        self.keys = list(dict.fromkeys(command.keys.of(request.words) or filter(None, [request.prefix])))
+        self.keys = list(dict.fromkeys(command.keys.of(request.words) or filter(is_together, [request.prefix])))
         """All are together. The first one tells the script its database."""
-        self.keeps_reservation = bool(self.keys) and is_linearizable(self.keys[0])
-        """Whether it has reserved the whole database, so that it can take further keys without a deadlock."""
+        self.keeps_reservation = is_linearizable(self.keys[0] if self.keys else request.prefix)
+        """Whether it has reserved its whole group, so that it can take further keys without a deadlock."""
         self.listing: bytes | None = None
         """The names of all keys of the database, once the script has asked for them."""
         self._last: _Run | None = None

@@ -9,11 +9,12 @@ from typing import Any, Final
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import BLIND_WRITES, ONE_COMMAND, READS, ReplySlot
-from respkv.databases import is_linearizable, prefix_of
+from respkv.databases import is_linearizable, is_sharded, is_together, prefix_of
 from respkv.engine.context import Context, Request
 from respkv.engine.forwarding import Forwarding
 from respkv.engine.monitor import asking_for_calls, show, show_calls
 from respkv.engine.plans.cross_partition import joined
+from respkv.engine.plans.cross_slot import check_divisible, read_each
 from respkv.engine.plans.quorum_read import reply_from
 from respkv.engine.plans.script import TAKES_LONG, with_rights
 from respkv.engine.plans.script_thread import run_in_thread
@@ -158,6 +159,10 @@ class Dispatcher:
             note_uses(self.context, session.subject, command, request.words)
         if self.shortcuts.heat is not None:
             note_heat(self.context, command, request.words)
+        if len(keys) > 1 and is_sharded(keys[0]) and command.group != "pubsub" and not self._are_together(keys):
+            check_divisible(command, request.words)
+            if not command.is_write:
+                return self._run(command, request, read_each(request, keys), session, written=())
         if self.is_led(command, request.words, keys) and not (command.blocks and request.may_wait):
             # Only MSET writes several keys blindly. A client reads keys that keep siblings one by one, so each is
             # written by itself.
@@ -216,14 +221,23 @@ class Dispatcher:
     def users_of(self, command: Command, words: list[bytes], keys: list[bytes]) -> dict[bytes, str]:
         """Return who uses each key of a command, as in `ReplyQueue.busy`."""
         if _are_linearizable(command, keys):
-            # A connection's commands on such a database keep their order, whatever their keys are. Only those of one
-            # turn travel together. A later one could take another way, and overtake them while the leader changes.
+            # A connection's commands on such a database keep their order, whatever their keys are, or in shards on
+            # each slot. Only those of one turn travel together. A later one could take another way, and overtake them
+            # while the leader changes.
+            if len(keys) > 1 and is_sharded(keys[0]) and not self._are_together(keys):
+                return {self.order_of(key): ONE_COMMAND for key in keys}
             user = f"{self.executor.leader_of(keys[0])} {self.context.turn.number}"
-            return {prefix_of(keys[0]): user if self.is_led(command, words, keys) else ONE_COMMAND}
+            return {self.order_of(keys[0]): user if self.is_led(command, words, keys) else ONE_COMMAND}
         if self.is_led(command, words, keys):
             return {key: self.executor.leader_of(key) for key in keys}
         write = BLIND_WRITES if command.is_blind(words) else ONE_COMMAND
         return dict.fromkeys(keys, write if command.is_write else READS)
+
+    def order_of(self, key: bytes) -> bytes:
+        """Return a name for all keys whose commands keep their order with those on a linearizable key."""
+        if is_sharded(key):
+            return b"%b%d" % (prefix_of(key), self.coordinator.store.layout.home_of(key))
+        return prefix_of(key)
 
     def _are_together(self, keys: list[bytes]) -> bool:
         """Return whether all keys have the same home."""
@@ -249,8 +263,7 @@ class Dispatcher:
                 self._keep_texts(session)
         else:
             self.forwarding.start(job)
-        # The spread database is always available.
-        if command.is_write and session.prefix:
+        if command.is_write:
             self._note_writing(job.waiting, (session.database,))
         return job
 
@@ -267,7 +280,7 @@ class Dispatcher:
         """Carry out an EXEC on the quick way. `queued` has the stored names of the keys."""
         waiting = _Waiting(self, command, words, session)
         self.forwarding.run(pipeline.add(queued, keys, waiting.end))
-        if session.prefix and command.may_write(queued):
+        if command.may_write(queued):
             self._note_writing(waiting, (session.database,))
         return waiting.reply_slot
 
@@ -281,7 +294,8 @@ class Dispatcher:
     @staticmethod
     def is_led_without_keys(command: Command, words: list[bytes], session: ScheduledClient) -> bool:
         """Return whether a command is a script that declares no keys, in a database that is together."""
-        return command.group == "scripting" and command.run is not None and words[2] == b"0" and bool(session.prefix)
+        is_script = command.group == "scripting" and command.run is not None
+        return is_script and words[2] == b"0" and is_together(session.prefix)
 
     def send_scripts(self, jobs: list[PipelinedJob], session: ScheduledClient) -> None:
         """Send the scripts that a session has begun one after the other."""

@@ -13,6 +13,7 @@ from __future__ import annotations
 from respkv.cluster.published import RING_EPOCH
 from respkv.commands.cluster.members import map_ports, members_by_id
 from respkv.commands.shared.ports import slot_masters
+from respkv.databases import is_together
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
 from respkv.engine.spec import Command
@@ -25,7 +26,9 @@ def is_redirected(client: Client) -> bool:
 
     Nor does a database that is together, because it has no slots.
     """
-    return client.mode.redirects and client.takes_redirects and not client.is_admitted and not client.prefix
+    return (
+        client.mode.redirects and client.takes_redirects and not client.is_admitted and not is_together(client.prefix)
+    )
 
 
 def is_cut_off(context: Context) -> bool:

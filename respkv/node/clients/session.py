@@ -253,7 +253,7 @@ class Session(ScheduledClient):
         jobs, self.scripts = self.scripts, []
         for job in jobs:
             for key in job.keys:
-                self.busy[self.prefix if is_linearizable(key) else key] = ONE_COMMAND
+                self.busy[self._dispatcher.order_of(key) if is_linearizable(key) else key] = ONE_COMMAND
             # One that declares no keys may use any.
             self._barrier = self._barrier or job.keys[0] == self.prefix
         self._dispatcher.send_scripts(jobs, self)

@@ -26,6 +26,7 @@ from respkv.cluster.messages import Host, Port, Text, Zone
 from respkv.cluster.state import LISTEN_FAR_S, LISTEN_S, ClusterState
 from respkv.config.founders import REGION_LEN_MAX, MemberAddress, host_and_port, is_loopback, is_wildcard
 from respkv.config.shared_config import SharedConfig, for_format, limited_to_databases, users_in
+from respkv.databases import SHARDS_DEFAULT
 from respkv.errors import ClientError, RespkvError
 from respkv.ids import NodeId
 from respkv.placement.planning import copies_problem
@@ -103,6 +104,8 @@ class Founding:
             return ""
         places = sorted(f"{address.host}:{address.cluster_port}" for address in self._listed)
         places += [f"db{database}-consistency linearizable" for database in self._cluster.settings.linearizable()]
+        shards = self._cluster.settings.db0_shards
+        places += [] if shards == SHARDS_DEFAULT else [f"db0-shards {shards}"]
         places += [] if self._cluster.is_spread else ["cluster-enabled no"]
         return hashlib.sha1("\n".join(places).encode(), usedforsecurity=False).hexdigest()
 
@@ -179,7 +182,11 @@ class Founding:
             machines=machines,
         )
         if ring.together_count:
-            ring = msgspec.structs.replace(ring, linearizable=cluster.settings.linearizable())
+            has_shards = ring.is_spread and formats.SHARDS.is_in(number)
+            switched = [each for each in cluster.settings.linearizable() if each or has_shards or not ring.is_spread]
+            shards = min(cluster.settings.db0_shards, ring.size) if has_shards else 0
+            chosen = ring.with_consistency(switched, db0_shards=shards, machines=machines)
+            ring = msgspec.structs.replace(chosen, epoch=ring.epoch)
         config, warning = for_format(self._config, ring.format)
         if warning and cluster.first_ring is None:
             cluster.turn.events.append(("warning", warning))

@@ -22,7 +22,7 @@ refuses where rule 5 would apply.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -109,7 +109,7 @@ class Handover:
         """When the last of them used a reservation."""
         self._given: frozenset[int] = frozenset()
         """The partitions that this node has given up, until all nodes know that."""
-        self._only: range | None = None
+        self._only: Sequence[int] | None = None
         """While this node steps down: the partitions that this concerns."""
 
     @property
@@ -195,7 +195,7 @@ class Handover:
 
     def _refusal_to_step_down(self, database: int) -> bytes:
         table = self._coordinator.table
-        candidates = table.candidates(database)
+        candidates = table.candidates(ranked_partitions(table.ring, database)[0])
         if len(candidates) < 2 or candidates[1] in table.suspects:
             return NO_SUCCESSOR
         return b"" if candidates[0] == self._me else IN_PROGRESS
@@ -346,7 +346,7 @@ class Handover:
 
     def _serve_step_down(self, request: RpcRequest, database: int) -> None:
         ring = self._coordinator.table.ring
-        if ranked_partitions(ring, database).start < len(ring.placements):
+        if ranked_partitions(ring, database)[0] < len(ring.placements):
             self._operations.start(self._step_down(database), on_done=request.answer)
         else:
             request.answer(NO_SUCCESSOR)

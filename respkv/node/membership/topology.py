@@ -179,7 +179,7 @@ class Topology:
         found: list[tuple[NodeId, int]] = []
         for node in nodes if self._cluster.ring.linearizable else ():
             if bits := self._membership.application_value(node, published.ABSTAINS):
-                found += [(node, database) for database in published.decode_databases(bits)]
+                found += [(node, group) for group in published.decode_groups(bits)]
         return frozenset(found)
 
     def _ranks_among(self, nodes: frozenset[NodeId]) -> frozenset[tuple[NodeId, int, int]]:

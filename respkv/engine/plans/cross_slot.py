@@ -1,0 +1,41 @@
+"""Commands with keys of several slots, in a database with shards.
+
+No step spans slots. A command that treats each key by itself counts as one command for each key. All others are refused
+before they do anything.
+
+Rule: Each key is read by its leader. The stores of a read quorum may lack the last write that was decided.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.engine.context import Request
+from respkv.engine.plans.cross_partition import joined, lead_or_raise
+from respkv.engine.spec import Command, Where
+from respkv.errors import CrossSlotError
+from respkv.resp.writer import array
+from respkv.transport.steps import Steps
+
+ONE_SLOT: Final = (
+    "Keys in request don't hash to the same slot. Database 0 is linearizable, so give the keys of a command the same "
+    "{hash tag}, such as {user1}:name and {user1}:cart; nothing was done"
+)
+_ARRAY_OF_ONE: Final = b"*1\r\n"
+
+
+def check_divisible(command: Command, words: list[bytes]) -> None:
+    """Raise CrossSlotError unless a command is DEL, UNLINK, MGET, EXISTS or TOUCH."""
+    deletes = command.splits and command.keys.step == 1
+    reads = command.run is not None and not command.is_write and command.where_of(words) is Where.HERE
+    if not (deletes or reads):
+        raise CrossSlotError(ONE_SLOT)
+
+
+def read_each(request: Request, keys: list[bytes]) -> Steps:
+    """Run MGET, EXISTS or TOUCH for each key, and join the replies."""
+    commands = [[request.words[0], key] for key in keys]
+    replies = yield from lead_or_raise(commands, request.resp, budget=request.context.limits.budget())
+    if not replies[0].startswith(_ARRAY_OF_ONE):
+        return joined(replies)
+    return array([reply[len(_ARRAY_OF_ONE) :] for reply in replies])
