@@ -71,7 +71,7 @@ def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = Fals
     elif options.regions:
         scenario = draw_regions(seed)
     elif options.mixed:
-        scenario = draw_mixed(seed)
+        scenario = draw_mixed(seed, forced=[Feature(name) for name in options.forced])
     else:
         scenario = draw(seed, nodes=options.nodes, forced=options.forced)
     scenario = mostly_collections(scenario) if options.paged else scenario
@@ -208,8 +208,13 @@ def main(arguments: list[str]) -> int:
     kinds.add_argument("--linearizable", action="store_true", help="play short seeds with a linearizable database")
     kinds.add_argument("--regions", action="store_true", help="play short seeds with two or three regions")
     kinds.add_argument("--mixed", action="store_true", help="play seeds that draw each feature independently")
-    kinds.add_argument(
-        "--with", dest="forced", action="append", default=[], choices=RARE, help="add a rare feature to every seed"
+    parser.add_argument(
+        "--with",
+        dest="forced",
+        action="append",
+        default=[],
+        metavar="FEATURE",
+        help=f"add a feature to every seed: {', '.join(RARE)}. With --mixed: {', '.join(Feature)}",
     )
     parser.add_argument(
         "--processes", type=int, default=2, metavar="N", help="play this many seeds at the same time (default: 2)"
@@ -226,6 +231,11 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     if (options.regions or options.mixed) and options.nodes:
         parser.error("--nodes cannot be used with --regions or --mixed: the seed decides the size of each region")
+    if options.forced and (options.regions or options.linearizable):
+        parser.error("--with cannot be used with --regions or --linearizable")
+    known = list(Feature if options.mixed else RARE)
+    if unknown := [name for name in options.forced if name not in known]:
+        parser.error(f"these seeds have no feature {unknown[0]!r}. Choose from: {', '.join(known)}")
     if options.planted is not None:
         if unknown := [name for name in options.planted if name not in BUGS]:
             parser.error(f"there is no planted bug {unknown[0]!r}")

@@ -51,6 +51,7 @@ Mixed seeds:
 `search_at_rest`  the checks of definitions, answers and indexes at rest
 `small_steps`     lets a few documents take many turns, segments and rounds, and a few rows many pieces of a move
 `orderly_changes` an operator who changes the ring or restarts nodes in order
+`replacements`    a machine dies for ever, and an operator replaces it
 `long_scripts`    sends commands inside short and long scripts
 `subscribers`     clients that get keyspace events
 `absences`        a node or a region is away for long, while keys die

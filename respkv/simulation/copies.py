@@ -208,7 +208,7 @@ def _check_survey(world: World, database: int) -> Iterator[str]:
         for key in all_keys(world)
         if world.scenario.regions and database_of(key) == database
     )
-    asked = world.gateways() if world.scenario.regions else world.processes[: len(SCAN_COUNTS)]
+    asked = world.gateways() if world.scenario.regions else world.present[: len(SCAN_COUNTS)]
     for process, count in zip(asked, itertools.cycle(SCAN_COUNTS)):
         reader = Reader(world, process)
         reader.select(database)

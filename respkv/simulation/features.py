@@ -35,6 +35,8 @@ class Feature(enum.StrEnum):
     COPIES = "copied directories"  # A node starts with a copy of its directory.
     EDITS = "edited file"  # A node starts with a changed directive.
     BACKUPS = "backups"  # A backup that succeeds begins, or a moment passes that is restored later.
+    MEMBERS = "change of members"  # Partitions move to a node that joins, or from one that leaves or is replaced.
+    FACTOR = "change of N"  # Partitions gain or lose copies after CONFIG SET replication-factor.
 
 
 class Encounter(enum.StrEnum):

@@ -85,7 +85,7 @@ def _check_deliveries(key: bytes, story: Story) -> Iterator[str]:
 
 
 def _check_end(world: World, key: bytes, story: Story) -> Iterator[str]:
-    reader = Reader(world, world.gateways()[0] if world.scenario.regions else world.processes[0])
+    reader = Reader(world, world.gateways()[0] if world.scenario.regions else world.present[0])
     reader.select(database_of(key))
     rest, pending = reader.ask(
         [b"XREADGROUP", b"GROUP", b"g", b"checker", b"STREAMS", shown(key), b">"],

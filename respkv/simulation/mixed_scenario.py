@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
@@ -23,8 +24,10 @@ RATIOS: Final = {
     Feature.ABSENCE: 0.15,
     Feature.COPIES: 0.25,
     Feature.BACKUPS: 0.25,
+    Feature.MEMBERS: 0.2,
+    Feature.FACTOR: 0.15,
 }
-"""How often each feature is drawn. A long absence makes a seed twice as expensive."""
+"""How often each feature is drawn. A long absence makes a seed twice as expensive, and so does a change of members."""
 NODES: Final = (1, 2, 2, *[3] * 14, 4, 4, 5)
 REGION_SIZES: Final = (*[(1, 1)] * 4, *[(1, 2)] * 6, *[(1, 1, 1)] * 9, (1, 3), (1, 3), (2, 2), (1, 1, 2), (3, 3))
 """Most clusters are small, because each further node makes a seed half as expensive again. Many have three regions,
@@ -38,6 +41,9 @@ SEARCHED: Final = 6
 """The numbers of the databases."""
 HARMFUL: Final = frozenset((Feature.ABSENCE, Feature.COPIES, Feature.EDITS))
 """The features that count as faults."""
+RING_CHANGES: Final = frozenset((Feature.MEMBERS, Feature.FACTOR))
+MOVING_LOAD_S: Final = 4.0
+"""The shortest load of a seed with such a change. Partitions begin to move a second after it at the earliest."""
 ROOMY_BYTES: Final = 40_000
 """The `maxmemory` of seeds without that feature. The stock exceeds it, but what has to stay in memory fits, so no write
 is refused. Indexes need three times as much."""
@@ -53,8 +59,9 @@ def draw_features(seed: int, *, forced: Collection[Feature] = ()) -> frozenset[F
     return frozenset(drawn if Feature.SPREAD in drawn else drawn | {Feature.TOGETHER})
 
 
-def draw_mixed(seed: int, *, forced: Collection[Feature] = ()) -> Scenario:
-    return with_paging(_beyond_memory(draw_without_stock(seed, forced=forced), random.Random(f"mixed memory {seed}")))
+def draw_mixed(seed: int, *, forced: Collection[Feature] = (), without: Collection[Feature] = ()) -> Scenario:
+    scenario = draw_without_stock(seed, forced=forced, without=without)
+    return with_paging(_beyond_memory(scenario, random.Random(f"mixed memory {seed}")))
 
 
 def draw_without_stock(seed: int, *, forced: Collection[Feature] = (), without: Collection[Feature] = ()) -> Scenario:
@@ -92,6 +99,12 @@ def draw_without_stock(seed: int, *, forced: Collection[Feature] = (), without: 
     scenario = _with_faults(scenario, rng)
     if Feature.INDEXES in features:
         scenario = _with_indexes(scenario, random.Random(f"mixed indexes {seed}"))
+    if not features.isdisjoint(RING_CHANGES):
+        scenario = replace(scenario, spared="", load_s=max(scenario.load_s, MOVING_LOAD_S))
+    if Feature.FACTOR in features:
+        scenario = _with_factors(scenario)
+    if Feature.MEMBERS in features:
+        scenario = _with_member_change(scenario, random.Random(f"mixed members {seed}"))
     return replace(scenario, think_s=scenario.load_s * scenario.clients / PACKETS)
 
 
@@ -171,36 +184,59 @@ def _with_indexes(scenario: Scenario, rng: random.Random) -> Scenario:
         scenario = replace(scenario, faults=(), delay_s=rng.choice((scenario.delay_s, (0.0001, 0.01))))
         if scenario.nodes > 1 and rng.random() < 0.4:
             return replace(scenario, faults=(str(Feature.INDEXES),), load_s=max(scenario.load_s, 3.0))
-    if features.isdisjoint((Feature.ABSENCE, Feature.COPIES)) and rng.random() < (0.12 if scenario.faults else 0.6):
-        return _with_ring_change(replace(scenario, spared=""), rng)
     return scenario
 
 
-def _beyond_memory(scenario: Scenario, rng: random.Random) -> Scenario:
-    """Give the nodes more data than memory. Let some of it move, and nodes crash while they survey or move it."""
-    features = scenario.features
-    scenario = replace(with_surveys(scenario), stocked=STOCKED, memtable_bytes=min(scenario.memtable_bytes, 1 << 14))
-    if Feature.MAXMEMORY not in features:
-        scenario = scenario.configured({"maxmemory": str(ROOMY_BYTES * (3 if Feature.INDEXES in features else 1))})
-    if features.isdisjoint((Feature.ABSENCE, Feature.COPIES, Feature.INDEXES)):
-        kind = rng.random()
-        if kind < 0.5:
-            scenario = _with_ring_change(replace(scenario, spared=""), rng)
-        elif kind < 0.75 and scenario.random_faults and not scenario.regions and scenario.quorums.n >= 3:
-            scenario = replace(scenario, faults=(*scenario.faults, "wipe"))
-    has_copies = scenario.moves or bool(scenario.factors) or "wipe" in scenario.faults
-    if scenario.random_faults and rng.random() < (0.9 if has_copies else 0.6):
-        return replace(scenario, faults=tuple(sorted({*scenario.faults, "kill"})), aims_crashes=True)
-    return scenario
+def _with_factors(scenario: Scenario) -> Scenario:
+    """Let N change. It counts within each region, so one region needs enough nodes for two values of it."""
+    regions = scenario.regions
+    if not regions:
+        nodes = max(scenario.nodes, 3)
+        return replace(scenario, nodes=nodes, factors=(2, 3, 4)[: nodes - 1])
+    if len(set(regions)) == len(regions):
+        regions = regions[:1] + regions
+    largest = max(Counter(regions).values())
+    return replace(scenario, nodes=len(regions), regions=regions, factors=(largest - 1, largest))
 
 
-def _with_ring_change(scenario: Scenario, rng: random.Random) -> Scenario:
-    """A further node joins or leaves, or N changes."""
+def _with_member_change(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Add a node that joins, leaves, or replaces a dead one."""
     regions, nodes = scenario.regions, scenario.nodes
-    match rng.choice(("join", "leave", "resize")):
+    match rng.choice(("join", "leave", *["replace"] * 2 * _survives_loss(scenario))):
         case "join":
             return replace(scenario, nodes=nodes + 1, regions=regions + regions[-1:], newcomers=1)
         case "leave":
             return replace(scenario, nodes=nodes + 1, regions=regions[:1] + regions, leavers=1)
         case _:
-            return replace(scenario, factors=tuple(sorted({min(factor, nodes) for factor in (2, 3, 4)})))
+            dead = rng.randrange(nodes)
+            scenario = replace(scenario, faults=(*scenario.faults, str(Feature.MEMBERS)), replaced=dead)
+            return replace(scenario, nodes=nodes + 1, regions=regions + regions[dead : dead + 1], newcomers=1)
+
+
+def _survives_loss(scenario: Scenario) -> bool:
+    """Return whether `respkv replace` is enough after any node has died.
+
+    The voters of the ring and the replicas of a linearizable database have to keep a majority, so each must be at least
+    three. Otherwise the operator needs `respkv recover`, which gives up acknowledged writes.
+    """
+    factor = min((scenario.settings().replication_factor, *scenario.factors))
+    copies = sum(min(factor, size) for size in Counter(scenario.regions or [""] * scenario.nodes).values())
+    needs_majority = not scenario.features.isdisjoint((Feature.LINEARIZABLE, Feature.KIND_CHANGE))
+    return copies >= 3 if needs_majority or scenario.regions else scenario.nodes >= 3
+
+
+def _beyond_memory(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Give the nodes more data than memory. Let nodes crash while they survey or move it."""
+    features = scenario.features
+    scenario = replace(with_surveys(scenario), stocked=STOCKED, memtable_bytes=min(scenario.memtable_bytes, 1 << 14))
+    if Feature.MAXMEMORY not in features:
+        scenario = scenario.configured({"maxmemory": str(ROOMY_BYTES * (3 if Feature.INDEXES in features else 1))})
+    # The stock must outlast the run, so a disk is lost only if nothing else takes or moves copies.
+    if features.isdisjoint((Feature.ABSENCE, Feature.COPIES, Feature.INDEXES, *RING_CHANGES)):
+        may_wipe = scenario.random_faults and not scenario.regions and scenario.quorums.n >= 3
+        if rng.random() < 0.35 and may_wipe:
+            scenario = replace(scenario, faults=(*scenario.faults, "wipe"))
+    has_copies = scenario.moves or bool(scenario.factors) or "wipe" in scenario.faults
+    if scenario.random_faults and rng.random() < (0.9 if has_copies else 0.6):
+        return replace(scenario, faults=tuple(sorted({*scenario.faults, "kill"})), aims_crashes=True)
+    return scenario

@@ -1,9 +1,11 @@
-"""Notes the effects of features that no client sees, from the counters of the nodes."""
+"""Notes the effects of features that no client sees, from the counters and the rings of the nodes."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
+from respkv.node.node import Node
 from respkv.simulation.features import Feature
 from respkv.simulation.programs import Program, Programs
 
@@ -23,6 +25,8 @@ class Observer(Programs):
             yield LOOK_S
             now = world.schedule.now
             for process, node in world.nodes():
+                for feature in self._ring_changes(node):
+                    world.effects.note(feature, now)
                 counts = {
                     Feature.MAXMEMORY: node.statistics.unloaded_records_total + node.store.elements.is_full,
                     Feature.EVICTION: node.statistics.evicted_keys,
@@ -34,3 +38,15 @@ class Observer(Programs):
                         world.effects.note(feature, now)
             if world.scripts_between(now - LOOK_S, now):
                 world.effects.note(Feature.LONG_SCRIPTS, now)
+
+    def _ring_changes(self, node: Node) -> Iterator[Feature]:
+        """Yield the reasons for which partitions move right now. A change that is only asked for does not count."""
+        ring, factor = node.cluster.ring, self.world.settings.replication_factor
+        if not ring.stage:
+            return
+        present = ring.nodes(set().union(*ring.different_sets))
+        if ring.holders - present or any(member.node in present and not member.weight for member in ring.members):
+            yield Feature.MEMBERS
+        is_resized = any(len(before) != len(after) for before, after in ring.transfers)
+        if is_resized and node.settings.replication_factor != factor:
+            yield Feature.FACTOR

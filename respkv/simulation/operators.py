@@ -32,11 +32,18 @@ class Operator(Programs):
             exposed, kind = self.exposed(), rng.random()
             if not exposed or any(node.rebuild.lacks_data for _, node in self.world.nodes()):
                 continue
+            if self._has_dead_replica():
+                continue
             if kind < 0.5 and self.world.scenario.nodes > 1:
                 yield from self._go_back(rng.choice(exposed))
             else:
                 yield [self._move(process) for process in (exposed if kind < 0.8 else [rng.choice(exposed)])]
             yield self.pause(ACTIONS)
+
+    def _has_dead_replica(self) -> bool:
+        """Return whether a machine that died for ever is not replaced yet. A copy would be a second lost vote."""
+        dead = {process.me for process in self.world.processes if process.is_lost}
+        return any(dead & node.cluster.ring.holders for _, node in self.world.nodes())
 
     def _move(self, process: Process) -> Program:
         """Stop a node, and start it with a copy of its directory."""
@@ -52,6 +59,8 @@ class Operator(Programs):
         yield self.rng.uniform(*COPY_AGE_S)
         others = [other.node for other in self.world.processes if other is not process]
         if self.is_over or process.node is None or any(node and node.rebuild.lacks_data for node in others):
+            return
+        if self._has_dead_replica():
             return
         process.kill()
         is_snapshot = self.rng.random() < SNAPSHOT_RATIO and self._is_known_to_be_old(process, copy)

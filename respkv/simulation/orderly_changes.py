@@ -22,13 +22,15 @@ class OrderlyChanges(Programs):
 
     def programs(self) -> list[Program]:
         scenario = self.world.scenario
-        if Feature.INDEXES in scenario.faults:
-            return [self._restart_in_order()]
+        programs = [self._restart_in_order()] if Feature.INDEXES in scenario.faults else []
         if scenario.leavers:
-            return [self._repeat([b"RESPKV", b"LEAVE", self.world.processes[0].me.encode()])]
+            programs.append(self._repeat([b"RESPKV", b"LEAVE", self.world.processes[0].me.encode()]))
         if scenario.factors:
-            return [self._repeat([b"CONFIG", b"SET", b"replication-factor", b"%d" % self.rng.choice(scenario.factors)])]
-        return [self._drill()] if (scenario.seed + 1) % DRILL_PERIOD == 0 else []
+            # No region has more copies than nodes.
+            present = min(self.world.settings.replication_factor, max(scenario.factors))
+            factor = self.rng.choice([each for each in scenario.factors if each != present])
+            programs.append(self._repeat([b"CONFIG", b"SET", b"replication-factor", b"%d" % factor]))
+        return programs or ([self._drill()] if (scenario.seed + 1) % DRILL_PERIOD == 0 else [])
 
     def _drill(self) -> Program:
         databases = sorted({0, *self.world.scenario.databases})
@@ -43,13 +45,15 @@ class OrderlyChanges(Programs):
     def _restart_in_order(self) -> Program:
         """Restart nodes one by one. The next stops once the previous one is connected again and has got its hints."""
         while (yield self.pause(ACTIONS)) is None and not self.is_over:
-            process = self.rng.choice(self.exposed())
+            if not (exposed := self.exposed()):
+                continue
+            process = self.rng.choice(exposed)
             incarnation = process.incarnation
             process.terminate(restart_after_s=self.rng.uniform(*DOWN_S))
             while self._waits_for(process, incarnation):
                 yield LOOK_S
 
     def _waits_for(self, process: Process, incarnation: int) -> bool:
-        is_back = process.incarnation != incarnation and self.world.is_connected()
+        is_back = (process.incarnation != incarnation or process.is_lost) and self.world.is_connected()
         is_busy = any(node.hints.rows or node.schedule.is_starting for _, node in self.world.nodes())
         return not self.is_over and (is_busy or not is_back)

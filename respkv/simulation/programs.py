@@ -90,7 +90,7 @@ class Programs:
 
     def read_at_rest(self, database: int, packet: Packet) -> list[object]:
         world = self.world
-        reader = Reader(world, self.rng.choice(world.gateways() if world.scenario.regions else world.processes))
+        reader = Reader(world, self.rng.choice(world.gateways() if world.scenario.regions else world.present))
         reader.select(database)
         replies = reader.ask(*packet)
         reader.close()

@@ -177,6 +177,8 @@ class Scenario:
     """How many of the nodes are started during the load, and join the others."""
     leavers: int = 0
     """How many of the first nodes clients may tell to leave. They also rebalance the ring, and take changes back."""
+    replaced: int | None = None
+    """The index of a founder that dies for ever during the load. The newcomer replaces it (see `replacements`)."""
     forgets: bool = False
     """Whether an operator forgets a node that is away, which returns with its old directory (see `forgetting`)."""
     backups: int = 0
@@ -316,7 +318,7 @@ class Scenario:
     @property
     def loses_disks(self) -> bool:
         """Whether a node can lose its directory, or what it has written since a copy was made."""
-        return "wipe" in self.faults or Feature.COPIES in self.faults
+        return "wipe" in self.faults or Feature.COPIES in self.faults or self.replaced is not None
 
     @property
     def loses_data(self) -> bool:
@@ -422,6 +424,8 @@ class Scenario:
             features.append(f"regions={sizes} round-trip={self.round_trip_s * 1000:.0f}ms")
         for name in ("spared", "leaving", "lost", "backups", "restores"):
             features += [f"{name}={getattr(self, name)}"] if getattr(self, name) else []
+        if self.replaced is not None:
+            features.append(f"replaced=n{self.replaced}")
         if self.kinds:
             features.append(f"kinds={','.join(self.kinds)}")
         if self.databases != (0,):

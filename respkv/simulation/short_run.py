@@ -31,6 +31,7 @@ from respkv.simulation.orderly_changes import OrderlyChanges
 from respkv.simulation.process import Process
 from respkv.simulation.programs import Programs
 from respkv.simulation.region_promises import LOCAL_KINDS, Comparisons, check_local_service, note_spreading
+from respkv.simulation.replacements import Replacement
 from respkv.simulation.search_walks import Walks
 from respkv.simulation.searches import Searches
 from respkv.simulation.stock import Stock
@@ -78,6 +79,7 @@ class ShortRun:
         self._beside.append(self._stock)
         if world.scenario.features:
             self._beside.append(OrderlyChanges(world, random.Random(f"orderly {world.scenario.seed}")))
+            self._beside.append(Replacement(world, random.Random(f"replacement {world.scenario.seed}")))
             subscribers = Subscribers(world, self._fork())
             self._beside += [kind(world, self._fork()) for kind in (Ledgers, Absence, Operator, Edits, Observer)]
             self._beside += [subscribers, UniqueKeys(world, self._fork(), subscribers)]

@@ -203,7 +203,8 @@ class World:
 
     def _why_ring_changes(self, node: Node) -> str:
         ring = node.cluster.ring
-        recovered = {process.me for process in self.processes if process.is_lost} - ring.active
+        # The nodes of a lost region may stay in the list of members. A replaced node has to be forgotten.
+        recovered = {process.me for process in self.processes if process.is_lost and self.scenario.lost} - ring.active
         if lost := node.cluster.members - {process.me for process in self.present} - recovered:
             return f"has not replaced {min(lost)[:8]}, which lost its disk"
         return "sees partitions move" if ring.stage or not node.ring_changes.has_wanted_counts(ring) else ""

@@ -20,7 +20,7 @@ from respkv.config.database_directives import OF_DATABASES
 from respkv.leader import internal_names
 from respkv.placement.decoding import decode_ring
 from respkv.simulation.features import Feature
-from respkv.simulation.mixed_scenario import draw_mixed, draw_without_stock
+from respkv.simulation.mixed_scenario import RING_CHANGES, draw_mixed, draw_without_stock
 from respkv.simulation.paging_scenario import mostly_collections
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.seeds import RARE
@@ -371,10 +371,10 @@ others."""
 
 def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     """Return a scenario in which a bug can show."""
-    # Indexes and the stock change the faults and the ring of a seed. Like backups they take time, and few bugs
-    # need them.
+    # Indexes and the stock change the faults of a seed. Like backups and changes of the ring they take time, and few
+    # bugs need them.
     if scenario.features:
-        scenario = draw_without_stock(scenario.seed, without={Feature.INDEXES} - bug.features)
+        scenario = draw_without_stock(scenario.seed, without={Feature.INDEXES, *RING_CHANGES} - bug.features)
         scenario = replace(scenario, **bug.changes)
     scenario = scenario.without_backups()
     if getmodule(bug.patches) is sections:

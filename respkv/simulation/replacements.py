@@ -1,0 +1,83 @@
+"""A machine dies for ever during a mixed load. An operator does what `respkv replace` and `respkv forget` do.
+
+`World` starts the new node, before or after the death.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Final
+
+import msgspec
+
+from respkv.cluster.members import MemberState
+from respkv.simulation.clients import Reader
+from respkv.simulation.features import Feature
+from respkv.simulation.history import Outcome
+from respkv.simulation.process import Process
+from respkv.simulation.programs import Program, Programs, Wait, send
+
+DEATH_RATIO: Final = 0.4
+"""The machine dies within this part of the load, or later if a node has just started with a copied directory."""
+RETRY_S: Final = 0.25
+
+
+class Replacement(Programs):
+    """Loses the machine that the scenario names, and repeats the operator's commands until it is forgotten."""
+
+    def programs(self) -> list[Program]:
+        index = self.world.scenario.replaced
+        return [] if index is None else [self._replace(self.world.processes[index])]
+
+    def unanswered(self) -> list[str]:
+        """The move may outlast the load. The cluster is not at rest before the dead node is forgotten."""
+        return []
+
+    def _replace(self, dead: Process) -> Program:
+        world = self.world
+        yield self.rng.uniform(0.0, DEATH_RATIO * world.scenario.load_s)
+        while not self._can_lose_machine():
+            yield RETRY_S
+            if self.is_over:
+                return
+        world.trace.note(f"n{dead.index} dies for ever")
+        dead.lose()
+        dead.wipes.append(world.schedule.now)
+        while not world.nodes() or any(dead.me in node.cluster.members for _, node in world.nodes()):
+            yield RETRY_S
+            if world.nodes():
+                yield from self._advance(dead, through=self.rng.choice(world.nodes())[0])
+
+    def _can_lose_machine(self) -> bool:
+        """Return False while a node with a copied directory has no vote. Two lost votes of three are no majority."""
+        world = self.world
+        return Feature.COPIES not in world.scenario.features or all(map(_has_vote, world.present))
+
+    def _advance(self, dead: Process, *, through: Process) -> Program:
+        """Send the command that is due, judged by what one node would report to `respkv status`."""
+        node, successor, name = through.node, self.world.processes[-1].me, dead.me.encode()
+        assert node is not None
+        ring = node.cluster.ring
+        if dead.me not in ring.places:
+            return
+        if dead.me not in ring.active:
+            yield from self._ask(through, b"FORGET", name)
+        elif ring.members[ring.places[dead.me]].weight and successor in ring.places:
+            is_up = successor == through.me or node.membership.state_of(successor) is MemberState.UP
+            if is_up and isinstance(plan := (yield from self._ask(through, b"LEAVE", name, b"PLAN")), bytes):
+                yield from self._ask(through, b"LEAVE", name, b"EPOCH", b"%d" % msgspec.json.decode(plan)["epoch"])
+
+    def _ask(self, process: Process, *words: bytes) -> Generator[Wait, None, object]:
+        """Return the reply to a subcommand of RESPKV, or None if it has failed."""
+        reader = Reader(self.world, process)
+        requests = yield from send(reader, [[b"RESPKV", *words]])
+        reader.close()
+        return requests[0].reply if requests and requests[0].outcome is Outcome.DONE else None
+
+
+def _has_vote(process: Process) -> bool:
+    node = process.node
+    if node is None or node.rebuild.lacks_data or process.has_snapshot:
+        return False
+    named = {member.disk for member in node.cluster.ring.members if member.node == process.me}
+    return named <= {"", node.ring_paxos.votes.disk}
