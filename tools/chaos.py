@@ -22,7 +22,7 @@ os.environ.setdefault("RESPKV_COMPILED", "no")
 import tools.faults.bad_clients  # noqa: F401
 from tools.faults.ledger import Ledger, Writer
 from tools.faults.scenes import NODES_AT_FIRST, SCENES
-from tools.faults.systems import DATABASE, NODES, SYSTEMS, running
+from tools.faults.systems import DATABASE, NODES, SHARDED_NODES, SHARDS, SYSTEMS, running
 from tools.faults.workloads import ANOMALIES, recording
 
 WRITERS = 8
@@ -30,6 +30,8 @@ PAUSE_S = 0.01
 COLUMNS = ("acknowledged", "refused", "unknown", "lost", "doubled", "revived")
 EXAMPLES = 10
 LINEARIZABLE = "linearizable"
+PROMISING = (LINEARIZABLE, SHARDS)
+"""The systems whose histories must be accepted. They exist only with --histories."""
 CUTS = ("network-is-cut", "one-link-is-cut", "one-is-not-heard")
 HISTORY_SCENES = ("one-dies", "one-hangs", *CUTS, "disk-is-wiped", "clock-jumps", "three-five-three")
 HISTORY_COLUMNS = ("succeeded", "refused", "unknown", *ANOMALIES, "history", "longest pause")
@@ -76,7 +78,7 @@ def check_history(scene: str, against: str, folder: Path, options: argparse.Name
     name, directives = against, options.directives.split()
     if against == LINEARIZABLE:
         name, directives = "respkv", [f"--db{DATABASE}-consistency", LINEARIZABLE, *directives]
-    count = NODES_AT_FIRST.get(scene, NODES)
+    count = SHARDED_NODES if against == SHARDS else NODES_AT_FIRST.get(scene, NODES)
     with running(name, folder, directives, count=count) as system, recording(system) as history:
         SCENES[scene](system, options.seconds)
     findings = history.findings(clock_error_s=math.inf if scene == "clock-jumps" else CLOCK_ERROR_S)
@@ -87,9 +89,9 @@ def check_history(scene: str, against: str, folder: Path, options: argparse.Name
     verdict = "rejected" if is_rejected else "undecided" if findings else "accepted"
     print_row(scene, against, *(f"{each:,}" for each in counts), verdict, f"{history.pause_s:.1f} s")
     (folder / "history.txt").write_text("".join(f"{each}\n" for each in operations))
-    if options.v or against == LINEARIZABLE:
+    if options.v or against in PROMISING:
         print("".join(f"{each.text}\n" for each in findings[:EXAMPLES]), end="", flush=True)
-    if against == LINEARIZABLE:
+    if against in PROMISING:
         return not findings and not any(anomalies.values())
     return is_rejected or against != "respkv" or scene not in CUTS
 
@@ -103,16 +105,16 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--histories", action="store_true", help="check locks, names, transfers and a queue")
     parser.add_argument("--scene", choices=SCENES, action="append", help="play only this one; can be repeated")
-    parser.add_argument("--against", choices=[LINEARIZABLE, *SYSTEMS, "all"], action="append", help="can be repeated")
+    parser.add_argument("--against", choices=[*PROMISING, *SYSTEMS, "all"], action="append", help="can be repeated")
     parser.add_argument("--seconds", type=float, default=20.0, help="how long the clients write in each scene")
     parser.add_argument("--directives", default="", metavar="'--NAME VALUE ...'", help="change settings of respkv")
     parser.add_argument("--keep", type=Path, help="keep data and logs in this new directory")
     parser.add_argument("-v", action="store_true", help="show errors, and what is wrong")
     options = parser.parse_args(arguments)
-    known = [LINEARIZABLE, *SYSTEMS] if options.histories else [*SYSTEMS]
+    known = [*PROMISING, *SYSTEMS] if options.histories else [*SYSTEMS]
     systems = known if "all" in (options.against or ()) else options.against or known[:1]
-    if LINEARIZABLE in systems and not options.histories:
-        parser.error(f"--against {LINEARIZABLE} needs --histories")
+    if unknown := [each for each in systems if each not in known]:
+        parser.error(f"--against {unknown[0]} needs --histories")
     columns = ("scene", "system", *(HISTORY_COLUMNS if options.histories else (*COLUMNS, "longest gap")))
     print_row(*columns)
     print("|" + "---|" * len(columns), flush=True)

@@ -14,8 +14,9 @@ from respkv.simulation.linearizability import UNKNOWN, Operation
 from tools.cluster.wire import Wire, Word, is_error, packed, wire_to
 from tools.faults.systems import REPLY_S, System
 
-TAG = "{history}"
-"""All keys have this hash tag, so that one master of a Redis Cluster has them."""
+TAG_START = "{history"
+TAG = TAG_START + "}"
+"""The keys of a workload have one hash tag, so that one master of a Redis Cluster has them. This is the first tag."""
 RECONNECT_S = 2.0
 """A client returns to its own machine so often, and asks it again where the keys are."""
 REDIRECTS = ("MOVED", "ASK", "UNBLOCKED")

@@ -23,7 +23,7 @@ from redis.retry import Retry
 from redis.sentinel import Sentinel
 
 from respkv.placement.slots import key_slot
-from tools.cluster.harness import Cluster, NodeProcess, wait_until
+from tools.cluster.harness import Cluster, NodeProcess, free_ports, wait_until
 from tools.cluster.wire import Wire, Word, is_error
 from tools.faults.ledger import Client
 
@@ -35,6 +35,7 @@ OPTIONS: dict[str, Any] = {"decode_responses": True, "socket_timeout": REPLY_S, 
 AVOIDED_S = 5.0
 LOOKUP_S = 0.5
 NODES = 5
+SHARDED_NODES = 6
 DATABASE = 2
 """The database of respkv in which histories are recorded."""
 
@@ -144,6 +145,8 @@ class AnyNode:
 class Respkv(System):
     """Nodes with default settings."""
 
+    database = DATABASE
+
     def __init__(self, folder: Path, directives: Sequence[str] = (), *, count: int = NODES) -> None:
         super().__init__()
         self.minority = (count - 1) // 2
@@ -163,13 +166,17 @@ class Respkv(System):
 
     def put_leader_first(self, key: str) -> None:
         """The rest of the minority are no replicas, so they can be the fallbacks of the leader."""
+        by_port = {machine[0].port: machine for machine in self.machines}
+        leader, *followers = [by_port.pop(port) for port in self.replica_ports(key)]
+        others = list(by_port.values())
+        self.machines = [leader, *others[: self.minority - 1], *followers, *others[self.minority - 1 :]]
+
+    def replica_ports(self, key: str) -> list[int]:
+        """Return the ports of the replicas of a key, beginning with its leader."""
         with self.cluster[0].connect() as wire:
             assert self.greet(wire)
             told = json.loads(wire.ask("RESPKV", "KEY", key))["replicas"]
-        by_port = {machine[0].port: machine for machine in self.machines}
-        leader, *followers = [by_port.pop(each["port"]) for each in told if each["role"] == "primary"]
-        others = list(by_port.values())
-        self.machines = [leader, *others[: self.minority - 1], *followers, *others[self.minority - 1 :]]
+        return [each["port"] for each in told if each["role"] == "primary"]
 
     def server_of(self, key: str, *, asking: int) -> tuple[str, int]:
         machines = list(self.machines)
@@ -177,7 +184,7 @@ class Respkv(System):
         return node.host, node.port
 
     def greet(self, wire: Wire) -> bool:
-        return bool(wire.ask("SELECT", DATABASE) == b"OK")
+        return bool(wire.ask("SELECT", self.database) == b"OK")
 
     def wipe(self, machine: Machine) -> None:
         shutil.rmtree(machine[0].folder)
@@ -224,6 +231,23 @@ class Respkv(System):
         told = self.cluster[0].status()
         is_moving = told["cluster"]["change"] or told["cluster"]["waits"]
         return "" if is_moving else next((each["standing"] for each in told["nodes"] if each["id"] == node.id), "")
+
+
+class Sharded(Respkv):
+    """Nodes whose database 0 is linearizable, in shards. Clients use `shard-port`."""
+
+    database = 0
+
+    def __init__(self, folder: Path, directives: Sequence[str] = (), *, count: int = SHARDED_NODES) -> None:
+        # Each node has an address of its own, so all can use the same port.
+        (self._shard_port,) = free_ports(1)
+        own = ["--db0-consistency", "linearizable", "--shard-port", str(self._shard_port)]
+        super().__init__(folder, [*own, *directives], count=count)
+
+    def server_of(self, key: str, *, asking: int) -> tuple[str, int]:
+        """Return the node at which a cluster client starts."""
+        host, _ = super().server_of(key, asking=asking)
+        return host, self._shard_port
 
 
 def redis_server(folder: Path, name: str, host: str, *options: str) -> NodeProcess:
@@ -426,12 +450,15 @@ class RedisClusterSystem(System):
 
 
 SYSTEMS: dict[str, type[System]] = {"respkv": Respkv, "sentinel": WithSentinel, "cluster": RedisClusterSystem}
+SHARDS = "shards"
+"""The name of `Sharded`, which only records histories."""
 
 
 @contextlib.contextmanager
 def running(name: str, folder: Path, directives: Sequence[str], *, count: int = NODES) -> Iterator[System]:
     """Run a system. The directives and the number of nodes are for respkv."""
-    system = Respkv(folder, directives, count=count) if name == "respkv" else SYSTEMS[name](folder)  # type: ignore[call-arg]
+    ours = {"respkv": Respkv, SHARDS: Sharded}.get(name)
+    system = ours(folder, directives, count=count) if ours else SYSTEMS[name](folder)  # type: ignore[call-arg]
     try:
         system.start()
         yield system

@@ -1,6 +1,7 @@
 """What people want a linearizable database for: locks, unique names, transfers and a queue.
 
-All clients do all four, on the same keys. `judge` counts what the application would notice, and runs the checker.
+All clients do all four, on the same keys. With shards, each of several hash tags has such keys. `History` counts what
+the application would notice, and runs the checker.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from random import Random
 from typing import Any
 
@@ -22,11 +23,12 @@ from redis.lock import Lock
 from respkv.simulation.linearizability import Finding, Operation, check
 from respkv.simulation.one_redis import Script, Words
 from tools.cluster.harness import wait_until
-from tools.faults.histories import TAG, FailedError, Recorder, has_succeeded, longest_pause_s
-from tools.faults.systems import System
+from tools.faults.cluster_histories import ClusterRecorder
+from tools.faults.histories import TAG, TAG_START, FailedError, Recorder, has_succeeded, longest_pause_s
+from tools.faults.systems import Sharded, System
 
-LOCK, FENCE, QUEUE, NAME = (f"{TAG}{name}".encode() for name in ("lock", "fence", "queue", "name:"))
-ACCOUNTS = [f"{TAG}account:{number}".encode() for number in range(3)]
+TAGS_MAX = 3
+TAGS_TRIED = 100
 BALANCE = 100_000
 AMOUNT_MAX = 10_000
 LOCK_S = 1.0
@@ -59,13 +61,28 @@ RELEASE_DIGEST = hashlib.sha1(Lock.LUA_RELEASE_SCRIPT.encode(), usedforsecurity=
 SCRIPTS = {TAKE_TOKEN: Script(_take_token), TRANSFER: Script(_transfer), RELEASE_DIGEST: Script(_release)}
 
 
+class Keys:
+    """The keys of one hash tag. `name` is a prefix."""
+
+    def __init__(self, tag: str) -> None:
+        self.tag = tag.encode()
+        self.lock, self.fence, self.queue, self.name = (
+            self.tag + name for name in (b"lock", b"fence", b"queue", b"name:")
+        )
+        self.accounts = [b"%baccount:%d" % (self.tag, number) for number in range(3)]
+
+    def are_used_by(self, operation: Operation) -> bool:
+        return any(word.startswith(self.tag) for words in operation.transaction or [operation.words] for word in words)
+
+
 class Worker(threading.Thread):
     """A client that does one random task after another."""
 
-    def __init__(self, client: Recorder, enough: threading.Event) -> None:
+    def __init__(self, client: Recorder, keys: Sequence[Keys], enough: threading.Event) -> None:
         super().__init__(name=client.name, daemon=True)
         self.client = client
         self.failure: BaseException | None = None
+        self._keys = keys
         self._enough = enough
         self._random = Random(client.name)
         self._values = (f"{client.name}-{number}" for number in itertools.count())
@@ -76,49 +93,50 @@ class Worker(threading.Thread):
             while not self._enough.wait(self._random.uniform(0, 2 * PAUSE_S)):
                 self.client.return_home()
                 with contextlib.suppress(FailedError, LockError, NoScriptError):
-                    self._random.choice(tasks)()
+                    self._random.choice(tasks)(self._random.choice(self._keys))
         except BaseException as error:
             self.failure = error
             raise
         finally:
             self.client.hang_up()
 
-    def _lock(self) -> None:
-        lock, holder = Lock(self.client, LOCK.decode(), timeout=LOCK_S), next(self._values)
+    def _lock(self, keys: Keys) -> None:
+        lock, holder = Lock(self.client, keys.lock.decode(), timeout=LOCK_S), next(self._values)
         if lock.acquire(blocking=False, token=holder):
-            self.client.execute_command("EVAL", TAKE_TOKEN, 2, LOCK, FENCE, holder)
+            self.client.execute_command("EVAL", TAKE_TOKEN, 2, keys.lock, keys.fence, holder)
             lock.release()
 
-    def _claim_name(self) -> None:
-        self.client.set(b"%b%d" % (NAME, time.monotonic() // NAME_S), next(self._values), nx=True)
+    def _claim_name(self, keys: Keys) -> None:
+        self.client.set(b"%b%d" % (keys.name, time.monotonic() // NAME_S), next(self._values), nx=True)
 
-    def _transfer(self) -> None:
-        accounts, amount = self._random.sample(ACCOUNTS, 2), self._random.randint(1, AMOUNT_MAX)
+    def _transfer(self, keys: Keys) -> None:
+        accounts, amount = self._random.sample(keys.accounts, 2), self._random.randint(1, AMOUNT_MAX)
         self.client.execute_command("EVAL", TRANSFER, 2, *accounts, amount)
 
-    def _transfer_watching(self) -> None:
-        payer, payee = self._random.sample(ACCOUNTS, 2)
+    def _transfer_watching(self, keys: Keys) -> None:
+        payer, payee = self._random.sample(keys.accounts, 2)
         self.client.execute_command("WATCH", payer, payee)
         paying, paid = (int(each or 0) for each in self.client.execute_command("MGET", payer, payee))
         amount = max(0, min(paying, self._random.randint(1, AMOUNT_MAX)))
         self.client.transact(("SET", payer, paying - amount), ("SET", payee, paid + amount))
 
-    def _audit(self) -> None:
-        self.client.execute_command("MGET", *ACCOUNTS)
+    def _audit(self, keys: Keys) -> None:
+        self.client.execute_command("MGET", *keys.accounts)
 
-    def _use_queue(self) -> None:
+    def _use_queue(self, keys: Keys) -> None:
         """A job stays in the queue for a moment, so that others can take it."""
         if self._random.getrandbits(1):
-            self.client.execute_command("RPUSH", QUEUE, next(self._values))
+            self.client.execute_command("RPUSH", keys.queue, next(self._values))
         else:
-            self.client.execute_command(*self._random.choice([("LPOP", QUEUE), ("BLPOP", QUEUE, "0.05")]))
+            self.client.execute_command(*self._random.choice([("LPOP", keys.queue), ("BLPOP", keys.queue, "0.05")]))
 
 
 @dataclass
 class History:
     """What the clients have sent and seen in one scene."""
 
-    clients: list[Recorder] = field(default_factory=list)
+    keys: list[Keys]
+    clients: list[Recorder]
     pause_s: float = 0.0
 
     @property
@@ -134,16 +152,17 @@ class History:
     def anomalies(self) -> dict[str, int]:
         """Count what an application would notice."""
         tokens, names, jobs, wrong_sums = Counter[object](), Counter[bytes](), Counter[object](), 0
+        prefixes, accounts = tuple(keys.name for keys in self.keys), [keys.accounts for keys in self.keys]
         for operation in filter(has_succeeded, self.operations):
             match [*operation.words], operation.reply:
-                case [b"EVAL", script, *_], int(token) if script == TAKE_TOKEN and token:
-                    tokens[token] += 1
-                case [b"SET", key, *_], b"OK" if key.startswith(NAME):
+                case [b"EVAL", script, _, lock, *_], int(token) if script == TAKE_TOKEN and token:
+                    tokens[lock, token] += 1
+                case [b"SET", key, *_], b"OK" if key.startswith(prefixes):
                     names[key] += 1
                 case ([b"LPOP", _], bytes(job)) | ([b"BLPOP", *_], [_, job]):
                     jobs[job] += 1
-                case [b"MGET", *keys], list(balances) if keys == ACCOUNTS:
-                    wrong_sums += sum(int(each or 0) for each in balances) != BALANCE * len(ACCOUNTS)
+                case [b"MGET", *keys], list(balances) if keys in accounts:
+                    wrong_sums += sum(int(each or 0) for each in balances) != BALANCE * len(keys)
         twice = [counts.total() - len(counts) for counts in (tokens, names, jobs)]
         return dict(zip(ANOMALIES, [*twice, wrong_sums], strict=True))
 
@@ -163,15 +182,28 @@ def _insist(client: Recorder, *words: object) -> None:
     wait_until(f"{words[0]} succeeds", succeeds)
 
 
+def _tags(system: System) -> list[str]:
+    """Return TAG, and with shards further tags that have other leaders. So a fault hits the leader of only some."""
+    if not isinstance(system, Sharded):
+        return [TAG]
+    by_leader: dict[int, str] = {}
+    for tag in [TAG, *(f"{TAG_START}{number}}}" for number in range(TAGS_TRIED))]:
+        by_leader.setdefault(system.replica_ports(tag)[0], tag)
+        if len(by_leader) == TAGS_MAX:
+            break
+    return list(by_leader.values())
+
+
 @contextlib.contextmanager
 def recording(system: System) -> Iterator[History]:
     """Let clients work on both sides of any cut. Afterwards wait until the system has healed, and read all keys."""
     system.put_leader_first(TAG)
     homes = [0, system.minority] * 3 + [1, len(system.machines) - 1]
-    enough, auditor = threading.Event(), Recorder(system, name="auditor", home=0)
-    workers = [Worker(Recorder(system, name=f"c{index}", home=home), enough) for index, home in enumerate(homes)]
-    history = History([auditor, *(worker.client for worker in workers)])
-    for account in ACCOUNTS:
+    recorder, keys = ClusterRecorder if isinstance(system, Sharded) else Recorder, [Keys(tag) for tag in _tags(system)]
+    enough, auditor = threading.Event(), recorder(system, name="auditor", home=0)
+    workers = [Worker(recorder(system, name=f"c{index}", home=home), keys, enough) for index, home in enumerate(homes)]
+    history = History(keys, [auditor, *(worker.client for worker in workers)])
+    for account in [account for each in keys for account in each.accounts]:
         _insist(auditor, "SET", account, BALANCE, "NX")
     auditor.hang_up()
     began_s = time.monotonic()
@@ -187,15 +219,19 @@ def recording(system: System) -> Iterator[History]:
     for worker in workers:
         if worker.failure:
             raise worker.failure
-    history.pause_s = longest_pause_s(history.operations, began_s=began_s, ended_s=ended_s)
+    history.pause_s = max(
+        longest_pause_s(list(filter(each.are_used_by, history.operations)), began_s=began_s, ended_s=ended_s)
+        for each in keys
+    )
     system.wait_healed()
-    _read_all(auditor, history.operations)
+    for each in keys:
+        _read_all(auditor, each, history.operations)
 
 
-def _read_all(auditor: Recorder, operations: Sequence[Operation]) -> None:
-    names = {word for operation in operations for word in operation.words if word.startswith(NAME)}
-    for key in [FENCE, *sorted(names)]:
+def _read_all(auditor: Recorder, keys: Keys, operations: Sequence[Operation]) -> None:
+    names = {word for operation in operations for word in operation.words if word.startswith(keys.name)}
+    for key in [keys.fence, *sorted(names)]:
         _insist(auditor, "GET", key)
-    _insist(auditor, "MGET", *ACCOUNTS)
-    _insist(auditor, "LRANGE", QUEUE, 0, -1)
+    _insist(auditor, "MGET", *keys.accounts)
+    _insist(auditor, "LRANGE", keys.queue, 0, -1)
     auditor.hang_up()
