@@ -25,6 +25,7 @@
     python tools/benchmark.py --archive       the rates of clients with an archive, beside those without one
     python tools/benchmark.py --restore       the longest turn in a restore of each type, and in the flush before it
     python tools/benchmark.py --linearizable  a linearizable database beside etcd: writes, reads, a killed leader
+    python tools/benchmark.py --shards        1, 4 and 16 shards beside a linearizable database that is together
     python tools/benchmark.py --follow        how long writers stop when a million keys move in with import --follow
     python tools/benchmark.py --regions       two regions behind a slow link: latency, cuts, losses, merging, changes
 
@@ -67,6 +68,7 @@ from tools.benchmarks import (  # noqa: E402
     repair,
     restores,
     returns,
+    shards,
 )
 from tools.benchmarks.loads import table as loads  # noqa: E402
 from tools.benchmarks.regions import table as regions  # noqa: E402
@@ -209,15 +211,14 @@ def throughput(rounds: int, setups: list[int], tests: Sequence[str]) -> list[dic
     return rows
 
 
-def main() -> None:
-    """Parse the arguments and measure."""
+def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument(
         "--scale",
         type=float,
         default=1,
-        help="of --loads, --regions, --follow, --backups, --documents, --restore, --moves",
+        help="of --loads, --regions, --follow, --backups, --documents, --restore, --moves, --shards",
     )
     parser.add_argument("--nodes", type=int, action="append", help="cluster sizes to measure (default 1 and 3)")
     parser.add_argument("--json", type=Path, help="also write the figures to this file")
@@ -226,6 +227,7 @@ def main() -> None:
     parser.add_argument("--documents", nargs="*", choices=documents.ROWS, help="all rows, or these")
     parser.add_argument("--restore", nargs="?", const="", metavar="ROWS", help="all rows, or those with this text")
     parser.add_argument("--follow", action="store_true")
+    parser.add_argument("--shards", nargs="*", type=int, choices=shards.SHARDS, help="all numbers of shards, or these")
     parser.add_argument("--test", action="append", choices=PLAIN + TYPES, help="measure only these")
     for name, measurement in MEASUREMENTS.items():
         parser.add_argument(f"--{name}", action="append_const", dest="chosen", const=measurement)
@@ -235,6 +237,12 @@ def main() -> None:
     arguments = parser.parse_args()
     if arguments.rounds < 1 or arguments.scale <= 0:
         parser.error("--rounds and --scale must be above 0")
+    return arguments
+
+
+def main() -> None:
+    """Parse the arguments and measure."""
+    arguments = _arguments()
     print(machine())
     if arguments.loads is not None:
         sys.exit(0 if loads.run(arguments) else 1)
@@ -246,6 +254,8 @@ def main() -> None:
         sys.exit(0 if backups.run(arguments) else 1)
     if arguments.documents is not None:
         sys.exit(0 if documents.run(arguments) else 1)
+    if arguments.shards is not None:
+        sys.exit(0 if shards.run(arguments) else 1)
     if arguments.restore is not None:
         restores.run(arguments.scale, only=arguments.restore)
         return

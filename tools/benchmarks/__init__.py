@@ -4,6 +4,7 @@
 `loads/` measures what the requests of real programs cost. `operations`, `large`, `bitmaps` and `publish` measure
 commands.
 `databases` measures a database that is together, and `linearizable` a linearizable one.
+`shards` measures what shards cost beside a linearizable database that is together.
 `repair`, `returns` and `changes` measure what repairs, returning nodes and changes of the ring cost clients.
 `backups` measures `respkv backup`, and `restores` the turns of nodes during `respkv restore`.
 `archive` measures what the archive costs clients.

@@ -1,0 +1,153 @@
+"""Measure database 0 in shards, beside a linearizable database that is together. Each has three nodes of its own.
+
+Every request goes straight to the leader of its key, as cluster clients send it. The client is `load.c`, because
+`redis-benchmark --cluster` makes keys with hash tags of its own, so they cannot all be used before the measurement.
+"""
+
+from __future__ import annotations
+
+import argparse
+import statistics
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import accumulate, pairwise, product
+from pathlib import Path
+from random import Random
+from typing import NamedTuple
+
+from respkv.placement.slots import key_slot
+from tools.benchmarks.databases import leader_of
+from tools.benchmarks.linearizable import DATABASE, VALUE
+from tools.benchmarks.replay import Command, Replayer, Run, encode
+from tools.benchmarks.rows import Figure, Figures, Table, print_tables
+from tools.benchmarks.servers import processor_s
+from tools.cluster.harness import Cluster, free_ports, running_cluster, wait_until
+
+NODES = 3
+SHARDS = (1, 4, 16)
+CLIENTS = (50, 500)
+KEYS = 100_000
+ROUND_S = 1.5
+AFTERMATH_S = 0.2
+"""The processor time after the last reply counts too: replicas catch up, and leaders propose empty writes."""
+COST_RATIOS_MAX = {(16, 500): 1.5}
+"""The goals, by the numbers of shards and of clients."""
+HEADS = ("load", "microseconds", "microseconds together", "ratio of cost", "a second", "a second together")
+
+
+class Cost(NamedTuple):
+    """The result of one round on one cluster."""
+
+    operation_us: float
+    rate: float
+
+
+class _Load:
+    """The requests for one cluster. Each leader has a process of `load.c`, with its share of keys and clients."""
+
+    def __init__(self, cluster: Cluster, folder: Path, keys: dict[int, list[bytes]], *, greeting: Command) -> None:
+        """`keys` has the keys for each port."""
+        self._cluster, self._keys, self._greeting = cluster, keys, greeting
+        self._replayers: dict[int, Replayer] = {}
+        for port in keys:
+            (folder / str(port)).mkdir()
+            self._replayers[port] = Replayer(folder / str(port))
+        self._operations = {
+            (port, name): encode([(name, key, VALUE) if name == "SET" else (name, key)] for key in own)
+            for (port, own), name in product(keys.items(), ("SET", "GET"))
+        }
+
+    def _play(self, name: str, *, clients: int, seconds: float = 0, depth: int = 1) -> list[Run]:
+        ends = list(accumulate(map(len, self._keys.values()), initial=0))
+        shares = [round(clients * end / ends[-1]) - round(clients * start / ends[-1]) for start, end in pairwise(ends)]
+
+        def play(port: int, share: int) -> Run:
+            return self._replayers[port].play(
+                self._operations[port, name],
+                [port],
+                greeting=[self._greeting],
+                clients=max(share, 1),
+                depth=depth,
+                seconds=seconds,
+                expected=VALUE if name == "GET" else "",
+            )
+
+        with ThreadPoolExecutor() as pool:
+            return list(pool.map(play, self._keys, shares))
+
+    def use_all_keys(self) -> None:
+        """Write each key once. Its first use under a leader costs another round trip."""
+        self._play("SET", clients=CLIENTS[0], depth=16)
+
+    def _processor_s(self) -> float:
+        return sum(processor_s(node.pid) for node in self._cluster.nodes)
+
+    def measure(self, name: str, *, clients: int, seconds: float) -> Cost:
+        before_s = self._processor_s()
+        runs = self._play(name, clients=clients, seconds=seconds)
+        time.sleep(AFTERMATH_S)
+        operation_s = (self._processor_s() - before_s) / sum(run.operations for run in runs)
+        return Cost(operation_s * 1e6, sum(run.operations / run.seconds for run in runs))
+
+
+def _wait_led(cluster: Cluster, groups_count: int) -> None:
+    def count() -> int:
+        led = [node.info("respkv")["respkv_linearizable_led"] for node in cluster.nodes]
+        return sum(len(text.split(",")) for text in led if text)
+
+    wait_until("all leaders have taken over", lambda: count() == groups_count)
+
+
+def _by_leader(cluster: Cluster, keys: Sequence[bytes], shard_ports: Sequence[int]) -> dict[int, list[bytes]]:
+    """Return the keys for each `shard-port`, according to CLUSTER SLOTS."""
+    port_of = {node.port: port for node, port in zip(cluster.nodes, shard_ports, strict=True)}
+    ranges = cluster[0].ask("CLUSTER", "SLOTS")
+    ports = {slot: port_of[master[1]] for first, last, master, *_ in ranges for slot in range(first, last + 1)}
+    found: dict[int, list[bytes]] = {}
+    for key in keys:
+        found.setdefault(ports[key_slot(key)], []).append(key)
+    return found
+
+
+def _figure(name: str, rounds: Sequence[tuple[Cost, Cost]], ratio_max: float | None) -> Figure:
+    """`rounds` has the cost with shards, and that of the peer."""
+    ratios = [ours.operation_us / peer.operation_us for ours, peer in rounds]
+    ratio, columns = statistics.median(ratios), list(zip(*rounds, strict=True))
+    times = [f"{statistics.median(each.operation_us for each in costs):.1f}" for costs in columns]
+    rates = [f"{statistics.median(each.rate for each in costs):,.0f}" for costs in columns]
+    return Figure(name, (*times, f"{ratio:.2f} ({min(ratios):.2f}-{max(ratios):.2f})", *rates)).at_most(
+        ratio_max, ratio
+    )
+
+
+def _row(shards: int, arguments: argparse.Namespace, folder: Path) -> Figures:
+    count, shard_ports = max(round(KEYS * arguments.scale), *CLIENTS), free_ports(NODES)
+    keys = [b"key:%012d" % number for number in Random(0).sample(range(count), count)]
+    in_shards = ["--db0-consistency", "linearizable", "--db0-shards", str(shards), *arguments.directives]
+    in_one = [f"--db{DATABASE}-consistency", "linearizable", *arguments.directives]
+    with (
+        running_cluster(folder / "shards", count=NODES, directives=in_shards, start=False) as sharded,
+        running_cluster(folder / "together", count=NODES, directives=in_one) as together,
+    ):
+        for node, port in zip(sharded.nodes, shard_ports, strict=True):
+            node.start("--shard-port", str(port))
+        sharded.wait_ready()
+        _wait_led(sharded, shards)
+        _wait_led(together, 1)
+        ours = _Load(sharded, folder, _by_leader(sharded, keys, shard_ports), greeting=("SELECT", 0))
+        peer = _Load(together, folder, {leader_of(together, DATABASE).port: keys}, greeting=("SELECT", DATABASE))
+        ours.use_all_keys()
+        peer.use_all_keys()
+        for name, clients in product(("SET", "GET"), CLIENTS):
+            measure = partial(_Load.measure, name=name, clients=clients, seconds=ROUND_S * arguments.length)
+            rounds = [(measure(ours), measure(peer)) for _ in range(arguments.rounds)]
+            title = f"{name}, {shards} shard{'s' * (shards > 1)}, {clients} clients"
+            yield _figure(title, rounds, COST_RATIOS_MAX.get((shards, clients)))
+
+
+def run(arguments: argparse.Namespace) -> bool:
+    """Print the table, and return whether all goals are met."""
+    rows = {f"shards-{shards}": partial(_row, shards, arguments) for shards in arguments.shards or SHARDS}
+    return print_tables(Table(rows, HEADS))
